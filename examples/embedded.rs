@@ -16,7 +16,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     for start in 1..=2 {
         let node = EmbeddedNode::start(&options)?;
-        let client = Client::connect([node.address().to_string()], ClientOptions::default())?;
+        let may_found = ClientOptions { allow_blank: true, ..ClientOptions::default() };
+        let client = Client::connect([node.address().to_string()], may_found)?;
         if start == 1 {
             client.init_at(&address)?;
         }

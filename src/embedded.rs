@@ -2,8 +2,9 @@
 //!
 //! The node has the defaults of `loggos serve` and uses the same data directory. It has no TLS and
 //! no gateways, so keep it on loopback or a trusted network. Talk to it with `loggos-client`.
+//! It raises the process's limit on open files if necessary, and reports no free disk space.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::{fmt, io};
 
@@ -15,6 +16,7 @@ use loggos_reactor::{Bind, FileBudget, Host, NodePlan, RunError, RunningNode};
 use loggos_sys::shared::{DirectStorage, Waker, lock_data_dir};
 use loggos_sys::uring::host::require_real_disk;
 
+use crate::cli::node::listen::ListenAddress;
 use crate::cli::node::{backend, bootstrap, format, resources};
 use crate::cli::options::{
     FormatOptions, HELD_BYTES_DEFAULT, preallocate_bytes_default, segment_bytes_default,
@@ -112,10 +114,7 @@ impl Host for Embedder {
         let own = node.identity().members.iter().find(|(id, _)| *id == node.identity().node);
         let wanted = self.listen.map(|address| address.to_string());
         let wanted = wanted.or(own.map(|(_, address)| address.clone())).unwrap_or_default();
-        let first =
-            |mut found: std::vec::IntoIter<_>| bind(found.next().ok_or(io::ErrorKind::NotFound)?);
-        let bound = wanted.to_socket_addrs().and_then(first);
-        bound.map_err(|error| RunError::Setup(format!("cannot listen on {wanted}: {error}")))
+        ListenAddress::fixed(&wanted).and_then(|at| at.start(bind)).map_err(RunError::setup)
     }
 
     fn tier_port(&self, cache_bytes: usize, waker: Waker) -> Box<dyn TierPort> {
@@ -130,19 +129,32 @@ pub struct EmbeddedNode {
 }
 
 impl EmbeddedNode {
-    /// Formats the directory if it is empty, and blocks until the node listens. A new cluster must
+    /// Formats the directory if it is empty, and blocks until the node serves. A new cluster must
     /// then be founded once, as with `loggos init`.
     ///
     /// # Errors
     /// When the options are invalid, the directory or the port is in use, or the log is damaged.
     pub fn start(options: &EmbeddedOptions) -> io::Result<EmbeddedNode> {
-        let mut running = options.plan().and_then(RunningNode::start).map_err(io::Error::other)?;
+        let plan = options.plan().map_err(io::Error::other)?;
+        // The other groups of a new cluster open only once it is founded.
+        let groups = if plan.identity.founding.is_some() { plan.identity.group_count } else { 1 };
+        let (mut running, mut address) =
+            (RunningNode::start(plan).map_err(io::Error::other)?, None);
+        let mut serving = 0;
         loop {
-            let serving = running.supervise().map_err(io::Error::other)?;
-            if let Some(address) = serving.expect("nobody has asked it to stop") {
+            let listens = running.supervise().map_err(io::Error::other)?;
+            address = address.or(listens.expect("nobody has asked it to stop"));
+            serving += 1;
+            if let Some(address) = address.filter(|_| serving >= groups) {
                 return Ok(EmbeddedNode { running, address });
             }
         }
+    }
+
+    /// Whether the node still serves. It ends by itself if its disk fails or it is removed from the
+    /// cluster, and [`EmbeddedNode::stop`] then returns the reason.
+    pub fn is_running(&self) -> bool {
+        self.running.is_running()
     }
 
     /// The address at which the node listens.

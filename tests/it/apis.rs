@@ -3,6 +3,7 @@
 mod console;
 mod cors;
 mod deprecated_client;
+mod embedded;
 mod etcd;
 mod examples;
 mod http;

@@ -97,7 +97,12 @@ impl Assembly {
         };
         let layout = ThreadLayout::new(group_count, cores);
         let share_of_thread = UringOptions::CONNECTIONS_LIMIT / layout.groups_of(0).len();
-        plan.group_connections_max = plan.group_connections_max.min(share_of_thread);
+        if share_of_thread < plan.group_connections_max {
+            plan.group_connections_max = share_of_thread;
+            let clients_max =
+                ConnectionLimits::within(share_of_thread, plan.identity.members.len()).clients_max;
+            tracing::warn!(clients_max, "many groups share a core, so each takes fewer clients");
+        }
         let memory = MemoryBudget::new(plan.memory_bytes, group_count);
         Ok(Assembly {
             plan,

@@ -1,8 +1,8 @@
 //! Starts the threads of a node, passes on requests to stop, and waits for the threads to end.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use loggos_node::wire::status::IoBackend;
@@ -35,6 +35,8 @@ pub struct RunningNode {
     progress: Sender<Progress>,
     reports: Receiver<Progress>,
     running: Vec<Running>,
+    /// It holds the directory's lock, so it must end with the threads.
+    assembly: Weak<Assembly>,
     threads_left: u16,
     stop_max: Duration,
     stop_at: Option<Instant>,
@@ -47,6 +49,7 @@ impl RunningNode {
             progress,
             reports,
             running: Vec::new(),
+            assembly: Weak::new(),
             threads_left,
             stop_max,
             stop_at: None,
@@ -63,7 +66,8 @@ impl RunningNode {
             _ => worker::run::<Uring>,
         };
         let assembly = Arc::new(Assembly::new(plan)?);
-        let node = RunningNode::new(assembly.layout.threads(), STOP_MAX);
+        let mut node = RunningNode::new(assembly.layout.threads(), STOP_MAX);
+        node.assembly = Arc::downgrade(&assembly);
         let endpoints = migration_endpoints(node.threads_left, assembly.plan.group_connections_max);
         for (thread, endpoint) in (0..).zip(endpoints) {
             let (shared, progress) = (assembly.clone(), node.progress.clone());
@@ -72,6 +76,11 @@ impl RunningNode {
             spawned.inspect_err(|_| assembly.fail()).map_err(RunError::Thread)?;
         }
         Ok(node)
+    }
+
+    /// Whether the node has neither failed nor stopped.
+    pub fn is_running(&self) -> bool {
+        self.assembly.upgrade().is_some_and(|assembly| !assembly.has_failed())
     }
 
     /// Its requests take effect while a thread waits in [`RunningNode::supervise`].

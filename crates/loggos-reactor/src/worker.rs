@@ -173,7 +173,10 @@ impl<'a, B: Backend> Worker<'a, B> {
         {
             self.unopened.pop_front();
             let (name, assembly) = (format!("loggos-open-{group}"), self.assembly.clone());
-            let opening = Offloaded::start(name, self.waker.clone(), move || assembly.open(group));
+            let open = move || assembly.open(group);
+            #[allow(unsafe_code)]
+            // SAFETY: a replica that has just been opened consists of memory and files.
+            let opening = unsafe { Offloaded::start(name, self.waker.clone(), open) };
             self.opening.push(opening.map_err(RunError::Thread)?);
         }
         Ok(())

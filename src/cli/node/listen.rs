@@ -37,6 +37,13 @@ pub(crate) enum ListenAddress {
 }
 
 impl ListenAddress {
+    /// Listens at exactly this `HOST:PORT`.
+    pub(crate) fn fixed(text: &str) -> Result<ListenAddress, CliError> {
+        let told: HostPort = text.parse().map_err(CliError::usage)?;
+        let addresses = told.resolve_all().map_err(CliError::usage)?;
+        Ok(ListenAddress::Fixed(told, addresses))
+    }
+
     /// What the flag says, or the node's entry in the list of members.
     ///
     /// # Errors

@@ -31,12 +31,14 @@ pub struct Offloaded<T> {
 }
 
 impl<T: 'static> Offloaded<T> {
-    /// Runs `build` on a new thread, and then ends the sleep of the `waker`'s loop. The result must
-    /// consist of memory and files alone: no lock guards, and no rings.
+    /// Runs `build` on a new thread, and then ends the sleep of the `waker`'s loop.
+    ///
+    /// # Safety
+    /// The result must not be tied to its thread, as a lock guard or a ring is.
     ///
     /// # Errors
     /// When the thread cannot be started.
-    pub fn start(
+    pub unsafe fn start(
         name: String,
         waker: Waker,
         build: impl FnOnce() -> T + Send + 'static,
