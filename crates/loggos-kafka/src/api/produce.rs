@@ -311,8 +311,9 @@ pub(crate) struct StartedProduce {
 }
 
 impl StartedProduce {
-    /// Waits for all outcomes and writes them. Returns whether the client expects that response. If
-    /// it does not, closing the connection is the only way to report a failure.
+    /// Waits for all outcomes and writes them. Returns whether any of them sends the client to
+    /// another leader, or `None` if it expects no response. Closing the connection is then the only
+    /// way to report a failure.
     ///
     /// `awaits_retry` records that a batch on this connection has failed temporarily. A later gap
     /// may be due to that, and reporting it would make the producer send batches of unknown outcome
@@ -321,7 +322,7 @@ impl StartedProduce {
         self,
         awaits_retry: &mut bool,
         out: &mut Writer,
-    ) -> Result<bool, Failure> {
+    ) -> Result<Option<bool>, Failure> {
         let mut topics = Vec::with_capacity(self.topics.len());
         for (name, partitions) in self.topics {
             let mut outcomes = Vec::with_capacity(partitions.len());
@@ -344,6 +345,8 @@ impl StartedProduce {
             }
             topics.push((name, outcomes));
         }
+        let mut outcomes = topics.iter().flat_map(|(_, outcomes)| outcomes);
+        let is_refusal = outcomes.any(|(_, of)| Code::of(of) == Code::NotLeaderOrFollower);
         let mut leaders = BTreeMap::new();
         out.structs(topics, |out, (name, outcomes)| {
             out.string(&name);
@@ -368,7 +371,7 @@ impl StartedProduce {
             let leaders = Vec::from_iter(leaders.into_values());
             out.first_tagged_field(|out| write_brokers(out, &leaders, 0));
         }
-        Ok(self.wants_response)
+        Ok(self.wants_response.then_some(is_refusal))
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::frames::{Closed, FrameWriter};
 use crate::api::StartedProduce;
@@ -15,6 +16,8 @@ use crate::wire::Writer;
 
 /// A connection is not read from while this many of its batches are unanswered.
 const UNANSWERED_MAX: usize = 256;
+/// The longest that a refusal waits for the responses to the requests behind it.
+const GATHER_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(super) enum Response {
     /// The body is written, and occupies this memory.
@@ -61,37 +64,67 @@ impl Responses {
 }
 
 /// Runs until the queue is closed and empty. Responses that are ready together share a write.
+///
+/// The refusals of a backlog leave together too. A client moves to the next leader at the first
+/// one, and would send its newer batches there ahead of those that it still waits for.
 pub(super) async fn send_all(
     mut queue: mpsc::UnboundedReceiver<Queued>,
     mut writer: FrameWriter,
     pauses: &ProcessPauses,
 ) -> Result<(), Closed> {
-    let mut awaits_retry = false;
-    while let Some((response, mut out, _turn)) = flush_before(&mut writer, queue.recv()).await? {
+    let (mut awaits_retry, mut gathers_until, mut probed_for) = (false, None, None);
+    while let Some((response, mut out, _turn)) =
+        flush_before(&mut writer, gathers_until, queue.recv()).await?
+    {
         match response {
-            Response::Ready(memory) => writer.send(out, &memory).await?,
-            Response::Probe => writer.begin_early(),
+            Response::Ready(memory) => {
+                gathers_until = None;
+                writer.send(out, &memory).await?;
+            }
+            Response::Probe => {
+                // A probe must leave at once, unless one has preceded the gathered responses.
+                gathers_until.take_if(|_| probed_for != pauses.settled_at());
+                writer.begin_early();
+            }
             Response::Produce(started) => {
-                if flush_before(&mut writer, started.finish(&mut awaits_retry, &mut out)).await?? {
-                    // The requests behind this one wait after a pause. An earlier refusal would
-                    // send the client's newer batches to the next leader, ahead of their retries.
-                    if let Some(at) = pauses.settled_at().filter(|at| Instant::now() < *at) {
-                        writer.begin_early();
-                        flush_before(&mut writer, sleep_until(at)).await?;
-                    }
-                    writer.push(out)?;
+                let has_backlog = started.throttle.has_delayed_others;
+                let finished = started.finish(&mut awaits_retry, &mut out);
+                let finished = flush_before(&mut writer, gathers_until, finished).await??;
+                let Some(is_refusal) = finished else { continue };
+                // The requests behind this one wait after a pause.
+                if let Some(at) = pauses.settled_at().filter(|at| Instant::now() < *at) {
+                    probed_for = Some(at);
+                    writer.begin_early();
+                    flush_before(&mut writer, None, sleep_until(at)).await?;
                 }
+                writer.push(out)?;
+                let now = Instant::now();
+                let begins = || is_refusal.then(|| now + GATHER_TIME_MAX);
+                // After a pause, more of the backlog may still be in the client's kernel.
+                let follows_pause =
+                    || pauses.settled_at().is_some_and(|at| now < at + GATHER_TIME_MAX);
+                gathers_until = gathers_until
+                    .or_else(begins)
+                    .filter(|_| has_backlog || !queue.is_empty() || follows_pause());
             }
         }
     }
     writer.flush(&Reservation::default()).await
 }
 
-/// Awaits `next`, but sends the buffered responses first if it is not ready.
-async fn flush_before<F: Future>(writer: &mut FrameWriter, next: F) -> Result<F::Output, Closed> {
+/// Awaits `next`, but sends the buffered responses first if it is not ready now, or by `deadline`.
+async fn flush_before<F: Future>(
+    writer: &mut FrameWriter,
+    deadline: Option<Instant>,
+    next: F,
+) -> Result<F::Output, Closed> {
     let mut next = pin!(next);
     if !writer.is_empty() {
-        if let Some(ready) = next.as_mut().now_or_never() {
+        let ready = match deadline.filter(|at| Instant::now() < *at) {
+            Some(at) => timeout_at(at, next.as_mut()).await.ok(),
+            None => next.as_mut().now_or_never(),
+        };
+        if let Some(ready) = ready {
             return Ok(ready);
         }
         writer.flush(&Reservation::default()).await?;

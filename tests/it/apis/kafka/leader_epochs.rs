@@ -123,3 +123,23 @@ fn every_broker_appends_a_batch_that_would_not_be_retried() {
     }
     assert_eq!(stored(&cluster).len(), 4);
 }
+
+#[test]
+fn refusals_wait_for_the_rest_of_a_backlog_after_a_pause() {
+    let (cluster, mut brokers) = start(3, &[]);
+    Kafka::connect(&brokers[0]).create_topic("t", 1);
+    assert_eq!(produce_at_leader(&brokers, &plain("first")), Ok(0));
+    let (paused, _) = leader(&brokers[0]);
+    let mut stale = Kafka::connect(&brokers.remove(paused));
+    assert_eq!(stale.offset_at("t", -1), Ok(1));
+
+    cluster.nodes[paused].stop_and_wait();
+    (0..100).for_each(|_| stale.send_produce(-1, "t", 0, &plain("old")));
+    assert_eq!(produce_at_leader(&brokers, &plain("new")), Ok(1));
+    std::thread::sleep(Duration::from_secs(1));
+    let woken = std::time::Instant::now();
+    cluster.nodes[paused].go_on();
+    assert_eq!(stale.produced(), NOT_LEADER);
+    assert!(woken.elapsed() > Duration::from_secs(1), "more requests could have been on their way");
+    (1..100).for_each(|_| assert_eq!(stale.produced(), NOT_LEADER));
+}
