@@ -179,6 +179,13 @@ impl Log {
             && free_bytes / 3 >= self.checkpointer.bytes().max(state_bytes as u64)
     }
 
+    /// How much a checkpoint may hold besides the state. Three copies exist at times, and they must
+    /// fit either the free space or the slack of the reserve.
+    pub fn checkpoint_growth_max(&self, free_bytes: u64) -> usize {
+        let slack = self.shared.options.segment_bytes / super::reserve::SLACK_PARTS / 2;
+        (free_bytes / 4).max(slack) as usize
+    }
+
     /// Says what must stay in the log, so that the segments before may be removed. In the present
     /// state, every record that is still kept is in the slot `keep_from` or a later one. For every
     /// other member, [`Log::covered`] is at least `covered_by_all`.

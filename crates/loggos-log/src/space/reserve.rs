@@ -26,7 +26,7 @@ use crate::shared::{Op, Shared};
 
 const RESERVE_FILES: [&str; 2] = ["reserve-0", "reserve-1"];
 /// Each file has this part of a segment beyond what a checkpoint needs.
-const SLACK_PARTS: u64 = 16;
+pub(super) const SLACK_PARTS: u64 = 16;
 /// The size of the checkpoint's index is estimated again after this part of a segment was appended.
 const ESTIMATE_PARTS: u64 = 64;
 

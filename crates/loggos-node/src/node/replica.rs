@@ -494,7 +494,15 @@ impl Node {
         let is_founded = !self.identity().is_blank();
         let accepted = if self.snapshots.has_state() { self.core.accepted() } else { Vec::new() };
         let fetch_from = self.kept_slots().fetch_from();
-        let own = OwnState { applier: &self.applier, accepted: &accepted, is_founded, fetch_from };
+        let free_bytes = self.snapshots.has_state().then(|| io.free_bytes().ok()).flatten();
+        let table_bytes_max = free_bytes.map(|free| self.log.checkpoint_growth_max(free));
+        let own = OwnState {
+            applier: &self.applier,
+            accepted: &accepted,
+            is_founded,
+            fetch_from,
+            table_bytes_max,
+        };
         self.snapshots.advance(now, source, own, &mut self.log, &mut self.peers);
     }
 

@@ -86,6 +86,8 @@ pub(crate) struct OwnState<'a> {
     pub is_founded: bool,
     /// Slots that the log lacks are fetched from here on.
     pub fetch_from: Slot,
+    /// How large a layout table may be for its checkpoints to fit the disk, if that is known.
+    pub table_bytes_max: Option<usize>,
 }
 
 /// A state that was received and verified.
@@ -468,6 +470,7 @@ impl Snapshots {
                 return log.make_way_for_snapshot();
             }
             state.layouts.merge(own.applier.layouts());
+            state.layouts.shrink_to(own.table_bytes_max.unwrap_or(usize::MAX));
             self.write(log);
         }
     }
