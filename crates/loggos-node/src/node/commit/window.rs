@@ -14,7 +14,7 @@ use loggos_base::{Instant, Slot};
 const LIMIT_MIN: usize = 64 * KIB;
 const LIMIT_INITIAL: usize = 256 * KIB;
 /// The queueing that the target allows while light traffic shares the group with bulk data.
-const QUEUEING_MIN: Duration = Duration::from_millis(3);
+const QUEUEING_MIN: Duration = Duration::from_millis(6);
 /// The same at other times. Larger writes are faster, and a writer only waits for its own backlog.
 const QUEUEING_MAX: Duration = Duration::from_millis(50);
 /// How long the queue stays short after the last light request.
@@ -144,7 +144,7 @@ impl CommitWindow {
         } else if is_used {
             self.limit += share(1.0 - took.div_duration_f64(target));
         }
-        if is_used && base > QUEUEING_MIN / 2 && self.probe_at <= now {
+        if is_used && base > QUEUEING_MIN / 4 && self.probe_at <= now {
             self.probe_at = now + PROBE_INTERVAL;
             self.draining_through = Some(self.proposed.back().map_or(slot, |last| last.slot));
             self.limit /= 16;
