@@ -33,7 +33,7 @@ pub(super) struct Leadership<V> {
     watermark_at: Option<Instant>,
     /// The greatest slot of an earlier ballot that was proposed again: nothing chosen by leaders
     /// before this one lies above.
-    recovered_through: Slot,
+    pub(super) recovered_through: Slot,
     /// Its last proposal ends the epoch; see `membership`.
     pub(super) is_ending: bool,
     /// By member index: the last heartbeat answered.

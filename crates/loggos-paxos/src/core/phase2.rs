@@ -49,6 +49,11 @@ impl<V: Value> Core<V> {
         self.role.leading().is_some_and(|leading| leading.can_propose(&self.replica))
     }
 
+    /// Whether it leads, and knows everything that earlier leaders may have chosen.
+    pub fn is_current_leader(&self) -> bool {
+        self.role.leading().is_some_and(|leading| self.chosen() >= leading.recovered_through)
+    }
+
     /// Whether a new value would only queue behind others that the accept quorum has no room for.
     pub fn has_unsent_proposals(&self) -> bool {
         self.role.leading().is_some_and(|Leadership { replication, .. }| {

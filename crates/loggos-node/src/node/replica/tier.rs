@@ -156,7 +156,8 @@ impl Node {
                 next_slot,
             };
             tiering.monitor.probe_if_due(now, at);
-            if runs_tiering {
+            // From an older state, the last leader's uploads would look like another cluster's.
+            if runs_tiering && self.core.is_current_leader() {
                 tiering.advance(io, at);
             }
         }

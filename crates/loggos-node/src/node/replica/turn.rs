@@ -156,11 +156,12 @@ impl Node {
     }
 
     fn upkeep_deadline(&self) -> Option<Instant> {
+        let is_tiering = self.runs_tiering() && self.core.is_current_leader();
         let proposal = || self.proposer.next_deadline(&self.log, self.machine());
         let deadlines = [
             self.may_propose().then(proposal).flatten(),
             self.leads().then(|| self.proposer.log_time_deadline()),
-            self.runs_tiering().then(|| self.proposer.tiering.next_deadline()).flatten(),
+            is_tiering.then(|| self.proposer.tiering.next_deadline()).flatten(),
             self.log.next_deadline(),
             self.peers.next_deadline(),
             self.founding.next_deadline(),
