@@ -15,7 +15,7 @@ use loggos_client::{Certificates, ClientOptions, Secret, Tls, TlsFiles};
 use super::settings::{number, test_module};
 
 /// They speak to sockets in plain text themselves, or start nodes in ways of their own.
-const ALWAYS_PLAIN: [&str; 20] = [
+const ALWAYS_PLAIN: [&str; 21] = [
     "admission",
     "bad_input",
     "bench",
@@ -26,6 +26,7 @@ const ALWAYS_PLAIN: [&str; 20] = [
     "identity",
     "keys",
     "logging",
+    "narrow_links",
     "outputs",
     "paused_gateways",
     "s2",

@@ -8,7 +8,7 @@ use super::settings::test_module;
 /// More clusters than this slow each other down too much on one disk.
 const TESTS_MAX: usize = 4;
 /// The tests in these modules assert how long something takes, so they run alone.
-const ALONE: [&str; 4] = ["leadership", "pauses", "silent_flows", "slow_disk"];
+const ALONE: [&str; 5] = ["leadership", "narrow_links", "pauses", "silent_flows", "slow_disk"];
 
 /// Held by the test that is next, so that tests which need every place are not overtaken.
 static QUEUE: Mutex<()> = Mutex::new(());
