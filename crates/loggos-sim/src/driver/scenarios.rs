@@ -226,7 +226,7 @@ fn await_full_disks(cluster: &mut Cluster, looks: u32) -> Scenario {
     };
     let plan = cluster.plan();
     if all_full || (looks == scenario::FULL_LOOKS_MAX && (0..plan.nodes).all(leads_or_is_full)) {
-        let elections = cluster.coverage().get(Branch::Elected);
+        let elections = elections_without_room(cluster);
         cluster.after(scenario::full_disks_watch(plan), SimEvent::Scenario);
         return Scenario::FullDisks { since: cluster.now(), elections };
     }
@@ -237,12 +237,17 @@ fn await_full_disks(cluster: &mut Cluster, looks: u32) -> Scenario {
     Scenario::FillingDisks { looks }
 }
 
+/// Compaction can give a member room while its disk stays full, and that member should then lead.
+fn elections_without_room(cluster: &Cluster) -> u64 {
+    cluster.coverage().get(Branch::Elected) - cluster.coverage().get(Branch::ElectedWithRoom)
+}
+
 fn check_full_disks(
     cluster: &mut Cluster,
     full_since: Time,
     elections: u64,
 ) -> Result<Scenario, Violation> {
-    let elected = cluster.coverage().get(Branch::Elected) - elections;
+    let elected = elections_without_room(cluster) - elections;
     if elected > 0 {
         let text = format!("{elected} leaders were elected while no disk had room");
         return Err(Violation::new(NAME, text));

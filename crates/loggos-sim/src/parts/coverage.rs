@@ -28,6 +28,7 @@ named! {
         FullWhileFounding = "disk without room while the cluster was being founded",
         Founded = "node learnt as what its cluster was founded",
         Elected = "leader elected",
+        ElectedWithRoom = "leader elected whose disk has room",
         SteppedDown = "leader stepped down",
         CandidateFailed = "campaign failed",
         PreVoteRefused = "pre-vote refused",

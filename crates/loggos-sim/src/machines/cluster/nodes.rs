@@ -396,6 +396,8 @@ impl Cluster {
                 [number, watermarks.promised.round, watermarks.chosen.0],
             );
             coverage.add(Branch::Elected, u64::from(role == Role::Leader));
+            let has_room = served.node().log().has_room();
+            coverage.add(Branch::ElectedWithRoom, u64::from(role == Role::Leader && has_room));
             coverage.add(Branch::SteppedDown, u64::from(before == Role::Leader));
             let has_failed = before == Role::Candidate && role != Role::Leader;
             coverage.add(Branch::CandidateFailed, u64::from(has_failed));
