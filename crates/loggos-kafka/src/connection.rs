@@ -145,6 +145,7 @@ impl Connection {
             timeout(IDLE_TIME_MAX, self.reader.wait_for_frame())
                 .await
                 .or(Err(Closed::Disconnected))??;
+            self.backlog.on_request(|| self.responses.holds_refusals());
             let received_at = *self.backlog.received_at.get_or_insert_with(Instant::now);
             let frame = self.reader.next(&self.caller.account.budgets.requests);
             let (frame, memory) =
@@ -231,7 +232,7 @@ impl Connection {
 
     fn forget_drained_backlog(&mut self) {
         if !self.reader.has_more() {
-            self.backlog = Backlog::default();
+            self.backlog.on_drained();
         }
     }
 

@@ -15,18 +15,34 @@ const SOCKET_BYTES_MAX: usize = 16 << 20;
 /// How long the traffic of other partitions may keep a refused one from being accepted again.
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// It is reset whenever no request is waiting.
+/// It is reset once no request is waiting, and the client can know of all refusals.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     /// The arrival of a request that was slow, or too old for its epoch. The next one inherits it.
     pub received_at: Option<Instant>,
     pub refused: RefusedPartitions,
     refused_since: Option<Instant>,
+    /// No request was waiting behind the last one.
+    was_drained: bool,
     /// When a quota began to hold the requests back, and how many bytes have been served since.
     throttled: Option<(Instant, usize)>,
 }
 
 impl Backlog {
+    pub(super) fn on_drained(&mut self) {
+        (self.received_at, self.throttled, self.was_drained) = (None, None, true);
+    }
+
+    /// A request has arrived. While refusals are held back, it cannot be the retry of one.
+    pub(super) fn on_request(&mut self, holds_refusals: impl FnOnce() -> bool) {
+        if std::mem::take(&mut self.was_drained)
+            && self.refused_since.is_some()
+            && !holds_refusals()
+        {
+            *self = Backlog::default();
+        }
+    }
+
     /// Records a Produce of `bytes` that has been started. `is_throttled` says that a quota holds
     /// it back while the socket is full, so that the age of the requests behind it is unknown.
     pub(super) fn on_produce(&mut self, now: Instant, bytes: usize, is_throttled: bool) {
@@ -65,6 +81,18 @@ mod tests {
             backlog.on_produce(now, bytes, is_throttled);
             backlog.check(now, TIMEOUT).is_err()
         })
+    }
+
+    #[test]
+    fn a_partition_stays_refused_until_its_client_can_know() {
+        let mut backlog =
+            Backlog { refused: [("orders".to_owned(), [0].into())].into(), ..Backlog::default() };
+        for holds_refusals in [true, false] {
+            backlog.on_produce(Instant::now(), 100, false);
+            backlog.on_drained();
+            backlog.on_request(|| holds_refusals);
+            assert_eq!(backlog.refused.is_empty(), !holds_refusals);
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::frames::{Closed, FrameWriter};
@@ -33,12 +33,26 @@ type Queued = (Response, Writer, OwnedSemaphorePermit);
 pub(super) struct Responses {
     queue: mpsc::UnboundedSender<Queued>,
     room: Arc<Semaphore>,
+    held_until: watch::Receiver<Option<Instant>>,
+}
+
+/// The other end of [`Responses`].
+pub(super) struct Outbox {
+    queue: mpsc::UnboundedReceiver<Queued>,
+    held_until: watch::Sender<Option<Instant>>,
 }
 
 impl Responses {
-    pub(super) fn new() -> (Responses, mpsc::UnboundedReceiver<Queued>) {
-        let (queue, receiver) = mpsc::unbounded_channel();
-        (Responses { queue, room: Arc::new(Semaphore::new(UNANSWERED_MAX)) }, receiver)
+    pub(super) fn new() -> (Responses, Outbox) {
+        let ((queue, receiver), (holder, held_until)) =
+            (mpsc::unbounded_channel(), watch::channel(None));
+        let room = Arc::new(Semaphore::new(UNANSWERED_MAX));
+        (Responses { queue, room, held_until }, Outbox { queue: receiver, held_until: holder })
+    }
+
+    /// Whether refusals are being gathered, so that the client cannot know of them yet.
+    pub(super) fn holds_refusals(&self) -> bool {
+        self.held_until.borrow().is_some_and(|until| Instant::now() < until)
     }
 
     /// Waits until there is room for a request with this many batches.
@@ -68,17 +82,21 @@ impl Responses {
 /// The refusals of a backlog leave together too. A client moves to the next leader at the first
 /// one, and would send its newer batches there ahead of those that it still waits for.
 pub(super) async fn send_all(
-    mut queue: mpsc::UnboundedReceiver<Queued>,
+    Outbox { mut queue, held_until }: Outbox,
     mut writer: FrameWriter,
     pauses: &ProcessPauses,
 ) -> Result<(), Closed> {
     let (mut awaits_retry, mut gathers_until, mut probed_for) = (false, None, None);
+    // The pause after which a refusal has left. Holding later ones would only delay their retries.
+    let mut released_for = None;
     while let Some((response, mut out, _turn)) =
         flush_before(&mut writer, gathers_until, queue.recv()).await?
     {
         match response {
             Response::Ready(memory) => {
-                gathers_until = None;
+                if gathers_until.take().is_some() {
+                    released_for = pauses.settled_at();
+                }
                 writer.send(out, &memory).await?;
             }
             Response::Probe => {
@@ -101,13 +119,17 @@ pub(super) async fn send_all(
                 let now = Instant::now();
                 let begins = || is_refusal.then(|| now + GATHER_TIME_MAX);
                 // After a pause, more of the backlog may still be in the client's kernel.
-                let follows_pause =
-                    || pauses.settled_at().is_some_and(|at| now < at + GATHER_TIME_MAX);
+                let follows_pause = || {
+                    pauses
+                        .settled_at()
+                        .is_some_and(|at| now < at + GATHER_TIME_MAX && released_for != Some(at))
+                };
                 gathers_until = gathers_until
                     .or_else(begins)
                     .filter(|_| has_backlog || !queue.is_empty() || follows_pause());
             }
         }
+        held_until.send_if_modified(|held| std::mem::replace(held, gathers_until) != gathers_until);
     }
     writer.flush(&Reservation::default()).await
 }
