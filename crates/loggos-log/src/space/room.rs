@@ -214,6 +214,11 @@ impl Log {
         segment <= last && offset + size as u64 <= self.shared.writable_end(segment)
     }
 
+    /// The size of the empty segments, which the file system does not count as free.
+    pub fn spare_bytes(&self) -> u64 {
+        self.whole_spares() * self.shared.options.segment_bytes
+    }
+
     /// How many segments after the active one have all their disk space.
     fn whole_spares(&self) -> u64 {
         let last = self.allocator.last_secured_segment() - u64::from(self.shared.hole.is_some());

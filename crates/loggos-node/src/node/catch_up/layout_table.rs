@@ -35,7 +35,7 @@ use loggos_protocol::FieldWriter;
 
 /// The most bytes of rows in a table: about 300,000 slots of one log, or 250 that each have records
 /// of 4,000 logs. It covers what a replica that is behind may have accepted: 32 MiB of values,
-/// whose layouts take less than half of that.
+/// whose layouts take less than half of that. On a full disk, a replica keeps fewer rows.
 pub(crate) const TABLE_BYTES_MAX: usize = 16 * MIB;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgT1");

@@ -470,7 +470,9 @@ impl Snapshots {
                 return log.make_way_for_snapshot();
             }
             state.layouts.merge(own.applier.layouts());
-            state.layouts.shrink_to(own.table_bytes_max.unwrap_or(usize::MAX));
+            if state.layouts.shrink_to(own.table_bytes_max.unwrap_or(usize::MAX)) {
+                tracing::warn!("the disk has room for only a part of the snapshot's layout table");
+            }
             self.write(log);
         }
     }
