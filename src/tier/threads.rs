@@ -16,7 +16,7 @@ use loggos_io::tier::{JobId, TierError, TierErrorKind, TierJob, TierPort, TierRe
 use loggos_protocol::tier::TierCounters;
 use loggos_sys::shared::Waker;
 use loggos_tier::{TierLimits, Worker};
-use rustix::process::getpid;
+use rustix::process::{getpid, nice};
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{LocalSet, spawn_local};
@@ -25,6 +25,8 @@ use super::Host;
 
 /// The most threads of each worker for calls to a shared directory.
 const BLOCKING_THREADS_MAX: usize = 16;
+/// On a busy core, uploads yield to commits but still get a quarter of the time.
+const UPLOAD_NICENESS: i32 = 5;
 
 type NewWorker = (TierLimits, UnboundedReceiver<TierJob>, Outlet);
 
@@ -121,6 +123,10 @@ fn start_thread(is_upkeep: bool) -> io::Result<UnboundedSender<NewWorker>> {
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         // It has inherited the core of a pinned thread. A failure only costs speed.
         _ = sched_getaffinity(Some(getpid())).and_then(|cores| sched_setaffinity(None, &cores));
+        if is_upkeep {
+            // On Linux, this applies to the calling thread alone.
+            _ = nice(UPLOAD_NICENESS);
+        }
         LocalSet::new().block_on(&runtime, async {
             while let Some((limits, jobs, outlet)) = workers.recv().await {
                 spawn_local(work(Worker::new(Rc::new(Host), limits), jobs, is_upkeep, outlet));

@@ -22,6 +22,7 @@ mod sessions;
 mod small_logs;
 mod snapshots;
 mod space;
+mod spanning_runs;
 mod stored_data;
 pub(crate) mod tier;
 mod trims;

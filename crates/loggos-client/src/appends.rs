@@ -493,23 +493,13 @@ impl<T> AppendQueue<T> {
         self.entries.iter().find_map(|entry| entry.tag.as_ref())
     }
 
+    /// That append, and its request if no try can have had an effect. Otherwise a retry must carry
+    /// the same records, because it may be answered with the result of an earlier try.
     #[cfg(feature = "tokio")]
-    pub(crate) fn oldest_mut(&mut self) -> Option<&mut T> {
-        self.entries.iter_mut().find_map(|entry| entry.tag.as_mut())
-    }
-
-    /// Removes the first `records` of that append, which take `bytes`, and returns whether it did.
-    /// While an earlier try may have an effect, a retry must carry the same records: it may be
-    /// answered with the result of that try.
-    #[cfg(feature = "tokio")]
-    pub(crate) fn withdraw_from_oldest(&mut self, records: u32, bytes: usize) -> bool {
-        let oldest = self.entries.iter_mut().find(|entry| entry.tag.is_some());
-        let Some(entry) = oldest.filter(|entry| entry.open_tries == 0) else { return false };
-        if entry.void.is_none() {
-            entry.ask.records -= records;
-            entry.ask.block = entry.ask.block.slice(bytes..);
-        }
-        true
+    pub(crate) fn oldest_mut(&mut self) -> Option<(&mut T, Option<&mut AppendRequest>)> {
+        self.entries.iter_mut().find_map(|entry| {
+            Some((entry.tag.as_mut()?, (entry.open_tries == 0).then_some(&mut entry.ask)))
+        })
     }
 
     /// Abandons the oldest append whose caller is still waiting. Returns its tag, and `true` if it

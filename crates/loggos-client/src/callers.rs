@@ -8,12 +8,14 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use loggos_protocol::Position;
+use loggos_protocol::spanning::{self, Part};
+use loggos_protocol::{ErrorCode, FenceToken, LogId, Position};
 
 use crate::appends::{AppendQueue, AppendRequest};
 use crate::block_headers::BlockHeaders;
 use crate::error::{AppendError, ProduceError};
-use crate::runs::{AppendShape, Run, RunPlanner};
+use crate::lanes::Mark;
+use crate::runs::{AppendShape, Run, RunOffset, RunPlanner, SpanningRun};
 
 /// The position of an append's first record, or why it has none.
 pub(crate) type AppendResult = Result<Position, ProduceError>;
@@ -51,10 +53,16 @@ pub(crate) struct Job {
     pub(crate) ask: AppendRequest,
     pub(crate) headers: BlockHeaders,
     pub(crate) deadline: Instant,
+    pub(crate) mark: Mark,
     pub(crate) reply: oneshot::Sender<AppendResult>,
 }
 
 impl Job {
+    /// Whether its conditions would let it join a run that spans logs.
+    pub(crate) fn is_unconditional(&self) -> bool {
+        self.headers == BlockHeaders::NONE && self.ask.fence.is_none() && self.ask.if_tail.is_none()
+    }
+
     fn shape(&self) -> AppendShape {
         let AppendRequest { log, if_tail, fence, records, ref block } = self.ask;
         // A producer's batch has a condition of its own. Like an empty append, it joins no run.
@@ -65,56 +73,115 @@ impl Job {
 
 #[derive(Debug)]
 struct Caller {
+    place: RunOffset,
     records: u32,
     bytes: usize,
     deadline: Instant,
     reply: oneshot::Sender<AppendResult>,
 }
 
-/// The callers that wait for one run, in the order of their records. There is at least one.
+/// What the success of a run would tell about the record sizes that its logs accept.
+#[derive(Debug)]
+enum Lesson {
+    None,
+    Run(Run),
+    Parts(Vec<(usize, LogId, usize)>),
+}
+
+/// When a run was queued, and its place among the bytes and parts of all queued runs.
+#[derive(Debug)]
+pub(crate) struct Queued {
+    pub(crate) at: Instant,
+    pub(crate) bytes: Range<u64>,
+    pub(crate) parts_before: u64,
+}
+
+/// The callers that wait for one run, in the order of their calls. There is at least one.
 #[derive(Debug)]
 pub(crate) struct Callers {
-    run: Run,
     waiting: VecDeque<Caller>,
-    /// The records at the front of the run whose callers have timed out.
-    abandoned_records: u32,
-    abandoned_bytes: usize,
-    /// When the run was queued, and its place among the bytes of all queued runs.
-    pub(crate) queued: Option<(Instant, Range<u64>)>,
+    lesson: Lesson,
+    /// 0 unless the run spans logs.
+    pub(crate) parts: usize,
+    /// That of the last append.
+    pub(crate) mark: Mark,
+    pub(crate) queued: Option<Queued>,
 }
 
 impl Callers {
-    /// Takes the longest possible run from the front of `backlog`.
+    /// Takes the longest possible run from the front of `backlog`. It may span logs if the caller
+    /// lends the memory for `spanning`.
     pub(crate) fn take_run(
         backlog: &mut VecDeque<Job>,
         planner: &RunPlanner,
+        spanning: Option<&mut SpanningRun>,
     ) -> Option<(Callers, AppendRequest)> {
         let mut run = planner.begin(backlog.front()?.shape());
-        let guard = backlog[0].headers.guard;
+        let (guard, mut request) = (backlog[0].headers.guard, backlog[0].ask.clone());
         let joins = |job: &&Job| job.headers.guard == guard && run.try_add(job.shape());
         let count = 1 + backlog.iter().skip(1).take_while(joins).count();
-        let mut request = backlog[0].ask.clone();
+        let changes_log = backlog.get(count).is_some_and(|next| next.ask.log != request.log);
+        if let Some(spanning) = spanning.filter(|_| changes_log) {
+            spanning.clear();
+            let plain = backlog.iter().take_while(|job| job.headers == BlockHeaders::NONE);
+            let places =
+                Vec::from_iter(plain.map_while(|job| spanning.try_add(planner, job.shape())));
+            if places.len() > count {
+                let blocks = backlog.iter().map(|job| &job.ask.block[..]);
+                request.block = spanning.encode(places.iter().copied().zip(blocks)).into();
+                let callers = Callers::of(
+                    backlog.drain(..places.len()).zip(places),
+                    Lesson::Parts(spanning.size_tests()),
+                );
+                request.records = callers.records();
+                return Some((Callers { parts: spanning.parts(), ..callers }, request));
+            }
+        }
         if count > 1 {
             let mut block = Vec::with_capacity(run.bytes());
             backlog.range(..count).for_each(|job| block.extend_from_slice(&job.ask.block));
             request.block = block.into();
-            request.records = backlog.range(..count).map(|job| job.ask.records).sum();
         }
-        let caller = |Job { ask, deadline, reply, .. }| Caller {
-            records: ask.records,
-            bytes: ask.block.len(),
-            deadline,
-            reply,
-        };
-        let waiting = backlog.drain(..count).map(caller).collect();
-        Some((
-            Callers { run, waiting, abandoned_records: 0, abandoned_bytes: 0, queued: None },
-            request,
-        ))
+        let jobs = backlog.drain(..count).map(|job| (job, RunOffset::default()));
+        let mut callers = Callers::of(jobs, Lesson::Run(run));
+        callers.place_in_order();
+        request.records = callers.records();
+        Some((callers, request))
     }
 
-    pub(crate) fn run(&self) -> &Run {
-        &self.run
+    fn of(jobs: impl Iterator<Item = (Job, RunOffset)>, lesson: Lesson) -> Callers {
+        let mut last = 0;
+        let waiting =
+            VecDeque::from_iter(jobs.map(|(Job { ask, deadline, reply, mark, .. }, place)| {
+                last = mark;
+                Caller { place, records: ask.records, bytes: ask.block.len(), deadline, reply }
+            }));
+        Callers { waiting, lesson, parts: 0, mark: last, queued: None }
+    }
+
+    fn records(&self) -> u32 {
+        self.waiting.iter().map(|caller| caller.records).sum()
+    }
+
+    fn place_in_order(&mut self) {
+        let mut next = RunOffset::default();
+        for caller in &mut self.waiting {
+            caller.place = next;
+            next.records_before += caller.records;
+            next.bytes_before += caller.bytes;
+        }
+    }
+
+    /// The run has succeeded, with these `results` if it spans logs.
+    pub(crate) fn teach(&self, planner: &mut RunPlanner, results: &[u8]) {
+        match &self.lesson {
+            Lesson::None => {}
+            Lesson::Run(run) => planner.on_appended(run),
+            Lesson::Parts(tests) => tests
+                .iter()
+                .filter(|(part, ..)| spanning::result_of(results, *part).is_ok())
+                .for_each(|(_, log, bytes)| planner.learn(*log, *bytes)),
+        }
     }
 
     /// When the first of them times out.
@@ -125,63 +192,90 @@ impl Callers {
     /// Returns whether any caller still waits. If so, and the run's `request` may be changed, the
     /// records of the other callers are removed from it.
     pub(crate) fn withdraw_cancelled(&mut self, request: Option<&mut AppendRequest>) -> bool {
-        // Another thread may cancel a call at any time, so each one is looked at only once.
-        let waits = Vec::from_iter(self.waiting.iter().map(|caller| !caller.reply.is_closed()));
-        let is_wanted = waits.contains(&true);
-        if let Some(request) = request.filter(|_| is_wanted && waits.contains(&false)) {
-            let (mut rest, mut block) = (request.block.slice(self.abandoned_bytes..), Vec::new());
-            for (caller, waits) in std::mem::take(&mut self.waiting).into_iter().zip(waits) {
-                let records = rest.split_to(caller.bytes);
-                if waits {
-                    block.extend_from_slice(&records);
-                    self.waiting.push_back(caller);
-                }
-            }
-            request.block = block.into();
-            request.records = self.waiting.iter().map(|caller| caller.records).sum();
-            (self.abandoned_records, self.abandoned_bytes) = (0, 0);
+        let Some(request) = request else {
+            return self.waiting.iter().any(|caller| !caller.reply.is_closed());
+        };
+        let before = self.waiting.len();
+        self.waiting.retain(|caller| !caller.reply.is_closed());
+        if (1..before).contains(&self.waiting.len()) {
+            self.rebuild(request);
         }
-        is_wanted
+        !self.waiting.is_empty()
     }
 
-    /// Gives every caller its part of the run's result.
-    pub(crate) fn finish(self, result: &AppendResult) {
-        let mut offset = u64::from(self.abandoned_records);
-        for caller in self.waiting {
+    /// Leaves only the records of the waiting callers in `request`, unless it has become a void.
+    fn rebuild(&mut self, request: &mut AppendRequest) {
+        if request.block.is_empty() {
+            return;
+        }
+        let range =
+            |caller: &Caller| caller.place.bytes_before..caller.place.bytes_before + caller.bytes;
+        let block = if self.parts == 0 {
+            let blocks = Vec::from_iter(self.waiting.iter().map(|of| &request.block[range(of)]));
+            self.place_in_order();
+            blocks.concat()
+        } else {
+            let parts = Vec::from_iter(Part::all(&request.block[spanning::HEADER_SIZE..]));
+            let mut run = SpanningRun::emptied(&parts);
+            let appends = Vec::from_iter(self.waiting.iter_mut().map(|caller| {
+                let block = &parts[usize::from(caller.place.part)].block[range(caller)];
+                caller.place = run.add_to(caller.place.part, caller.records, caller.bytes);
+                (caller.place, block)
+            }));
+            // A part that has become empty succeeds whatever its records were.
+            self.lesson = Lesson::None;
+            run.encode(appends)
+        };
+        (request.block, request.records) = (block.into(), self.records());
+    }
+
+    /// Gives every caller its share of the run's `result`, or of the `results` of its parts.
+    pub(crate) fn finish(self, result: &AppendResult, results: &[u8]) {
+        for Caller { place, reply, .. } in self.waiting {
+            let result = match result {
+                Ok(_) if self.parts > 0 => spanning::result_of(results, place.part.into())
+                    .map_err(|of| part_error(of).into()),
+                result => result.clone(),
+            };
             // The caller may have dropped its call.
-            let _ = caller.reply.send(result.clone().map(|first| first.plus(offset)));
-            offset += u64::from(caller.records);
+            let _ = reply.send(result.map(|first| first.plus(place.records_before.into())));
         }
     }
 }
 
-/// Fails the oldest append in `queue`, while the others in its run keep waiting. `error` is told
-/// whether the append certainly had no effect.
+fn part_error((code, detail): (ErrorCode, u64)) -> AppendError {
+    let text = match code {
+        ErrorCode::Fenced => return AppendError::Fenced { token: FenceToken(detail) },
+        ErrorCode::NoSuchLog => "there is no such log".to_owned(),
+        ErrorCode::Denied => "the token does not permit that on this log".to_owned(),
+        ErrorCode::TooLarge => format!("the log takes records of at most {detail} bytes"),
+        _ => return AppendError::OutcomeUnknown { why: "its run has no result for it".to_owned() },
+    };
+    AppendError::Rejected { code, text }
+}
+
+/// Fails the oldest append in `queue`, and those of its run that time out by `until`. The others
+/// keep waiting. `error` is told whether the appends certainly had no effect.
 pub(crate) fn fail_oldest(
     queue: &mut AppendQueue<Callers>,
+    until: Option<Instant>,
     error: impl FnOnce(bool) -> AppendError,
 ) {
-    let Some(callers) = queue.oldest_mut() else { return };
-    let caller = callers.waiting.pop_front().expect("a run has a caller");
-    let had_no_effect = if callers.waiting.is_empty() {
-        queue.give_up_oldest().is_some_and(|(_, had_no_effect)| had_no_effect)
-    } else {
-        let records = callers.abandoned_records + caller.records;
-        let bytes = callers.abandoned_bytes + caller.bytes;
-        let is_withdrawn = queue.withdraw_from_oldest(records, bytes);
-        let callers = queue.oldest_mut().expect("the others still wait");
-        (callers.abandoned_records, callers.abandoned_bytes) =
-            if is_withdrawn { (0, 0) } else { (records, bytes) };
-        is_withdrawn
-    };
-    let _ = caller.reply.send(Err(error(had_no_effect).into()));
+    let Some((callers, request)) = queue.oldest_mut() else { return };
+    let late = callers.waiting.iter().take_while(|caller| Some(caller.deadline) <= until).count();
+    let failed = Vec::from_iter(callers.waiting.drain(..late.max(1)));
+    let error = ProduceError::from(error(request.is_some()));
+    if callers.waiting.is_empty() {
+        queue.give_up_oldest();
+    } else if let Some(request) = request {
+        callers.rebuild(request);
+    }
+    failed.into_iter().for_each(|caller| _ = caller.reply.send(Err(error.clone())));
 }
 
 #[cfg(test)]
 mod tests {
-    use loggos_protocol::{
-        ErrorCode, Limits, LogId, Sequence, SessionConfig, SessionId, push_record,
-    };
+    use loggos_protocol::{Limits, Sequence, SessionConfig, SessionId, push_record};
 
     use super::*;
     use crate::appends::{AppendReply, ToSend, Verdict};
@@ -195,19 +289,45 @@ mod tests {
         block
     }
 
+    /// Merges appends, each given by its log and its records.
+    fn merged(appends: &[(u32, &str)]) -> (Callers, AppendRequest, Answers) {
+        let job = |(log, letters): &(u32, &str)| {
+            let (reply, answer) = oneshot::channel();
+            let (log, records, block) = (LogId(*log), letters.len() as u32, block(letters).into());
+            let ask = AppendRequest { log, if_tail: None, fence: None, records, block };
+            (
+                Job { ask, headers: BlockHeaders::NONE, deadline: Instant::now(), mark: 0, reply },
+                answer,
+            )
+        };
+        let (mut backlog, answers) = appends.iter().map(job).unzip();
+        let (mut planner, spanning) = (RunPlanner::default(), &mut SpanningRun::default());
+        planner.set_limits(&Limits::default());
+        let (callers, request) = Callers::take_run(&mut backlog, &planner, Some(spanning)).unwrap();
+        (callers, request, answers)
+    }
+
+    #[test]
+    fn spanning_run_drops_cancelled_records_and_answers_by_part() {
+        let (mut callers, mut request, mut answers) =
+            merged(&[(1, "a"), (2, "b"), (1, "cd"), (3, "e"), (1, "f")]);
+        answers.drain(..2);
+        assert!(callers.withdraw_cancelled(Some(&mut request)));
+        let parts = Part::all(&request.block[spanning::HEADER_SIZE..]);
+        let parts = Vec::from_iter(parts.map(|part| (part.log.0, part.block.to_vec())));
+        assert_eq!(parts, [(1, block("cdf")), (2, block("")), (3, block("e"))]);
+        let mut results = Vec::new();
+        for result in [Ok(Position(10)), Ok(Position(20)), Err((ErrorCode::NoSuchLog, 0))] {
+            spanning::push_result(&mut results, result);
+        }
+        callers.finish(&Ok(Position(0)), &results);
+        assert_eq!(positions(answers), [Some(10), None, Some(12)]);
+    }
+
     /// A queue that has sent the appends "ab", "c" and "de" as one run.
     fn sent_run() -> (AppendQueue<Callers>, Answers) {
-        let job = |letters: &str| {
-            let (reply, answer) = oneshot::channel();
-            let (records, block) = (letters.len() as u32, block(letters).into());
-            let ask = AppendRequest { log: LogId(0), if_tail: None, fence: None, records, block };
-            (Job { ask, headers: BlockHeaders::NONE, deadline: Instant::now(), reply }, answer)
-        };
-        let (mut backlog, answers) = ["ab", "c", "de"].into_iter().map(job).unzip();
-        let mut planner = RunPlanner::default();
-        planner.set_limits(&Limits::default());
+        let (callers, request, answers) = merged(&[(0, "ab"), (0, "c"), (0, "de")]);
         let mut queue = AppendQueue::new(SessionConfig { timeout_ms: 1000, window: 4, nonce: 0 });
-        let (callers, request) = Callers::take_run(&mut backlog, &planner).unwrap();
         queue.push(callers, request);
         queue.next_to_send();
         queue.on_session(Some(SessionId(1)));
@@ -226,13 +346,13 @@ mod tests {
 
     fn answer(queue: &mut AppendQueue<Callers>, reply: AppendReply<'_>) {
         match queue.on_answer(SessionId(1), Sequence(1), reply) {
-            Verdict::Done { tag, result } => tag.unwrap().finish(&result.map_err(Into::into)),
+            Verdict::Done { tag, result } => tag.unwrap().finish(&result.map_err(Into::into), &[]),
             _ => queue.rewind(),
         }
     }
 
     fn time_out(queue: &mut AppendQueue<Callers>, expect_no_effect: bool) {
-        fail_oldest(queue, |had_no_effect| {
+        fail_oldest(queue, None, |had_no_effect| {
             assert_eq!(had_no_effect, expect_no_effect);
             AppendError::OutcomeUnknown { why: String::new() }
         });

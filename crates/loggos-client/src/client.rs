@@ -1,7 +1,9 @@
 //! The public interface of the async client.
 
+mod group_end;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,10 +12,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use loggos_protocol::{
-    APPEND_RECORDS_MAX, ClusterDigest, ClusterId, Compression, ErrorCode, FenceGuard, FenceToken,
-    GROUPS_MAX, GroupId, LARGE_APPEND_BYTES_MAX, LogConfig, LogId, LogStatus, NodeId, NodeStatus,
-    Position, ProducerBatch, RECORD_BYTES_MAX, ReadLevel, Retention, SessionConfig,
-    push_record_parts,
+    APPEND_RECORDS_MAX, ClusterId, Compression, ErrorCode, FenceGuard, FenceToken, GROUPS_MAX,
+    GroupId, LARGE_APPEND_BYTES_MAX, LogConfig, LogId, LogStatus, NodeId, NodeStatus, Position,
+    ProducerBatch, RECORD_BYTES_MAX, ReadLevel, Retention, push_record_parts,
 };
 
 use crate::addresses::AddressBook;
@@ -22,11 +23,10 @@ use crate::block_headers::BlockHeaders;
 use crate::callers::{Job, QueuedAppend};
 use crate::connection::{ReadRequest, SubmitError, block_size};
 use crate::detour::{has_time_to_retry, set_clears_cache};
-use crate::driver::{Driver, SESSION_CLOSE_MAX};
+use crate::driver::SESSION_CLOSE_MAX;
 use crate::error::{AppendError, ClientError, ProduceError, ReadError};
 use crate::find_time::find_time;
 use crate::follower::Follower;
-use crate::inbox;
 use crate::link::{Backoff, Link};
 use crate::member_status::{ask_status, member_status};
 use crate::new_record::AsRecord;
@@ -34,11 +34,7 @@ use crate::options::{AppendOptions, ClientOptions, ReadOptions};
 use crate::records::RecordBatch;
 use crate::sequences::Shared;
 use crate::session::{NoAnswer, Operation, Reply, Session};
-use crate::sessionless::SessionlessDriver;
-use crate::transport::Destination;
-
-/// Appends handed to the driver and not yet numbered; more wait.
-const JOBS_MAX: usize = 1024;
+use group_end::GroupEnd;
 
 /// The positions assigned to appended records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,23 +61,7 @@ struct Inner {
     keys: Shared,
     compression: watch::Sender<Compression>,
     withdraws_cancelled: Arc<AtomicBool>,
-}
-
-/// What leads to one group: a connection, and a session for its appends.
-#[derive(Debug)]
-struct GroupEnd {
-    link: Arc<Link>,
-    /// The driver, which is started by the first append.
-    driver: OnceLock<DriverEnd>,
-    /// The same for appends without a session.
-    sessionless: Mutex<Option<Arc<inbox::Sender<Job>>>>,
-}
-
-/// The way to a driver, and what tells that it has ended.
-#[derive(Debug)]
-struct DriverEnd {
-    jobs: inbox::Sender<Job>,
-    task: JoinHandle<()>,
+    orders_by_log: AtomicBool,
 }
 
 impl Inner {
@@ -90,15 +70,7 @@ impl Inner {
     }
 
     fn group(&self, group: GroupId) -> &GroupEnd {
-        self.groups[usize::from(group.0)].get_or_init(|| {
-            let (addresses, options) = (self.addresses.clone(), self.options.clone());
-            let cluster = options.cluster.as_deref().map(ClusterDigest::of_name);
-            let (transport, token) = (options.transport.clone(), options.token.clone());
-            let compression = self.compression.subscribe();
-            let destination = Destination { transport, cluster, group, token, compression };
-            let link = Arc::new(Link::new(addresses, options, destination, self.seed()));
-            GroupEnd { link, driver: OnceLock::new(), sessionless: Mutex::default() }
-        })
+        self.groups[usize::from(group.0)].get_or_init(|| GroupEnd::new(self, group))
     }
 }
 
@@ -163,6 +135,7 @@ impl Client {
             keys: Shared::new(nonce),
             compression: watch::Sender::default(),
             withdraws_cancelled: Arc::default(),
+            orders_by_log: AtomicBool::new(false),
         };
         let client = Client { inner: Arc::new(inner), log: LogId(0) };
         client.group_count().await?;
@@ -177,9 +150,9 @@ impl Client {
         let Some(inner) = Arc::into_inner(self.inner) else { return };
         let deadline = Instant::now() + SESSION_CLOSE_MAX;
         let groups = inner.groups.into_iter().filter_map(OnceLock::into_inner);
-        let drivers = groups.filter_map(|end| end.driver.into_inner());
+
         // All of them are told first, by the senders' end; then each is waited for.
-        let tasks: Vec<JoinHandle<()>> = drivers.map(|DriverEnd { task, .. }| task).collect();
+        let tasks: Vec<JoinHandle<()>> = groups.flat_map(GroupEnd::into_tasks).collect();
         for task in tasks {
             let _ = timeout_at(deadline, task).await;
         }
@@ -377,7 +350,7 @@ impl Client {
         }
         let AppendOptions { if_tail, fence } = options;
         let ask = AppendRequest { log: self.log, if_tail, fence, records, block };
-        self.queue(self.driver(), ask, headers).await
+        self.queue(true, ask, headers).await
     }
 
     /// Makes this client and all its handles stop sending and retrying an append once its future or
@@ -386,6 +359,13 @@ impl Client {
     /// its way, or share a request with appends that must be retried.
     pub fn withdraw_cancelled_appends(&self) {
         self.inner.withdraws_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// Gives up the order between different logs, for this client and its clones. Small appends to
+    /// a quiet log can then pass bulk data for other logs, on a second connection to the group.
+    /// This suits a client that serves independent writers. Call it before the first append.
+    pub fn order_appends_by_log(&self) {
+        self.inner.orders_by_log.store(true, Ordering::Relaxed);
     }
 
     /// Raises the cluster's feature level to [`ProducerBatch::FEATURE_LEVEL`] if it is lower, which
@@ -425,49 +405,23 @@ impl Client {
     }
 
     async fn submit(&self, ask: AppendRequest) -> Result<Position, AppendError> {
-        let jobs = if self.inner.options.exactly_once {
-            self.driver()
-        } else {
-            &*self.sessionless_driver()
-        };
-        self.queue(jobs, ask, BlockHeaders::NONE).await.await.map_err(|error| match error {
+        let has_session = self.inner.options.exactly_once;
+        self.queue(has_session, ask, BlockHeaders::NONE).await.await.map_err(|error| match error {
             ProduceError::Append(error) => error,
             other => AppendError::Rejected { code: ErrorCode::BadRequest, text: other.to_string() },
         })
     }
 
-    fn driver(&self) -> &inbox::Sender<Job> {
-        let start = || {
-            let (link, (jobs, receiver)) = (self.link().clone(), inbox::channel(JOBS_MAX));
-            let config = SessionConfig { nonce: self.inner.nonce, ..link.options.session_config() };
-            let withdraws = self.inner.withdraws_cancelled.clone();
-            let driver = Driver::new(link, receiver, config, self.inner.seed(), withdraws);
-            DriverEnd { jobs, task: tokio::spawn(driver.run()) }
-        };
-        &self.end().driver.get_or_init(start).jobs
-    }
-
-    /// Starts the driver again if its runtime has ended. It has no state to lose.
-    fn sessionless_driver(&self) -> Arc<inbox::Sender<Job>> {
-        let mut driver = self.end().sessionless.lock().unwrap_or_else(PoisonError::into_inner);
-        driver.take_if(|jobs| jobs.is_closed());
-        let start = || {
-            let (link, (jobs, receiver)) = (self.link().clone(), inbox::channel(JOBS_MAX));
-            tokio::spawn(SessionlessDriver::new(link, receiver, self.inner.seed()).run());
-            Arc::new(jobs)
-        };
-        driver.get_or_insert_with(start).clone()
-    }
-
     /// Gives an append its place in the client's order. Callers must not await anything before.
     async fn queue(
         &self,
-        jobs: &inbox::Sender<Job>,
+        has_session: bool,
         ask: AppendRequest,
         headers: BlockHeaders,
     ) -> QueuedAppend {
         let (deadline, (reply, answer)) = (self.deadline(), oneshot::channel());
-        let why = match jobs.send(Job { ask, headers, deadline, reply }, deadline).await {
+        let job = Job { ask, headers, deadline, mark: 0, reply };
+        let why = match self.end().send(&self.inner, job, has_session).await {
             Ok(()) => return QueuedAppend(answer),
             Err(error) => error.to_string(),
         };

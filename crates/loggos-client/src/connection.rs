@@ -19,7 +19,7 @@ use loggos_protocol::{
     RECORD_BYTES_MAX, RECORD_PREFIX_SIZE, ReadLevel, RefuseReason, Request, RequestId, Response,
     Retention, Routing, Secret, SessionConfig, SessionId, Welcome, WireError, decode_hello_reply,
     decode_response, decompress_records, encode_append, encode_request, encode_routed_hello,
-    push_compressed, push_compressed_batch, push_record_parts,
+    push_compressed, push_compressed_batch, push_record_parts, spanning,
 };
 
 use crate::block_headers::BlockHeaders;
@@ -386,6 +386,39 @@ impl<T> ClientConnection<T> {
             push(out, self.compression, &self.plain);
         });
         Ok(request)
+    }
+
+    /// Submits the block of a [`spanning`] run, which is never compressed.
+    ///
+    /// # Errors
+    /// [`SubmitError`] with the tag, if the request was not submitted.
+    pub fn append_spanning(
+        &mut self,
+        tag: T,
+        conditions: AppendConditions,
+        records: u32,
+        block: &[u8],
+    ) -> Result<RequestId, (T, SubmitError)> {
+        if let Err(error) = self.check_append(records.max(1) as usize, block.len()) {
+            return Err((tag, error));
+        }
+        let log = LogId::of_group(self.group, LogId(0));
+        self.submit(tag, Expected::Parts, |request| Request::Append {
+            request,
+            log,
+            conditions,
+            records,
+            block,
+        })
+    }
+
+    /// Asks whether runs may span logs, which they may if the reply is a [`Response::Keys`]. A
+    /// cluster at feature level 0 may raise its level because of this, so ask again after a while.
+    ///
+    /// # Errors
+    /// [`SubmitError`] with the tag, if the request was not submitted.
+    pub fn probe_spanning(&mut self, tag: T) -> Result<RequestId, (T, SubmitError)> {
+        self.append_spanning(tag, AppendConditions::default(), 0, &spanning::header(0))
     }
 
     fn submit<'r>(
@@ -848,7 +881,9 @@ fn answer<T>(
         | (Response::Trimmed { .. }, Expected::Trimmed)
         | (Response::LogsReply { .. }, Expected::Logs)
         | (Response::Tokens { .. } | Response::StoredTokens { .. }, Expected::Tokens)
-        | (Response::Keys { .. }, Expected::Keys)
+        | (Response::Keys { .. }, Expected::Keys | Expected::Parts)
+// Servers for benchmarks accept any block.
+| (Response::Appended { records: 0, .. }, Expected::Parts)
         | (Response::Done { .. }, Expected::Done | Expected::Follow)
         | (Response::LeadershipTransferred { .. }, Expected::Lead)
         | (Response::Founded { .. }, Expected::Init) => {}

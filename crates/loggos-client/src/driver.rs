@@ -6,6 +6,8 @@
 //! deadline, whether it is waiting in the backlog for a sequence number or in the queue for a
 //! reply. An append that times out in the queue becomes a void, so that later appends can proceed.
 
+mod spanning;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,19 +16,23 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use loggos_protocol::{ErrorCode, NodeId, ProducerRejection, SessionConfig};
+use loggos_protocol::{ErrorCode, NodeId, Position, ProducerRejection, SessionConfig};
 
 use crate::appends::{AppendQueue, AppendReply, ToSend, Verdict};
-use crate::callers::{self, Callers, Job};
+use crate::callers::{self, Callers, Job, Queued};
 use crate::error::{AppendError, ClientError, ProduceError};
 use crate::inbox;
+use crate::lanes::Settled;
 use crate::link::{Backoff, Link};
 use crate::runs::RunPlanner;
 use crate::send_window::SendWindow;
 use crate::session::{Back, NoAnswer, Operation, Reply, ReplyTo, Session, Submission};
+use spanning::Spanning;
 
 /// Appends that wait for a number, at most; the session's window is full meanwhile.
 const BACKLOG_MAX: usize = 1024;
+/// The most unanswered parts of spanning runs. The group remembers a result for each.
+const PARTS_MAX: u64 = 4096;
 
 /// The longest that a client which ends waits for its session to be closed.
 pub(crate) const SESSION_CLOSE_MAX: Duration = Duration::from_millis(500);
@@ -39,9 +45,11 @@ pub(crate) struct Driver {
     config: SessionConfig,
     queue: AppendQueue<Callers>,
     planner: RunPlanner,
+    spanning: Spanning,
     window: SendWindow,
-    /// The bytes of all runs that were ever queued.
+    /// The bytes and parts of all runs that were ever queued.
     queued_bytes: u64,
+    queued_parts: u64,
     /// Since when the node has asked for no retry. Older runs say nothing about its speed.
     flowing_since: Instant,
     /// Appends that the queue has no room for yet. Their time is over in the order in which they
@@ -55,6 +63,7 @@ pub(crate) struct Driver {
     last_failure: String,
     /// Whether appends are given up once their callers have left.
     withdraws_cancelled: Arc<AtomicBool>,
+    settled: Settled,
 }
 
 /// Why a connection is left.
@@ -72,10 +81,13 @@ impl Driver {
         config: SessionConfig,
         seed: u64,
         withdraws_cancelled: Arc<AtomicBool>,
+        settled: Settled,
     ) -> Driver {
         Driver {
             window: SendWindow::new(link.options.operation_timeout),
             queued_bytes: 0,
+            queued_parts: 0,
+            spanning: Spanning::default(),
             flowing_since: Instant::now(),
             link,
             jobs,
@@ -87,6 +99,7 @@ impl Driver {
             backoff: Backoff::new(seed),
             pause_until: None,
             redirected: false,
+            settled,
             withdraws_cancelled,
             last_failure: "no node has been reached yet".to_owned(),
         }
@@ -159,29 +172,40 @@ impl Driver {
         }
         let now = Instant::now();
         self.fail_backlog_before(now + self.window.time_needed());
+        let may_span = self.backlog.len() > 1 && !self.link.compresses();
+        if may_span {
+            self.spanning.observe(now, &self.backlog);
+        }
         while self.has_room()
             && let Some(&Job { headers, .. }) = self.backlog.front()
-            && let Some((mut callers, request)) =
-                Callers::take_run(&mut self.backlog, &self.planner)
+            && let Some((mut callers, request)) = Callers::take_run(
+                &mut self.backlog,
+                &self.planner,
+                self.spanning.run.as_mut().filter(|_| may_span),
+            )
         {
             let start = self.queued_bytes;
             self.queued_bytes += request.block.len() as u64;
-            callers.queued = Some((now, start..self.queued_bytes));
+            let (bytes, parts_before) = (start..self.queued_bytes, self.queued_parts);
+            self.queued_parts += callers.parts as u64;
+            callers.queued = Some(Queued { at: now, bytes, parts_before });
             self.queue.push_batch(callers, request, headers);
         }
     }
 
     fn has_room(&self) -> bool {
         let oldest = self.queue.oldest().and_then(|callers| callers.queued.as_ref());
-        let unanswered = oldest.map_or(0, |(_, bytes)| self.queued_bytes - bytes.start);
-        self.queue.has_room() && self.window.has_room(unanswered as usize)
+        let unanswered = oldest.map_or(0, |run| self.queued_bytes - run.bytes.start);
+        let parts = oldest.map_or(0, |run| self.queued_parts - run.parts_before);
+        self.queue.has_room() && self.window.has_room(unanswered as usize) && parts < PARTS_MAX
     }
 
     /// Learns from a run that the cluster has accepted.
-    fn on_appended(&mut self, callers: &Callers) {
-        self.planner.on_appended(callers.run());
+    fn on_appended(&mut self, callers: &Callers, results: &[u8]) {
+        self.settled.fetch_max(callers.mark, Ordering::Release);
+        callers.teach(&mut self.planner, results);
         "the cluster answers, but too slowly".clone_into(&mut self.last_failure);
-        if let Some((at, bytes)) = &callers.queued {
+        if let Some(Queued { at, bytes, .. }) = &callers.queued {
             let took = self.flowing_since.max(*at).elapsed();
             let unanswered = (self.queued_bytes - bytes.start) as usize;
             self.window.on_answer((bytes.end - bytes.start) as usize, took, unanswered);
@@ -298,6 +322,11 @@ impl Driver {
         session: &Session,
         to: &mpsc::UnboundedSender<Back>,
     ) -> Result<(), NoAnswer> {
+        if std::mem::take(&mut self.spanning.is_probe_due)
+            && let Some(submission) = session.try_reserve()?
+        {
+            submission.send(Operation::ProbeSpanning, ReplyTo::Probe(to.clone()));
+        }
         while self.queue.has_to_send() {
             match session.try_reserve()? {
                 Some(submission) => self.submit(submission, to),
@@ -326,6 +355,12 @@ impl Driver {
 
     async fn on_back(&mut self, session: &Arc<Session>, back: Back) -> Option<LeaveReason> {
         let (again, leader) = match back {
+            Back::Probe(reply) => {
+                if let Reply::Parts(_) = reply {
+                    self.spanning.run.get_or_insert_default();
+                }
+                return None;
+            }
             Back::Session(Reply::SessionOpened(opened)) => {
                 self.queue.on_session(Some(opened));
                 self.give_up_stale();
@@ -353,7 +388,12 @@ impl Driver {
                 }
             }
             Back::Append { session: number, sequence, answer } => {
+                let results = if let Reply::Parts(results) = &answer { &results[..] } else { &[] };
                 let (reply, leader) = match &answer {
+                    // The queue only needs to know that this was no void.
+                    Reply::Parts(_) => {
+                        (AppendReply::Appended { first: Position(0), records: 1 }, None)
+                    }
                     Reply::Appended { first, records } => {
                         (AppendReply::Appended { first: *first, records: *records }, None)
                     }
@@ -377,9 +417,10 @@ impl Driver {
                         self.redirected = false;
                         if let Some(callers) = tag {
                             if result.is_ok() {
-                                self.on_appended(&callers);
+                                self.on_appended(&callers, results);
                             }
-                            callers.finish(&result.map_err(|error| produce_error(error, &answer)));
+                            let result = result.map_err(|error| produce_error(error, &answer));
+                            callers.finish(&result, results);
                         }
                         return None;
                     }
@@ -421,7 +462,7 @@ impl Driver {
     fn tell_doubtful(&mut self) {
         while let Some((tag, error)) = self.queue.take_doubtful() {
             if let Some(callers) = tag {
-                callers.finish(&Err(error.into()));
+                callers.finish(&Err(error.into()), &[]);
             }
         }
     }
@@ -450,10 +491,9 @@ impl Driver {
     /// Answers the oldest append, which had `no_effect` if it certainly had none.
     fn fail_oldest(&mut self, no_effect: AppendError) {
         let unknown = || AppendError::OutcomeUnknown { why: self.last_failure.clone() };
-        callers::fail_oldest(
-            &mut self.queue,
-            |certain| if certain { no_effect } else { unknown() },
-        );
+        callers::fail_oldest(&mut self.queue, Some(Instant::now()), |certain| {
+            if certain { no_effect } else { unknown() }
+        });
     }
 }
 

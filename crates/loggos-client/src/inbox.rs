@@ -60,22 +60,34 @@ impl<T> Sender<T> {
 
     /// Waits until the item is within the capacity. If cancelled before that, it removes the item.
     pub(crate) async fn send(&self, item: T, deadline: Instant) -> Result<(), SendError> {
-        let (waiter, admitted) = {
-            let mut state = self.0.state();
-            if state.is_closed {
-                return Err(SendError::Closed);
-            }
-            if state.admitted.len() < state.capacity {
-                state.admitted.push_back(item);
-                drop(state);
-                self.0.changed.notify_one();
-                return Ok(());
-            }
-            let (number, (wake, admitted)) = (state.next_number, oneshot::channel());
-            state.next_number += 1;
-            state.waiting.insert(number, (item, wake));
-            (Waiter { shared: &self.0, number }, admitted)
-        };
+        self.enter(item)?.admitted(deadline).await
+    }
+
+    /// The first half of [`Sender::send`], which gives the item its place.
+    pub(crate) fn enter(&self, item: T) -> Result<Entered<'_, T>, SendError> {
+        let mut state = self.0.state();
+        if state.is_closed {
+            return Err(SendError::Closed);
+        }
+        if state.admitted.len() < state.capacity {
+            state.admitted.push_back(item);
+            drop(state);
+            self.0.changed.notify_one();
+            return Ok(Entered(None));
+        }
+        let (number, (wake, admitted)) = (state.next_number, oneshot::channel());
+        state.next_number += 1;
+        state.waiting.insert(number, (item, wake));
+        Ok(Entered(Some((Waiter { shared: &self.0, number }, admitted))))
+    }
+}
+
+/// An item that has its place, and may still be beyond the capacity.
+pub(crate) struct Entered<'a, T>(Option<(Waiter<'a, T>, oneshot::Receiver<()>)>);
+
+impl<T> Entered<'_, T> {
+    pub(crate) async fn admitted(self, deadline: Instant) -> Result<(), SendError> {
+        let Some((waiter, admitted)) = self.0 else { return Ok(()) };
         _ = timeout_at(deadline, admitted).await;
         if waiter.leave() { Err(SendError::Full) } else { Ok(()) }
     }

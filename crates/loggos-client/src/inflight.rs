@@ -9,6 +9,7 @@ pub(crate) enum Expected {
     Append {
         records: u32,
     },
+    Parts,
     Read,
     Tail,
     Status,

@@ -78,6 +78,8 @@ mod inbox;
 #[cfg(feature = "tokio")]
 pub mod kv;
 #[cfg(feature = "tokio")]
+mod lanes;
+#[cfg(feature = "tokio")]
 mod link;
 #[cfg(feature = "tokio")]
 mod member_status;

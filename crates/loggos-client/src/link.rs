@@ -4,7 +4,7 @@
 //! randomised exponential backoff after each failed round. The routes [race](Race), and the first
 //! to answer wins. A leader that the client cannot reach is reached through another member.
 
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard};
 use std::time::Duration;
 
@@ -33,6 +33,9 @@ const LEADER_HOP_FACTOR_MAX: u32 = 5;
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// No pause is longer than this.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// A quota may forbid a connection that nobody depends on, so that is tried only this often.
+const PREPARE_PAUSE: Duration = Duration::from_secs(10);
 
 /// A pause that grows, randomised so that many clients do not come back at once.
 #[derive(Debug)]
@@ -129,6 +132,7 @@ pub(crate) struct Link {
     /// searches.
     current: StdMutex<Current>,
     search: Mutex<Search>,
+    is_preparing: AtomicBool,
     pub(crate) detours: Detours,
 }
 
@@ -156,6 +160,7 @@ impl Link {
             destination,
             current,
             search: Mutex::new(search),
+            is_preparing: AtomicBool::new(false),
             detours: Detours::default(),
         }
     }
@@ -221,6 +226,26 @@ impl Link {
         if let Some(left) = all.iter().position(|address| *address == left.target) {
             search.cursor = (left + 1) % all.len();
         }
+    }
+
+    /// Returns whether a connection stands. If not, one is opened in the background.
+    pub(crate) fn prepare(self: &Arc<Self>) -> bool {
+        let is_connected =
+            self.current().session.as_ref().is_some_and(|session| session.is_alive());
+        if !is_connected && !self.is_preparing.swap(true, Ordering::Relaxed) {
+            let link = self.clone();
+            tokio::spawn(async move {
+                if link.session(Instant::now() + link.options.connect_timeout).await.is_err() {
+                    sleep(PREPARE_PAUSE).await;
+                }
+                link.is_preparing.store(false, Ordering::Relaxed);
+            });
+        }
+        is_connected
+    }
+
+    pub(crate) fn compresses(&self) -> bool {
+        !self.destination.compression.borrow().is_none()
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {

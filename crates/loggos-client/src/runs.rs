@@ -10,10 +10,16 @@
 //! be in the log by then, so its neighbours would lose their order. But a log's limit never
 //! changes. Records are therefore merged if they are no larger than one that the log has accepted,
 //! and larger ones only with appends whose largest record has the same size.
+//!
+//! A [`SpanningRun`] applies the same rule to each of its parts.
+
+mod spanning;
 
 use std::collections::BTreeMap;
 
 use loggos_protocol::{FenceToken, Limits, LogId, Position, Records};
+
+pub use spanning::{RunOffset, SpanningRun};
 
 /// The largest record block of a run. A request's fixed cost is negligible at this size.
 pub const RUN_BYTES_MAX: usize = 64 * 1024;
@@ -91,20 +97,29 @@ impl RunPlanner {
             total: first,
             bytes_max: self.bytes_max,
             records_max: self.records_max,
-            accepted_bytes: self.accepted_bytes.get(&first.log).copied().unwrap_or(0),
+            accepted_bytes: self.accepted(first.log),
         }
+    }
+
+    fn accepted(&self, log: LogId) -> usize {
+        self.accepted_bytes.get(&log).copied().unwrap_or(0)
     }
 
     /// The log has accepted this run, so records of its size may join any later run.
     pub fn on_appended(&mut self, run: &Run) {
         let AppendShape { log, largest_record_bytes, .. } = run.total;
         if largest_record_bytes > run.accepted_bytes {
-            if self.accepted_bytes.len() >= LOGS_MAX {
-                self.accepted_bytes.clear();
-            }
-            let accepted = self.accepted_bytes.entry(log).or_default();
-            *accepted = largest_record_bytes.max(*accepted);
+            self.learn(log, largest_record_bytes);
         }
+    }
+
+    /// The log has accepted a record of this size.
+    pub(crate) fn learn(&mut self, log: LogId, record_bytes: usize) {
+        if self.accepted_bytes.len() >= LOGS_MAX {
+            self.accepted_bytes.clear();
+        }
+        let accepted = self.accepted_bytes.entry(log).or_default();
+        *accepted = record_bytes.max(*accepted);
     }
 }
 

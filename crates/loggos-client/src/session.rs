@@ -23,7 +23,7 @@ use loggos_protocol::tier::{TierEnvelope, TierReply, TierRequest};
 use loggos_protocol::{
     AccessRequest, AppendConditions, ClusterId, Compression, Epoch, ErrorCode, FenceToken,
     LogConfig, LogId, LogStatus, MemberChange, NodeId, NodeStatus, Position, ReadLevel, RequestId,
-    Response, Retention, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome,
+    Response, Retention, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome, spanning,
 };
 
 use crate::addresses::AddressBook;
@@ -51,6 +51,7 @@ pub(crate) enum Operation {
         records: u32,
         block: Bytes,
     },
+    ProbeSpanning,
     Read(ReadRequest),
     Tail {
         log: LogId,
@@ -144,6 +145,8 @@ pub(crate) enum Reply {
         first: Position,
         records: u32,
     },
+    /// The results of a spanning run.
+    Parts(Bytes),
     Records(RecordBatch),
     Tail(Position),
     Status(Box<NodeStatus>),
@@ -225,6 +228,8 @@ pub(crate) enum ReplyTo {
     Append { session: SessionId, sequence: Sequence, to: mpsc::UnboundedSender<Back> },
     /// The same, which has asked for a session.
     Session(mpsc::UnboundedSender<Back>),
+    /// The same, which has asked whether its runs may span logs.
+    Probe(mpsc::UnboundedSender<Back>),
     /// A follower. (Bounded by its credit.)
     Follow { flow: Flow, to: mpsc::UnboundedSender<Reply> },
     /// Nobody waits for it.
@@ -234,6 +239,7 @@ pub(crate) enum ReplyTo {
 /// An answer for the driver of the client's appends.
 pub(crate) enum Back {
     Session(Reply),
+    Probe(Reply),
     Append { session: SessionId, sequence: Sequence, answer: Reply },
 }
 
@@ -247,6 +253,7 @@ impl ReplyTo {
             }
             ReplyTo::Session(to) => drop(to.send(Back::Session(answer))),
             ReplyTo::Follow { to, .. } => drop(to.send(answer)),
+            ReplyTo::Probe(to) => drop(to.send(Back::Probe(answer))),
             ReplyTo::Nobody => {}
         }
     }
@@ -589,6 +596,12 @@ impl Task {
         }
         let (connection, reply) = (&mut self.connection, command.reply);
         let submitted = match command.operation {
+            Operation::ProbeSpanning => connection.probe_spanning(reply),
+            Operation::Append { conditions, records, block, .. }
+                if spanning::split_header(&block).is_some() =>
+            {
+                connection.append_spanning(reply, conditions, records, &block)
+            }
             Operation::Append { log, conditions, headers, records, block } => {
                 connection.set_compression(*self.compression.borrow());
                 connection.append_with_headers(reply, log, (conditions, &headers), records, &block)
@@ -657,6 +670,10 @@ async fn awaiting(probe: &mut Probe) -> Option<NodeId> {
 /// Hands an answer to its caller, who may have gone.
 fn finish(incoming: Incoming<'_, ReplyTo>) {
     match incoming {
+        Incoming::Reply {
+            tag: tag @ (ReplyTo::Append { .. } | ReplyTo::Probe(_)),
+            response: Response::Keys { reply, .. },
+        } => tag.send(Reply::Parts(Bytes::copy_from_slice(reply))),
         Incoming::Reply { tag, response } => tag.send(answer_of(&response)),
         Incoming::Pushed { tag: ReplyTo::Follow { to, .. }, response } => {
             // A follower that is gone has asked for its end, or its credit runs out.

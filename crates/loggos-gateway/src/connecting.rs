@@ -38,6 +38,7 @@ impl Connecting {
             while !sender.is_closed() {
                 let attempt = Client::connect(targets.clone(), options.clone()).await;
                 attempt.iter().for_each(Client::withdraw_cancelled_appends);
+                attempt.iter().for_each(Client::order_appends_by_log);
                 drop(sender.send_replace(attempt.clone()));
                 if let Ok(client) = attempt {
                     tokio::select! {

@@ -16,7 +16,9 @@ use loggos_base::{ClusterId, GroupId, LogId, Position};
 use loggos_protocol::tier::{TierCounters, Verified};
 
 pub use lineage::{HeadInfo, Lineage, Origin, WriterId};
-pub use upkeep::{CopiedLog, Inventory, ManifestChange, NewHead, StoreState, StoredLog, Upload};
+pub use upkeep::{
+    CopiedLog, Inventory, ManifestChange, NewHead, StoreState, StoredLog, Upload, UploadRound,
+};
 
 /// Runs jobs outside the group's thread. Every job completes exactly once, in any order, and its
 /// completion ends the thread's sleep.
@@ -66,6 +68,8 @@ pub enum TierTask {
     },
     /// Writes objects and a head. Ends in [`TierOutput::Uploaded`].
     Upload(Box<Upload>),
+    /// Continues the last upload. Ends once the round before is stored, or the upload has failed.
+    AddRound(UploadRound),
     /// Stops the deletions of every cluster that uses the store, unless it is an unrelated tier.
     MarkFork(Arc<TierView>),
     /// Replaces the store's owner and clears the mark of a fork. Ends in [`TierOutput::TakenOver`].

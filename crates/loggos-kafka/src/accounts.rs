@@ -68,7 +68,9 @@ impl Account {
             let secrets = self.secret.as_ref().zip(options.client.token.as_ref());
             let token = secrets.map(|(secret, own)| secret.vouched_by(own));
             let with_token = ClientOptions { token, ..options.client.clone() };
-            Client::connect(&options.targets, with_token).await
+            Client::connect(&options.targets, with_token)
+                .await
+                .inspect(Client::order_appends_by_log)
         };
         self.client.get_or_try_init(connect).await.cloned()
     }

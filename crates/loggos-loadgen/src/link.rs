@@ -16,17 +16,19 @@
 //! counted and timed individually.
 
 mod blocks;
+mod open_run;
 mod shared;
 
 use std::time::Duration;
 
 use loggos_base::records::{FramedRecord, RECORD_PREFIX_SIZE, Records};
 use loggos_base::{GroupId, Position, SessionId};
-use loggos_client::runs::{AppendShape, Run, RunPlanner};
+use loggos_client::runs::{AppendShape, RunOffset};
 use loggos_client::send_window::SendWindow;
 use loggos_client::{
     ClientConnection, ConnectionError, ErrorCode, Incoming, ReadRequest, Response, SubmitError,
 };
+use loggos_protocol::spanning;
 
 use super::clock::Nanos;
 use super::history::{Kind, Operation, Outcome, ValueId};
@@ -35,6 +37,7 @@ use super::session_sequencer::SessionSequencer;
 use super::stats::{Loss, Phases};
 use super::workload::{Pacing, Workload};
 use blocks::{fill_stamps, fill_values};
+use open_run::OpenRun;
 
 pub(crate) use shared::{Shared, group_of};
 
@@ -51,6 +54,10 @@ const READ_BYTES_MAX: u32 = 1 << 20;
 const OPEN_TAG: u32 = u32::MAX;
 /// The tag of a session's end.
 const CLOSE_TAG: u32 = u32::MAX - 1;
+/// The tag of the question whether runs may span logs.
+const PROBE_TAG: u32 = u32::MAX - 2;
+/// How often that is asked, once in each tick. The first question may raise the feature level.
+const PROBES_MAX: u32 = 16;
 
 /// Why a connection is given up.
 #[derive(Debug, thiserror::Error)]
@@ -93,6 +100,8 @@ struct InFlight {
     session: SessionId,
     /// The next append of its run.
     next: Option<u32>,
+    /// Its place in its run, if that spans logs.
+    place: RunOffset,
     process: u32,
     /// The intended time in an open loop: latencies count from here.
     started: Nanos,
@@ -108,15 +117,6 @@ impl InFlight {
         let log = (logs > 1).then_some(self.log);
         Operation { process: self.process, invoke: self.invoked, outcome, log, kind }
     }
-}
-
-/// A run that further appends may still join.
-#[derive(Debug)]
-struct OpenRun {
-    run: Run,
-    /// The places of its first and last append.
-    first: u32,
-    last: u32,
 }
 
 /// The operations of one connection.
@@ -143,11 +143,12 @@ pub(crate) struct Link {
     paused: bool,
     append_credit: u32,
     sequencer: SessionSequencer,
-    planner: RunPlanner,
-    /// There is none outside [`Link::fill`].
-    open_run: Option<OpenRun>,
-    /// The records of the open run.
-    run_block: Vec<u8>,
+    /// It is empty outside [`Link::fill`].
+    run: OpenRun,
+    /// The places of the first and the last append of that run.
+    run_ends: Option<(u32, u32)>,
+    probes_left: u32,
+    is_probe_due: bool,
 }
 
 impl Link {
@@ -168,12 +169,17 @@ impl Link {
             }
         };
         let group = group_of(&shared.logs, index);
+        let would_span = workload.has_runs()
+            && workload.inflight > 1
+            && workload.compression.is_none()
+            && shared.logs.iter().filter(|log| log.group() == group).nth(1).is_some();
         let flight = || InFlight {
             state: State::Free,
             what: What::Append { value: 0 },
             log: 0,
             session: SessionId::NONE,
             next: None,
+            place: RunOffset::default(),
             process: shared.new_process(),
             started: Nanos(0),
             invoked: Nanos(0),
@@ -187,9 +193,10 @@ impl Link {
             retry: Vec::with_capacity(workload.inflight),
             parked: Vec::with_capacity(workload.inflight),
             sequencer: SessionSequencer::new(workload),
-            planner: RunPlanner::default(),
-            open_run: None,
-            run_block: Vec::new(),
+            run: OpenRun::default(),
+            run_ends: None,
+            probes_left: if would_span { PROBES_MAX } else { 0 },
+            is_probe_due: true,
             workload: workload.clone(),
             phases,
             schedule,
@@ -206,7 +213,7 @@ impl Link {
     /// A new connection to a leader stands.
     pub(crate) fn connected(&mut self, mut connection: ClientConnection<u32>) {
         connection.set_compression(self.workload.compression);
-        self.planner.set_limits(connection.limits());
+        self.run.planner.set_limits(connection.limits());
         self.connection = Some(Box::new(connection));
         self.sequencer.reconnected();
         self.redirected = false;
@@ -287,6 +294,11 @@ impl Link {
         if self.sequencer.is_wanted() {
             self.open_session(now)?;
         }
+        if self.probes_left > 0 && self.can_send() && std::mem::take(&mut self.is_probe_due) {
+            self.probes_left -= 1;
+            let connection = self.connection.as_mut().expect("`can_send` has seen it");
+            connection.probe_spanning(PROBE_TAG).map_err(|(_, error)| error)?;
+        }
         while self.can_send()
             && let Some(slot) = self.retry.pop()
         {
@@ -354,12 +366,7 @@ impl Link {
             let log = shared.logs[flight.log as usize];
             shape = self.workload.has_runs().then(|| AppendShape::new(log, None, None, block));
         }
-        if let (Some(open), Some(shape)) = (&mut self.open_run, shape)
-            && open.run.try_add(shape)
-        {
-            self.flights[open.last as usize].next = Some(slot);
-            open.last = slot;
-            self.run_block.extend_from_slice(shared.blocks.current());
+        if self.run_ends.is_some() && self.join_run(slot, shape, shared) {
             return Ok(());
         }
         let closed = self.close_run(shared);
@@ -367,19 +374,29 @@ impl Link {
             self.release(slot, State::Retry);
             return closed;
         }
-        let Some(shape) = shape.filter(AppendShape::can_merge) else {
-            return self.submit(slot, shared);
-        };
-        self.open_run = Some(OpenRun { run: self.planner.begin(shape), first: slot, last: slot });
-        self.run_block.extend_from_slice(shared.blocks.current());
-        Ok(())
+        if self.join_run(slot, shape, shared) { Ok(()) } else { self.submit(slot, shared) }
+    }
+
+    /// Adds an append to the open run, which may be empty. Returns whether it has joined.
+    #[inline(always)]
+    fn join_run(&mut self, slot: u32, shape: Option<AppendShape>, shared: &Shared) -> bool {
+        let place = shape.and_then(|shape| self.run.try_add(shape, shared.blocks.current()));
+        let Some(place) = place else { return false };
+        self.flights[slot as usize].place = place;
+        match &mut self.run_ends {
+            Some((_, last)) => {
+                self.flights[std::mem::replace(last, slot) as usize].next = Some(slot)
+            }
+            none => *none = Some((slot, slot)),
+        }
+        true
     }
 
     /// Submits the open run, if there is one.
     fn close_run(&mut self, shared: &Shared) -> Result<(), LinkError> {
-        let Some(open) = self.open_run.take() else { return Ok(()) };
-        let submitted = self.submit(open.first, shared);
-        self.run_block.clear();
+        let Some((first, _)) = self.run_ends.take() else { return Ok(()) };
+        let submitted = self.submit(first, shared);
+        self.run.clear();
         submitted
     }
 
@@ -392,11 +409,18 @@ impl Link {
         let submitted = match flight.what {
             What::Append { .. } => {
                 let single = shared.blocks.current();
-                let block = if self.run_block.is_empty() { single } else { &self.run_block };
+                let block = if self.run.records().is_empty() { single } else { self.run.records() };
                 let appends = (block.len() / single.len()) as u32;
                 let conditions = self.sequencer.next_conditions(connection.inflight_count());
                 flight.session = conditions.session;
-                connection.append_block(slot, log, conditions, appends * records, block)
+                match self.run.spanning_block() {
+                    Some(block) => {
+                        connection.append_spanning(slot, conditions, appends * records, &block)
+                    }
+                    None => {
+                        connection.append_block(slot, log, conditions, appends * records, block)
+                    }
+                }
             }
             What::Read { from } => {
                 let ask = ReadRequest {
@@ -446,6 +470,11 @@ impl Link {
                     OPEN_TAG => self.session_answered(&response, shared),
                     // Whatever became of it, the session ends.
                     CLOSE_TAG => {}
+                    PROBE_TAG => {
+                        if let Response::Keys { .. } = response {
+                            (self.run.may_span, self.probes_left) = (true, 0);
+                        }
+                    }
                     slot => self.complete(slot, &response, now, shared),
                 }
             }
@@ -474,24 +503,18 @@ impl Link {
     fn complete(&mut self, slot: u32, response: &Response<'_>, now: Nanos, shared: &mut Shared) {
         let flight = self.flights[slot as usize];
         assert_eq!(flight.state, State::Sent, "only what was sent is answered");
+        let unanswered = self.sent_bytes;
         match (*response, flight.what) {
             (Response::Appended { mut first, .. }, What::Append { .. }) => {
-                let records = self.workload.records_per_append as u64;
-                let bytes = records * self.workload.record_bytes as u64;
-                let unanswered = self.sent_bytes;
                 self.for_each_in_run(slot, |link, slot| {
-                    let flight = &link.flights[slot as usize];
-                    let What::Append { value } = flight.what else {
-                        unreachable!("a run consists of appends")
-                    };
-                    shared.appends.ok(&link.phases, flight.started, now, records, bytes);
-                    link.note_append(flight, value, Outcome::Ok(now), Some(first), shared);
-                    link.release(slot, State::Free);
-                    first = Position(first.0.saturating_add(records));
+                    first = link.appended(slot, first, now, shared)
                 });
                 shared.saw_tail(flight.log, first.0);
-                let took = Duration::from_nanos(now.since(flight.sent));
-                self.window.on_answer(unanswered - self.sent_bytes, took, unanswered);
+            }
+            (Response::Keys { reply, .. }, What::Append { .. }) => {
+                self.for_each_in_run(slot, |link, slot| {
+                    link.complete_part(slot, reply, now, shared)
+                });
             }
             (Response::Records { first, records, tail, block, .. }, What::Read { from }) => {
                 let prefixes = u64::from(records) * RECORD_PREFIX_SIZE as u64;
@@ -512,6 +535,42 @@ impl Link {
             }
             _ => unreachable!("the connection checks that an answer is of its request's kind"),
         }
+        if let Response::Appended { .. } | Response::Keys { .. } = response {
+            let took = Duration::from_nanos(now.since(flight.sent));
+            self.window.on_answer(unanswered - self.sent_bytes, took, unanswered);
+        }
+    }
+
+    #[inline]
+    fn complete_part(&mut self, slot: u32, results: &[u8], now: Nanos, shared: &mut Shared) {
+        let InFlight { place, log, .. } = self.flights[slot as usize];
+        match spanning::result_of(results, place.part.into()) {
+            Ok(first) => {
+                let first = Position(first.0.saturating_add(place.records_before.into()));
+                let end = self.appended(slot, first, now, shared);
+                shared.saw_tail(log, end.0);
+            }
+            Err((error, _)) => self.refused(slot, error, "a log has refused it", now, shared),
+        }
+    }
+
+    /// Ends an append whose records begin at `first`. Returns where they end.
+    #[inline(always)]
+    fn appended(
+        &mut self,
+        slot: u32,
+        first: Position,
+        now: Nanos,
+        shared: &mut Shared,
+    ) -> Position {
+        let flight = &self.flights[slot as usize];
+        let What::Append { value } = flight.what else { unreachable!("a run consists of appends") };
+        let records = self.workload.records_per_append as u64;
+        let bytes = records * self.workload.record_bytes as u64;
+        shared.appends.ok(&self.phases, flight.started, now, records, bytes);
+        self.note_append(flight, value, Outcome::Ok(now), Some(first), shared);
+        self.release(slot, State::Free);
+        Position(first.0.saturating_add(records))
     }
 
     fn refused(
@@ -631,7 +690,7 @@ impl Link {
     /// # Errors
     /// [`LinkError::Timeout`] when an answer has been due for too long.
     pub(crate) fn tick(&mut self, now: Nanos) -> Result<(), LinkError> {
-        self.paused = false;
+        (self.paused, self.is_probe_due) = (false, true);
         while let Some(slot) = self.parked.pop() {
             self.release(slot, State::Free);
         }

@@ -201,6 +201,10 @@ mutants! {
     // ---- machine: sessions, conditions, fences ----
     /// A command of a session that has been applied is applied again when it comes again.
     RepetitionAppended = 6 "repetition-appended",
+    /// The parts of a repeated spanning run all get the result of the first one.
+    PartResultsMixedUp = 6 "part-results-mixed-up",
+    /// A rejected part of a spanning run is not marked in its slot's layout.
+    RejectedPartRead = 6 "rejected-part-read",
     /// A session's window is full when half of it is.
     WindowFullAtHalf = 6 "window-full-at-half",
     /// A session never ends. Its client learns of it only by an answer that should not come.
@@ -426,6 +430,8 @@ mutants! {
     AppendsWaitForStore = 14 "appends-wait-for-store",
     /// A round that was collected during an upload is committed although that upload has failed.
     RoundFollowsFailedUpload = 14 "round-follows-failed-upload",
+    /// The head of an upload with several rounds describes only the first one.
+    HeadLacksLaterRounds = 14 "head-lacks-later-rounds",
     /// Every object that the manifest does not refer to counts as garbage.
     UnknownObjectDeleted = 14 "unknown-object-deleted",
     /// A copy of a cluster that runs at new addresses writes to the tier.

@@ -54,6 +54,7 @@ mod producer;
 mod quota;
 mod records;
 mod routing;
+pub mod spanning;
 mod status;
 #[doc(hidden)]
 pub mod steady_clock;

@@ -257,6 +257,8 @@ pub struct TierProgress {
     pub tiered_bytes: u64,
     /// The time since the leader last had nothing left to upload.
     pub lag_ms: u64,
+    /// The rate to which appends are limited, because uploads are behind.
+    pub append_limit_bytes_per_s: Option<u64>,
     /// Objects that wait for the end of their grace period.
     pub garbage_objects: u64,
     /// Unused objects that are kept, because nothing proves that this cluster has created them.

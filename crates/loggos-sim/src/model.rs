@@ -12,6 +12,7 @@
 //!   closed. Sessions without results may also be evicted for new ones, oldest first.
 //! - An append of a session takes effect when its number comes next. An earlier number gets its
 //!   first result again, until the client has confirmed that result.
+//! - A run that spans logs has one number. If that comes next, each part is an append of its own.
 //! - The timestamp of a record is the highest time of day of any batch up to its own. In a
 //!   backdated batch, it is that of the batch.
 //! - A log keeps its records from the highest trim position onwards. A position beyond the tail
@@ -29,6 +30,7 @@ mod keys;
 pub(crate) mod objects;
 mod producers;
 mod snapshot;
+mod spanning_runs;
 #[cfg(test)]
 mod tests;
 mod tier;
@@ -119,6 +121,8 @@ struct Session {
     results: VecDeque<Decision>,
     /// Their digest, to which each adds its own.
     results_digest: u64,
+    /// The results of the parts of those commands that are spanning runs.
+    parts: BTreeMap<u64, Vec<Decision>>,
 }
 
 impl Session {
@@ -130,12 +134,18 @@ impl Session {
 
     /// Drops the results of the commands before this one.
     fn forget_before(&mut self, sequence: u64) {
+        self.parts.retain(|run, _| *run >= sequence);
         while self.oldest() < sequence
             && let Some(result) = self.results.front()
         {
             self.results_digest ^= digest_result(self.oldest(), result);
             self.results.pop_front();
         }
+    }
+
+    /// How much of the limit on results it takes.
+    fn held(&self) -> u64 {
+        (self.results.len() + self.parts.values().map(|run| run.len() + 1).sum::<usize>()) as u64
     }
 
     /// The number of the oldest result that it holds; the next one, if it holds none.
@@ -198,10 +208,12 @@ fn new_log(name: String, record_bytes_max: u32, retention: [u64; 3]) -> Log {
 }
 
 fn digest_session(id: SessionId, session: &Session) -> u64 {
-    let Session { timeout_ms, window, nonce, used_ms, last, results, results_digest } = session;
+    let Session { timeout_ms, window, nonce, used_ms, last, results, results_digest, parts } =
+        session;
+    let parts = parts.iter().flat_map(|(run, all)| all.iter().map(|of| digest_result(*run, of)));
     let config = [u64::from(*timeout_ms), u64::from(*window), *nonce as u64, (nonce >> 64) as u64];
     let state = [*used_ms, last.0, results.len() as u64, *results_digest];
-    digest(&[2, id.0, digest(&config), digest(&state)])
+    digest(&[2, id.0, digest(&config), digest(&state), digest(&Vec::from_iter(parts))])
 }
 
 fn digest_result(sequence: u64, result: &Decision) -> u64 {
@@ -241,8 +253,15 @@ impl Model {
         let expired: Vec<SessionId> = expired.map(|(id, _)| *id).collect();
         expired.into_iter().for_each(|id| self.end_session(id));
         self.producers.expire(now);
-        let steps = commands.into_iter().map(|command| self.carry_out(command));
-        let steps = steps.collect::<Result<_, String>>()?;
+        let (mut steps, mut commands) = (Vec::new(), commands.into_iter());
+        while let Some(command) = commands.next() {
+            match command {
+                Command::Append(head) if head.parts > 0 => {
+                    steps.extend(self.apply_spanning(head, &mut commands))
+                }
+                command => steps.push(self.carry_out(command)?),
+            }
+        }
         let counters = [
             self.records,
             self.time_ms,
@@ -374,6 +393,9 @@ impl Model {
 
     /// Applies an append whose number comes next. Returns its result, and whether that is new.
     fn append_in_turn(&mut self, append: &Append<'_>) -> (Decision, bool) {
+        if append.parts > 0 {
+            return (Decision::Appended { first: Position(0), records: append.parts as u32 }, true);
+        }
         let fence = append.guard.and_then(|guard| self.logs.get(&guard.log)).map(|log| log.fence);
         if self.has_log(append.log)
             && let Some(refusal) = self.producers.check_guard(append, fence)
@@ -506,14 +528,14 @@ impl Model {
 
     fn put_session(&mut self, id: SessionId, session: Session) {
         self.parts ^= digest_session(id, &session);
-        self.held += session.results.len() as u64;
+        self.held += session.held();
         self.sessions.insert(id, session);
     }
 
     fn take_session(&mut self, id: SessionId) -> Option<Session> {
         let session = self.sessions.remove(&id)?;
         self.parts ^= digest_session(id, &session);
-        self.held -= session.results.len() as u64;
+        self.held -= session.held();
         Some(session)
     }
 
@@ -541,7 +563,16 @@ impl Model {
         }
         self.last_session = SessionId(self.last_session.0 + 1);
         let (last, results, results_digest) = (Sequence(0), VecDeque::new(), 0);
-        let session = Session { timeout_ms, window, nonce, used_ms, last, results, results_digest };
+        let session = Session {
+            timeout_ms,
+            window,
+            nonce,
+            used_ms,
+            last,
+            results,
+            results_digest,
+            parts: BTreeMap::new(),
+        };
         self.put_session(self.last_session, session);
         Decision::SessionOpened(self.last_session)
     }
@@ -559,7 +590,7 @@ impl Model {
         session.forget_before(append.sequence.0.saturating_sub(append.unanswered));
         let next = session.last.0 + 1;
         let has_room = (session.results.len() as u64) < u64::from(session.window)
-            && self.held + (session.results.len() as u64) < self.results_max;
+            && self.held + session.held() < self.results_max;
         let (decided, is_new) = if append.sequence.0 > next {
             (refused(ErrorCode::OutOfOrder, next), true)
         } else if append.sequence.0 < session.oldest() {

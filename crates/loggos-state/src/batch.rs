@@ -22,6 +22,9 @@
 //! may follow a [`ProducerBatch`] from level 5 on. That of other commands depends on their kind.
 //! Fields that a kind does not use are zero, padding included.
 //!
+//! From level 7 on, a [`spanning`] run is stored as an append whose block is only the run's header.
+//! Its parts follow as they were sent, and each counts as an append without a session.
+//!
 //! The empty value is the no-op. The checksum of a batch is in the header of the entry or frame
 //! that contains it.
 //!
@@ -33,6 +36,7 @@
 //! still accept and store such a value, because values are opaque to the protocol.
 
 use loggos_protocol::kv::{ChangeRequest, SpaceRequest};
+use loggos_protocol::spanning::{self, Part};
 use loggos_protocol::{FenceGuard, ProducerBatch};
 
 use super::kv::Tick;
@@ -64,6 +68,7 @@ const FORMAT: u16 = 3;
 const FORMAT_OLDEST: u16 = 2;
 const ALIGNMENT: usize = 8;
 
+const _: () = assert!(Part::SIZE_MIN >= COMMAND_HEADER_SIZE);
 const _: () = assert!(BATCH_HEADER_SIZE + command_size_max(APPEND_BYTES_MAX) <= VALUE_BYTES_MAX);
 
 /// The most bytes that a command takes in a batch, with a block of `block_bytes` bytes.
@@ -170,7 +175,17 @@ impl<'a> Command<'a> {
     /// The records of an append: its block without the headers of a guard and a producer.
     #[inline]
     pub fn record_block(&self) -> &'a [u8] {
+        if self.parts().is_some() {
+            return &[];
+        }
         ProducerBatch::split(FenceGuard::split(self.block).1).1
+    }
+
+    /// How many parts follow, if this command begins a spanning run.
+    #[inline]
+    pub fn parts(&self) -> Option<usize> {
+        let may_begin = self.records == 0 && self.kind == CommandKind::Append;
+        may_begin.then_some(self.block).and_then(spanning::split_header).map(|(parts, _)| parts)
     }
 
     /// The feature level from which [`Command::backdate`] may be proposed.
@@ -399,6 +414,29 @@ impl BatchBuilder {
         self.records += command.records;
     }
 
+    /// Whether the batch can name the logs of another spanning run.
+    pub fn fits_parts(&self) -> bool {
+        self.logs.len() + spanning::PARTS_MAX <= LOGS_PER_BATCH_MAX
+    }
+
+    /// As [`BatchBuilder::push`], for a command that may be a whole, valid spanning run.
+    pub fn push_with_parts(&mut self, command: &Command<'_>) {
+        let run = spanning::split_header(command.block);
+        let Some((count, parts)) = run.filter(|_| command.kind == CommandKind::Append) else {
+            return self.push(command);
+        };
+        assert!(self.fits(command.block.len()) && self.fits_parts(), "the run fits the batch");
+        self.reserve(self.size + command.size());
+        let block = &command.block[..spanning::HEADER_SIZE];
+        self.push(&Command { log: LogId(0), records: 0, block, ..*command });
+        let buffer = self.buffer.as_mut().expect("reserved above");
+        buffer[ENTRY_HEADER_SIZE + self.size..][..parts.len()].copy_from_slice(parts);
+        self.logs.extend(Part::all(parts).map(|part| part.log).filter(|log| *log != LogId(0)));
+        self.size += parts.len();
+        self.commands += count as u32;
+        self.records += command.records;
+    }
+
     /// As [`BatchBuilder::seal_at`], without a timestamp: that of the batch before counts.
     ///
     /// # Panics
@@ -614,8 +652,13 @@ fn u64_at(bytes: &[u8], offset: usize) -> u64 {
 /// The first command in `bytes`, and the rest.
 #[inline(always)]
 fn split_command(bytes: &[u8]) -> Result<(Command<'_>, &[u8]), BatchError> {
-    match split_plain_append(bytes) {
-        Some(split) => Ok(split),
+    if let Some(split) = split_plain_append(bytes) {
+        return Ok(split);
+    }
+    match Part::split(bytes) {
+        Some((part, rest)) => {
+            Ok((Command::append(part.log, part.records.into(), part.block), rest))
+        }
         None => split_any_command(bytes),
     }
 }

@@ -55,6 +55,14 @@ pub enum AppendRejection {
     Producer(ProducerRejection),
 }
 
+impl AppendRejection {
+    /// Whether it concerns one part of a spanning run, and not the run's place in its session.
+    pub fn is_of_part(self) -> bool {
+        use AppendRejection::{Denied, Fenced, NoSuchLog, RecordTooLarge};
+        matches!(self, Denied | Fenced { .. } | NoSuchLog(_) | RecordTooLarge { .. })
+    }
+}
+
 /// The outcome of a change to the tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TierOutcome {
@@ -77,6 +85,11 @@ pub enum CommandOutcome {
     Appended(PositionRange),
     /// The command had no effect: now, or when it was applied first, if this is a duplicate.
     Rejected(AppendRejection),
+    /// The command begins a spanning run. The next outcomes are those of its parts.
+    Spanning {
+        /// How many parts it has.
+        parts: usize,
+    },
     /// The session is open.
     SessionOpened(SessionId),
     /// There are too many sessions with results, or the parameters are invalid.
@@ -126,6 +139,13 @@ pub enum CommandOutcome {
     },
 }
 
+impl From<AppendResult> for CommandOutcome {
+    #[inline(always)]
+    fn from(result: AppendResult) -> CommandOutcome {
+        result.map_or_else(CommandOutcome::Rejected, CommandOutcome::Appended)
+    }
+}
+
 impl CommandOutcome {
     /// The outcome as numbers, a different pair for each.
     pub(super) fn numbers(&self) -> [u64; 2] {
@@ -138,6 +158,7 @@ impl CommandOutcome {
             CommandOutcome::Appended(range) => of_append(Ok(range)),
             CommandOutcome::Rejected(rejection) => of_append(Err(rejection)),
             CommandOutcome::SessionOpened(session) => other(0, session.0),
+            CommandOutcome::Spanning { parts } => other(18, parts as u64),
             CommandOutcome::SessionRefused => other(1, 0),
             CommandOutcome::SessionClosed => other(2, 0),
             CommandOutcome::LogCreated { log, created } => {

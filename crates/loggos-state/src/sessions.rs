@@ -29,23 +29,25 @@
 //! a sweep does not depend on the entries: after it exactly the expired sessions are gone. So a
 //! restored state machine, which builds its queue anew, behaves identically.
 
+mod results;
+
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use loggos_base::{
-    AppendConditions, FenceToken, IdMap, LogId, Position, Sequence, SessionConfig, SessionId,
-    TokenId,
-};
-use loggos_protocol::ProducerRejection;
+use loggos_base::{AppendConditions, IdMap, Sequence, SessionConfig, SessionId, TokenId};
+use loggos_protocol::spanning::PARTS_MAX;
 
-use super::outcome::{AppendRejection, AppendResult, PositionRange, numbers_of};
+use super::outcome::{AppendRejection, AppendResult};
 use super::producers::ProducerLimits;
-use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
+use super::snapshot::{DecodeError, Decoder, Encoder};
+use results::{
+    ENCODED_RESULT_SIZE, EncodedResult, PartResults, decode_result, decode_results, encode_result,
+};
 
 /// The most open sessions.
 pub(crate) const SESSIONS_MAX: usize = 64 * 1024;
 /// The most results that all open sessions remember. At this limit an append that needs another one
-/// is rejected.
+/// is rejected. The parts of the last spanning run may exceed it.
 pub(crate) const RESULTS_MAX: u64 = 4 * 1024 * 1024;
 
 /// The limits of the sessions. Tests and the simulator lower them, since they have few clients.
@@ -108,6 +110,7 @@ struct Session {
     /// The results up to `last` that the client has not acknowledged yet, in order. They are kept
     /// encoded, so that a snapshot only copies them.
     results: VecDeque<EncodedResult>,
+    parts: PartResults,
     /// It is in the list of sessions without results.
     is_empty: bool,
     /// Its time in the expiry queue, which is not after its expiry.
@@ -119,6 +122,7 @@ impl PartialEq for Session {
     fn eq(&self, other: &Session) -> bool {
         (&self.config, self.owner, self.used_ms, self.last, &self.results)
             == (&other.config, other.owner, other.used_ms, other.last, &other.results)
+            && self.parts == other.parts
     }
 }
 
@@ -135,11 +139,12 @@ impl Session {
     }
 
     /// Forgets the results that the client will not ask for again. Returns how many.
+    #[inline]
     fn forget_before(&mut self, wanted: Sequence) -> u64 {
         let oldest = self.last.0 + 1 - self.results.len() as u64;
         let known = wanted.0.saturating_sub(oldest).min(self.results.len() as u64);
         (0..known).for_each(|_| _ = self.results.pop_front());
-        known
+        if self.parts.is_empty() { known } else { known + self.parts.forget_before(wanted) }
     }
 
     /// The answer to a command that cannot be applied now.
@@ -165,59 +170,12 @@ impl Session {
     }
 }
 
-/// An encoded result: u32 kind, u32, u64.
-type EncodedResult = [u8; ENCODED_RESULT_SIZE];
-
-const ENCODED_RESULT_SIZE: usize = 16;
 /// The largest size of a session in a snapshot, without its results.
 const ENCODED_SESSION_SIZE_MAX: usize = 60;
 /// Set in a session's window, in a snapshot: the number of its owner follows.
 const HAS_OWNER: u32 = 1 << 31;
-
-fn encode_result(result: &AppendResult) -> EncodedResult {
-    let (kind, small, large) = numbers_of(result);
-    let number = u128::from(kind) | u128::from(small) << 32 | u128::from(large) << 64;
-    number.to_le_bytes()
-}
-
-fn decode_result(encoded: &EncodedResult) -> Result<AppendResult, DecodeError> {
-    let number = u128::from_le_bytes(*encoded);
-    let (kind, small, large) = (number as u32, (number >> 32) as u32, (number >> 64) as u64);
-    let unknown = DecodeError::Wrong("a remembered result has an unknown kind");
-    let result = match kind {
-        0 => Ok(PositionRange { first: Position(large), records: small }),
-        1 => Err(AppendRejection::NoSuchLog(LogId(small))),
-        2 => Err(AppendRejection::TailMoved { tail: Position(large) }),
-        3 => Err(AppendRejection::Fenced { token: FenceToken(large) }),
-        4 => Err(AppendRejection::RecordTooLarge { limit: small }),
-        5 => Err(AppendRejection::SessionExpired),
-        6 => Err(AppendRejection::OutOfOrder { expected: Sequence(large) }),
-        7 => Err(AppendRejection::Forgotten),
-        8 => Err(AppendRejection::WindowFull),
-        9 => Err(AppendRejection::Denied),
-        12 => Err(AppendRejection::Producer(
-            ProducerRejection::from_number(small.into()).ok_or(unknown)?,
-        )),
-        _ => return Err(unknown),
-    };
-    // A state has only one encoding: unused numbers are 0.
-    if numbers_of(&result) == (kind, small, large) {
-        Ok(result)
-    } else {
-        Err(DecodeError::Wrong("a remembered result has numbers that its kind does not use"))
-    }
-}
-
-/// Checks that a state machine can have this result.
-fn check_result(encoded: &EncodedResult) -> Result<(), DecodeError> {
-    let result = decode_result(encoded)?;
-    let (_, _, large) = numbers_of(&result);
-    // Clients choose tokens; the other numbers only rise.
-    if large > COUNTER_MAX && !matches!(result, Err(AppendRejection::Fenced { .. })) {
-        return Err(DecodeError::Counter("a remembered position or sequence"));
-    }
-    Ok(())
-}
+/// Set in the same place: the results of spanning runs follow the others.
+const HAS_PARTS: u32 = 1 << 30;
 
 /// What a session knows of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -312,8 +270,16 @@ impl Sessions {
         }
         self.last = SessionId(self.last.0 + 1);
         let (last, results) = (Sequence(0), VecDeque::new());
-        let session =
-            Session { config, owner, used_ms: now_ms, last, results, is_empty: true, queued_ms: 0 };
+        let session = Session {
+            config,
+            owner,
+            used_ms: now_ms,
+            last,
+            results,
+            parts: PartResults::default(),
+            is_empty: true,
+            queued_ms: 0,
+        };
         self.insert(self.last, session);
         self.counters.opened += 1;
         Some(self.last)
@@ -328,7 +294,7 @@ impl Sessions {
         }
         session.queued_ms = session.expires_ms();
         self.expiry.insert((session.queued_ms, id));
-        self.results += session.results.len() as u64;
+        self.results += session.results.len() as u64 + session.parts.weight();
         self.open.insert(id, session);
     }
 
@@ -361,7 +327,7 @@ impl Sessions {
             self.empty.remove(&id);
         }
         self.expiry.remove(&(session.queued_ms, id));
-        self.results -= session.results.len() as u64;
+        self.results -= session.results.len() as u64 + session.parts.weight();
         true
     }
 
@@ -403,10 +369,11 @@ impl Sessions {
         let session = &self.open[&id];
         out.put_u64(id.0);
         out.put_u32(session.config.timeout_ms);
+        let window = session.config.window | if session.parts.is_empty() { 0 } else { HAS_PARTS };
         if session.owner == TokenId::NONE {
-            out.put_u32(session.config.window);
+            out.put_u32(window);
         } else {
-            out.put_u32(session.config.window | HAS_OWNER);
+            out.put_u32(window | HAS_OWNER);
             out.put_u64(session.owner.0);
         }
         out.put_u128(session.config.nonce);
@@ -416,6 +383,9 @@ impl Sessions {
         let (first, rest) = session.results.as_slices();
         out.put_last(first.as_flattened());
         out.put_last(rest.as_flattened());
+        if !session.parts.is_empty() {
+            session.parts.encode(out);
+        }
     }
 
     /// Decodes the head and all sessions.
@@ -439,8 +409,9 @@ impl Sessions {
             if owner == Some(TokenId::NONE) {
                 return wrong("a session's owner is none");
             }
+            let has_parts = window & HAS_PARTS != 0;
             let (owner, window, nonce) =
-                (owner.unwrap_or_default(), window & !HAS_OWNER, from.u128()?);
+                (owner.unwrap_or_default(), window & !(HAS_OWNER | HAS_PARTS), from.u128()?);
             let config = SessionConfig { timeout_ms, window, nonce };
             let used_ms = from.counter("the time of a session's last command")?;
             let last = Sequence(from.counter("a session's last sequence")?);
@@ -451,17 +422,32 @@ impl Sessions {
             if results > config.window || u64::from(results) > last.0 {
                 return wrong("a session remembers too many results");
             }
-            let results = from.bytes(results as usize * ENCODED_RESULT_SIZE)?;
-            let results: VecDeque<EncodedResult> = results.as_chunks().0.iter().copied().collect();
-            results.iter().try_for_each(check_result)?;
+            let forgotten = Sequence(last.0 - u64::from(results));
+            let results = VecDeque::from(decode_results(from, results)?);
+            let parts = has_parts.then(|| PartResults::decode(from, forgotten, last));
+            let parts = parts.transpose()?.unwrap_or_default();
             let is_empty = results.is_empty();
-            let session = Session { config, owner, used_ms, last, results, is_empty, queued_ms: 0 };
+            let session =
+                Session { config, owner, used_ms, last, results, parts, is_empty, queued_ms: 0 };
             sessions.insert(id, session);
-            if sessions.results > RESULTS_MAX {
+            if sessions.results > RESULTS_MAX + PARTS_MAX as u64 + 1 {
                 return wrong("its sessions remember too many results");
             }
         }
         Ok(sessions)
+    }
+
+    /// Remembers the results of a spanning run that [`Sessions::apply_once`] has just found new.
+    pub(super) fn remember_parts(&mut self, run: &AppendConditions, results: &[AppendResult]) {
+        let session = self.open.get_mut(&run.session).expect("the run was just applied");
+        self.results += session.parts.push(run.sequence, results);
+    }
+
+    /// The first result of a part of a run that [`Sessions::apply_once`] has found a duplicate.
+    #[cold]
+    pub(super) fn part_result(&self, run: &AppendConditions, part: usize) -> AppendResult {
+        let found = self.open[&run.session].parts.get(run.sequence, part);
+        found.unwrap_or(Err(AppendRejection::Forgotten))
     }
 
     /// Calls `apply` if the command is new, and remembers the result. Counts as a use of the

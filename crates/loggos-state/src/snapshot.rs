@@ -9,6 +9,7 @@
 //!      hash:     u64, u32 hashes, each u64 slot, u64 hash
 //!      tokens:   from version 5 on: u64 last number, u32 how many, by name: u64 number, u16
 //!                size, the hash of the secret, the token
+//!      from version 11 on: u8 the version of its tier, or 8 without one
 //!      tier:     from version 9 on: its settings and the root of its manifest (`tier.rs`)
 //!      from version 8 on: u8 whether it has keys, and the
 //!      producers: u32 how many, by log and id: u32 log, u64 id, u8 batches, the newest first, each
@@ -23,7 +24,8 @@
 //!      sessions: u64 last number, u32 how many, by number:
 //!                u64 number, u32 timeout in ms, u32 window, u64 owner if bit 31 of that is set,
 //!                u128 nonce, u64 log time of its last command, u64 its last sequence, u32
-//!                remembered results, each u32 kind, u32, u64
+//!                remembered results, each u32 kind, u32, u64; if bit 30 of the window is set,
+//!                u32 spanning runs, each u64 sequence, u32 parts, and a result for each
 //!      keys:     from version 6 on: the key spaces (`kv.rs`)
 //!      u32 checksum of everything before
 //! ```
@@ -36,7 +38,7 @@ use loggos_base::{Checksum, Configuration, RunningChecksum};
 use loggos_protocol::kv::Reader;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
-const VERSION: u16 = Parts::Lineage as u16;
+const VERSION: u16 = Parts::SpanningRuns as u16;
 /// The oldest version that is still read. No log of it was relocated; the rest is the same.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
@@ -65,6 +67,8 @@ pub(super) enum Parts {
     Tier = 9,
     /// A state whose tier has a lineage, which needs feature level 7.
     Lineage = 10,
+    /// Any state at feature level 7, whose sessions may remember parts. The tier is optional.
+    SpanningRuns = 11,
 }
 
 impl Parts {
@@ -208,7 +212,8 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Checksum);
         }
         match version {
-            VERSION => head.parts = Parts::Lineage,
+            VERSION => head.parts = Parts::SpanningRuns,
+            version if version == Parts::Lineage as u16 => head.parts = Parts::Lineage,
             version if version == Parts::Tier as u16 => head.parts = Parts::Tier,
             version if version == Parts::Producers as u16 => head.parts = Parts::Producers,
             VERSION_OLDEST..VERSION => {
@@ -223,6 +228,16 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Wrong("its configuration cannot be read"));
         }
         Ok((head, configuration))
+    }
+
+    /// The version that says whether a tier follows, and in which form.
+    pub(super) fn tier_parts(&mut self) -> Result<Parts, DecodeError> {
+        if self.parts < Parts::SpanningRuns {
+            return Ok(self.parts);
+        }
+        let stated = self.bytes(1)?[0];
+        let mut known = [Parts::Producers, Parts::Tier, Parts::Lineage].into_iter();
+        known.find(|parts| *parts as u8 == stated).ok_or(DecodeError::Wrong("its tier is unknown"))
     }
 
     pub(super) fn parts(&self) -> Parts {

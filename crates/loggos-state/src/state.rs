@@ -4,6 +4,8 @@
 //! log at startup. The outcome of a command depends only on the slots before it. Conditions, fences
 //! and duplicates are checked here and nowhere else.
 
+mod spanning_runs;
+
 use std::collections::VecDeque;
 
 use loggos_base::{
@@ -11,7 +13,7 @@ use loggos_base::{
     Retention, SessionConfig, SessionId, Slot, SlotLayout, TokenId,
 };
 use loggos_protocol::kv::EXTENDED_FEATURE_LEVEL;
-use loggos_protocol::{FenceGuard, ProducerBatch, ProducerRejection, has_block_header};
+use loggos_protocol::{FenceGuard, ProducerBatch, ProducerRejection, has_block_header, spanning};
 
 use super::batch::{BatchError, BatchView, Command, CommandKind, configuration_of};
 use super::hash::{SlotStateHash, StateHash};
@@ -201,10 +203,13 @@ impl StateMachine {
 
     /// The version in which the state is encoded.
     pub(super) fn parts(&self) -> Parts {
+        let level = self.feature_level();
+        if level >= spanning::FEATURE_LEVEL {
+            return Parts::SpanningRuns;
+        }
         if let Some(tier) = &self.tier {
             return tier.parts();
         }
-        let level = self.feature_level();
         if level >= ProducerBatch::FEATURE_LEVEL || self.producers.count() > 0 {
             return Parts::Producers;
         }
@@ -225,6 +230,9 @@ impl StateMachine {
         self.hash.encode(&mut out);
         if parts >= Parts::Tokens {
             self.tokens.encode(&mut out);
+        }
+        if parts >= Parts::SpanningRuns {
+            out.put_u8(self.tier.as_ref().map_or(Parts::Producers, Tier::parts) as u8);
         }
         if let Some(tier) = &self.tier {
             out.put_with(|out| tier.encode(out));
@@ -250,13 +258,13 @@ impl StateMachine {
         let hash = StateHash::decode(&mut from, applied)?;
         let has_tokens = from.parts() >= Parts::Tokens;
         let tokens = if has_tokens { Tokens::decode(&mut from)? } else { Tokens::default() };
-        let parts = from.parts();
+        let parts = from.tier_parts()?;
         let tier = (parts >= Parts::Tier)
             .then(|| from.take_with(|from| Tier::decode(from, parts)))
             .map(|tier| tier.ok_or(DecodeError::Wrong("its tier is cut off")))
             .transpose()?;
         let (has_keys, mut producers) = match from.parts() {
-            Parts::Producers | Parts::Tier | Parts::Lineage => {
+            Parts::Producers | Parts::Tier | Parts::Lineage | Parts::SpanningRuns => {
                 (from.flag()?, Producers::decode(&mut from, time_ms)?)
             }
             parts => (parts == Parts::Keys, Producers::default()),
@@ -322,7 +330,12 @@ impl StateMachine {
         let group_ms = batch.is_backdated().then(|| self.backdate(&batch));
         self.keys.begin_slot(self.feature_level());
         let mut layout = SlotLayout::default();
-        for (index, command) in batch.commands().enumerate() {
+        let mut commands = batch.commands().enumerate();
+        while let Some((index, command)) = commands.next() {
+            if let Some(parts) = command.parts() {
+                self.apply_spanning(command, commands.by_ref().take(parts), &mut layout, outcomes);
+                continue;
+            }
             let (outcome, is_new) = self.apply_command(&command, batch.timestamp_ms());
             let added = is_new && matches!(outcome, CommandOutcome::Appended(_));
             if added {
@@ -361,10 +374,12 @@ impl StateMachine {
     }
 
     /// Checks a command against its token. A log that does not exist is refused later.
+    #[inline(always)]
     fn authorize(&self, command: &Command<'_>) -> Result<(), AppendRejection> {
-        if command.token == TokenId::NONE {
-            return Ok(());
-        }
+        if command.token == TokenId::NONE { Ok(()) } else { self.check_token(*command) }
+    }
+
+    fn check_token(&self, command: Command<'_>) -> Result<(), AppendRejection> {
         let token = self.tokens.valid(command.token, self.timestamp_ms);
         let token = token.ok_or(AppendRejection::Unauthenticated)?;
         let on_log =
@@ -373,7 +388,7 @@ impl StateMachine {
             CommandKind::Append => on_log(Action::Append),
             CommandKind::OpenSession | CommandKind::CloseSession => token.has(Action::Append),
             CommandKind::Trim => on_log(Action::Trim),
-            CommandKind::SetRetention if TierChange::affects_all_logs(command) => {
+            CommandKind::SetRetention if TierChange::affects_all_logs(&command) => {
                 token.has(Action::Admin)
             }
             CommandKind::DeleteLog | CommandKind::SetRetention => on_log(Action::Manage),
@@ -558,10 +573,7 @@ fn in_session(
     now_ms: u64,
     mut apply: impl FnMut() -> AppendResult,
 ) -> (CommandOutcome, bool) {
-    let outcome = |result| match result {
-        Ok(placed) => CommandOutcome::Appended(placed),
-        Err(refusal) => CommandOutcome::Rejected(refusal),
-    };
+    let outcome = CommandOutcome::from;
     if append.conditions.session == SessionId::NONE {
         return (outcome(apply()), true);
     }

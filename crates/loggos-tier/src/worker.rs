@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
+use futures_channel::{mpsc, oneshot};
 use futures_util::future::{Either, join, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -16,6 +17,7 @@ use crate::loader::{Loader, Spawned};
 use crate::objects::Objects;
 use crate::reader::{Reader, TIMED_OUT};
 use crate::store::{Environment, Pending};
+use crate::upload::{LaterRound, LaterRounds};
 use crate::writer::Writer;
 use crate::{garbage, heads, owner, take_over, upload};
 
@@ -30,6 +32,8 @@ pub struct Worker {
     background: FuturesUnordered<Pending<'static, ()>>,
     spawned: Spawned,
     committed: Rc<garbage::CommittedUploads>,
+    /// Leads to the last upload.
+    rounds: Option<mpsc::UnboundedSender<LaterRound>>,
 }
 
 impl Worker {
@@ -44,6 +48,7 @@ impl Worker {
             background: FuturesUnordered::new(),
             spawned: Spawned::default(),
             committed: Rc::default(),
+            rounds: None,
         }
     }
 
@@ -55,10 +60,21 @@ impl Worker {
 
     /// The job starts in the next [`Worker::poll`].
     pub fn submit(&mut self, job: TierJob) {
+        if let TierJob { id, task: TierTask::AddRound(round), .. } = job {
+            let (room, has_room) = oneshot::channel();
+            // An upload that has failed drops the round, and reports the error itself.
+            _ = self.rounds.as_ref().map(|upload| upload.unbounded_send((round, room)));
+            return self.jobs.push(has_room.map(move |_| (id, Ok(TierOutput::Done))).boxed_local());
+        }
+        let (sender, rounds) = mpsc::unbounded();
+        if let TierTask::Upload(_) = job.task {
+            self.rounds = Some(sender);
+        }
         let (id, loader) = (job.id, self.loader_for(&job));
         let (environment, limits) = (self.environment.clone(), self.limits);
         let committed = self.committed.clone();
-        let running = async move { run(loader?, &*environment, &limits, &committed, job).await };
+        let running =
+            async move { run(loader?, &*environment, &limits, &committed, rounds, job).await };
         self.jobs.push(running.map(move |result| (id, result)).boxed_local());
     }
 
@@ -105,6 +121,7 @@ async fn run(
     environment: &dyn Environment,
     limits: &TierLimits,
     committed: &garbage::CommittedUploads,
+    rounds: LaterRounds,
     TierJob { cluster, task, .. }: TierJob,
 ) -> TierResult {
     let objects = &*loader.objects.clone();
@@ -141,8 +158,9 @@ async fn run(
         }
         TierTask::Upload(job) => {
             let writer = Writer { objects, environment, limits, begun: RefCell::default() };
-            upload::upload(&writer, cluster, *job).await
+            upload::upload(&writer, cluster, *job, rounds).await
         }
+        TierTask::AddRound(_) => unreachable!("`submit` passes it to its upload"),
         TierTask::MarkFork(view) => {
             take_over::check(objects, cluster, &view).await?;
             heads::mark_fork(objects).await.map(|()| TierOutput::Done)

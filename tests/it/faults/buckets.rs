@@ -11,7 +11,8 @@ use std::time::Duration;
 use loggos_base::rng::Rng;
 
 use self::server::S3Server;
-use crate::harness::{Cluster, loggos, secure, wait_for};
+use crate::harness::loop_disk::LoopDisk;
+use crate::harness::{self, Cluster, loggos, secure, wait_for};
 
 const TIER: &str = "s3://bucket/tier";
 
@@ -155,4 +156,44 @@ fn heads_go_on_during_a_slow_upload() {
     });
     node.tier(1);
     node.verify(1);
+}
+
+#[test]
+fn a_writer_that_outruns_the_store_is_slowed_down_before_the_disk_is_full() {
+    let disk = match LoopDisk::new(100 << 20) {
+        Ok(disk) => disk,
+        Err(why) => {
+            return harness::skip(&format!("this host permits no small file systems ({why})"));
+        }
+    };
+    secure::choose(None);
+    let cluster =
+        Cluster::formatted_on(vec![disk.mount().join("node")], &["--segment-bytes", "4194304"]);
+    let mut node = WithBucket { cluster, server: S3Server::start() };
+    node.write_key("first");
+    // With this budget, a round is one object.
+    node.cluster.spawn(0, node.program(), &["--memory-bytes", "64MiB"]);
+    let in_flight = Arc::new([0, 0].map(AtomicU32::new));
+    let counted = in_flight.clone();
+    node.server.intercept(move |request| {
+        if request.method == "PUT" && request.key.ends_with(".records") {
+            let [now, most] = &*counted;
+            most.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+            std::thread::sleep(Duration::from_millis(600));
+            now.fetch_sub(1, Ordering::SeqCst);
+        }
+        None
+    });
+    node.cluster.set_quick_tier(TIER).unwrap();
+    let client = node.cluster.client();
+    for _ in 0..150 {
+        client.append(&[vec![7; 800_000]]).unwrap();
+        std::thread::sleep(Duration::from_millis(40));
+    }
+    assert_eq!(client.status().unwrap().failures.get("disk_full"), None);
+    assert!(node.cluster.command("tier status").unwrap().contains("uploads are behind"));
+    assert_eq!(in_flight[1].load(Ordering::SeqCst), 2, "rounds overlap");
+    node.server.intercept(|_| None);
+    node.cluster.wait_until_all_tiered("default");
+    node.verify(150);
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use loggos_client::blocking::Client;
-use loggos_client::{AppendError, ClientOptions};
+use loggos_client::{AppendError, ClientOptions, LogConfig};
 
 use crate::harness::proxy::Proxies;
 use crate::harness::{Cluster, secure};
@@ -68,4 +68,38 @@ fn a_value_that_travels_for_several_election_timeouts_causes_no_election() {
     let before = ballots();
     cluster.client().append(&[vec![7; 1_000_000]]).unwrap();
     assert_eq!(ballots(), before);
+}
+
+#[test]
+fn a_quiet_log_overtakes_a_backlog_in_the_same_client() {
+    let (cluster, records) = (narrow_cluster(4_000_000), [vec![7; 65_536]]);
+    let (positions, overtaking) =
+        cluster.client().block_on(async |bulk| {
+            bulk.order_appends_by_log();
+            let mut quiet = Vec::new();
+            for log in 0..20 {
+                quiet.push(bulk.of_log(
+                    bulk.create_log(&LogConfig::named(&format!("log-{log}"))).await.unwrap(),
+                ));
+            }
+            let answered = Cell::new(0);
+            let append_bulk = async |_| {
+                let position = bulk.append(&records).await.unwrap().first.0;
+                answered.set(answered.get() + 1);
+                position
+            };
+            // The first of them find no second connection yet.
+            let append_light = async |(log, turn): (&loggos_client::Client, u64)| {
+                tokio::time::sleep(Duration::from_millis(50 * turn)).await;
+                log.append(&["light"]).await.unwrap();
+                answered.get() < 150
+            };
+            join(
+                join_all((0..200).map(&append_bulk)),
+                join_all(quiet.iter().zip(1..).map(&append_light)),
+            )
+            .await
+        });
+    assert!(positions.into_iter().eq(1..=200));
+    assert!(overtaking.contains(&true));
 }

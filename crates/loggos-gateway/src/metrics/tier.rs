@@ -27,6 +27,9 @@ const GAUGES: &[(&str, &str, Gauge)] = &[
     ("tier_upload_lag_seconds", "Time since the leader last had nothing to upload", |s| {
         Some(s.progress.as_ref()?.lag_ms as f64 / 1e3)
     }),
+    ("tier_append_limit_bytes_per_second", "Limit on appends while uploads lag, or 0", |s| {
+        Some(s.progress.as_ref()?.append_limit_bytes_per_s.unwrap_or(0) as f64)
+    }),
     ("tier_failing", "Whether the last upload or deletion failed", |s| {
         Some(s.progress.as_ref()?.error.is_some().into())
     }),

@@ -43,12 +43,7 @@ pub struct Upload {
 pub enum ManifestChange {
     /// Only the head advances.
     None,
-    Add {
-        /// Sorted by log and position.
-        blocks: Vec<RecordBlock>,
-        /// The objects with records are sent at even intervals within this time.
-        spread: Duration,
-    },
+    Add(UploadRound),
     /// Replaces all indexes with ones that are built from the footers of the record objects.
     Rebuild {
         /// Otherwise it fails if an object is missing. The object may be away only for a while.
@@ -106,4 +101,15 @@ pub struct Inventory {
     pub is_overtaken: bool,
     /// A reboot would lose the store.
     pub is_in_memory: bool,
+}
+
+/// The records that a leader has collected at one time. An upload has one or more rounds.
+#[derive(Clone, Debug, Default)]
+pub struct UploadRound {
+    /// Sorted by log and position.
+    pub blocks: Vec<RecordBlock>,
+    /// The objects with records are sent at even intervals within this time.
+    pub spread: Duration,
+    /// The upload waits for another round, which `TierTask::AddRound` must deliver.
+    pub is_continued: bool,
 }

@@ -29,6 +29,8 @@ impl RequestHandle {
 pub enum Reply {
     /// A command was applied, or this replica cannot tell its outcome.
     Command { handle: RequestHandle, result: Result<CommandOutcome, CommandFailure> },
+    /// A spanning run was applied.
+    Parts { handle: RequestHandle, outcomes: Box<[CommandOutcome]> },
     /// A key space has replied to a change, with these bytes.
     Keys { handle: RequestHandle, reply: Bytes },
     /// A read of the log's files has ended with records, instead of their slot.

@@ -8,14 +8,14 @@
 //! 4. The worker uploads the records with a new index and a head, and reads everything back.
 //! 5. One command replaces the root of the manifest and advances the logs' first local positions.
 //!
-//! During the last two steps of a full round, it already collects the [`next_round`]. Below feature
+//! During the last two steps of a full round, the [`pipeline`] collects the next one. Below feature
 //! level 7, there are no announcements and no heads.
 //!
 //! Only the last step frees slots, and every replica then reclaims segments as after a trim. So a
 //! crash or a new leader between any two steps leaves nothing but orphans, which [`garbage`]
 //! removes. Records that are trimmed within their local retention are never uploaded.
 //!
-//! Guarantee: at most two rounds are in memory, and nothing here makes an append wait. After a
+//! Guarantee: at most two rounds are in memory, and only the [`throttle`] delays appends. After a
 //! round that was not full, the next one waits for a round's worth of appends or for the flush
 //! interval, so the number of requests follows bytes.
 
@@ -28,10 +28,12 @@ mod maintenance;
 mod monitor;
 mod next_round;
 mod pace;
+mod pipeline;
 mod round;
 mod scan;
 mod survey;
 mod take_over;
+mod throttle;
 mod upkeep;
 
 use std::sync::Arc;
@@ -43,6 +45,7 @@ use loggos_base::{ClusterId, Instant, Slot};
 use loggos_io::Io;
 use loggos_io::tier::{
     Lineage, ManifestChange, NewHead, TierOutput, TierResult, TierTask, TierView, Upload,
+    UploadRound,
 };
 use loggos_log::Log;
 use loggos_protocol::tier::{HEADS_FEATURE_LEVEL, TierProgress};
@@ -62,9 +65,11 @@ pub(crate) use link::{JobOwner, Submitted, TierLink};
 use monitor::StoreMonitor;
 use next_round::NextRound;
 use pace::Pace;
+use pipeline::{Pipeline, ROUNDS_MAX};
 use round::Round;
 use scan::{Scan, ScanStep};
 use survey::{DueLog, Findings, Survey};
+use throttle::Throttle;
 use upkeep::Upkeep;
 
 /// The largest commit. It fits beside the commands of a batch that clients have filled.
@@ -75,6 +80,11 @@ const ROOT_GROWTH_BYTES_MAX: usize = 80;
 const SURVEY_PAUSE_PER_LOG: Duration = Duration::from_micros(10);
 /// After failures the pause doubles at most this often.
 const BACKOFF_DOUBLINGS_MAX: u32 = 4;
+/// Writers are throttled only once uploads have been behind for this long.
+const THROTTLE_LAG: Duration = Duration::from_secs(1);
+const THROTTLE_INTERVAL: Duration = Duration::from_millis(100);
+/// The throttle keeps room for this many segments, and for the appends during one upload.
+const FREE_SEGMENTS: u64 = 4;
 /// An idle leader adds this many heads in each grace period, and more in a long one. A take-over
 /// waits for several of these intervals.
 const HEADS_PER_GRACE: u32 = 4;
@@ -188,7 +198,10 @@ pub(crate) struct Tiering {
     /// The shortest pause between surveys that find nothing to do.
     interval: Duration,
     step: Step,
-    next_round: Option<NextRound>,
+    pipeline: Pipeline,
+    pub(crate) throttle: Throttle,
+    /// The space that the throttle may still let fill up, and when it is measured again.
+    spare_bytes: (i64, Instant),
     /// When the step continues, unless it waits for a completion.
     resume_at: Option<Instant>,
     /// When the last round began, if it moved everything that was due.
@@ -216,7 +229,9 @@ impl Tiering {
             options: TieringOptions::default(),
             interval: options.paxos.election_timeout / 2,
             step: Step::Idle,
-            next_round: None,
+            pipeline: Pipeline::default(),
+            throttle: Throttle::default(),
+            spare_bytes: Default::default(),
             resume_at: Some(Instant::default()),
             drained_at: None,
             began_at: Instant::default(),
@@ -235,6 +250,7 @@ impl Tiering {
     pub(crate) fn progress(&self, now: Instant) -> TierProgress {
         let mut progress = self.progress.clone();
         progress.lag_ms = self.behind_since.map_or(0, |since| now.since(since).as_millis() as u64);
+        progress.append_limit_bytes_per_s = self.throttle.bytes_per_s;
         self.upkeep.report(&mut progress);
         progress.error = progress.error.or_else(|| self.copies.problem.clone());
         progress
@@ -249,8 +265,9 @@ impl Tiering {
     /// of a round. It counts if this replica leads again before anybody else has committed.
     pub(crate) fn stop(&mut self, reader: &mut LogReader) {
         reader.end_scan();
-        (self.next_round, self.copies) = (None, CatalogCopies::default());
+        (self.pipeline.next_round, self.copies) = (None, CatalogCopies::default());
         self.upkeep.stop();
+        self.throttle = Throttle::default();
         if !matches!(self.step, Step::Uploading { .. } | Step::Checking) {
             (self.step, self.resume_at) = (Step::Idle, Some(Instant::default()));
         }
@@ -258,7 +275,7 @@ impl Tiering {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.resume_at
+        Instant::earliest([self.resume_at, self.throttle.resume_at])
     }
 
     /// The block of the command that is to be proposed now, if there is one and its size `fits`.
@@ -268,9 +285,44 @@ impl Tiering {
         block.take_if(|block| fits(block.len()))
     }
 
+    /// To be called in every turn, whether or not this replica leads.
+    pub(crate) fn close_abandoned_upload(&mut self, at: &mut TieringContext<'_>) {
+        self.pipeline.close_if_abandoned(at);
+    }
+
+    pub(crate) fn on_round_taken(&mut self) {
+        self.pipeline.waiting -= 1;
+    }
+
+    /// During an outage of the store, slowing down would only postpone a full disk.
+    fn update_throttle<I: Io>(&mut self, io: &I, at: &TieringContext<'_>) {
+        self.throttle.bytes_per_s = None;
+        let now = io.now();
+        if !self.pipeline.has_backlog
+            || self.failures > 0
+            || self.upkeep.custody.obstacle().is_some()
+        {
+            return;
+        }
+        if self.spare_bytes.1 <= now
+            && let Ok(free) = io.free_bytes()
+        {
+            let room = (free / u64::from(at.options.identity.group_count))
+                .saturating_add(at.log.spare_bytes());
+            let kept = FREE_SEGMENTS * at.options.log.segment_bytes
+                + (ROUNDS_MAX * self.options.round_bytes) as u64;
+            self.spare_bytes =
+                ((-(kept as i64)).saturating_add_unsigned(room), now + THROTTLE_INTERVAL);
+        }
+        if self.behind_since.is_some_and(|since| since + THROTTLE_LAG <= now) {
+            self.throttle.limit(self.spare_bytes.0);
+        }
+    }
+
     /// Takes one short step. To be called in every turn of a leader whose group has a tier.
     pub(crate) fn advance<I: Io>(&mut self, io: &mut I, at: &mut TieringContext<'_>) {
         let now = io.now();
+        self.update_throttle(io, at);
         if self.resume_at.is_some_and(|resume_at| now < resume_at) {
             return;
         }
@@ -309,8 +361,13 @@ impl Tiering {
                 self.drains_as_of = None;
                 (Step::Idle, Some(now))
             }
-            waiting @ (Step::Checking | Step::Uploading { .. } | Step::Committing { .. }) => {
-                (waiting, self.next_round.as_mut().and_then(|next| next.advance(io, at)))
+            mut waiting @ (Step::Checking | Step::Uploading { .. } | Step::Committing { .. }) => {
+                let evictions = match &mut waiting {
+                    Step::Uploading { commit: Some(commit), .. } => Some(&mut commit.evictions),
+                    _ => None,
+                };
+                let resume_at = self.pipeline.advance(io, evictions, (self.options, self.pace), at);
+                (waiting, resume_at)
             }
         };
     }
@@ -352,7 +409,7 @@ impl Tiering {
                 None => return self.begin_round(now, view, due, at),
             },
         };
-        self.next_round = None;
+        self.pipeline.next_round = None;
         at.reader.end_scan();
         next
     }
@@ -370,7 +427,7 @@ impl Tiering {
         at: &mut TieringContext<'_>,
     ) -> Next {
         let logs_max = evictions_max(at, &view.root);
-        let begun = self.next_round.take().and_then(|next| next.confirm(&view.root, &due));
+        let begun = self.pipeline.next_round.take().and_then(|next| next.confirm(&view.root, &due));
         let begun = begun.filter(|scan| scan.round.log_count() <= logs_max);
         if begun.is_none() {
             at.reader.end_scan();
@@ -429,12 +486,14 @@ impl Tiering {
         at: &mut TieringContext<'_>,
     ) -> Next {
         let is_full = round.is_full();
-        self.drains_as_of.take_if(|_| is_full || obstacle.is_some());
+        (self.pipeline.has_backlog, self.pipeline.bytes) = (is_full, round.bytes());
+        self.drains_as_of.take_if(|_| obstacle.is_some());
         let spread = self.pace.spread(round.bytes());
         let (blocks, evictions) = round.finish();
         debug!(logs = evictions.len(), blocks = blocks.len(), "a round of tiering is collected");
         if !blocks.is_empty() {
-            let mut draft = Draft::new(view, ManifestChange::Add { blocks, spread }, at);
+            let round = UploadRound { blocks, spread, is_continued: false };
+            let mut draft = Draft::new(view, ManifestChange::Add(round), at);
             draft.evictions = evictions;
             // While the store is failing, the next round would most likely be collected in vain.
             if is_full && self.failures == 0 {
@@ -468,7 +527,7 @@ impl Tiering {
 
     fn upload(&mut self, now: Instant, draft: Draft, at: &mut TieringContext<'_>) -> Next {
         let adds_objects = draft.adds_objects();
-        let Draft { view, change, evictions, backlog, logs, .. } = draft;
+        let Draft { view, mut change, evictions, backlog, logs, .. } = draft;
         // A command of an earlier leader may have taken the version.
         if view.version != at.tier.version() || view.lineage != Lineage::decode(at.tier.lineage()) {
             self.drains_as_of = None;
@@ -480,18 +539,29 @@ impl Tiering {
             logs,
             copies: self.copies.copies(),
         });
-        self.next_round = NextRound::begin(backlog, &evictions, self.options, at.machine);
+        // One commit must be able to name the logs of all rounds.
+        let may_continue = backlog.len() + evictions.len() <= evictions_max(at, &view.root)
+            && self.spare_bytes.0 >= 0
+            && !at.log.is_space_short();
+        self.pipeline.next_round = NextRound::begin(backlog, &evictions, self.options, at.machine);
+        if let ManifestChange::Add(round) = &mut change
+            && may_continue
+            && self.pipeline.next_round.is_some()
+        {
+            (round.is_continued, self.pipeline.rounds_left) = (true, ROUNDS_MAX - 1);
+        }
         let commit = TierCommit { base_version: view.version, root: Bytes::new(), evictions };
         let is_rebuild = matches!(change, ManifestChange::Rebuild { .. });
         let nonce = self.upkeep.custody.next_nonce(now);
         at.submit(JobOwner::Step, TierTask::Upload(Box::new(Upload { view, nonce, change, head })));
         let step =
             Step::Uploading { commit: adds_objects.then_some(commit), is_rebuild, began_at: now };
-        (step, self.next_round.is_some().then_some(now))
+        (step, self.pipeline.next_round.is_some().then_some(now))
     }
 
     /// The job that the step waits for has ended.
     pub(crate) fn on_completed(&mut self, now: Instant, result: TierResult) {
+        self.pipeline.rounds_left = 0;
         if let Step::Uploading { .. } = self.step {
             self.monitor.on_written(now, &result);
         } else if self.upkeep.maintenance.stage().is_none() {
@@ -505,7 +575,12 @@ impl Tiering {
             (Step::Uploading { commit, began_at, .. }, Ok(TierOutput::Uploaded(root, store))) => {
                 self.upkeep.custody.on_written(now, store);
                 self.upkeep.head_at = began_at;
-                if let Some(next) = &mut self.next_round {
+                if let bytes @ 1.. = std::mem::take(&mut self.pipeline.bytes) as u64
+                    && self.pipeline.has_backlog
+                {
+                    self.throttle.on_uploaded(bytes, now.since(self.began_at));
+                }
+                if let Some(next) = &mut self.pipeline.next_round {
                     next.base_root = Some(root.clone());
                 }
                 let step =
@@ -526,7 +601,7 @@ impl Tiering {
 
     fn note_success(&mut self) {
         (self.failures, self.progress.error) = (0, None);
-        if let Some(began) = self.drains_as_of.take() {
+        if let Some(began) = self.drains_as_of.take().filter(|_| !self.pipeline.has_backlog) {
             (self.drained_at, self.behind_since) = (Some(began), None);
         }
     }

@@ -577,6 +577,15 @@ impl Clients {
         }
     }
 
+    /// Counts an error that is reported inside another reply. Returns its code and detail.
+    pub(super) fn count_failure(&mut self, error: &RequestError) -> (ErrorCode, u64) {
+        let Response::Failed { error, detail, .. } = error.response(RequestId(0)) else {
+            unreachable!("an error is a failure")
+        };
+        self.failures[error as usize] += 1;
+        (error, detail)
+    }
+
     /// Queues an error reply.
     pub(super) fn fail(
         &mut self,

@@ -95,7 +95,7 @@ fn check_compressed_append(
 }
 
 #[inline]
-fn check_size(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
+pub(super) fn check_size(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
     if bytes > bytes_max {
         let text = format!("{bytes} bytes are over this node's limit of {bytes_max}");
         return Err(RequestError::new(ErrorCode::TooLarge, text));
@@ -163,6 +163,7 @@ pub(super) fn outcome_response(
         | CommandOutcome::Founded => Ok(Response::Done { request }),
         CommandOutcome::Rejected(refusal) => Err(append_error(refusal, numbers)),
         CommandOutcome::KeysChanged(_) => unreachable!("its reply comes with its bytes"),
+        CommandOutcome::Spanning { .. } => unreachable!("its reply comes with its parts"),
         CommandOutcome::SessionRefused => {
             limit("the limit `sessions` is reached: the table of sessions is full")
         }
@@ -184,7 +185,7 @@ pub(super) fn outcome_response(
 }
 
 /// Why the state machine has refused a command.
-fn append_error(refusal: AppendRejection, numbers: LogNumbers) -> RequestError {
+pub(super) fn append_error(refusal: AppendRejection, numbers: LogNumbers) -> RequestError {
     let (code, detail, text): (ErrorCode, u64, Cow<'static, str>) = match refusal {
         AppendRejection::NoSuchLog(log) => return numbers.no_such_log(log),
         AppendRejection::Unauthenticated => return RequestError::unauthenticated(),

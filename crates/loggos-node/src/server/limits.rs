@@ -31,6 +31,8 @@ pub struct ServerLimits {
     pub producers_feature_level: u16,
     /// The same for guarded appends.
     pub guards_feature_level: u16,
+    /// The same for runs that span logs.
+    pub spanning_feature_level: u16,
     /// The same for the backdated batches of a restore.
     pub backdating_feature_level: u16,
 }
@@ -48,6 +50,7 @@ impl Default for ServerLimits {
             compression_feature_level: loggos_protocol::Compression::FEATURE_LEVEL,
             producers_feature_level: loggos_protocol::ProducerBatch::FEATURE_LEVEL,
             guards_feature_level: loggos_protocol::FenceGuard::FEATURE_LEVEL,
+            spanning_feature_level: loggos_protocol::spanning::FEATURE_LEVEL,
             backdating_feature_level: loggos_state::Command::BACKDATE_FEATURE_LEVEL,
         }
     }

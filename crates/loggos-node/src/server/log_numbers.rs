@@ -42,6 +42,11 @@ impl LogNumbers {
         self.within_group(log).unwrap_or(NO_LOG)
     }
 
+    /// Whether clients may append to a log with this number within the group.
+    pub(super) fn is_valid(self, log: LogId) -> bool {
+        log != LogId(0) || self.group == GroupId(0)
+    }
+
     /// The number that clients use for a log of this group.
     pub(super) fn for_clients(self, log: LogId) -> LogId {
         LogId::of_group(self.group, log)

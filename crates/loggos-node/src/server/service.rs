@@ -6,6 +6,7 @@
 
 mod input;
 mod requests;
+mod spanning_runs;
 mod tier;
 
 use std::time::Duration;

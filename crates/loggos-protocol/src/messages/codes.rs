@@ -130,11 +130,11 @@ impl ErrorCode {
         matches!(self, ErrorCode::Overloaded | ErrorCode::NotLeader | ErrorCode::Unavailable)
     }
 
-    pub(super) fn number(self) -> u16 {
+    pub(crate) fn number(self) -> u16 {
         1 + self as u16
     }
 
-    pub(super) fn from_number(number: u16) -> Option<ErrorCode> {
+    pub(crate) fn from_number(number: u16) -> Option<ErrorCode> {
         ErrorCode::ALL.into_iter().find(|code| code.number() == number)
     }
 }

@@ -79,6 +79,9 @@ impl Values {
         let bad = |text: String| Violation::new(NAME, format!("slot {slot}: {text}"));
         check_layout(steps, &applied.layout).map_err(bad)?;
         for step in steps {
+            if let Command::Append(Append { parts: 1.., .. }) = step.command {
+                coverage.hit(Check::SpanningRunChecked);
+            }
             if let (Command::CreateLog { name: OPAQUE_LOG, .. }, Decision::LogCreated { log, .. }) =
                 (&step.command, step.decided)
             {

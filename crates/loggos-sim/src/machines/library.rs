@@ -9,6 +9,7 @@ mod backups;
 mod brokers;
 mod consumer_groups;
 mod keys;
+mod many_logs;
 mod network;
 mod producer;
 mod restores;
@@ -55,6 +56,8 @@ struct ClientSetup {
     group_count: u16,
     /// The log that it uses; `None`: `default`.
     log: Option<String>,
+    /// The logs to which it also appends in bursts, so that its runs span logs.
+    burst_logs: Vec<String>,
     /// The writers of this log show fencing tokens.
     fenced: bool,
     /// Not with large records: a follower that begins with the first one would delay all replies on
@@ -168,6 +171,9 @@ impl LibraryClients {
             let brokers = self.brokers.clone();
             tokio::spawn(async move {
                 let client = workload::connect(&mut setup, &reports).await;
+                if setup.seed.is_multiple_of(2) {
+                    client.order_appends_by_log();
+                }
                 if let Some(world) = consumers {
                     tokio::spawn(consumer_groups::run(client.clone(), setup.clone(), world));
                 }
@@ -184,6 +190,9 @@ impl LibraryClients {
                     tokio::spawn(restores::run(client.clone(), setup.clone(), reports.clone()));
                 }
                 let client = workload::open_log(&client, &setup).await;
+                if setup.exactly_once && !setup.burst_logs.is_empty() {
+                    tokio::spawn(many_logs::run(client.clone(), setup.clone(), reports.clone()));
+                }
                 if setup.produces && !setup.fenced {
                     tokio::spawn(producer::run(client.clone(), setup.clone(), reports.clone()));
                 }
@@ -314,6 +323,9 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
             && Rng::new(seed.rotate_left(7)).below(2) == 0,
         produces: Rng::new(Stream::Library.seed(plan.seed, 13)).below(3) > 0,
         began: None,
+        burst_logs: (1..=workload.logs)
+            .map(|log| log_name(log, group, plan.groups as u16))
+            .collect(),
         log: (!is_default).then(|| log_name(log, group, plan.groups as u16)),
         exactly_once: workload.session_timeout.is_some(),
         session_timeout: workload.session_timeout.unwrap_or(Duration::from_secs(60)),

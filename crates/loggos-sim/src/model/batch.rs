@@ -12,6 +12,8 @@ use loggos_protocol::kv::SpaceRequest;
 use loggos_protocol::tier::{LocalRetention, TierSettings};
 use loggos_protocol::{FenceGuard, ProducerBatch};
 
+/// The first byte of a part of a spanning run.
+pub(super) const PART: u8 = 0x81;
 const MAGIC: &[u8] = b"LGB1";
 /// Takes the place of a retention in a command that changes the tier.
 const TIER_MARKER: &[u8] = &[0xff; 24];
@@ -105,7 +107,7 @@ impl Command<'_> {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Append<'a> {
     pub log: LogId,
     /// Its session, or none.
@@ -119,6 +121,8 @@ pub(crate) struct Append<'a> {
     pub fence: FenceToken,
     pub guard: Option<FenceGuard>,
     pub producer: Option<ProducerBatch>,
+    /// This many of the next commands are the parts of a run that it begins.
+    pub parts: usize,
     pub records: Vec<RecordParts<'a>>,
 }
 
@@ -166,12 +170,18 @@ pub(crate) fn read(value: &[u8]) -> Result<([u64; 2], Vec<Command<'_>>), String>
     let (size, time_ms, _logs) = (bytes.number(4)?, bytes.number(8)?, bytes.number(4)?);
     let timestamp_ms = bytes.number(8)?;
     let mut commands = Vec::with_capacity(command_count as usize);
-    let mut found = 0;
     while !bytes.0.is_empty() {
         let command = read_command(&mut bytes)?;
-        found += command.records() as u64;
+        let (parts, session) = match &command {
+            Command::Append(head) => (head.parts, head.session),
+            _ => (0, SessionId::NONE),
+        };
         commands.push(command);
+        for _ in 0..parts {
+            commands.push(Command::Append(Append { session, ..read_part(&mut bytes)? }));
+        }
     }
+    let found = commands.iter().map(|command| command.records() as u64).sum();
     if (commands.len() as u64, found, value.len() as u64) == (command_count, record_count, size) {
         Ok(([time_ms, timestamp_ms], commands))
     } else {
@@ -182,6 +192,21 @@ pub(crate) fn read(value: &[u8]) -> Result<([u64; 2], Vec<Command<'_>>), String>
 /// The three limits of a retention.
 pub(super) fn read_retention(bytes: &mut Bytes<'_>) -> Result<[u64; 3], String> {
     Ok([bytes.number(8)?, bytes.number(8)?, bytes.number(8)?])
+}
+
+/// The header of a spanning run, if any: u16 parts, u16 0x6002, u32 0.
+pub(super) fn read_part_count(block: &mut Bytes<'_>) -> Result<usize, String> {
+    let [_, _, 2, 0x60, ..] = block.0 else { return Ok(0) };
+    Ok((block.number(8)? & 0xffff) as usize)
+}
+
+/// u8 kind, u8 records, u16 size, u32 log, and the records, padded to 8 bytes and at least 24.
+pub(super) fn read_part<'a>(bytes: &mut Bytes<'a>) -> Result<Append<'a>, String> {
+    let [PART, count] = *bytes.take(2)? else { return Err("a run lacks a part".to_owned()) };
+    let (size, log) = (bytes.number(2)? as usize, LogId(bytes.number(4)? as u32));
+    let block = &mut Bytes(&bytes.take(size.next_multiple_of(8).max(24))?[..size]);
+    let records = (0..count).map(|_| read_record(block)).collect::<Result<_, _>>()?;
+    Ok(Append { log, records, ..Append::default() })
 }
 
 /// An append's first header, if any: u16 flag, u16 0x6001, u32 log, u64 token.
@@ -281,6 +306,7 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
     bytes.take(size.next_multiple_of(8) - size)?;
     let command = match kind {
         1 => {
+            let parts = read_part_count(&mut block)?;
             let (guard, producer) = (read_guard(&mut block)?, read_producer(&mut block)?);
             let records = (0..records).map(|_| read_record(&mut block));
             let records = records.collect::<Result<Vec<_>, String>>()?;
@@ -293,6 +319,7 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
                 fence,
                 guard,
                 producer,
+                parts,
                 records,
             };
             Command::Append(append)

@@ -3,7 +3,7 @@
 
 use loggos_base::records::CompressedBlock;
 
-use super::batch::{Bytes, read_guard, read_producer};
+use super::batch::{Bytes, PART, read_guard, read_part, read_part_count, read_producer};
 
 const APPEND: u8 = 1;
 const RELOCATE: u8 = 9;
@@ -13,6 +13,12 @@ pub(crate) fn decompress(value: &[u8]) -> Result<Option<Vec<u8>>, String> {
     let Some((header, commands)) = value.split_at_checked(40) else { return Ok(None) };
     let (mut plain, mut commands, mut has_changed) = (header.to_vec(), Bytes(commands), false);
     while let [kind, flags, ..] = *commands.0 {
+        if kind == PART {
+            let before = commands.0;
+            read_part(&mut commands)?;
+            plain.extend_from_slice(&before[..before.len() - commands.0.len()]);
+            continue;
+        }
         plain.extend_from_slice(commands.take(28)?);
         let (size_at, size) = (plain.len(), commands.number(4)? as usize);
         plain.extend_from_slice(&[0; 4]);
@@ -22,6 +28,7 @@ pub(crate) fn decompress(value: &[u8]) -> Result<Option<Vec<u8>>, String> {
         let records_at = match kind {
             APPEND => {
                 let mut records = Bytes(block.0);
+                read_part_count(&mut records)?;
                 read_guard(&mut records)?;
                 read_producer(&mut records)?;
                 size - records.0.len()

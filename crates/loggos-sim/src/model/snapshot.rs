@@ -9,7 +9,7 @@
 //! window, u128 nonce, u64 last use, u64 last sequence, u32 results, each u32 kind, u32, u64; u32
 //! checksum. Version 9 adds the tier after the tokens, and a first local record to some logs.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use loggos_base::{Configuration, FenceToken, LogId, Position, Sequence, SessionId, Slot};
@@ -49,7 +49,7 @@ pub(super) struct FoundLog {
 pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     let bytes = &mut Bytes(state);
     let version = match (bytes.take(4)?, bytes.number(2)?) {
-        (b"LgM1", version @ (4 | 6..=10)) => version,
+        (b"LgM1", version @ (4 | 6..=11)) => version,
         _ => return Err("it does not start as a state does".to_owned()),
     };
     let size = bytes.number(2)?;
@@ -61,7 +61,8 @@ pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     bytes.take(hashes * 16)?;
     // The table of tokens, which is empty.
     bytes.take(if version >= 6 { 12 } else { 0 })?;
-    let tier = (version >= 9).then(|| Tier::read(bytes, version >= 10)).transpose()?;
+    let of_tier = if version >= 11 { bytes.number(1)? } else { version };
+    let tier = (of_tier >= 9).then(|| Tier::read(bytes, of_tier >= 10)).transpose()?;
     let (has_keys, mut parts) = match version {
         8.. => (bytes.number(1)? == 1, super::producers::read_digest(bytes)?),
         _ => (version >= 6, 0),
@@ -156,20 +157,30 @@ fn read_session(bytes: &mut Bytes<'_>) -> Result<(SessionId, Session), String> {
     let (used_ms, last) = (bytes.number(8)?, Sequence(bytes.number(8)?));
     let count = bytes.number(4)?;
     let first = (last.0 + 1).checked_sub(count).ok_or("a session remembers too much")?;
-    let (results, results_digest) = (VecDeque::new(), 0);
-    let mut session = Session { timeout_ms, window, nonce, used_ms, last, results, results_digest };
+    let (has_parts, window) = (window >> 30 == 1, window % (1 << 30));
+    let (results, results_digest, parts) = (VecDeque::new(), 0, BTreeMap::new());
+    let mut session =
+        Session { timeout_ms, window, nonce, used_ms, last, results, results_digest, parts };
     for sequence in (first..).take(count as usize).map(Sequence) {
-        let (kind, small, large) = (bytes.number(4)?, bytes.number(4)?, bytes.number(8)?);
-        let result = match kind {
-            0 => Decision::Appended { first: Position(large), records: small as u32 },
-            1 => refused(ErrorCode::NoSuchLog, 0),
-            2 => refused(ErrorCode::TailMoved, large),
-            3 => refused(ErrorCode::Fenced, large),
-            4 => refused(ErrorCode::TooLarge, small),
-            12 => refused(ErrorCode::BadRequest, small),
-            other => return Err(format!("session {id} remembers a result of kind {other}")),
-        };
-        session.remember(sequence, result);
+        session.remember(sequence, read_result(bytes)?);
+    }
+    for _ in 0..if has_parts { bytes.number(4)? } else { 0 } {
+        let (sequence, parts) = (bytes.number(8)?, bytes.number(4)?);
+        let results = (0..parts).map(|_| read_result(bytes)).collect::<Result<_, _>>()?;
+        session.parts.insert(sequence, results);
     }
     Ok((id, session))
+}
+
+fn read_result(bytes: &mut Bytes<'_>) -> Result<Decision, String> {
+    let (kind, small, large) = (bytes.number(4)?, bytes.number(4)?, bytes.number(8)?);
+    Ok(match kind {
+        0 => Decision::Appended { first: Position(large), records: small as u32 },
+        1 => refused(ErrorCode::NoSuchLog, 0),
+        2 => refused(ErrorCode::TailMoved, large),
+        3 => refused(ErrorCode::Fenced, large),
+        4 => refused(ErrorCode::TooLarge, small),
+        12 => refused(ErrorCode::BadRequest, small),
+        other => return Err(format!("a session remembers a result of kind {other}")),
+    })
 }

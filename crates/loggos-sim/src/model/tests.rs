@@ -19,6 +19,7 @@ const LIMITS: SessionLimits = SessionLimits {
 
 fn decided_by(outcome: CommandOutcome) -> Decision {
     match outcome {
+        CommandOutcome::Spanning { .. } => unreachable!("no run spans logs here"),
         CommandOutcome::Appended(placed) => {
             Decision::Appended { first: placed.first, records: placed.records }
         }

@@ -259,6 +259,7 @@ named! {
         RecoveryDrilled = "survivor found to go on alone after a recovery",
         RecoveryHadGaps = "survivor found to name and abandon its missing records",
         RunChecked = "run found to consist of whole appends of one client",
+        SpanningRunChecked = "run that spans logs compared with the model",
         ProducedRecordChecked = "record found to be its producer's next one",
         BackupChecked = "backup found complete as of its slot",
         CheckpointChecked = "checkpoint found to hold the state of its slot",

@@ -139,6 +139,7 @@ impl Default for Environment {
                 compression_feature_level: 0,
                 producers_feature_level: 0,
                 guards_feature_level: 0,
+                spanning_feature_level: 0,
                 backdating_feature_level: 0,
                 ..ServerLimits::default()
             },

@@ -184,7 +184,10 @@ impl Fixture {
             tiered.end += 3;
             block(*log, tiered.end - 3..tiered.end)
         }));
-        self.change(ManifestChange::Add { blocks, spread: self.spread }, commits)?;
+        self.change(
+            ManifestChange::Add(UploadRound { blocks, spread: self.spread, is_continued: false }),
+            commits,
+        )?;
         if commits {
             self.logs = after;
         }

@@ -1,7 +1,7 @@
 //! Manifests that are built again from the footers of the record objects.
 
 use loggos_base::rng::Rng;
-use loggos_io::tier::{ManifestChange, TierError, TierErrorKind};
+use loggos_io::tier::{ManifestChange, TierError, TierErrorKind, UploadRound};
 
 use super::fixture::block;
 use super::{Fixture, tiny};
@@ -80,7 +80,8 @@ fn the_records_of_another_history_are_left_out_or_refused() {
         let tier = &mut Fixture::new(tiny());
         let (copy, mut other) = (&mut tier.copy(), block(0, 0..3));
         other.data = block(2, 0..3).data;
-        let change = ManifestChange::Add { blocks: vec![other], spread: tier.spread };
+        let change =
+            ManifestChange::Add(UploadRound { blocks: vec![other], ..UploadRound::default() });
         copy.change(ManifestChange::None, true).unwrap();
         copy.change(change, true).unwrap();
         tier.has_heads = has_heads;

@@ -126,7 +126,9 @@ fn describe_replicas(replicas: &[TierStatus]) -> String {
         rows.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
         let unknown = progress.and_then(|of| describe_unknown(of.unknown_objects));
         let error = progress.and_then(|of| of.error.as_ref()).or(problem.as_ref());
-        for error in error.into_iter().chain(&unknown) {
+        let limit = progress.and_then(|of| of.append_limit_bytes_per_s).map(size);
+        let limit = limit.map(|rate| format!("uploads are behind, so appends may use {rate}/s"));
+        for error in error.into_iter().chain(&unknown).chain(&limit) {
             // The store chooses part of this text.
             errors += &format!(
                 "\ngroup {group}, node {node}: {}\n",

@@ -6,7 +6,7 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from measurements import appends, first_record, growth, replacement, scan
+from measurements import appends, backlog, first_record, growth, replacement, scan
 from processes import PROGRAM, run, wait_for
 from tiered_cluster import CURL, RECORD_BYTES, TieredCluster, finished
 
@@ -147,13 +147,14 @@ def outage(args):
 
 
 def main():
-    cases = {case.__name__: case for case in (failures, kills, requests, outage, appends, scan, growth, replacement)}
+    cases = {case.__name__: case for case in (failures, kills, requests, outage, appends, backlog, scan, growth, replacement)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("case", choices=cases, help="; ".join(f"{name}: {of.__doc__}" for name, of in cases.items()))
     parser.add_argument("--seconds", type=int, help="the length of the load or the outage; each case has a default")
     parser.add_argument("--megabytes-per-s", type=float, help="the rate of the load")
     parser.add_argument("--gigabytes", type=float, help="the size of the data")
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--minio", action="store_true", help="for `appends`, instead of a store in memory")
     args = parser.parse_args()
     cases[args.case](args)
     print("done")

@@ -6,7 +6,7 @@ from statistics import median
 
 from delay import delayed
 from processes import PROGRAM
-from tiered_cluster import CURL, TieredCluster, finished
+from tiered_cluster import CURL, ClusterWithMemoryStore, TieredCluster, finished
 
 
 def show(name, values):
@@ -37,7 +37,7 @@ def appends(args):
         rate = ramp["knee"]["records_per_s"] / 2000
 
     def measure(has_tier):
-        with TieredCluster() as cluster:
+        with TieredCluster() if args.minio else ClusterWithMemoryStore() as cluster:
             if has_tier:
                 cluster.set_tier("--local-retention-bytes=128M")
             done = finished(cluster.load(args.seconds or 10, rate, 1000, warmup=3))["appends"]
@@ -47,6 +47,16 @@ def appends(args):
 
     print(f"appends at {rate:.0f} MB/s")
     compare(args.rounds, tier=lambda: measure(True), none=lambda: measure(False))
+
+
+def backlog(args):
+    """the rate at which a backlog moves to a store that takes 100 ms for each request"""
+    with ClusterWithMemoryStore(0.1) as cluster:
+        cluster.fill(gigabytes := args.gigabytes or 1, logs=1)
+        began = time.monotonic()
+        cluster.set_tier("--local-retention-age=1s")
+        cluster.wait_until_all_tiered()
+        show("MB/s", [1000 * gigabytes / (time.monotonic() - began)])
 
 
 def first_record(cluster, logs, restarts=True):

@@ -5,6 +5,7 @@ import os
 import re
 import socket
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -180,3 +181,13 @@ class TieredCluster(Processes):
     def disk_bytes_max(self):
         sizes = [run("du", "-sB1", self.folder / str(node), check=False).stdout for node in self.nodes]
         return max(int(size.split()[0]) for size in sizes)
+
+
+class ClusterWithMemoryStore(TieredCluster):
+    def __init__(self, delay_s=0):
+        super().__init__()
+        self.delay_s = delay_s
+
+    def start_store(self):
+        self.spawn("store", sys.executable, Path(__file__).with_name("memory_store.py"), self.store, self.delay_s)
+        wait_for(lambda: run("curl", f"http://{self.store}/"), errors=AssertionError)

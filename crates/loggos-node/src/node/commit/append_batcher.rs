@@ -36,7 +36,7 @@ pub(crate) struct AppendBatcher {
     value_bytes_max: usize,
     /// When the first command entered the open batch.
     open_since: Instant,
-    /// The requests in the open batch: one handle per command, in order.
+    /// The requests in the open batch: one for each command or spanning run, in order.
     handles: Vec<RequestHandle>,
     /// The proposed batches, in the order of their slots.
     proposed: VecDeque<Proposed>,
@@ -112,12 +112,31 @@ impl AppendBatcher {
         self.handles.push(handle);
     }
 
+    /// As [`AppendBatcher::push`], for a command that may be a spanning run, and may not fit.
+    /// Returns whether it was added.
+    pub(crate) fn try_push(
+        &mut self,
+        now: Instant,
+        handle: RequestHandle,
+        command: &Command<'_>,
+    ) -> bool {
+        let fits = self.has_room_for(command) && self.builder.fits_parts();
+        if fits {
+            if self.builder.is_empty() {
+                self.open_since = now;
+            }
+            self.builder.push_with_parts(command);
+            self.handles.push(handle);
+        }
+        fits
+    }
+
     /// Begins the next batch with a command that does not fit the open one. There is no room for
     /// clients' commands until the open batch is sealed.
     pub(crate) fn overflow(&mut self, now: Instant, handle: RequestHandle, command: &Command<'_>) {
         assert!(!self.is_empty(), "every command fits an empty batch");
         assert!(self.overflowed.is_none(), "there is no room after an overflow");
-        self.next_builder.push(command);
+        self.next_builder.push_with_parts(command);
         self.overflowed = Some((handle, now));
         self.headroom_bytes = self.value_bytes_max;
     }
@@ -161,21 +180,21 @@ impl AppendBatcher {
             return;
         }
         let mut handles = self.proposed.pop_front().expect("checked above").handles;
-        assert_eq!(
-            handles.len(),
-            outcomes.len(),
-            "a leader's own value is applied as it was built"
-        );
-        let mut of_keys = of_keys.iter().cloned();
-        let asked = |(handle, _): &(RequestHandle, _)| *handle != RequestHandle::NOBODY;
-        for (handle, outcome) in handles.drain(..).zip(outcomes).filter(asked) {
-            replies.push(match outcome {
+        let (mut outcomes, mut of_keys) = (outcomes.iter(), of_keys.iter().cloned());
+        for handle in handles.drain(..) {
+            replies.push(match outcomes.next().expect("each request has an outcome") {
+                _ if handle == RequestHandle::NOBODY => continue,
                 CommandOutcome::KeysChanged(_) => {
                     Reply::Keys { handle, reply: of_keys.next().expect("each change has one") }
                 }
+                CommandOutcome::Spanning { parts } => Reply::Parts {
+                    handle,
+                    outcomes: outcomes.by_ref().take(*parts).copied().collect(),
+                },
                 outcome => Reply::Command { handle, result: Ok(*outcome) },
             });
         }
+        assert_eq!(outcomes.len(), 0, "a leader's own value is applied as it was built");
         if self.spare_lists.len() < SPARE_LISTS_MAX {
             self.spare_lists.push(handles);
         }

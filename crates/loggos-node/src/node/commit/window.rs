@@ -14,7 +14,7 @@ use loggos_base::{Instant, Slot};
 const LIMIT_MIN: usize = 64 * KIB;
 const LIMIT_INITIAL: usize = 256 * KIB;
 /// The queueing that the target allows while light traffic shares the group with bulk data.
-const QUEUEING_MIN: Duration = Duration::from_millis(6);
+const QUEUEING_MIN: Duration = Duration::from_millis(4);
 /// The same at other times. Larger writes are faster, and a writer only waits for its own backlog.
 const QUEUEING_MAX: Duration = Duration::from_millis(50);
 /// How long the queue stays short after the last light request.
@@ -64,6 +64,8 @@ impl BaseTime {
 #[derive(Debug)]
 pub(crate) struct CommitWindow {
     limit: usize,
+    /// A lower limit, while writers outrun the tier.
+    pub(crate) cap: usize,
     proposed: VecDeque<Proposed>,
     inflight_bytes: usize,
     base: BaseTime,
@@ -77,6 +79,7 @@ impl Default for CommitWindow {
     fn default() -> CommitWindow {
         CommitWindow {
             limit: LIMIT_INITIAL,
+            cap: usize::MAX,
             proposed: VecDeque::new(),
             inflight_bytes: 0,
             base: BaseTime::default(),
@@ -91,7 +94,7 @@ impl CommitWindow {
     /// Requests are admitted while fewer bytes are outstanding.
     #[inline]
     pub(crate) fn limit(&self) -> usize {
-        self.limit
+        self.limit.min(self.cap)
     }
 
     #[inline]

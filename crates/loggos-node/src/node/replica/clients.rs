@@ -153,6 +153,30 @@ impl Node {
         command: &Command<'_>,
         frees_space: bool,
     ) -> Result<(), Rejection> {
+        self.check_admission(frees_space)?;
+        if !self.proposer.appends.has_room_for(command) {
+            return self.submit_to_next_batch(now, handle, command);
+        }
+        self.proposer.appends.push(now, handle, command);
+        Ok(())
+    }
+
+    /// As [`Node::submit`], for a valid spanning run. [`Reply::Parts`] follows once it is applied.
+    pub(crate) fn submit_spanning(
+        &mut self,
+        now: Instant,
+        handle: RequestHandle,
+        run: &Command<'_>,
+    ) -> Result<(), Rejection> {
+        self.check_admission(false)?;
+        if self.proposer.appends.try_push(now, handle, run) {
+            return Ok(());
+        }
+        self.submit_to_next_batch(now, handle, run)
+    }
+
+    #[inline(always)]
+    fn check_admission(&self, frees_space: bool) -> Result<(), Rejection> {
         if !self.takes_appends() {
             return Err(self.not_leader());
         }
@@ -160,10 +184,6 @@ impl Node {
         if !self.log.admits_appends() && !may_use_reserve {
             return Err(self.no_room());
         }
-        if !self.proposer.appends.has_room_for(command) {
-            return self.submit_to_next_batch(now, handle, command);
-        }
-        self.proposer.appends.push(now, handle, command);
         Ok(())
     }
 
@@ -182,8 +202,7 @@ impl Node {
         // At most twice: the open batch, and the command that has overflowed it.
         while self.may_propose() && !self.proposer.appends.is_empty() {
             self.propose(now);
-            if self.proposer.appends.has_room_for(command) {
-                self.proposer.appends.push(now, handle, command);
+            if self.proposer.appends.try_push(now, handle, command) {
                 return Ok(());
             }
         }

@@ -205,20 +205,28 @@ impl Node {
             // Its window is full, so the next turn tries again.
             return;
         }
-        let timeout = self.options.paxos.election_timeout;
-        self.check_paging_at = now + timeout;
+        self.check_paging_at = now + self.options.paxos.election_timeout;
+        if is_due {
+            self.raise_to_founders_level(now, SUMMARY_FEATURE_LEVEL, "the log needs a paged index");
+        }
+    }
+
+    /// Raises a group from level 0, if every founder was formatted with the `needed` level.
+    pub(crate) fn raise_to_founders_level(&mut self, now: Instant, needed: u16, why: &str) {
         // A silent member may be on its way to an older version.
+        let timeout = self.options.paxos.election_timeout;
         let answers = |node| node == self.core.id() || self.peers.answers(node, now, timeout);
-        if !is_due || !self.options.identity.member_ids().into_iter().all(answers) {
+        if self.feature_level() > 0 || !self.identity().member_ids().into_iter().all(answers) {
             return;
         }
+        self.upkeep.request();
         let founders = self.options.identity.founding.iter().flat_map(|of| &of.members);
         let level = founders.map(|(_, incarnation)| incarnation.formatted_level()).min();
-        if let Some(level) = level.filter(|level| *level >= SUMMARY_FEATURE_LEVEL)
+        if let Some(level) = level.filter(|level| *level >= needed)
             && let Ok(ChangeStep::Propose(_)) =
                 self.change_members(now, &MemberChange::RaiseFeatureLevel(level), None)
         {
-            info!(level, "raising the feature level, because the log needs a paged index");
+            info!(level, "raising the feature level, because {why}");
         }
     }
 

@@ -127,6 +127,7 @@ impl Node {
             from.into_iter().for_each(|from| tiering.monitor.on_read(from, &result));
             match owner {
                 JobOwner::Step => tiering.on_completed(now, result),
+                JobOwner::Round => tiering.on_round_taken(),
                 JobOwner::Garbage => tiering.upkeep.on_garbage_job(now, result),
                 JobOwner::Monitor => {
                     // If the damage is in an index, the search has it rebuilt.
@@ -156,9 +157,11 @@ impl Node {
                 next_slot,
             };
             tiering.monitor.probe_if_due(now, at);
+            tiering.close_abandoned_upload(at);
             // From an older state, the last leader's uploads would look like another cluster's.
             if runs_tiering && self.core.is_current_leader() {
                 tiering.advance(io, at);
+                proposer.window.cap = tiering.throttle.window(now, log.appended_bytes());
             }
         }
         if self.room.set_lacks_store(self.proposer.tiering.monitor.lacks_store()) {

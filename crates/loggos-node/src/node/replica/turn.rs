@@ -95,7 +95,8 @@ impl Node {
         self.peers.advance(extent, self.kept_slots().holdings());
         let keep_from = self.snapshots.keep_from(self.kept_slots().keep_from());
         self.log.set_needs(keep_from, self.kept_slots().covered_elsewhere());
-        self.log.set_state_bytes(self.machine().encoded_bytes_estimate());
+        let table_bytes = self.applier.layouts().bytes();
+        self.log.set_state_bytes(self.machine().encoded_bytes_estimate() + table_bytes);
         self.advance_snapshots(now, io);
         self.peers.tick(io);
         if self.may_propose() {

@@ -12,6 +12,8 @@ use crate::node::{NodeOptions, RequestHandle};
 pub(crate) enum JobOwner {
     /// The step that the leader's tiering is waiting for.
     Step,
+    /// A further round of the upload under way.
+    Round,
     Garbage,
     Monitor,
     /// A read of records, by the number that the server gave it.

@@ -1,12 +1,12 @@
 //! Collects the next round while a full one is uploaded, so that a leader with a backlog keeps its
-//! disk and the store busy at the same time.
+//! disk and the store busy at the same time. The round joins that upload, or begins the next one.
 //!
-//! Guarantee: the next round is only ever added to the manifest that the upload before it has
-//! produced. On any other manifest, it could leave a gap in a log or repeat records.
+//! Guarantee: the next round is only ever committed with the upload before it, or added to the
+//! manifest that this has produced. Elsewhere it could leave a gap in a log or repeat records.
 
 use bytes::Bytes;
-use loggos_base::Instant;
 use loggos_io::Io;
+use loggos_io::tier::RecordBlock;
 use loggos_state::{Eviction, StateMachine};
 
 use super::round::Round;
@@ -16,6 +16,7 @@ use super::{TieringContext, TieringOptions};
 
 pub(super) struct NextRound {
     scan: Box<Scan>,
+    due: Vec<DueLog>,
     /// The root that it builds on, once the upload has succeeded.
     pub base_root: Option<Bytes>,
 }
@@ -33,21 +34,37 @@ impl NextRound {
             found.map_or(Some(due), |index| due.after(&evictions[index]))
         }));
         (!rest.is_empty()).then(|| NextRound {
-            scan: Box::new(Scan::new(Round::new(rest, options, machine))),
+            scan: Box::new(Scan::new(Round::new(rest.clone(), options, machine))),
+            due: rest,
             base_root: None,
         })
     }
 
-    /// Returns when to continue, unless it is complete or waits for a read.
-    pub(super) fn advance<I: Io>(
-        &mut self,
-        io: &mut I,
-        at: &mut TieringContext<'_>,
-    ) -> Option<Instant> {
-        match self.scan.advance(io, at) {
-            ScanStep::Continue(resume_at) => resume_at,
-            ScanStep::Done(_) => None,
-        }
+    pub(super) fn advance<I: Io>(&mut self, io: &mut I, at: &mut TieringContext<'_>) -> ScanStep {
+        self.scan.advance(io, at)
+    }
+
+    /// Adds the complete round to the `evictions` of an upload. Returns its blocks, and the round
+    /// after it if this one was full.
+    pub(super) fn join(
+        self,
+        evictions: &mut Vec<Eviction>,
+        options: TieringOptions,
+        machine: &StateMachine,
+    ) -> (Vec<RecordBlock>, Option<NextRound>) {
+        let rest = if self.scan.round.is_full() { self.due } else { Vec::new() };
+        let (blocks, own) = self.scan.round.finish();
+        let next = NextRound::begin(rest, &own, options, machine);
+        evictions.extend(own);
+        evictions.sort_by_key(|eviction| eviction.log);
+        evictions.dedup_by(|later, earlier| {
+            let is_same = later.log == earlier.log;
+            if is_same {
+                *earlier = Eviction { bytes: earlier.bytes + later.bytes, ..*later };
+            }
+            is_same
+        });
+        (blocks, next)
     }
 
     /// Returns the scan if a new survey has found the expected `root`, and all of its logs are

@@ -9,7 +9,7 @@ use loggos_base::{
 };
 use loggos_io::{ConnId, Io};
 use loggos_protocol::tier::TierRequest;
-use loggos_protocol::{ClockStatus, LimitStatus, has_block_header};
+use loggos_protocol::{ClockStatus, LimitStatus, has_block_header, spanning};
 use loggos_state::{Command, CommandKind, CommandOutcome, LogState};
 
 use super::Server;
@@ -291,6 +291,9 @@ impl Server {
         // Only the server appends to the audit log.
         append.log = if self.authorizer.is_audit_log(&self.node, log) { NO_LOG } else { log };
         if has_block_header(append.block) {
+            if spanning::split_header(append.block).is_some() {
+                return self.append_spanning(caller, append);
+            }
             check_append_with_header(&self.node, &self.limits, &append)?;
         } else {
             check_append(&append, self.node.options().large_append_bytes_max())?;
@@ -608,6 +611,10 @@ impl Server {
             let limit = |max| LimitStatus { name: name.to_owned(), max, ..LimitStatus::default() };
             status.limits.extend(rate.map(limit));
         }
+        // It is full under any heavy load, which is no danger, so its usage is not listed either.
+        let (name, max) =
+            ("commit_window_bytes".to_owned(), self.node.admitted_bytes_max().max(1) as u64);
+        status.limits.push(LimitStatus { name, max, ..LimitStatus::default() });
         NodeStatus { resources, failures, security, activity, ..status }
     }
 
@@ -653,6 +660,7 @@ impl Server {
             Reply::ReadIndex { handle, confirmed } => {
                 return self.on_read_index(io, handle, confirmed);
             }
+            Reply::Parts { handle, outcomes } => return self.respond_parts(handle, &outcomes),
             Reply::Keys { handle, reply } => {
                 let asker = (handle.conn, RequestId(handle.request));
                 return respond(&self.node, &mut self.clients, asker, &reply);

@@ -1,0 +1,113 @@
+//! A client's connections to one group, and the drivers of its appends. Each starts on first use.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use loggos_protocol::{ClusterDigest, GroupId, SessionConfig};
+use tokio::task::JoinHandle;
+
+use super::Inner;
+use crate::callers::Job;
+use crate::driver::Driver;
+use crate::inbox::{self, Entered, SendError};
+use crate::lanes::{LaneChoice, Settled};
+use crate::link::Link;
+use crate::sessionless::SessionlessDriver;
+use crate::transport::Destination;
+
+/// Appends handed to a driver and not yet numbered; more wait.
+const JOBS_MAX: usize = 1024;
+
+#[derive(Debug)]
+pub(super) struct GroupEnd {
+    group: GroupId,
+    /// For the first lane, and for all calls besides appends.
+    pub(super) link: Arc<Link>,
+    second_link: OnceLock<Arc<Link>>,
+    drivers: [OnceLock<(inbox::Sender<Job>, JoinHandle<()>)>; 2],
+    settled: [Settled; 2],
+    lanes: Mutex<LaneChoice>,
+    sessionless: Mutex<Option<Arc<inbox::Sender<Job>>>>,
+}
+
+impl GroupEnd {
+    pub(super) fn new(client: &Inner, group: GroupId) -> GroupEnd {
+        let (second_link, drivers, settled, lanes, sessionless) = Default::default();
+        let link = new_link(client, group);
+        GroupEnd { group, link, second_link, drivers, settled, lanes, sessionless }
+    }
+
+    /// Tells the drivers to close their sessions, and returns their tasks.
+    pub(super) fn into_tasks(self) -> impl Iterator<Item = JoinHandle<()>> {
+        self.drivers.into_iter().filter_map(OnceLock::into_inner).map(|(_, task)| task)
+    }
+
+    /// Gives an append its place in the first poll, and waits until its driver has room.
+    pub(super) async fn send(
+        &self,
+        client: &Inner,
+        job: Job,
+        has_session: bool,
+    ) -> Result<(), SendError> {
+        let deadline = job.deadline;
+        if has_session {
+            self.enter_lane(client, job)?.admitted(deadline).await
+        } else {
+            self.sessionless_driver(client).send(job, deadline).await
+        }
+    }
+
+    fn enter_lane(&self, client: &Inner, job: Job) -> Result<Entered<'_, Job>, SendError> {
+        if !client.orders_by_log.load(Ordering::Relaxed) {
+            return self.driver(client, 0).enter(job);
+        }
+        // Jobs must enter a lane in the order of their marks, so the lock covers both steps.
+        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_second = || self.second_link(client).prepare();
+        let (lane, mark) =
+            lanes.choose(job.ask.log, job.ask.block.len(), &self.settled, has_second);
+        self.driver(client, lane).enter(Job { mark, ..job })
+    }
+
+    fn second_link(&self, client: &Inner) -> &Arc<Link> {
+        self.second_link.get_or_init(|| new_link(client, self.group))
+    }
+
+    fn driver(&self, client: &Inner, lane: usize) -> &inbox::Sender<Job> {
+        let start = || {
+            let (link, nonce) = match lane {
+                0 => (&self.link, client.nonce),
+                _ => (self.second_link(client), (!client.nonce).max(1)),
+            };
+            let (jobs, receiver) = inbox::channel(JOBS_MAX);
+            let config = SessionConfig { nonce, ..link.options.session_config() };
+            let (withdraws, settled) =
+                (client.withdraws_cancelled.clone(), self.settled[lane].clone());
+            let driver =
+                Driver::new(link.clone(), receiver, config, client.seed(), withdraws, settled);
+            (jobs, tokio::spawn(driver.run()))
+        };
+        &self.drivers[lane].get_or_init(start).0
+    }
+
+    /// This driver has no state, so it is replaced if its runtime has ended.
+    fn sessionless_driver(&self, client: &Inner) -> Arc<inbox::Sender<Job>> {
+        let mut driver = self.sessionless.lock().unwrap_or_else(PoisonError::into_inner);
+        driver.take_if(|jobs| jobs.is_closed());
+        let start = || {
+            let (jobs, receiver) = inbox::channel(JOBS_MAX);
+            tokio::spawn(SessionlessDriver::new(self.link.clone(), receiver, client.seed()).run());
+            Arc::new(jobs)
+        };
+        driver.get_or_insert_with(start).clone()
+    }
+}
+
+fn new_link(client: &Inner, group: GroupId) -> Arc<Link> {
+    let (addresses, options) = (client.addresses.clone(), client.options.clone());
+    let cluster = options.cluster.as_deref().map(ClusterDigest::of_name);
+    let (transport, token) = (options.transport.clone(), options.token.clone());
+    let compression = client.compression.subscribe();
+    let destination = Destination { transport, cluster, group, token, compression };
+    Arc::new(Link::new(addresses, options, destination, client.seed()))
+}

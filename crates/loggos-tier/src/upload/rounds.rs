@@ -1,0 +1,117 @@
+//! Cuts the rounds of an upload into objects, and stores them with their index.
+//!
+//! A round is sent while the one before it is still in flight, so the store does not idle between
+//! rounds. Each object is encoded only when its turn comes, which spreads that work out too.
+//!
+//! Guarantee: within a log, later records are in objects with higher numbers.
+
+use std::cell::OnceCell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures_channel::{mpsc, oneshot};
+use futures_util::StreamExt;
+use futures_util::future::join;
+use loggos_base::{LogId, Position};
+use loggos_io::tier::{ObjectId, TierError, TierErrorKind, TierView, UploadRound};
+
+use crate::format::entry::Entry;
+use crate::format::object::ObjectWriter;
+use crate::manifest;
+use crate::writer::Writer;
+
+/// Signals by being dropped.
+type Signal = oneshot::Sender<()>;
+/// A round, and the signal that there is memory for collecting the next one.
+pub(crate) type LaterRound = (UploadRound, Signal);
+pub(crate) type LaterRounds = mpsc::UnboundedReceiver<LaterRound>;
+/// The new root, and where each new block ends.
+type Added = (Bytes, Vec<(LogId, Position)>);
+
+pub(super) async fn store(
+    writer: &Writer<'_>,
+    view: &TierView,
+    nonce: u64,
+    first: UploadRound,
+    later: LaterRounds,
+) -> Result<Added, TierError> {
+    let (failure, (sealed, to_store)) = (&OnceCell::new(), mpsc::unbounded());
+    let last = ObjectId { version: view.version + 1, nonce, part: 0 };
+    let encoder = Encoder { writer, failure, sealed, last, entries: Vec::new() };
+    // No write is cancelled, because it could take effect after the upload was withdrawn.
+    let stored = to_store.for_each_concurrent(None, |(object, bytes, round)| async move {
+        if let Err(error) = writer.store(&writer.objects.name(object), bytes).await {
+            _ = failure.set(error);
+        }
+        drop(round);
+    });
+    let (added, ()) = join(encoder.encode_all(view, first, later), stored).await;
+    failure.get().cloned().map_or(added, Err)
+}
+
+struct Encoder<'a> {
+    writer: &'a Writer<'a>,
+    failure: &'a OnceCell<TierError>,
+    /// Each object holds the signal of its round until it is stored.
+    sealed: mpsc::UnboundedSender<(ObjectId, Bytes, Option<Rc<Signal>>)>,
+    last: ObjectId,
+    entries: Vec<Entry>,
+}
+
+impl Encoder<'_> {
+    async fn encode_all(
+        mut self,
+        view: &TierView,
+        first: UploadRound,
+        mut later: LaterRounds,
+    ) -> Result<Added, TierError> {
+        let mut is_continued = first.is_continued;
+        let mut stored = self.encode(first).await?;
+        while is_continued {
+            let (round, _room) = later.next().await.ok_or_else(|| TierError {
+                kind: TierErrorKind::Unavailable,
+                text: "the upload was abandoned".to_owned(),
+            })?;
+            is_continued = round.is_continued;
+            _ = std::mem::replace(&mut stored, self.encode(round).await?).await;
+        }
+        let ends = self.entries.iter().map(|entry| entry.end).collect();
+        let (Writer { objects, limits, .. }, id) = (self.writer, ObjectId { part: 0, ..self.last });
+        let (index, root) = manifest::extend(objects, limits, view, (id, self.entries)).await?;
+        _ = self.sealed.unbounded_send((id, index, None));
+        Ok((root.encode(), ends))
+    }
+
+    /// The result completes when all objects of the round are stored.
+    async fn encode(
+        &mut self,
+        UploadRound { blocks, spread, .. }: UploadRound,
+    ) -> Result<oneshot::Receiver<()>, TierError> {
+        let (object_bytes, (signal, stored)) =
+            (self.writer.limits.object_bytes, oneshot::channel());
+        let bytes: usize = blocks.iter().map(|block| block.data.len()).sum();
+        let (mut blocks, mut bytes_left, signal) = (blocks.into_iter(), bytes, Rc::new(signal));
+        while blocks.len() > 0 {
+            self.failure.get().cloned().map_or(Ok(()), Err)?;
+            self.last.part += 1;
+            let before = bytes_left;
+            let mut object = ObjectWriter::new(self.last, bytes_left.min(object_bytes) * 3 / 2);
+            for block in &mut blocks {
+                object.push_block(&block);
+                bytes_left -= block.data.len();
+                // A small remainder is not worth a request.
+                if object.size() >= object_bytes && bytes_left > object_bytes / 4 {
+                    break;
+                }
+            }
+            let sealed = object.seal();
+            self.entries.extend(sealed.entries);
+            _ = self.sealed.unbounded_send((self.last, sealed.bytes, Some(signal.clone())));
+            if bytes_left > 0 && !spread.is_zero() {
+                let share = (before - bytes_left) as f64 / bytes as f64;
+                self.writer.environment.sleep(spread.mul_f64(share)).await;
+            }
+        }
+        Ok(stored)
+    }
+}
