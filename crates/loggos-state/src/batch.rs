@@ -40,6 +40,7 @@ use loggos_protocol::spanning::{self, Part};
 use loggos_protocol::{FenceGuard, ProducerBatch};
 
 use super::kv::Tick;
+use super::log_set::LogSet;
 use super::relocation::Relocation;
 use super::tier_change::TierChange;
 use super::tokens::StoredToken;
@@ -48,8 +49,8 @@ use loggos_base::limits::{
 };
 use loggos_base::sectors::entry_size;
 use loggos_base::{
-    AppendConditions, Batch, BlockBuf, BlockPool, Configuration, FenceToken, Founding, IdSet,
-    LogConfig, LogId, Position, Retention, SESSION_CONFIG_SIZE, Sequence, SessionId, TokenId,
+    AppendConditions, Batch, BlockBuf, BlockPool, Configuration, FenceToken, Founding, LogConfig,
+    LogId, Position, Retention, SESSION_CONFIG_SIZE, Sequence, SessionId, TokenId,
 };
 
 /// Bytes of the header of a batch.
@@ -324,7 +325,7 @@ pub struct BatchBuilder {
     commands: u32,
     records: u32,
     /// The logs of the commands, without `default`.
-    logs: IdSet<LogId>,
+    logs: LogSet,
     size_expected: usize,
 }
 
@@ -337,7 +338,7 @@ impl BatchBuilder {
             size: BATCH_HEADER_SIZE,
             commands: 0,
             records: 0,
-            logs: IdSet::default(),
+            logs: LogSet::default(),
             size_expected: 0,
         }
     }
@@ -619,7 +620,7 @@ impl<'a> BatchView<'a> {
         // Mostly each command has another log, or all have `default`. Then their count is enough.
         let others = || self.commands().map(|command| command.log).filter(|log| *log != LogId(0));
         self.commands_of_others > self.logs
-            && others().collect::<IdSet<LogId>>().len() > self.logs as usize
+            && others().collect::<LogSet>().len() > self.logs as usize
     }
 
     /// The commands, in order.

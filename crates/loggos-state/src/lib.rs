@@ -23,6 +23,7 @@ mod hash;
 mod kept_records;
 mod kv;
 mod limits;
+mod log_set;
 mod logs;
 mod outcome;
 mod producers;

@@ -502,6 +502,7 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::PositionRange;
 
     const NOBODY: TokenId = TokenId::NONE;
     use loggos_base::Position;

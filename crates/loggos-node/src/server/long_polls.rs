@@ -48,6 +48,10 @@ impl LongPolls {
         self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 
+    pub(super) fn wait_for(&self, log: LogId) -> bool {
+        self.by_log.contains_key(&log)
+    }
+
     pub(super) fn push(&mut self, read: RecordRead, deadline: Instant) {
         self.last += 1;
         self.by_log.entry(read.log).or_default().insert(self.last);

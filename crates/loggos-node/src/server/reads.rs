@@ -323,6 +323,7 @@ impl ReadService {
     pub(super) fn serve_changed_logs<I: Io>(&mut self, at: &mut Backend<'_, I>) {
         let mut logs = std::mem::take(&mut self.changed_logs);
         at.node.take_changed_logs(&mut logs);
+        logs.retain(|log| self.long_polls.wait_for(*log) || self.followers.wait_for(*log));
         logs.sort_unstable();
         logs.dedup();
         for log in &logs {

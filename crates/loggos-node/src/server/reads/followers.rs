@@ -45,6 +45,10 @@ impl Followers {
         self.all.len()
     }
 
+    pub(super) fn wait_for(&self, log: LogId) -> bool {
+        self.by_log.contains_key(&log)
+    }
+
     fn add(&mut self, key: FollowerKey, follower: Follower) {
         self.by_log.entry(follower.log).or_default().insert(key);
         self.all.insert(key, follower);
