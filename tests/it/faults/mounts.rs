@@ -11,7 +11,7 @@ use loggos_io::tier::ObjectId;
 use loggos_sys::uring::host::filesystem_of;
 
 use crate::harness::loop_disk::LoopDisk;
-use crate::harness::{Cluster, loggos, run, skip, wait_for};
+use crate::harness::{Cluster, loggos, run, secure, skip, wait_for};
 
 #[test]
 fn a_tier_in_memory_is_refused_and_a_backup_there_warns() {
@@ -68,6 +68,8 @@ fn a_purge_frees_only_the_garbage_of_a_share_that_takes_no_write() {
         Ok(share) => share,
         Err(why) => return skip(&why),
     };
+    // With tokens, the audit log would be tiered too, and its records would keep objects alive.
+    secure::choose(None);
     let (cluster, tier) = (Cluster::start(1), share.mount().join("tier"));
     fs::create_dir(&tier).unwrap();
     cluster.set_quick_tier(tier.display()).unwrap();
