@@ -22,7 +22,7 @@ use crate::appends::{AppendQueue, AppendReply, ToSend, Verdict};
 use crate::callers::{self, Callers, Job, Queued};
 use crate::error::{AppendError, ClientError, ProduceError};
 use crate::inbox;
-use crate::lanes::Settled;
+use crate::lanes::{SecondConnection, Settled};
 use crate::link::{Backoff, Link};
 use crate::runs::RunPlanner;
 use crate::send_window::SendWindow;
@@ -39,6 +39,8 @@ pub(crate) const SESSION_CLOSE_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) struct Driver {
     link: Arc<Link>,
+    /// Only the driver of the second lane has it.
+    second: Option<Arc<SecondConnection>>,
     jobs: inbox::Receiver<Job>,
     /// Whether a handle is left.
     is_open: bool,
@@ -70,6 +72,8 @@ pub(crate) struct Driver {
 enum LeaveReason {
     /// It has ended, or another node leads.
     Reconnect,
+    /// The second lane chooses its connection anew after every pause.
+    Idle,
     /// Nothing is left to do.
     Finished,
 }
@@ -77,6 +81,7 @@ enum LeaveReason {
 impl Driver {
     pub(crate) fn new(
         link: Arc<Link>,
+        second: Option<Arc<SecondConnection>>,
         jobs: inbox::Receiver<Job>,
         config: SessionConfig,
         seed: u64,
@@ -90,6 +95,7 @@ impl Driver {
             spanning: Spanning::default(),
             flowing_since: Instant::now(),
             link,
+            second,
             jobs,
             is_open: true,
             config,
@@ -132,6 +138,8 @@ impl Driver {
             };
             match self.link.session(deadline).await {
                 Ok(session) => {
+                    let own = self.second.as_ref().and_then(|second| second.beside(&session));
+                    let session = own.unwrap_or(session);
                     if let LeaveReason::Finished = self.serve(&session).await {
                         self.close(&session).await;
                         return;
@@ -239,8 +247,12 @@ impl Driver {
                 self.last_failure = lost.why;
                 break LeaveReason::Reconnect;
             }
-            if !self.is_open && self.queue.is_empty() && self.backlog.is_empty() {
-                break LeaveReason::Finished;
+            if self.queue.is_empty() && self.backlog.is_empty() {
+                if !self.is_open {
+                    break LeaveReason::Finished;
+                } else if self.second.is_some() {
+                    break LeaveReason::Idle;
+                }
             }
             let deadline = self.next_deadline();
             let far = Instant::now() + self.link.options.operation_timeout;
@@ -444,6 +456,7 @@ impl Driver {
             ErrorCode::NotLeader | ErrorCode::Unavailable | ErrorCode::OutcomeUnknown
         );
         if elsewhere {
+            self.second.iter().for_each(|second| second.close());
             self.link.move_from(session, leader);
             // The first pointer to a leader is followed at once; nodes that point in circles, or
             // know none, are not asked in a hot loop.

@@ -6,10 +6,14 @@
 //! Guarantee: each log keeps its order. It changes lanes only after a success on its lane has shown
 //! that none of its earlier appends can still take effect.
 
+mod second_connection;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use loggos_protocol::LogId;
+
+pub(crate) use second_connection::SecondConnection;
 
 /// Logs whose numbers are equal modulo this change lanes together.
 const BUCKETS: usize = 1024;

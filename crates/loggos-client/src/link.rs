@@ -4,7 +4,7 @@
 //! randomised exponential backoff after each failed round. The routes [race](Race), and the first
 //! to answer wins. A leader that the client cannot reach is reached through another member.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard};
 use std::time::Duration;
 
@@ -33,9 +33,6 @@ const LEADER_HOP_FACTOR_MAX: u32 = 5;
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// No pause is longer than this.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-
-/// A quota may forbid a connection that nobody depends on, so that is tried only this often.
-const PREPARE_PAUSE: Duration = Duration::from_secs(10);
 
 /// A pause that grows, randomised so that many clients do not come back at once.
 #[derive(Debug)]
@@ -132,7 +129,6 @@ pub(crate) struct Link {
     /// searches.
     current: StdMutex<Current>,
     search: Mutex<Search>,
-    is_preparing: AtomicBool,
     pub(crate) detours: Detours,
 }
 
@@ -160,7 +156,6 @@ impl Link {
             destination,
             current,
             search: Mutex::new(search),
-            is_preparing: AtomicBool::new(false),
             detours: Detours::default(),
         }
     }
@@ -228,20 +223,8 @@ impl Link {
         }
     }
 
-    /// Returns whether a connection stands. If not, one is opened in the background.
-    pub(crate) fn prepare(self: &Arc<Self>) -> bool {
-        let is_connected =
-            self.current().session.as_ref().is_some_and(|session| session.is_alive());
-        if !is_connected && !self.is_preparing.swap(true, Ordering::Relaxed) {
-            let link = self.clone();
-            tokio::spawn(async move {
-                if link.session(Instant::now() + link.options.connect_timeout).await.is_err() {
-                    sleep(PREPARE_PAUSE).await;
-                }
-                link.is_preparing.store(false, Ordering::Relaxed);
-            });
-        }
-        is_connected
+    pub(crate) fn live_session(&self) -> Option<Arc<Session>> {
+        self.current().session.clone().filter(|session| session.is_alive())
     }
 
     pub(crate) fn compresses(&self) -> bool {

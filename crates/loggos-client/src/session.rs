@@ -272,6 +272,7 @@ pub(crate) struct Session {
     commands: mpsc::Sender<Command>,
     pub(crate) welcome: Welcome,
     pub(crate) target: String,
+    pub(crate) route: Route,
     ended: Arc<OnceLock<End>>,
     received_bytes: Arc<AtomicU64>,
 }
@@ -326,7 +327,7 @@ impl Session {
         };
         let (said, name) = (ended.clone(), target.clone());
         tokio::spawn(async move { task.run(stream, &name, &said).await });
-        Ok(Session { commands, welcome, target, ended, received_bytes })
+        Ok(Session { commands, welcome, target, route: route.clone(), ended, received_bytes })
     }
 
     /// How much has come on this connection, answers that are not complete yet included.

@@ -72,7 +72,19 @@ fn a_value_that_travels_for_several_election_timeouts_causes_no_election() {
 
 #[test]
 fn a_quiet_log_overtakes_a_backlog_in_the_same_client() {
-    let (cluster, records) = (narrow_cluster(4_000_000), [vec![7; 65_536]]);
+    assert!(quiet_logs_overtake(&[]));
+}
+
+#[test]
+fn a_quiet_log_is_served_where_a_second_connection_is_refused() {
+    assert!(!quiet_logs_overtake(&["--limit-connections", "1"]));
+}
+
+/// Appends to quiet logs behind a backlog, and returns whether any of them passes it.
+fn quiet_logs_overtake(flags: &[&str]) -> bool {
+    let (cluster, proxies) = Proxies::start_cluster(3, &[&PATIENT, flags].concat());
+    proxies.limit_peers(4_000_000);
+    let records = [vec![7; 65_536]];
     let (positions, overtaking) =
         cluster.client().block_on(async |bulk| {
             bulk.order_appends_by_log();
@@ -100,6 +112,6 @@ fn a_quiet_log_overtakes_a_backlog_in_the_same_client() {
             )
             .await
         });
-    assert!(positions.into_iter().eq(1..=200));
-    assert!(overtaking.contains(&true));
+    assert!(positions.into_iter().eq(0..200));
+    overtaking.contains(&true)
 }

@@ -10,7 +10,7 @@ use super::Inner;
 use crate::callers::Job;
 use crate::driver::Driver;
 use crate::inbox::{self, Entered, SendError};
-use crate::lanes::{LaneChoice, Settled};
+use crate::lanes::{LaneChoice, SecondConnection, Settled};
 use crate::link::Link;
 use crate::sessionless::SessionlessDriver;
 use crate::transport::Destination;
@@ -20,10 +20,9 @@ const JOBS_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct GroupEnd {
-    group: GroupId,
     /// For the first lane, and for all calls besides appends.
     pub(super) link: Arc<Link>,
-    second_link: OnceLock<Arc<Link>>,
+    second: Arc<SecondConnection>,
     drivers: [OnceLock<(inbox::Sender<Job>, JoinHandle<()>)>; 2],
     settled: [Settled; 2],
     lanes: Mutex<LaneChoice>,
@@ -32,9 +31,9 @@ pub(super) struct GroupEnd {
 
 impl GroupEnd {
     pub(super) fn new(client: &Inner, group: GroupId) -> GroupEnd {
-        let (second_link, drivers, settled, lanes, sessionless) = Default::default();
+        let (second, drivers, settled, lanes, sessionless) = Default::default();
         let link = new_link(client, group);
-        GroupEnd { group, link, second_link, drivers, settled, lanes, sessionless }
+        GroupEnd { link, second, drivers, settled, lanes, sessionless }
     }
 
     /// Tells the drivers to close their sessions, and returns their tasks.
@@ -63,28 +62,31 @@ impl GroupEnd {
         }
         // Jobs must enter a lane in the order of their marks, so the lock covers both steps.
         let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_second = || self.second_link(client).prepare();
+        let has_second = || self.second.prepare(&self.link);
         let (lane, mark) =
             lanes.choose(job.ask.log, job.ask.block.len(), &self.settled, has_second);
         self.driver(client, lane).enter(Job { mark, ..job })
     }
 
-    fn second_link(&self, client: &Inner) -> &Arc<Link> {
-        self.second_link.get_or_init(|| new_link(client, self.group))
-    }
-
     fn driver(&self, client: &Inner, lane: usize) -> &inbox::Sender<Job> {
         let start = || {
-            let (link, nonce) = match lane {
-                0 => (&self.link, client.nonce),
-                _ => (self.second_link(client), (!client.nonce).max(1)),
+            let (second, nonce) = match lane {
+                0 => (None, client.nonce),
+                _ => (Some(self.second.clone()), (!client.nonce).max(1)),
             };
             let (jobs, receiver) = inbox::channel(JOBS_MAX);
-            let config = SessionConfig { nonce, ..link.options.session_config() };
+            let config = SessionConfig { nonce, ..self.link.options.session_config() };
             let (withdraws, settled) =
                 (client.withdraws_cancelled.clone(), self.settled[lane].clone());
-            let driver =
-                Driver::new(link.clone(), receiver, config, client.seed(), withdraws, settled);
+            let driver = Driver::new(
+                self.link.clone(),
+                second,
+                receiver,
+                config,
+                client.seed(),
+                withdraws,
+                settled,
+            );
             (jobs, tokio::spawn(driver.run()))
         };
         &self.drivers[lane].get_or_init(start).0
