@@ -311,6 +311,12 @@ pub(crate) struct StartedProduce {
 }
 
 impl StartedProduce {
+    /// Whether a batch was refused before it was queued, and must be sent again.
+    pub(crate) fn has_refusal(&self) -> bool {
+        let mut batches = self.topics.iter().flat_map(|(_, partitions)| partitions);
+        batches.any(|(_, appending)| Code::of(appending) == Code::NotLeaderOrFollower)
+    }
+
     /// Waits for all outcomes and writes them. Returns whether any of them sends the client to
     /// another leader, or `None` if it expects no response. Closing the connection is then the only
     /// way to report a failure.

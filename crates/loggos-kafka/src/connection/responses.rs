@@ -28,11 +28,13 @@ pub(super) enum Response {
     Probe,
 }
 
-type Queued = (Response, Writer, OwnedSemaphorePermit);
+type Queued = (Response, Writer, OwnedSemaphorePermit, Option<Arc<()>>);
 
 pub(super) struct Responses {
     queue: mpsc::UnboundedSender<Queued>,
     room: Arc<Semaphore>,
+    /// Each response with a refusal holds a clone until it is written or gathered.
+    queued_refusals: Arc<()>,
     held_until: watch::Receiver<Option<Instant>>,
 }
 
@@ -47,12 +49,14 @@ impl Responses {
         let ((queue, receiver), (holder, held_until)) =
             (mpsc::unbounded_channel(), watch::channel(None));
         let room = Arc::new(Semaphore::new(UNANSWERED_MAX));
-        (Responses { queue, room, held_until }, Outbox { queue: receiver, held_until: holder })
+        let responses = Responses { queue, room, queued_refusals: Arc::default(), held_until };
+        (responses, Outbox { queue: receiver, held_until: holder })
     }
 
-    /// Whether refusals are being gathered, so that the client cannot know of them yet.
+    /// Whether refusals are queued or being gathered, so that the client cannot know of them yet.
     pub(super) fn holds_refusals(&self) -> bool {
-        self.held_until.borrow().is_some_and(|until| Instant::now() < until)
+        Arc::strong_count(&self.queued_refusals) > 1
+            || self.held_until.borrow().is_some_and(|until| Instant::now() < until)
     }
 
     /// Waits until there is room for a request with this many batches.
@@ -72,8 +76,10 @@ impl Responses {
     }
 
     pub(super) fn push(&self, response: Response, out: Writer, turn: OwnedSemaphorePermit) {
+        let refusal = matches!(&response, Response::Produce(started) if started.has_refusal())
+            .then(|| self.queued_refusals.clone());
         // The receiver is dropped only together with the connection.
-        _ = self.queue.send((response, out, turn));
+        _ = self.queue.send((response, out, turn, refusal));
     }
 }
 
@@ -89,7 +95,7 @@ pub(super) async fn send_all(
     let (mut awaits_retry, mut gathers_until, mut probed_for) = (false, None, None);
     // The pause after which a refusal has left. Holding later ones would only delay their retries.
     let mut released_for = None;
-    while let Some((response, mut out, _turn)) =
+    while let Some((response, mut out, _turn, _refusal)) =
         flush_before(&mut writer, gathers_until, queue.recv()).await?
     {
         match response {
