@@ -70,11 +70,15 @@ impl NewerObjects {
                     continue;
                 };
                 log.tail = log.tail.max(end);
+                // A retry may be shorter than the failed attempt, and end below its gap.
+                if end <= log.tiered_end {
+                    continue;
+                }
                 if ended.contains(&id) || start > log.tiered_end && !allows_gaps {
                     ended.insert(id);
                     after_gaps.insert(at.object);
                     is_placed = false;
-                } else if end > log.tiered_end {
+                } else {
                     log.tiered_end = end;
                     found.push(at.object);
                 }
@@ -103,4 +107,40 @@ impl NewerObjects {
 
 fn index_of(logs: &[StoredLog], id: LogId) -> Option<usize> {
     logs.binary_search_by_key(&id, |log| log.log).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::{FenceToken, LogConfig, Position};
+
+    use super::*;
+    use crate::format::entry::Location;
+
+    #[test]
+    fn a_retry_that_ends_before_the_gap_of_a_failed_upload_is_no_damage() {
+        // Each object holds one record.
+        let footer = |(version, part)| {
+            let object = ObjectId { version, nonce: 0, part };
+            let at = Location { object, offset: 0, size: 1, decoded_size: 1 };
+            let [start, end] = [part - 1, part].map(|at| (LogId(0), Position(at.into())));
+            vec![Entry { start, end, at }]
+        };
+        let footers = [(1, 1), (1, 2), (1, 4), (2, 1)].map(footer).into();
+        let mut logs = [StoredLog {
+            log: LogId(0),
+            config: LogConfig::named("default"),
+            fence: FenceToken(0),
+            first: Position(0),
+            tiered_end: Position(0),
+            tail: Position(0),
+        }];
+        let mut damage = Vec::new();
+        NewerObjects { footers, doubtful: 0 }.extend(
+            &mut logs,
+            &mut Vec::new(),
+            false,
+            &mut damage,
+        );
+        assert_eq!((logs[0].tiered_end, damage), (Position(2), Vec::new()));
+    }
 }
