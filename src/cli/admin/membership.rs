@@ -158,6 +158,11 @@ struct Listing {
     members: Vec<ListedMember>,
     /// Groups with other members or quorums: a change is under way, or was cut short.
     groups_differing: Vec<u16>,
+    #[serde(skip)]
+    highest_feature_level: u16,
+    /// Groups raise their levels by themselves, so this is no sign of an interrupted change.
+    #[serde(skip)]
+    only_levels_differ: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -199,6 +204,9 @@ impl Listing {
                 members.collect::<Vec<_>>(),
             ))
         };
+        let without_level = |group| {
+            configuration(group).map(|(quorum, _, lease, members)| (quorum, lease, members))
+        };
         let differs = |group: &&GroupStatus| configuration(group) != configuration(&status.first);
         let newest = status.first.newest()?;
         let groups = status.all_groups().iter().filter_map(GroupStatus::newest);
@@ -206,6 +214,11 @@ impl Listing {
             epoch: newest.epoch,
             accept_quorum: newest.accept_quorum,
             prepare_quorum: newest.prepare_quorum,
+            highest_feature_level: groups.clone().map(|of| of.feature_level).max()?,
+            only_levels_differ: status
+                .groups
+                .iter()
+                .all(|group| without_level(group) == without_level(&status.first)),
             feature_level: groups.map(|of| of.feature_level).min()?,
             lease_ms: newest.lease_ms,
             members: newest.members.iter().map(|member| ListedMember::of(member, status)).collect(),
@@ -244,10 +257,16 @@ impl Listing {
         ));
         text.push_str(&format!("; feature level {}", self.feature_level));
         text.extend(self.lease_ms.map(|ms| format!("; leases of {ms} ms")));
+        let highest = self.highest_feature_level;
+        if highest > self.feature_level {
+            text.push_str(&format!(
+                "\nsome groups are at level {highest}: a version without it cannot open the data"
+            ));
+        }
         if self.feature_level_max() > self.feature_level {
             text.push_str("\nwhen all members are upgraded: `loggos cluster upgrade --finalize`");
         }
-        if !groups_differing.is_empty() {
+        if !groups_differing.is_empty() && !self.only_levels_differ {
             text.push_str(&format!(
                 "\ngroups {groups_differing:?} differ from group 0: repeat the last change"
             ));
