@@ -80,8 +80,8 @@ const ROOT_GROWTH_BYTES_MAX: usize = 80;
 const SURVEY_PAUSE_PER_LOG: Duration = Duration::from_micros(10);
 /// After failures the pause doubles at most this often.
 const BACKOFF_DOUBLINGS_MAX: u32 = 4;
-/// Writers are throttled only once uploads have been behind for this long.
-const THROTTLE_LAG: Duration = Duration::from_secs(1);
+/// Rounds overlap only if one takes at most this long. Otherwise their requests would time out.
+const OVERLAPPED_ROUND_S_MAX: u64 = 10;
 const THROTTLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The throttle keeps room for this many segments, and for the appends during one upload.
 const FREE_SEGMENTS: u64 = 4;
@@ -296,9 +296,8 @@ impl Tiering {
 
     /// During an outage of the store, slowing down would only postpone a full disk.
     fn update_throttle<I: Io>(&mut self, io: &I, at: &TieringContext<'_>) {
-        self.throttle.bytes_per_s = None;
         let now = io.now();
-        if !self.pipeline.has_backlog
+        if self.throttle.outrun_since.is_none()
             || self.failures > 0
             || self.upkeep.custody.obstacle().is_some()
         {
@@ -307,16 +306,15 @@ impl Tiering {
         if self.spare_bytes.1 <= now
             && let Ok(free) = io.free_bytes()
         {
-            let room = (free / u64::from(at.options.identity.group_count))
-                .saturating_add(at.log.spare_bytes());
+            let room = free.saturating_add(at.log.spare_bytes());
             let kept = FREE_SEGMENTS * at.options.log.segment_bytes
                 + (ROUNDS_MAX * self.options.round_bytes) as u64;
-            self.spare_bytes =
-                ((-(kept as i64)).saturating_add_unsigned(room), now + THROTTLE_INTERVAL);
+            let spare = (-(kept as i64)).saturating_add_unsigned(room);
+            // The groups share what is spare, but each of them reacts to a deficit in full.
+            let share = spare.min(spare / i64::from(at.options.identity.group_count));
+            self.spare_bytes = (share, now + THROTTLE_INTERVAL);
         }
-        if self.behind_since.is_some_and(|since| since + THROTTLE_LAG <= now) {
-            self.throttle.limit(self.spare_bytes.0);
-        }
+        self.throttle.limit(now, self.options.round_bytes as u64, self.spare_bytes.0);
     }
 
     /// Takes one short step. To be called in every turn of a leader whose group has a tier.
@@ -450,6 +448,7 @@ impl Tiering {
             && self.applied_bytes < self.options.round_bytes
             && !at.log.is_space_short();
         if due.is_empty() || waits_for_more {
+            self.throttle.outrun_since = None;
             let Some(lineage) = self.upkeep.custody.record_upload(&view, at) else {
                 return self.pause(now, at);
             };
@@ -487,6 +486,12 @@ impl Tiering {
     ) -> Next {
         let is_full = round.is_full();
         (self.pipeline.has_backlog, self.pipeline.bytes) = (is_full, round.bytes());
+        self.pipeline.began_full = is_full;
+        if is_full {
+            self.throttle.outrun_since.get_or_insert(now);
+        } else if self.drains_as_of.is_some() {
+            self.throttle.outrun_since = None;
+        }
         self.drains_as_of.take_if(|_| obstacle.is_some());
         let spread = self.pace.spread(round.bytes());
         let (blocks, evictions) = round.finish();
@@ -542,6 +547,8 @@ impl Tiering {
         // One commit must be able to name the logs of all rounds.
         let may_continue = backlog.len() + evictions.len() <= evictions_max(at, &view.root)
             && self.spare_bytes.0 >= 0
+            && self.throttle.upload_bytes_per_s * OVERLAPPED_ROUND_S_MAX
+                >= self.options.round_bytes as u64
             && !at.log.is_space_short();
         self.pipeline.next_round = NextRound::begin(backlog, &evictions, self.options, at.machine);
         if let ManifestChange::Add(round) = &mut change
@@ -576,7 +583,7 @@ impl Tiering {
                 self.upkeep.custody.on_written(now, store);
                 self.upkeep.head_at = began_at;
                 if let bytes @ 1.. = std::mem::take(&mut self.pipeline.bytes) as u64
-                    && self.pipeline.has_backlog
+                    && self.pipeline.began_full
                 {
                     self.throttle.on_uploaded(bytes, now.since(self.began_at));
                 }

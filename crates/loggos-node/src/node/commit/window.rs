@@ -64,8 +64,6 @@ impl BaseTime {
 #[derive(Debug)]
 pub(crate) struct CommitWindow {
     limit: usize,
-    /// A lower limit, while writers outrun the tier.
-    pub(crate) cap: usize,
     proposed: VecDeque<Proposed>,
     inflight_bytes: usize,
     base: BaseTime,
@@ -79,7 +77,6 @@ impl Default for CommitWindow {
     fn default() -> CommitWindow {
         CommitWindow {
             limit: LIMIT_INITIAL,
-            cap: usize::MAX,
             proposed: VecDeque::new(),
             inflight_bytes: 0,
             base: BaseTime::default(),
@@ -94,7 +91,7 @@ impl CommitWindow {
     /// Requests are admitted while fewer bytes are outstanding.
     #[inline]
     pub(crate) fn limit(&self) -> usize {
-        self.limit.min(self.cap)
+        self.limit
     }
 
     #[inline]

@@ -65,7 +65,7 @@ impl Node {
     /// Beyond this many admitted bytes, more would only make every commit take longer.
     #[inline]
     pub(crate) fn admitted_bytes_max(&self) -> usize {
-        self.proposer.window.limit()
+        if self.is_paused_by_tier() { 0 } else { self.proposer.window.limit() }
     }
 
     /// Gives up a little throughput for latency, because a light client waits behind bulk data.

@@ -109,6 +109,33 @@ impl Node {
     #[inline]
     pub(super) fn has_tier_work(&self) -> bool {
         self.tier.as_ref().is_some_and(|link| !link.is_idle() || self.machine().tier().is_some())
+            || self.is_paused_by_tier()
+            || self.is_limited_by_tier()
+    }
+
+    /// Whether writers have outrun the tier, so that their input must be charged.
+    #[inline]
+    pub(crate) fn is_limited_by_tier(&self) -> bool {
+        self.proposer.tiering.throttle.has_limit()
+    }
+
+    #[inline]
+    pub(crate) fn is_paused_by_tier(&self) -> bool {
+        self.proposer.tiering.throttle.is_pausing()
+    }
+
+    /// Charges what one connection has added to the admitted bytes since they were `before`.
+    #[cold]
+    pub(crate) fn charge_tier_limit(&mut self, now: Instant, before: usize) {
+        let bytes = self.admitted_bytes().saturating_sub(before);
+        self.proposer.tiering.throttle.charge(now, bytes);
+        if self.is_paused_by_tier() {
+            self.upkeep.request();
+        }
+    }
+
+    pub(crate) fn set_paused_connections(&mut self, count: usize) {
+        self.proposer.tiering.throttle.waiting = count;
     }
 
     #[inline(never)]
@@ -123,6 +150,7 @@ impl Node {
             return;
         };
         let tiering = &mut proposer.tiering;
+        tiering.throttle.begin_turn(now, runs_tiering && self.core.is_current_leader());
         while let Some((Submitted { owner, from }, result)) = link.poll() {
             from.into_iter().for_each(|from| tiering.monitor.on_read(from, &result));
             match owner {
@@ -161,7 +189,6 @@ impl Node {
             // From an older state, the last leader's uploads would look like another cluster's.
             if runs_tiering && self.core.is_current_leader() {
                 tiering.advance(io, at);
-                proposer.window.cap = tiering.throttle.window(now, log.appended_bytes());
             }
         }
         if self.room.set_lacks_store(self.proposer.tiering.monitor.lacks_store()) {

@@ -29,6 +29,8 @@ pub(super) struct Pipeline {
     pub has_backlog: bool,
     /// The size of those rounds.
     pub bytes: usize,
+    /// The first of them was a whole one, so the upload shows how fast the store is.
+    pub began_full: bool,
 }
 
 impl Pipeline {

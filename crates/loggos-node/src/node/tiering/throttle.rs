@@ -3,6 +3,9 @@
 //! While uploads are behind, appends may exceed their rate by as much as would use up the spare
 //! space in [`HORIZON_S`]. A large disk therefore absorbs bursts at full speed, and as it fills up,
 //! the limit falls smoothly to the rate of the uploads.
+//!
+//! The limit yields where it would make clients time out. A full disk refuses an append cleanly,
+//! whereas a timeout leaves its outcome unknown.
 
 use std::time::Duration;
 
@@ -14,44 +17,71 @@ const HORIZON_S: i64 = 30;
 const BYTES_PER_S_MIN: u64 = MIB as u64;
 /// Appends may be this far ahead of the limit.
 const BURST: Duration = Duration::from_millis(100);
-/// Clients give up a connection that stays silent for much longer.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// All waiting connections get a turn within this time.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+/// Writers are throttled only once they have outrun the tier for this long.
+const LAG_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
-    /// The rate of the last upload that left a backlog.
-    upload_bytes_per_s: u64,
+    /// Since when every survey has found at least a whole round due.
+    pub(super) outrun_since: Option<Instant>,
+    /// The rate of the last upload that began with a whole round.
+    pub(super) upload_bytes_per_s: u64,
     pub(super) bytes_per_s: Option<u64>,
-    appended_bytes: u64,
+    /// How many connections waited during the last pause.
+    pub(crate) waiting: usize,
     /// When the limit will have caught up with the appends.
     paid_at: Instant,
     /// Set while appends must wait.
     pub(super) resume_at: Option<Instant>,
 }
 
+fn bytes_per_s(bytes: u64, time: Duration) -> u64 {
+    bytes * 1000 / (time.as_millis() as u64).max(1)
+}
+
 impl Throttle {
     pub(super) fn on_uploaded(&mut self, bytes: u64, took: Duration) {
-        self.upload_bytes_per_s = bytes * 1000 / (took.as_millis() as u64).max(1);
+        self.upload_bytes_per_s = bytes_per_s(bytes, took);
     }
 
-    /// Uploads are behind. `spare_bytes` is negative once the disk is fuller than it should get.
-    pub(super) fn limit(&mut self, spare_bytes: i64) {
-        let rate = self.upload_bytes_per_s.saturating_add_signed(spare_bytes / HORIZON_S);
-        self.bytes_per_s = Some(rate.max(self.upload_bytes_per_s / 2).max(BYTES_PER_S_MIN));
+    /// `spare_bytes` is negative once the disk is fuller than it should get.
+    pub(super) fn limit(&mut self, now: Instant, round_bytes: u64, spare_bytes: i64) {
+        let lag = self.outrun_since.map(|since| now.since(since)).filter(|lag| *lag >= LAG_MIN);
+        self.bytes_per_s = lag.map(|lag| {
+            // Until the first round is stored, it may be about to be. Assuming so also lowers the
+            // limit gradually, which lets clients shrink their windows.
+            let uploads = self.upload_bytes_per_s.max(bytes_per_s(round_bytes, lag));
+            let rate = uploads.saturating_add_signed(spare_bytes / HORIZON_S);
+            rate.max(uploads / 2).max(BYTES_PER_S_MIN)
+        });
     }
 
-    /// How many bytes may be between admission and commit, after this many were appended in all.
-    pub(crate) fn window(&mut self, now: Instant, appended_bytes: u64) -> usize {
-        let bytes = appended_bytes - std::mem::replace(&mut self.appended_bytes, appended_bytes);
-        self.resume_at = None;
-        let Some(rate) = self.bytes_per_s else { return usize::MAX };
+    /// Removes the limit until it is set again, and ends the pause if that is over.
+    pub(crate) fn begin_turn(&mut self, now: Instant, is_in_force: bool) {
+        self.bytes_per_s = None;
+        self.resume_at.take_if(|at| *at <= now || !is_in_force);
+    }
+
+    #[inline]
+    pub(crate) fn has_limit(&self) -> bool {
+        self.bytes_per_s.is_some()
+    }
+
+    #[inline]
+    pub(crate) fn is_pausing(&self) -> bool {
+        self.resume_at.is_some()
+    }
+
+    /// A connection has had a turn, in which this many bytes were admitted.
+    pub(crate) fn charge(&mut self, now: Instant, bytes: usize) {
+        let Some(rate) = self.bytes_per_s else { return };
         let cost = Duration::from_secs_f64(bytes as f64 / rate as f64);
-        self.paid_at = (self.paid_at.max(now) + cost).min(now + PAUSE_MAX);
-        if self.paid_at <= now + BURST {
-            return (rate as f64 * BURST.as_secs_f64()) as usize;
+        self.paid_at = self.paid_at.max(now) + cost.min(WAIT_MAX / self.waiting.max(1) as u32);
+        if self.paid_at > now + BURST && !self.is_pausing() {
+            self.resume_at = Some(now + (self.paid_at.since(now) - BURST));
         }
-        self.resume_at = Some(now + (self.paid_at.since(now) - BURST));
-        0
     }
 }
 
@@ -59,19 +89,45 @@ impl Throttle {
 mod tests {
     use super::*;
 
+    const ROUND_BYTES: u64 = 64 << 20;
+
+    fn outrun() -> Throttle {
+        Throttle { outrun_since: Some(Instant(0)), ..Throttle::default() }
+    }
+
+    /// Offers a request at this millisecond, and returns the bytes that are admitted.
+    fn offer(throttle: &mut Throttle, ms: u64, spare_bytes: i64, bytes: usize) -> usize {
+        let now = Instant(ms * 1_000_000);
+        throttle.begin_turn(now, true);
+        throttle.limit(now, ROUND_BYTES, spare_bytes);
+        let admitted = if throttle.is_pausing() { 0 } else { bytes };
+        throttle.charge(now, admitted);
+        admitted
+    }
+
     #[test]
     fn a_greedy_writer_ends_at_the_rate_of_the_uploads() {
         const UPLOADED_PER_MS: i64 = 20_000;
-        let mut throttle = Throttle::default();
+        let (mut throttle, mut spare) = (outrun(), 10_000_000_000);
         throttle.on_uploaded(UPLOADED_PER_MS as u64, Duration::from_millis(1));
-        let (mut spare, mut appended) = (10_000_000_000, 0);
         for ms in 0..300_000 {
-            throttle.limit(spare);
-            let bytes = throttle.window(Instant(ms * 1_000_000), appended).min(500_000);
-            appended += bytes as u64;
-            spare += UPLOADED_PER_MS - bytes as i64;
+            spare += UPLOADED_PER_MS - offer(&mut throttle, ms, spare, 500_000) as i64;
             assert!(spare > -10_000_000);
         }
         assert!(spare < 10_000_000, "the writer was slowed down too much");
+    }
+
+    #[test]
+    fn every_waiting_connection_gets_a_turn_in_time() {
+        let mut throttle = Throttle { waiting: 24, ..outrun() };
+        let turns = (100_000..100_500).filter(|ms| offer(&mut throttle, *ms, 0, MIB) > 0).count();
+        assert!((24..48).contains(&turns), "{turns}");
+    }
+
+    #[test]
+    fn an_unknown_rate_does_not_count_as_zero() {
+        let mut throttle = outrun();
+        offer(&mut throttle, 2000, 0, 0);
+        assert_eq!(throttle.bytes_per_s, Some(ROUND_BYTES / 2));
     }
 }

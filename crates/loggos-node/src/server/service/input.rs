@@ -68,6 +68,9 @@ impl Server {
             }
             Input::Done => return self.relays.on_received(io, conn, bytes),
         };
+        if self.node.is_limited_by_tier() {
+            self.node.charge_tier_limit(io.now(), admitted);
+        }
         if bytes.len() > SMALL_INPUT_BYTES_MAX {
             self.clients.note_bulk(io.now(), conn);
         } else if self.clients.is_light_beside_bulk(io.now(), conn)
@@ -125,8 +128,12 @@ impl Server {
             if backlog.len() > SMALL_INPUT_BYTES_MAX {
                 self.clients.note_bulk(io.now(), conn);
             }
-            let limit = self.node.admitted_bytes() + QUANTUM_BYTES;
+            let admitted = self.node.admitted_bytes();
+            let limit = admitted + QUANTUM_BYTES;
             let decoded = end - self.decode(io, conn, &backlog[start..end], limit).len();
+            if self.node.is_limited_by_tier() {
+                self.node.charge_tier_limit(io.now(), admitted);
+            }
             self.passed_bytes = 0;
             self.node.propose_if_large(io.now());
             if self.clients.return_backlog(io, conn, (backlog, decoded)) && self.is_client(conn) {
@@ -134,6 +141,9 @@ impl Server {
             }
         }
         self.is_contended = !self.backpressured.is_empty();
+        if self.node.is_paused_by_tier() {
+            self.node.set_paused_connections(self.backpressured.iter().count());
+        }
         blocked.into_iter().for_each(|conn| self.hold_back(conn));
     }
 
