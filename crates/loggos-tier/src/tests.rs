@@ -62,9 +62,10 @@ fn the_objects_of_an_upload_start_at_even_intervals() {
     let tier = &mut Fixture::new(TierLimits { object_bytes: 1, ..tiny() });
     tier.upload(&[0, 1, 2, 3], true).unwrap();
     assert_eq!(tier.store.pauses.take(), []);
-    tier.spread = Duration::from_millis(400);
-    tier.upload(&[0, 1, 2, 3], true).unwrap();
-    assert_eq!(tier.store.pauses.take(), [100, 200, 300].map(Duration::from_millis));
+    tier.spread = Duration::from_millis(300);
+    // These objects have the same size. The pauses between them run one after the other.
+    tier.upload(&[0, 2, 4], true).unwrap();
+    assert_eq!(tier.store.pauses.take(), [Duration::from_millis(100); 2]);
     assert_eq!(tier.read_all(), Ok(()));
 }
 

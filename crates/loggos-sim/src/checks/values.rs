@@ -183,7 +183,7 @@ fn is_valid_run(command: &Append<'_>, appends: &[&Kind]) -> bool {
         Kind::Append { first, if_tail: None, fence, .. }
             if fence.unwrap_or_default() == command.fence =>
         {
-            Some(first.client)
+            Some(first.session_owner())
         }
         _ => None,
     };

@@ -39,6 +39,16 @@ impl fmt::Display for ValueId {
 }
 
 impl ValueId {
+    /// Added to a client's id for its appends to many logs, which share its session.
+    pub(crate) const MANY_LOGS_OFFSET: u16 = 300;
+
+    /// The client whose session carries this value.
+    pub(crate) fn session_owner(self) -> u16 {
+        const CLIENTS_MAX: u16 = 100;
+        let owner = self.client.checked_sub(ValueId::MANY_LOGS_OFFSET);
+        owner.filter(|id| *id < CLIENTS_MAX).unwrap_or(self.client)
+    }
+
     /// The record of this value with `size` bytes, or with as many as its name takes.
     pub(crate) fn sized(self, size: usize) -> Record {
         Record { value: self, size: size.max(NAME_SIZE) as u32 }

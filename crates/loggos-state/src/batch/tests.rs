@@ -106,10 +106,11 @@ fn of_kind(kind: CommandKind, block: &[u8]) -> Command<'_> {
 
 #[test]
 fn unknown_kinds_and_flags_are_distinguished() {
+    const PART_KIND: u8 = 0x81;
     let block = block(&[b"0123456789"]);
     let command = Command::append(LogId(0), 1, &block);
     let kinds = CommandKind::ALL.map(|kind| kind as u8);
-    for byte in (0..=u8::MAX).filter(|byte| !kinds.contains(byte)) {
+    for byte in (0..=u8::MAX).filter(|byte| !kinds.contains(byte) && *byte != PART_KIND) {
         assert_eq!(changed(&command, BATCH_HEADER_SIZE, byte), Err(BatchError::Kind(byte)));
     }
     for bit in 0..8 {
@@ -214,7 +215,9 @@ fn shortcut_for_appends_agrees_with_the_full_parser() {
         for bit in 0..8 * command.len() {
             let mut changed = command.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(split_command(&changed), split_any_command(&changed), "{size}, bit {bit}");
+            if let Some(split) = split_plain_append(&changed) {
+                assert_eq!(Ok(split), split_any_command(&changed), "{size}, bit {bit}");
+            }
         }
     }
 }

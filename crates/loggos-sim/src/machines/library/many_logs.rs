@@ -18,7 +18,7 @@ use crate::parts::history::Kind;
 use crate::parts::record::ValueId;
 
 /// Keeps these records and their operations apart from the host's others.
-const ID_OFFSET: u16 = 300;
+const ID_OFFSET: u16 = ValueId::MANY_LOGS_OFFSET;
 const BURST: u32 = 16;
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
