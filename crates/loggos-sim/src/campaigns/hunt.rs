@@ -143,6 +143,8 @@ pub fn hunt(mutant: Mutant, first: u64, budget: u64, limits: &Limits) -> Hunt {
         hunt.seeds += 1;
         hunt.decisions += hits();
         if let Some(finding) = report.violation {
+            let control = run(seed, &Limits { mutant: None, ..limits.clone() });
+            assert!(control.violation.is_none(), "seed {seed} ({focus:?}) fails without a mutant");
             hunt.caught = Some(Detection::Seed(seed, finding.violation.to_string()));
             break;
         }

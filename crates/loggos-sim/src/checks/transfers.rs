@@ -45,6 +45,7 @@ impl Transfers {
             | Message::Accept { chosen, .. }
             | Message::Heartbeat { chosen, .. }
             | Message::HeartbeatReply { chosen, .. }
+            | Message::TimeoutNow { chosen, .. }
             | Message::Learn { slot: chosen, .. } => *chosen,
             _ => return,
         };
