@@ -49,6 +49,12 @@ impl GracePeriod {
         self.length = self.length.max(length);
     }
 
+    /// While a fork is marked, the other copy keeps the old period. It needs that time to renew a
+    /// mark that a mistaken take-over has cleared.
+    pub(super) fn postpone_shortening(&mut self) {
+        self.shortened_at = None;
+    }
+
     pub(super) fn update(&mut self, now: Instant, at: &TieringContext<'_>) -> Duration {
         let wanted = at.grace().max(at.head_interval() * GRACE_HEADS_MIN);
         let waited = now.since(*self.shortened_at.get_or_insert(now));

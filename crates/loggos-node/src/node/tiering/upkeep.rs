@@ -75,6 +75,7 @@ impl Upkeep {
         let action = self.custody.guard(now, view, at);
         if let Some(obstacle) = self.custody.obstacle() {
             self.garbage.postpone_deletions(now);
+            self.grace.postpone_shortening();
             if action.is_some() {
                 self.garbage.reset();
                 self.maintenance.end(Err(obstacle.clone()));
