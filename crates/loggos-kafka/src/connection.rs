@@ -142,10 +142,13 @@ struct Connection {
 impl Connection {
     async fn serve_requests(mut self) -> Result<(), Closed> {
         loop {
+            // A request that is already there may have arrived before the last refusal left.
+            let is_early = !self.backlog.refused.is_empty()
+                && self.reader.wait_for_frame().now_or_never().transpose()?.is_some();
             timeout(IDLE_TIME_MAX, self.reader.wait_for_frame())
                 .await
                 .or(Err(Closed::Disconnected))??;
-            self.backlog.on_request(|| self.responses.holds_refusals());
+            self.backlog.on_request(|| is_early || self.responses.holds_refusals());
             let received_at = *self.backlog.received_at.get_or_insert_with(Instant::now);
             let frame = self.reader.next(&self.caller.account.budgets.requests);
             let (frame, memory) =
