@@ -58,7 +58,7 @@ impl NewerObjects {
     ) -> usize {
         // A restore reads the objects in order, so it cannot fill a gap afterwards.
         let (mut ended, mut unplaced) = (BTreeSet::new(), self.doubtful);
-        let mut after_gaps = BTreeSet::new();
+        let (mut after_gaps, mut retries) = (BTreeSet::new(), BTreeSet::new());
         for (index, footer) in self.footers.iter().enumerate() {
             if self.was_retried(index, logs) {
                 continue;
@@ -70,8 +70,9 @@ impl NewerObjects {
                     continue;
                 };
                 log.tail = log.tail.max(end);
-                // A retry may be shorter than the failed attempt, and end below its gap.
+                // Only a retry repeats records. It may end before the gap, or have the same one.
                 if end <= log.tiered_end {
+                    retries.insert(at.object.version);
                     continue;
                 }
                 if ended.contains(&id) || start > log.tiered_end && !allows_gaps {
@@ -85,8 +86,9 @@ impl NewerObjects {
             }
             unplaced += usize::from(!is_placed);
         }
-        if let Some((first, last)) = after_gaps.first().zip(after_gaps.last())
-            && (first.part == 1 || first.version < last.version)
+        let last_new = after_gaps.iter().rfind(|object| !retries.contains(&object.version));
+        if let Some(first) = after_gaps.first()
+            && (first.part == 1 || last_new.is_some_and(|last| first.version < last.version))
         {
             damage.push("an object is missing, and whole uploads follow it".to_owned());
         }
@@ -117,7 +119,7 @@ mod tests {
     use crate::format::entry::Location;
 
     #[test]
-    fn a_retry_that_ends_before_the_gap_of_a_failed_upload_is_no_damage() {
+    fn failed_retries_of_a_failed_upload_are_no_damage() {
         // Each object holds one record.
         let footer = |(version, part)| {
             let object = ObjectId { version, nonce: 0, part };
@@ -125,7 +127,7 @@ mod tests {
             let [start, end] = [part - 1, part].map(|at| (LogId(0), Position(at.into())));
             vec![Entry { start, end, at }]
         };
-        let footers = [(1, 1), (1, 2), (1, 4), (2, 1)].map(footer).into();
+        let footers = [(1, 1), (1, 2), (1, 4), (2, 1), (3, 1), (3, 4)].map(footer).into();
         let mut logs = [StoredLog {
             log: LogId(0),
             config: LogConfig::named("default"),
