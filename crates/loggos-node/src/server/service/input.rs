@@ -105,14 +105,17 @@ impl Server {
 
     fn hold_back(&mut self, conn: ConnId) {
         let principal = self.clients.principal(conn).expect("only clients are held back");
-        self.backpressured.push(principal, conn);
+        // The tier's limit bounds the wait of each connection, so they all share one queue then.
+        let queue = if self.node.is_limited_by_tier() { Principal::Root } else { principal };
+        self.backpressured.push(queue, conn);
     }
 
     /// Decodes input that was held back, as far as there is room now.
     pub(super) fn resume_backpressured<I: Io>(&mut self, io: &mut I) {
         self.close_invalid(io);
         self.backpressured.retain(|conn| self.clients.phase(*conn) == Some(Phase::Client));
-        let is_shared = self.clients.accounts().principals().len() > 1;
+        let is_shared =
+            self.clients.accounts().principals().len() > 1 && !self.node.is_limited_by_tier();
         let mut blocked = Vec::new();
         // It ends: each round sets a connection aside, or decodes some of its input.
         while self.has_room()
