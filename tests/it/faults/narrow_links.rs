@@ -82,7 +82,12 @@ fn a_quiet_log_is_served_where_a_second_connection_is_refused() {
 
 /// Appends to quiet logs behind a backlog, and returns whether any of them passes it.
 fn quiet_logs_overtake(flags: &[&str]) -> bool {
-    let (cluster, proxies) = Proxies::start_cluster(3, &[&PATIENT, flags].concat());
+    let (mut cluster, proxies) = Proxies::start_cluster(3, &PATIENT);
+    // Founding takes several connections, so the flags come afterwards.
+    for index in 0..3 {
+        cluster.kill_node(index);
+        proxies.start_node(&mut cluster, index, &[&PATIENT, flags].concat());
+    }
     proxies.limit_peers(4_000_000);
     let records = [vec![7; 65_536]];
     let (positions, overtaking) =
