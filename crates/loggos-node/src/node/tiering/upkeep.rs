@@ -45,6 +45,8 @@ impl Upkeep {
         self.custody.stop();
         self.garbage.reset();
         self.maintenance = Maintenance::default();
+        // A follower does not see the mark of a fork.
+        self.grace.postpone_shortening();
     }
 
     pub(super) fn report(&self, progress: &mut TierProgress) {
