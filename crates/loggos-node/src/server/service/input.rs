@@ -6,6 +6,7 @@
 //! queued without a bound. Waiting principals take turns and get an equal number of bytes, however
 //! many connections they have. The connections of one principal take turns too. A small request
 //! on a connection without a backlog goes first, so light traffic does not wait behind bulk data.
+//! While the tier limits appends, the turns go by connection instead.
 
 use loggos_base::limits::{KIB, LARGE_APPEND_BYTES_MAX};
 use loggos_base::{GroupId, NodeId, Quota};
