@@ -11,6 +11,7 @@ use loggos_mutants::{Mutant, hits, plant};
 
 use crate::explore::explore;
 use crate::explore::mutants::bounds;
+use crate::parts::fault_class::{Fault, FaultSet};
 use crate::plan::{Focus, Limits};
 use crate::run::run;
 
@@ -136,7 +137,11 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
 pub fn hunt(mutant: Mutant, first: u64, budget: u64, limits: &Limits) -> Hunt {
     let mut hunt = Hunt { mutant, seeds: 0, decisions: 0, caught: None };
     let focus = limits.focus.or(focus_for(mutant));
-    let limits = Limits { mutant: Some(mutant), focus, ..limits.clone() };
+    let mut limits = Limits { mutant: Some(mutant), focus, ..limits.clone() };
+    if mutant == Mutant::ForkMarkedByDeposed && limits.repeated == FaultSet::NONE {
+        // A leader must still believe in its role after its successor has written a head.
+        limits.repeated = FaultSet::NONE.with(Fault::LeftBehind).with(Fault::TieringStruck);
+    }
     let budget = if bounds(mutant).is_some() { budget.min(SEEDS_BEFORE_EXPLORER) } else { budget };
     for seed in first..first.saturating_add(budget) {
         let report = run(seed, &limits);
