@@ -23,6 +23,7 @@ mod catalog_copies;
 mod custody;
 mod draft;
 mod garbage;
+mod grace;
 mod link;
 mod maintenance;
 mod monitor;

@@ -30,40 +30,6 @@ const WAITING_MAX: usize = 64 * KIB;
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Uploads wait for a rebuild, so one that cannot succeed pauses this many times as long as it ran.
 const REBUILD_PAUSE_FACTOR: u32 = 20;
-/// However short the grace period is, another copy gets this many heads to notice the fork.
-const GRACE_HEADS_MIN: u32 = 3;
-/// Each new leader waits again, so without this limit a period of months could never be corrected.
-const SHORTENING_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
-
-/// The grace period in force. A shorter one applies only once the old one has passed, so that a
-/// copy of the cluster cannot take away the original's time to object.
-#[derive(Debug, Default)]
-pub(super) struct GracePeriod {
-    length: Duration,
-    shortened_at: Option<Instant>,
-}
-
-impl GracePeriod {
-    /// An earlier leader has announced this period in its head.
-    pub(super) fn inherit(&mut self, length: Duration) {
-        self.length = self.length.max(length);
-    }
-
-    /// While a fork is marked, the other copy keeps the old period. It needs that time to renew a
-    /// mark that a mistaken take-over has cleared.
-    pub(super) fn postpone_shortening(&mut self) {
-        self.shortened_at = None;
-    }
-
-    pub(super) fn update(&mut self, now: Instant, at: &TieringContext<'_>) -> Duration {
-        let wanted = at.grace().max(at.head_interval() * GRACE_HEADS_MIN);
-        let waited = now.since(*self.shortened_at.get_or_insert(now));
-        if wanted >= self.length || waited >= self.length.min(SHORTENING_DELAY_MAX) {
-            *self = GracePeriod { length: wanted, shortened_at: None };
-        }
-        self.length
-    }
-}
 
 #[derive(Debug)]
 enum Job {

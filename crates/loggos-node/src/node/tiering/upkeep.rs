@@ -13,9 +13,13 @@ use loggos_protocol::tier::{MaintenanceReport, TierMaintenance, TierProgress};
 
 use super::TieringContext;
 use super::custody::{Action, Custody};
-use super::garbage::{GarbageCollector, GracePeriod};
+use super::garbage::GarbageCollector;
+use super::grace::GracePeriod;
 use super::maintenance::{Maintenance, Stage};
 use crate::node::NodeOptions;
+
+/// However short the grace period is, another copy gets this many heads to notice the fork.
+const GRACE_HEADS_MIN: u32 = 3;
 
 const FULL: &str = "the store is full, so its description of the logs and catalogs is out of date";
 const IN_MEMORY: &str = "its directory is in memory, so a reboot loses the tiered records: stop \
@@ -122,6 +126,11 @@ impl Upkeep {
         }
         let stage = self.maintenance.stage()?;
         let Stage::TakingOver(take_over) = stage else { return None };
+        if !take_over.is_dry_run {
+            // It may clear a mark that this leader has not acted on yet.
+            self.grace.postpone_shortening();
+            self.garbage.postpone_deletions(now);
+        }
         match take_over.advance(now, view, &mut self.custody, at) {
             Ok(Some(action)) => return Some(action),
             Ok(None) if take_over.is_dry_run => {
@@ -166,6 +175,8 @@ impl Upkeep {
     /// Such a job, an upload or a head has failed. Returns whether a purge begins because of that.
     pub(super) fn on_failed(&mut self, error: &TierError) -> bool {
         self.custody.forget_store();
+        // An outage may have kept another copy from marking a fork.
+        self.grace.postpone_shortening();
         if error.kind == TierErrorKind::Full
             && let Some(stage) = self.maintenance.stage()
             && let Stage::Starting(TierMaintenance::Purge)
@@ -207,7 +218,13 @@ impl Upkeep {
     }
 
     pub(super) fn next_head(&mut self, now: Instant, at: &TieringContext<'_>) -> HeadInfo {
-        self.custody.next_head(self.grace.update(now, at), at)
+        let grace = self.grace_period(now, at);
+        self.custody.next_head(grace, at)
+    }
+
+    fn grace_period(&mut self, now: Instant, at: &TieringContext<'_>) -> Duration {
+        let wanted = at.grace().max(at.head_interval() * GRACE_HEADS_MIN);
+        self.grace.update(now, self.head_at, wanted)
     }
 
     /// Starts a deletion or a search if one is due. The leader has written a head recently.
@@ -217,7 +234,7 @@ impl Upkeep {
         view: &Arc<TierView>,
         at: &mut TieringContext<'_>,
     ) {
-        let (grace, writer) = (self.grace.update(now, at), self.custody.writer);
+        let (grace, writer) = (self.grace_period(now, at), self.custody.writer);
         self.garbage.delete_expired(self.head_at, grace, writer, at);
         self.garbage.search_if_due(now, view, writer, at);
     }
