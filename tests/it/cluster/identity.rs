@@ -136,6 +136,11 @@ fn a_disk_of_a_cluster_of_the_same_name_is_refused() {
         old.nodes[2].status().filter(|of| of.durable >= of.applied)
     });
     (0..3).for_each(|index| old.kill_node(index));
+    // A disk may not record that its last entries are chosen, so the tail is taken after a restart.
+    old.start_node(2);
+    let own_tail = wait_for("it has restarted", || old.nodes[2].status()).tail;
+    assert!(own_tail > 6, "it has more records than the new cluster will: {own_tail}");
+    old.kill_node(2);
     // The cluster is made again, with the same name and members; node 3's old disk is not wiped.
     let kept = format_again(&old, 2);
     format_again(&old, 0);
@@ -152,9 +157,7 @@ fn a_disk_of_a_cluster_of_the_same_name_is_refused() {
     wait_for_refusal(&old, 2, "of the same name");
     wait_for_refusal(&old, 0, "of the same name");
     append(&old, "new", 3);
-    // It may have been killed before it knew the last one chosen.
-    let tail = old.nodes[2].status().expect("it runs").tail;
-    assert!((49..=50).contains(&tail), "it learns nothing: {tail}");
+    assert_eq!(old.nodes[2].status().expect("it runs").tail, own_tail, "it learns nothing");
     for index in 0..2 {
         let log = read_all(&old.nodes[index].address);
         assert!(log.iter().all(|record| record.starts_with(b"new-")), "{log:?}");
