@@ -32,6 +32,7 @@ mod resource;
 mod sasl;
 mod sync_group;
 mod topic_changes;
+mod topic_lookup;
 
 use std::ops::RangeInclusive;
 
@@ -97,34 +98,34 @@ macro_rules! apis {
 
 apis! {
     // Versions 0 to 2 are rejected, but librdkafka does not compress unless they are listed.
-    Produce = 0, 0..=10, 9;
-    Fetch = 1, 4..=12, 12;
-    ListOffsets = 2, 0..=7, 6, list_offsets::ListOffsets;
+    Produce = 0, 0..=11, 9;
+    Fetch = 1, 4..=17, 12;
+    ListOffsets = 2, 0..=9, 6, list_offsets::ListOffsets;
     Metadata = 3, 0..=12, 9, metadata::Metadata;
-    OffsetCommit = 8, 1..=8, 8, offset_commit::OffsetCommit;
-    OffsetFetch = 9, 1..=7, 6, offset_fetch::OffsetFetch;
-    FindCoordinator = 10, 0..=3, 3, find_coordinator::FindCoordinator;
-    JoinGroup = 11, 0..=7, 6, join_group::JoinGroup;
+    OffsetCommit = 8, 0..=9, 8, offset_commit::OffsetCommit;
+    OffsetFetch = 9, 0..=9, 6, offset_fetch::OffsetFetch;
+    FindCoordinator = 10, 0..=6, 3, find_coordinator::FindCoordinator;
+    JoinGroup = 11, 0..=9, 6, join_group::JoinGroup;
     Heartbeat = 12, 0..=4, 4, heartbeat::Heartbeat;
     LeaveGroup = 13, 0..=5, 4, leave_group::LeaveGroup;
     SyncGroup = 14, 0..=5, 4, sync_group::SyncGroup;
     DescribeGroups = 15, 0..=5, 5, describe_groups::DescribeGroups;
-    ListGroups = 16, 0..=4, 3, list_groups::ListGroups;
+    ListGroups = 16, 0..=5, 3, list_groups::ListGroups;
     SaslHandshake = 17, 0..=1, NEVER, SaslHandshake;
     ApiVersions = 18, 0..=4, 3, ApiVersions;
-    CreateTopics = 19, 2..=7, 5, create_topics::CreateTopics;
-    DeleteTopics = 20, 1..=5, 4, delete_topics::DeleteTopics;
+    CreateTopics = 19, 0..=7, 5, create_topics::CreateTopics;
+    DeleteTopics = 20, 0..=6, 4, delete_topics::DeleteTopics;
     DeleteRecords = 21, 0..=2, 2, delete_records::DeleteRecords;
-    InitProducerId = 22, 0..=4, 2, init_producer_id::InitProducerId;
-    OffsetForLeaderEpoch = 23, 2..=4, 4, offset_for_leader_epoch::OffsetForLeaderEpoch;
-    DescribeConfigs = 32, 1..=4, 4, describe_configs::DescribeConfigs;
+    InitProducerId = 22, 0..=5, 2, init_producer_id::InitProducerId;
+    OffsetForLeaderEpoch = 23, 0..=4, 4, offset_for_leader_epoch::OffsetForLeaderEpoch;
+    DescribeConfigs = 32, 0..=4, 4, describe_configs::DescribeConfigs;
     AlterConfigs = 33, 0..=2, 2, alter_configs::AlterConfigs;
     SaslAuthenticate = 36, 0..=2, 2, SaslAuthenticate;
     CreatePartitions = 37, 0..=3, 2, create_partitions::CreatePartitions;
     DeleteGroups = 42, 0..=2, 2, delete_groups::DeleteGroups;
     IncrementalAlterConfigs = 44, 0..=1, 1, alter_configs::IncrementalAlterConfigs;
     OffsetDelete = 47, 0..=0, NEVER, offset_delete::OffsetDelete;
-    DescribeCluster = 60, 0..=0, 0, describe_cluster::DescribeCluster;
+    DescribeCluster = 60, 0..=1, 0, describe_cluster::DescribeCluster;
 }
 
 impl Key {

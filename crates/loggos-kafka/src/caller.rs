@@ -69,6 +69,23 @@ impl Caller {
             .map_err(partition_failure)?;
         found.ok_or_else(|| Code::UnknownTopicOrPartition.because("there is no such partition"))
     }
+
+    /// Like [`Caller::partition`]. It never finds a later topic of the same name.
+    pub(crate) async fn partition_by_id(
+        &self,
+        action: Action,
+        id: u128,
+        index: i32,
+    ) -> Result<(Arc<Topic>, LogId), Failure> {
+        let topic = self.app.topics.by_id(id, &self.refresh).await.map_err(partition_failure)?;
+        let topic = topic.ok_or_else(unknown_topic_id)?;
+        let (topic, log) = self.partition(Some(action), &topic.name, index).await?;
+        if topic.id == id { Ok((topic, log)) } else { Err(unknown_topic_id()) }
+    }
+}
+
+pub(crate) fn unknown_topic_id() -> Failure {
+    Code::UnknownTopicId.because("no topic has this id")
 }
 
 /// Translates the error of a request for a partition, which is known to have had no effect.

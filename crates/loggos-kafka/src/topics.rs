@@ -9,7 +9,8 @@ mod reconciler;
 mod tests;
 mod topic;
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::try_join_all;
 use loggos_client::{Client, ClientError, LogId};
@@ -38,6 +39,8 @@ fn live_topics(rows: &Rows<Topic>) -> Vec<Arc<Topic>> {
 pub(crate) struct Topics {
     client: Client,
     catalog: Table<Topic>,
+    /// The names of topics by their ids, and the rows that they were taken from.
+    names: Mutex<(HashMap<u128, String>, Rows<Topic>)>,
     /// Set once the catalog has been read, and restored topics have found their logs.
     loaded: OnceCell<()>,
     /// Set once the first topics that were read have found their logs.
@@ -49,8 +52,8 @@ impl Topics {
     /// Nothing happens before the first lookup.
     pub(crate) fn start(client: Client) -> Arc<Topics> {
         let catalog = Table::new(client.clone(), CATALOG_LOG);
-        let (loaded, bound, first_use) = Default::default();
-        let topics = Arc::new(Topics { client, catalog, loaded, bound, first_use });
+        let (names, loaded, bound, first_use) = Default::default();
+        let topics = Arc::new(Topics { client, catalog, names, loaded, bound, first_use });
         let own = topics.clone();
         tokio::spawn(async move {
             own.first_use.notified().await;
@@ -118,6 +121,16 @@ impl Topics {
         (topic.is_live() && topic.is_bound_to(&self.client)).then_some(topic)
     }
 
+    pub(crate) fn cached_by_id(&self, id: u128) -> Option<Arc<Topic>> {
+        let (names, indexed) = &mut *self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.catalog.cached();
+        if !names.contains_key(&id) && !rows.ptr_eq(indexed) {
+            *names = rows.iter().map(|(name, row)| (row.value.id, name.clone())).collect();
+            *indexed = rows;
+        }
+        self.cached(names.get(&id)?).filter(|topic| topic.id == id)
+    }
+
     pub(crate) fn all_cached(&self) -> Vec<Arc<Topic>> {
         live_topics(&self.catalog.cached())
     }
@@ -133,6 +146,22 @@ impl Topics {
             let topic = self.cached(name)?;
             topic.log(index).map(|log| (topic, log))
         };
+        self.find(cached, refresh).await
+    }
+
+    pub(crate) async fn by_id(
+        &self,
+        id: u128,
+        refresh: &SharedRefresh,
+    ) -> Result<Option<Arc<Topic>>, ClientError> {
+        self.find(|| self.cached_by_id(id), refresh).await
+    }
+
+    async fn find<T>(
+        &self,
+        cached: impl Fn() -> Option<T>,
+        refresh: &SharedRefresh,
+    ) -> Result<Option<T>, ClientError> {
         if let Some(found) = cached() {
             return Ok(Some(found));
         }

@@ -93,7 +93,7 @@ impl Call for CreateTopics {
             Ok((name, topic))
         })?;
         let _timeout_ms = input.i32()?;
-        Ok(CreateTopics { topics, is_dry_run: input.bool()? })
+        Ok(CreateTopics { topics, is_dry_run: input.since(1, Reader::bool)?.unwrap_or(false) })
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
@@ -101,7 +101,7 @@ impl Call for CreateTopics {
         let changes = Changes { caller, is_dry_run: self.is_dry_run };
         let results =
             change_each(&self.topics, |name, topic| topic.create(name, changes, &cluster)).await;
-        out.throttle_time();
+        out.since(2, Writer::throttle_time);
         out.structs(results, |out, (name, result)| {
             out.string(name);
             out.since(7, |out| out.uuid(result.as_ref().map_or(0, |topic| topic.id)));

@@ -1,5 +1,6 @@
 //! DescribeCluster: the brokers, without any topics.
 
+use super::admin::write_result;
 use super::call::Call;
 use super::operations;
 use crate::brokers::Broker;
@@ -7,9 +8,13 @@ use crate::caller::Caller;
 use crate::error::Code;
 use crate::wire::{Decoded, Reader, Writer};
 
+const BROKERS: i8 = 1;
+const CONTROLLERS: i8 = 2;
+
 #[derive(Debug)]
 pub(super) struct DescribeCluster {
     wants_operations: bool,
+    endpoint_type: i8,
 }
 
 pub(super) fn cluster_id(caller: &Caller) -> String {
@@ -27,14 +32,22 @@ pub(super) fn write_brokers(out: &mut Writer, brokers: &[Broker], rack_since: i1
 
 impl Call for DescribeCluster {
     fn decode(input: &mut Reader) -> Decoded<Self> {
-        Ok(DescribeCluster { wants_operations: input.bool()? })
+        Ok(DescribeCluster {
+            wants_operations: input.bool()?,
+            endpoint_type: input.since(1, Reader::i8)?.unwrap_or(BROKERS),
+        })
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         let cluster = caller.app.brokers.cluster().await;
+        let result = match self.endpoint_type {
+            BROKERS => Ok(()),
+            CONTROLLERS => Err(Code::MismatchedEndpointType.because("Loggos has only brokers")),
+            _ => Err(Code::UnsupportedEndpointType.because("this type of endpoint is unknown")),
+        };
         out.throttle_time();
-        out.i16(Code::None);
-        out.nullable_string(None);
+        write_result(out, &result, 0);
+        out.since(1, |out| out.i8(BROKERS));
         out.string(&cluster_id(caller));
         out.i32(cluster.controller);
         write_brokers(out, &cluster.brokers, 0);

@@ -57,12 +57,19 @@ impl Entry {
         out.string(self.name);
         out.string(&self.value);
         out.bool(is_read_only);
-        out.i8(self.source as i8);
+        if out.version == 0 {
+            out.bool(self.source == Source::Default);
+        } else {
+            out.i8(self.source as i8);
+        }
         out.bool(is_sensitive);
     }
 
     fn write(&self, out: &mut Writer, wants_synonyms: bool) {
         self.write_summary(out);
+        if out.version == 0 {
+            return;
+        }
         out.structs(wants_synonyms.then_some(self), |out, synonym| {
             out.string(synonym.name);
             out.string(&synonym.value);
@@ -129,7 +136,7 @@ impl Call for DescribeConfigs {
         })?;
         let mut seen = HashSet::new();
         resources.retain(|(resource, _)| seen.insert(resource.clone()));
-        let wants_synonyms = input.bool()?;
+        let wants_synonyms = input.since(1, Reader::bool)?.unwrap_or(false);
         let _wants_documentation = input.since(3, Reader::bool)?;
         Ok(DescribeConfigs { resources, wants_synonyms })
     }

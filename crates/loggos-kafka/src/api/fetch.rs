@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::topic_lookup::TopicKey;
 use crate::accounts::Usage;
 use crate::budget::Reservation;
 use crate::caller::Caller;
@@ -33,14 +34,16 @@ pub(crate) struct Fetch {
     bytes_min: usize,
     bytes_max: usize,
     is_incremental: bool,
-    /// The name of each topic, and how many of the partitions belong to it.
-    topics: Vec<(String, usize)>,
+    /// Each topic, and how many of the partitions belong to it.
+    topics: Vec<(TopicKey, usize)>,
     partitions: Vec<Partition>,
 }
 
 impl Fetch {
     pub(crate) fn decode(input: &mut Reader) -> Decoded<Fetch> {
-        let _replica = input.i32()?;
+        if input.version < 15 {
+            let _replica = input.i32()?;
+        }
         let wait = Duration::from_millis(input.i32()?.max(0) as u64).min(WAIT_MAX);
         let bytes_min = input.i32()?.max(0) as usize;
         let bytes_max = (input.i32()?.max(1) as usize).min(RESPONSE_BYTES_MAX);
@@ -49,10 +52,13 @@ impl Fetch {
         let is_incremental = session.is_some_and(|(id, epoch)| id != 0 && epoch > 0);
         let mut partitions = Vec::new();
         let topics = input.structs(|input| {
-            let name = input.topic_name()?;
+            let key = match input.since(13, Reader::uuid)? {
+                Some(id) => TopicKey::Id(id),
+                None => TopicKey::Name(input.topic_name()?),
+            };
             let read =
                 input.structs(|input| Partition::decode(input).map(|of| partitions.push(of)));
-            Ok((name, read?.len()))
+            Ok((key, read?.len()))
         })?;
         Ok(Fetch { wait, bytes_min, bytes_max, is_incremental, topics, partitions })
     }
@@ -72,9 +78,9 @@ impl Fetch {
         let now = Instant::now();
         let deadline = now + self.wait;
         let mut partitions = self.partitions.iter_mut();
-        for (name, count) in &self.topics {
+        for (key, count) in &self.topics {
             for partition in partitions.by_ref().take(*count) {
-                partition.resolve(caller, name).await;
+                partition.resolve(caller, key).await;
                 partition.apply_pause(&rotation.pauses, now);
             }
         }
@@ -138,8 +144,11 @@ impl Fetch {
             out.i32(0); // There are no fetch sessions.
         });
         let mut partitions = self.partitions.into_iter();
-        out.structs(self.topics, |out, (name, count)| {
-            out.string(&name);
+        out.structs(self.topics, |out, (key, count)| {
+            match key {
+                TopicKey::Name(name) => out.string(&name),
+                TopicKey::Id(id) => out.uuid(id),
+            }
             out.structs(partitions.by_ref().take(count), |out, partition| partition.write(out));
         });
     }

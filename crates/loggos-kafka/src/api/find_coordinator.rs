@@ -1,7 +1,8 @@
 //! FindCoordinator: names the gateway that coordinates a group.
 
+use super::admin::write_result;
 use super::call::Call;
-use super::group_requests::shard;
+use super::group_requests::{read_group_names, shard};
 use crate::brokers::Broker;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
@@ -11,17 +12,18 @@ const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
 pub(super) struct FindCoordinator {
-    key: String,
+    /// Exactly one before version 4.
+    keys: Vec<String>,
     key_type: i8,
 }
 
 impl FindCoordinator {
-    fn find(&self, caller: &Caller) -> Result<Broker, Failure> {
+    fn find(&self, caller: &Caller, key: &str) -> Result<Broker, Failure> {
         match self.key_type {
             GROUP => {
-                shard(caller, &self.key)
+                shard(caller, key)
                     .map_err(|code| code.because("the access token does not cover this group"))?;
-                let broker = caller.app.groups.coordinator(&self.key);
+                let broker = caller.app.groups.coordinator(key);
                 broker.ok_or_else(|| Code::CoordinatorNotAvailable.because("no leader is known"))
             }
             // Clients retry most other codes for ever.
@@ -32,19 +34,34 @@ impl FindCoordinator {
     }
 }
 
+fn write_broker(out: &mut Writer, broker: Option<&Broker>) {
+    out.i32(broker.map_or(-1, |broker| broker.id));
+    out.string(broker.map_or("", |broker| &broker.host));
+    out.i32(broker.map_or(-1, |broker| broker.port.into()));
+}
+
 impl Call for FindCoordinator {
     fn decode(input: &mut Reader) -> Decoded<Self> {
-        Ok(Self { key: input.string()?, key_type: input.since(1, Reader::i8)?.unwrap_or(GROUP) })
+        if input.version >= 4 {
+            return Ok(Self { key_type: input.i8()?, keys: read_group_names(input)? });
+        }
+        let keys = vec![input.string()?];
+        Ok(Self { keys, key_type: input.since(1, Reader::i8)?.unwrap_or(GROUP) })
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         caller.app.brokers.on_demand().await;
-        let found = self.find(caller);
         out.since(1, Writer::throttle_time);
-        out.i16(Code::of(&found));
-        out.since(1, |out| out.nullable_string(Failure::message_of(&found)));
-        out.i32(found.as_ref().map_or(-1, |broker| broker.id));
-        out.string(found.as_ref().map_or("", |broker| &broker.host));
-        out.i32(found.as_ref().map_or(-1, |broker| broker.port.into()));
+        if out.version < 4 {
+            let found = self.find(caller, &self.keys[0]);
+            write_result(out, &found, 1);
+            return write_broker(out, found.as_ref().ok());
+        }
+        out.structs(&self.keys, |out, key| {
+            let found = self.find(caller, key);
+            out.string(key);
+            write_broker(out, found.as_ref().ok());
+            write_result(out, &found, 0);
+        });
     }
 }

@@ -27,11 +27,15 @@ pub(super) fn read_claim(input: &mut Reader, instance_since: i16) -> Decoded<Cla
     Ok(Claim { generation: input.i32()?, identity: read_identity(input, instance_since)? })
 }
 
-/// Reads names without their repetitions, which could multiply the size of the response.
 pub(super) fn read_group_names(input: &mut Reader) -> Decoded<Vec<String>> {
-    let (mut names, mut seen) = (input.array(Reader::string)?, BTreeSet::new());
-    names.retain(|name| seen.insert(name.clone()));
-    if names.len() > GROUPS_MAX { Err(Malformed("it names too many groups")) } else { Ok(names) }
+    distinct_groups(input.array(Reader::string)?, |name| name)
+}
+
+/// Drops repeated groups, which could multiply the size of the response.
+pub(super) fn distinct_groups<T>(mut groups: Vec<T>, name: fn(&T) -> &str) -> Decoded<Vec<T>> {
+    let mut seen = BTreeSet::new();
+    groups.retain(|group| seen.insert(name(group).to_owned()));
+    if groups.len() > GROUPS_MAX { Err(Malformed("it names too many groups")) } else { Ok(groups) }
 }
 
 /// Merges repeated topics and partitions.

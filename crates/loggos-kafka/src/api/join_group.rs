@@ -6,7 +6,7 @@ use super::call::Call;
 use super::group_requests::{read_identity, shard};
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::groups::{Header, Join, Joined, Profile};
+use crate::groups::{Header, Join, Joined, Profile, Shard};
 use crate::wire::{Decoded, Reader, Writer};
 
 pub(super) struct JoinGroup {
@@ -16,6 +16,26 @@ pub(super) struct JoinGroup {
 
 fn read_timeout(input: &mut Reader) -> Decoded<Option<Duration>> {
     Ok(input.i32()?.try_into().ok().map(Duration::from_millis))
+}
+
+/// A static leader that has restarted is normally not told that it leads, so that it computes no
+/// assignment. But then nobody watches the topics for new partitions. Newer clients can be told to
+/// lead and yet skip the assignment (KIP-814). Returns whether `joined` was changed to say so.
+async fn reinstate_leader(shard: &Shard, group: &str, joined: &mut Joined) -> Result<bool, Code> {
+    let Joined::Generation { header, member, members } = joined else { return Ok(false) };
+    if header.leader == *member {
+        return Ok(false);
+    }
+    let current = shard.describe(group).await?;
+    if current.header.leader != *member || current.header.generation != header.generation {
+        return Ok(false);
+    }
+    header.leader.clone_from(member);
+    members.extend(current.members.into_iter().map(|(profile, _)| {
+        let subscription = profile.subscription(&header.protocol).cloned().unwrap_or_default();
+        (profile.identity, subscription)
+    }));
+    Ok(true)
 }
 
 impl Call for JoinGroup {
@@ -42,9 +62,18 @@ impl Call for JoinGroup {
         join.profile.client_id.clone_from(&caller.client_id);
         join.profile.host = caller.host.to_string();
         let stated_id = join.profile.identity.member.clone();
-        let joined = async { shard(caller, &group)?.join(&group, join).await }.await;
+        let may_be_reinstated =
+            out.version >= 9 && stated_id.is_empty() && join.profile.identity.instance.is_some();
+        let mut skips_assignment = false;
+        let joined = async {
+            let shard = shard(caller, &group)?;
+            let mut joined = shard.join(&group, join).await?;
+            skips_assignment =
+                may_be_reinstated && reinstate_leader(shard, &group, &mut joined).await?;
+            Ok(joined)
+        };
         let none = Header { generation: -1, ..Header::default() };
-        let (code, header, member, members) = match joined {
+        let (code, header, member, members) = match joined.await {
             Ok(Joined::Generation { header, member, members }) => {
                 (Code::None, header, member, members)
             }
@@ -58,6 +87,7 @@ impl Call for JoinGroup {
         out.since(7, |out| out.nullable_string(is_named.then_some(&header.protocol_type)));
         out.nullable_string(is_named.then_some(&header.protocol));
         out.string(&header.leader);
+        out.since(9, |out| out.bool(skips_assignment));
         out.string(&member);
         out.structs(members, |out, (identity, subscription)| {
             out.string(&identity.member);

@@ -5,7 +5,7 @@ mod search;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use loggos_client::{Action, ReadLevel};
+use loggos_client::{Action, LogId, LogStatus, ReadLevel};
 use tokio::time::{Instant, timeout_at};
 
 use super::call::Call;
@@ -18,6 +18,8 @@ use search::{Found, Search};
 pub(super) const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const HIGHEST_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
 
 const CONCURRENCY: usize = 32;
 /// Below the clients' default timeout, so that they keep the results so far and ask for the rest.
@@ -86,18 +88,29 @@ async fn find(
     index: i32,
     timestamp_ms: i64,
 ) -> Result<Option<Found>, Failure> {
-    let reads = !matches!(timestamp_ms, LATEST | EARLIEST);
+    let reads = !matches!(timestamp_ms, LATEST | EARLIEST | EARLIEST_LOCAL | LATEST_TIERED);
     caller.partition(reads.then_some(Action::Read), topic, index).await?;
     let status = caller.app.client.find_log(&log_name(topic, index), ReadLevel::ReadIndex).await;
     let Some(status) = status.map_err(partition_failure)? else {
         return Err(Code::UnknownTopicOrPartition.because("the partition's log was deleted"));
     };
+    let at = |offset| Found { offset, timestamp_ms: -1 };
     let found = match timestamp_ms {
-        LATEST => Ok(Some(Found { offset: status.tail, timestamp_ms: -1 })),
-        EARLIEST => Ok(Some(Found { offset: status.first, timestamp_ms: -1 })),
+        LATEST => Ok(Some(at(status.tail))),
+        EARLIEST => Ok(Some(at(status.first))),
+        EARLIEST_LOCAL => Ok(Some(at(first_local(caller, &status).await?))),
+        LATEST_TIERED => {
+            Ok((status.first..first_local(caller, &status).await?).next_back().map(at))
+        }
         HIGHEST_TIMESTAMP => Box::pin(Search::new(caller, &status).highest()).await,
         0.. => Box::pin(Search::new(caller, &status).first_since(timestamp_ms)).await,
         _ => return Err(Code::UnsupportedVersion.because("this kind of offset is unknown")),
     };
     found.map_err(partition_failure)
+}
+
+async fn first_local(caller: &Caller, log: &LogStatus) -> Result<u64, Failure> {
+    let found = Box::pin(caller.app.client.tier().logs(&[LogId(log.log)])).await;
+    let first_local = found.map_err(partition_failure)?.first().map_or(0, |of| of.first_local);
+    Ok(first_local.max(log.first))
 }

@@ -1,9 +1,7 @@
 //! Metadata: the brokers, and the leaders of partitions. It creates missing topics on request.
 
-use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -13,44 +11,31 @@ use super::call::Call;
 use super::describe_cluster::{cluster_id, write_brokers};
 use super::operations;
 use super::topic_changes::Changes;
+use super::topic_lookup::{Found, TopicKey, find, identify};
 use crate::brokers::{Brokers, Cluster, GroupView};
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::topics::{Topic, check_name};
+use crate::topics::Topic;
 use crate::wire::{Decoded, Reader, Writer};
 
-/// After this long, the cache answers: clients need leaders most while some group has none.
-const REFRESH_TIME_MAX: Duration = Duration::from_millis(250);
-/// The time limit if the cache cannot answer, and that for creating topics.
-const WAIT_MAX: Duration = Duration::from_secs(3);
+const CREATION_TIME_MAX: Duration = Duration::from_secs(3);
 /// The most topics that one request creates. Clients ask again for the others.
 const CREATIONS_MAX: usize = 1000;
 
 /// The versions that report the permitted operations on the cluster.
 const WITH_CLUSTER_OPERATIONS: RangeInclusive<i16> = 8..=10;
 
-/// How a request refers to a topic.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Key {
-    Name(String),
-    Id(u128),
+fn read_key(input: &mut Reader) -> Decoded<TopicKey> {
+    let id = input.since(10, Reader::uuid)?.unwrap_or(0);
+    let name = input.nullable_string()?.unwrap_or_default();
+    let is_id = input.version >= 12 && id != 0 && name.is_empty();
+    Ok(if is_id { TopicKey::Id(id) } else { TopicKey::Name(name) })
 }
-
-impl Key {
-    fn decode(input: &mut Reader) -> Decoded<Key> {
-        let id = input.since(10, Reader::uuid)?.unwrap_or(0);
-        let name = input.nullable_string()?.unwrap_or_default();
-        let is_id = input.version >= 12 && id != 0 && name.is_empty();
-        Ok(if is_id { Key::Id(id) } else { Key::Name(name) })
-    }
-}
-
-type Found = Vec<(Key, Result<Arc<Topic>, Code>)>;
 
 #[derive(Debug)]
 pub(super) struct Metadata {
     /// `None` asks for all topics.
-    keys: Option<Vec<Key>>,
+    keys: Option<Vec<TopicKey>>,
     may_create: bool,
     wants_cluster_operations: bool,
     wants_topic_operations: bool,
@@ -58,7 +43,7 @@ pub(super) struct Metadata {
 
 impl Call for Metadata {
     fn decode(input: &mut Reader) -> Decoded<Self> {
-        let mut keys = input.nullable_structs(Key::decode)?;
+        let mut keys = input.nullable_structs(read_key)?;
         if let Some(keys) = &mut keys {
             let mut seen = HashSet::new();
             keys.retain(|key| seen.insert(key.clone()));
@@ -86,11 +71,7 @@ impl Call for Metadata {
         out.since(2, |out| out.string(&cluster_id(caller)));
         out.since(1, |out| out.i32(cluster.controller));
         out.structs(&found, |out, (key, topic)| {
-            let (code, name, id) = match (topic, key) {
-                (Ok(topic), _) => (Code::None, Some(topic.name.as_str()), topic.id),
-                (Err(code), Key::Name(name)) => (*code, Some(name.as_str()), 0),
-                (Err(code), Key::Id(id)) => (*code, None, *id),
-            };
+            let (code, name, id) = identify(key, topic);
             out.i16(code);
             out.nullable_string(name);
             // librdkafka accepts that a topic has fewer partitions only if its id has changed.
@@ -112,38 +93,17 @@ impl Call for Metadata {
     }
 }
 
-async fn find(caller: &Caller, keys: Option<Vec<Key>>) -> Found {
-    let topics = &caller.app.topics;
-    let is_missing = |key: &Key| matches!(key, Key::Name(name) if topics.cached(name).is_none());
-    let is_cached = topics.is_loaded() && !keys.iter().flatten().any(is_missing);
-    let limit = if is_cached { REFRESH_TIME_MAX } else { WAIT_MAX };
-    let is_current = matches!(timeout(limit, topics.refresh()).await, Ok(Ok(())));
-    let missing = |code| if is_current { code } else { Code::LeaderNotAvailable };
-    let visible = || topics.all_cached().into_iter().filter(|of| caller.sees_topic(&of.name));
-    let by_id = LazyCell::new(|| visible().map(|of| (of.id, of)).collect::<HashMap<_, _>>());
-    let look_up = |key: Key| {
-        let topic = match &key {
-            Key::Id(id) => by_id.get(id).cloned().ok_or(missing(Code::UnknownTopicId)),
-            Key::Name(name) if check_name(name).is_err() => Err(Code::InvalidTopic),
-            Key::Name(name) if !caller.sees_topic(name) => Err(Code::TopicAuthorizationFailed),
-            Key::Name(name) => topics.cached(name).ok_or(missing(Code::UnknownTopicOrPartition)),
-        };
-        (key, topic)
-    };
-    let keys = keys.unwrap_or_else(|| visible().map(|of| Key::Name(of.name.clone())).collect());
-    keys.into_iter().map(look_up).collect()
-}
-
 async fn create_missing(caller: &Caller, found: &mut Found) {
     let missing = Vec::from_iter(found.iter_mut().filter_map(|entry| match entry {
-        (Key::Name(name), topic @ Err(Code::UnknownTopicOrPartition)) => Some((&*name, topic)),
+        (TopicKey::Name(name), topic @ Err(Code::UnknownTopicOrPartition)) => Some((&*name, topic)),
         _ => None,
     }));
     let partitions = caller.app.options.partitions.try_into().unwrap_or(i32::MAX);
     let new = missing.iter().take(CREATIONS_MAX);
     let new = Vec::from_iter(new.map(|&(name, _)| (name.clone(), Topic::new(name, partitions))));
     let changes = Changes { caller, is_dry_run: false };
-    let results = timeout(WAIT_MAX, change_each(&new, |_, topic| changes.create(topic))).await;
+    let results =
+        timeout(CREATION_TIME_MAX, change_each(&new, |_, topic| changes.create(topic))).await;
     let results: HashMap<_, _> = results.into_iter().flatten().collect();
     for (name, topic) in missing {
         *topic = caller.app.topics.cached(name).ok_or(match results.get(name).map(Code::of) {

@@ -55,7 +55,8 @@ impl OffsetCommit {
 
 impl Call for OffsetCommit {
     fn decode(input: &mut Reader) -> Decoded<Self> {
-        let (group, claim) = (input.string()?, read_claim(input, 7)?);
+        let (group, claim) = (input.string()?, input.since(1, |input| read_claim(input, 7))?);
+        let claim = claim.unwrap_or(Claim { generation: -1, ..Claim::default() });
         if (2..=4).contains(&input.version) {
             let _retention_ms = input.i64()?;
         }

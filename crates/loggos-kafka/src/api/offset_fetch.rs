@@ -1,22 +1,40 @@
-//! OffsetFetch: returns a group's committed offsets.
+//! OffsetFetch: returns the committed offsets of groups.
 //!
 //! A consumer that is told of no offset starts over, so every failure is reported as an error.
 
+use futures_util::future::join_all;
+
 use super::call::Call;
-use super::group_requests::{code_of, merge, refresh_topics, shard};
+use super::group_requests::{code_of, distinct_groups, merge, refresh_topics, shard};
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::groups::{OffsetsByTopic, Partitions};
 use crate::topics::log_name;
 use crate::wire::{Decoded, Reader, Writer};
 
+const CONCURRENCY: usize = 32;
+
 pub(super) struct OffsetFetch {
+    /// Exactly one before version 8.
+    queries: Vec<Query>,
+}
+
+struct Query {
     group: String,
     /// `None` asks for all offsets.
     wanted: Option<Partitions>,
 }
 
-impl OffsetFetch {
+impl Query {
+    fn decode(input: &mut Reader) -> Decoded<Query> {
+        let group = input.string()?;
+        // Classic groups do not check the member.
+        let _member = (input.since(9, Reader::nullable_string)?, input.since(9, Reader::i32)?);
+        let topics =
+            input.nullable_structs(|input| Ok((input.topic_name()?, input.array(Reader::i32)?)))?;
+        Ok(Query { group, wanted: topics.map(merge) })
+    }
+
     /// Returns the offsets that the caller may see, without those of deleted topics.
     async fn fetch(&self, caller: &Caller) -> Result<OffsetsByTopic, Code> {
         let stored = shard(caller, &self.group)?.fetch(&self.group, self.wanted.clone()).await?;
@@ -31,19 +49,8 @@ impl OffsetFetch {
         }
         Ok(visible)
     }
-}
 
-impl Call for OffsetFetch {
-    fn decode(input: &mut Reader) -> Decoded<Self> {
-        let group = input.string()?;
-        let topics =
-            input.nullable_structs(|input| Ok((input.topic_name()?, input.array(Reader::i32)?)))?;
-        let _require_stable = input.since(7, Reader::bool)?;
-        Ok(Self { group, wanted: topics.map(merge) })
-    }
-
-    async fn serve(self, caller: &Caller, out: &mut Writer) {
-        let result = self.fetch(caller).await;
+    fn write(self, caller: &Caller, result: Result<OffsetsByTopic, Code>, out: &mut Writer) {
         let (code, found) = (code_of(&result), result.unwrap_or_default());
         let listed = self.wanted.unwrap_or_else(|| {
             let topics = found.iter();
@@ -51,7 +58,7 @@ impl Call for OffsetFetch {
                 .map(|(name, it)| (name.clone(), it.partitions.keys().copied().collect()))
                 .collect()
         });
-        out.since(3, Writer::throttle_time);
+        out.since(8, |out| out.string(&self.group));
         out.structs(listed, |out, (name, indexes)| {
             out.string(&name);
             out.structs(indexes, |out, index| {
@@ -65,5 +72,30 @@ impl Call for OffsetFetch {
             });
         });
         out.since(2, |out| out.i16(code));
+    }
+}
+
+impl Call for OffsetFetch {
+    fn decode(input: &mut Reader) -> Decoded<Self> {
+        let queries = match input.since(8, |input| input.structs(Query::decode))? {
+            Some(queries) => distinct_groups(queries, |query| &query.group)?,
+            None => vec![Query::decode(input)?],
+        };
+        let _require_stable = input.since(7, Reader::bool)?;
+        Ok(Self { queries })
+    }
+
+    async fn serve(self, caller: &Caller, out: &mut Writer) {
+        let mut results = Vec::new();
+        for wave in self.queries.chunks(CONCURRENCY) {
+            results.extend(join_all(wave.iter().map(|query| query.fetch(caller))).await);
+        }
+        let answers = self.queries.into_iter().zip(results);
+        out.since(3, Writer::throttle_time);
+        if out.version >= 8 {
+            out.structs(answers, |out, (query, result)| query.write(caller, result, out));
+        } else {
+            answers.for_each(|(query, result)| query.write(caller, result, out));
+        }
     }
 }

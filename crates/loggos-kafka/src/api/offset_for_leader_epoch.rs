@@ -19,7 +19,7 @@ impl Call for OffsetForLeaderEpoch {
     fn decode(input: &mut Reader) -> Decoded<Self> {
         let (_replica, mut epochs) = (input.since(3, Reader::i32)?, Vec::new());
         let mut partition = |input: &mut Reader| {
-            let (index, _current_epoch) = (input.i32()?, input.i32()?);
+            let (index, _current_epoch) = (input.i32()?, input.since(2, Reader::i32)?);
             epochs.push(input.i32()?);
             Ok((index, LATEST))
         };
@@ -30,7 +30,7 @@ impl Call for OffsetForLeaderEpoch {
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         let mut results = find_all(caller, &self.topics).await.into_iter().zip(self.epochs);
-        out.throttle_time();
+        out.since(2, Writer::throttle_time);
         out.structs(self.topics, |out, (name, partitions)| {
             out.string(&name);
             let partitions = partitions.into_iter().zip(&mut results);
@@ -38,7 +38,7 @@ impl Call for OffsetForLeaderEpoch {
                 let end = result.unwrap_or(None).filter(|_| epoch >= 0);
                 out.i16(result.err().unwrap_or(Code::None));
                 out.i32(index);
-                out.i32(end.map_or(-1, |_| epoch));
+                out.since(1, |out| out.i32(end.map_or(-1, |_| epoch)));
                 out.i64(end.map_or(-1, |end| end.offset as i64));
             });
         });

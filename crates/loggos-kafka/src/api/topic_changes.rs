@@ -1,8 +1,11 @@
 //! Creates, alters and deletes topics for a caller: permissions, limits and the audit log.
 
+use std::sync::Arc;
+
 use loggos_client::{Action, ClientError, ErrorCode};
 
-use crate::caller::Caller;
+use super::topic_lookup::TopicKey;
+use crate::caller::{Caller, unknown_topic_id};
 use crate::error::{Code, Failure};
 use crate::table::{ATTEMPTS_MAX, Row, Rows, contended};
 use crate::topics::{Phase, Topic, check_name, log_name};
@@ -84,17 +87,29 @@ impl Changes<'_> {
         Err(admin_failure(contended(name)))
     }
 
-    /// Deletes a topic with its logs.
-    pub(super) async fn delete(self, name: &str) -> Result<(), Failure> {
-        let id = self.read(name).await?.get(name).ok_or_else(unknown_topic)?.value.id;
+    /// Deletes a topic with its logs, and returns it.
+    pub(super) async fn delete(self, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
+        let topic = match key {
+            TopicKey::Name(name) => {
+                self.read(name).await?.get(name).ok_or_else(unknown_topic)?.value.clone()
+            }
+            TopicKey::Id(id) => {
+                let topics = &self.caller.app.topics;
+                topics.refresh().await.map_err(admin_failure)?;
+                let topic = topics.cached_by_id(*id);
+                topic.filter(|of| self.caller.sees_topic(&of.name)).ok_or_else(unknown_topic_id)?
+            }
+        };
+        let (name, id) = (&topic.name, topic.id);
         let deleted = self.alter("delete-topic", name, |topic| {
             topic.phase = Phase::Deleting;
             if topic.id == id { Ok(()) } else { Err(unknown_topic()) }
         });
         match deleted.await {
-            Err(failure) if failure == unknown_topic() => self.settle(name).await,
-            outcome => outcome,
+            Err(failure) if failure == unknown_topic() => self.settle(name).await?,
+            outcome => outcome?,
         }
+        Ok(topic)
     }
 
     /// Reads the catalog, unless the caller may not learn whether the topic exists.

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::pauses::Pauses;
 use super::read_ahead::{Chunk, Read, ReadAhead};
+use crate::api::topic_lookup::TopicKey;
 use crate::caller::{Caller, partition_failure};
 use crate::error::Code;
 use crate::metrics::METRICS;
@@ -54,8 +55,12 @@ impl Partition {
         })
     }
 
-    pub(super) async fn resolve(&mut self, caller: &Caller, topic: &str) {
-        self.source = match caller.partition(Some(Action::Read), topic, self.index).await {
+    pub(super) async fn resolve(&mut self, caller: &Caller, key: &TopicKey) {
+        let found = match key {
+            TopicKey::Name(name) => caller.partition(Some(Action::Read), name, self.index).await,
+            TopicKey::Id(id) => caller.partition_by_id(Action::Read, *id, self.index).await,
+        };
+        self.source = match found {
             Ok((topic, log)) => Ok((topic, caller.app.tails.of(log))),
             Err(failure) => Err(failure.code),
         };

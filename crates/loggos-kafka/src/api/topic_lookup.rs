@@ -1,0 +1,63 @@
+//! Finds the topics that a request refers to, as far as its caller may see them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::caller::Caller;
+use crate::error::Code;
+use crate::topics::{Topic, check_name};
+
+/// After this long, the cache answers: clients need leaders most while some group has none.
+const REFRESH_TIME_MAX: Duration = Duration::from_millis(250);
+/// The time limit if the cache cannot answer.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// How a request refers to a topic.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum TopicKey {
+    Name(String),
+    Id(u128),
+}
+
+pub(super) type Found = Vec<(TopicKey, Result<Arc<Topic>, Code>)>;
+
+/// Without keys, it returns all topics, sorted by name.
+pub(super) async fn find(caller: &Caller, keys: Option<Vec<TopicKey>>) -> Found {
+    let topics = &caller.app.topics;
+    let is_missing =
+        |key: &TopicKey| matches!(key, TopicKey::Name(name) if topics.cached(name).is_none());
+    let is_cached = topics.is_loaded() && !keys.iter().flatten().any(is_missing);
+    let limit = if is_cached { REFRESH_TIME_MAX } else { WAIT_MAX };
+    let is_current = matches!(timeout(limit, topics.refresh()).await, Ok(Ok(())));
+    let missing = |code| if is_current { code } else { Code::LeaderNotAvailable };
+    let visible = || topics.all_cached().into_iter().filter(|of| caller.sees_topic(&of.name));
+    let by_id = |id| topics.cached_by_id(id).filter(|of| caller.sees_topic(&of.name));
+    let look_up = |key: TopicKey| {
+        let topic = match &key {
+            TopicKey::Id(id) => by_id(*id).ok_or(missing(Code::UnknownTopicId)),
+            TopicKey::Name(name) if check_name(name).is_err() => Err(Code::InvalidTopic),
+            TopicKey::Name(name) if !caller.sees_topic(name) => Err(Code::TopicAuthorizationFailed),
+            TopicKey::Name(name) => {
+                topics.cached(name).ok_or(missing(Code::UnknownTopicOrPartition))
+            }
+        };
+        (key, topic)
+    };
+    let keys =
+        keys.unwrap_or_else(|| visible().map(|of| TopicKey::Name(of.name.clone())).collect());
+    keys.into_iter().map(look_up).collect()
+}
+
+/// The error code, the name and the id with which a response begins a topic.
+pub(super) fn identify<'a>(
+    key: &'a TopicKey,
+    topic: &'a Result<Arc<Topic>, Code>,
+) -> (Code, Option<&'a str>, u128) {
+    match (topic, key) {
+        (Ok(topic), _) => (Code::None, Some(&topic.name), topic.id),
+        (Err(code), TopicKey::Name(name)) => (*code, Some(name), 0),
+        (Err(code), TopicKey::Id(id)) => (*code, None, *id),
+    }
+}
