@@ -8,9 +8,14 @@ mod create_topics;
 mod delete_groups;
 mod delete_records;
 mod delete_topics;
+mod describe_acls;
 mod describe_cluster;
 mod describe_configs;
 mod describe_groups;
+mod describe_log_dirs;
+mod describe_quorum;
+mod describe_topic_partitions;
+mod elect_leaders;
 mod fetch;
 mod find_coordinator;
 mod first_batches;
@@ -27,6 +32,7 @@ mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 mod operations;
+mod placement;
 mod produce;
 mod resource;
 mod sasl;
@@ -118,14 +124,19 @@ apis! {
     DeleteRecords = 21, 0..=2, 2, delete_records::DeleteRecords;
     InitProducerId = 22, 0..=5, 2, init_producer_id::InitProducerId;
     OffsetForLeaderEpoch = 23, 0..=4, 4, offset_for_leader_epoch::OffsetForLeaderEpoch;
+    DescribeAcls = 29, 0..=3, 2, describe_acls::DescribeAcls;
     DescribeConfigs = 32, 0..=4, 4, describe_configs::DescribeConfigs;
     AlterConfigs = 33, 0..=2, 2, alter_configs::AlterConfigs;
+    DescribeLogDirs = 35, 0..=4, 2, describe_log_dirs::DescribeLogDirs;
     SaslAuthenticate = 36, 0..=2, 2, SaslAuthenticate;
     CreatePartitions = 37, 0..=3, 2, create_partitions::CreatePartitions;
     DeleteGroups = 42, 0..=2, 2, delete_groups::DeleteGroups;
+    ElectLeaders = 43, 0..=2, 2, elect_leaders::ElectLeaders;
     IncrementalAlterConfigs = 44, 0..=1, 1, alter_configs::IncrementalAlterConfigs;
     OffsetDelete = 47, 0..=0, NEVER, offset_delete::OffsetDelete;
+    DescribeQuorum = 55, 0..=2, 0, describe_quorum::DescribeQuorum;
     DescribeCluster = 60, 0..=1, 0, describe_cluster::DescribeCluster;
+    DescribeTopicPartitions = 75, 0..=0, 0, describe_topic_partitions::DescribeTopicPartitions;
 }
 
 impl Key {

@@ -3,12 +3,12 @@
 
 use super::admin::change_each;
 use super::call::Call;
-use super::operations::is_admin;
+use super::operations::require_admin;
 use super::resource::{Resource, Target};
 use super::topic_changes::{Changes, admin_failure};
 use crate::brokers::Cluster;
 use crate::caller::Caller;
-use crate::error::{Code, Failure};
+use crate::error::Failure;
 use crate::settings::{self, Edit, Operation, Setting, Settings};
 use crate::table::{ATTEMPTS_MAX, contended};
 use crate::wire::{Decoded, Malformed, Reader, Writer};
@@ -71,9 +71,7 @@ impl<const IS_INCREMENTAL: bool> Alter<IS_INCREMENTAL> {
     }
 
     async fn alter_broker(&self, caller: &Caller, id: &str, edits: &[Edit]) -> Result<(), Failure> {
-        if !is_admin(caller) {
-            return Err(Code::ClusterAuthorizationFailed.because("the token lacks `admin`"));
-        }
+        require_admin(caller)?;
         let table = &caller.app.brokers.settings;
         for _ in 0..ATTEMPTS_MAX {
             let rows = table.read().await.map_err(admin_failure)?;

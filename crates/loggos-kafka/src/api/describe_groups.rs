@@ -2,14 +2,11 @@
 
 use super::call::Call;
 use super::group_requests::{read_group_names, shard};
+use super::operations::{OMITTED, on_group_with};
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::groups::{Description, State};
 use crate::wire::{Decoded, Reader, Writer};
-
-/// Kafka's bits for reading and describing a group, and for deleting it.
-const USE_OPERATIONS: i32 = 1 << 3 | 1 << 8;
-const DELETE_OPERATION: i32 = 1 << 6;
 
 pub(super) struct DescribeGroups {
     groups: Vec<String>,
@@ -27,8 +24,7 @@ impl Call for DescribeGroups {
         for group in &self.groups {
             results.push((group, async { shard(caller, group)?.describe(group).await }.await));
         }
-        let may_delete = caller.account.token.has(loggos_client::Action::Manage);
-        let operations = USE_OPERATIONS | if may_delete { DELETE_OPERATION } else { 0 };
+        let operations = on_group_with(|action| caller.account.token.has(action));
         out.since(1, Writer::throttle_time);
         out.structs(results, |out, (group, result)| {
             let (code, state) = match &result {
@@ -41,7 +37,7 @@ impl Call for DescribeGroups {
             out.string(state);
             write_description(out, result.unwrap_or_default());
             let has_operations = self.wants_operations && code == Code::None;
-            out.since(3, |out| out.i32(if has_operations { operations } else { i32::MIN }));
+            out.since(3, |out| out.i32(if has_operations { operations } else { OMITTED }));
         });
     }
 }

@@ -10,9 +10,9 @@ use super::admin::change_each;
 use super::call::Call;
 use super::describe_cluster::{cluster_id, write_brokers};
 use super::operations;
+use super::placement::Placement;
 use super::topic_changes::Changes;
 use super::topic_lookup::{Found, TopicKey, find, identify};
-use crate::brokers::{Brokers, Cluster, GroupView};
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::topics::Topic;
@@ -21,6 +21,8 @@ use crate::wire::{Decoded, Reader, Writer};
 const CREATION_TIME_MAX: Duration = Duration::from_secs(3);
 /// The most topics that one request creates. Clients ask again for the others.
 const CREATIONS_MAX: usize = 1000;
+/// These are never created on demand. An empty one would tell a monitor that there are no groups.
+const KAFKA_INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 
 /// The versions that report the permitted operations on the cluster.
 const WITH_CLUSTER_OPERATIONS: RangeInclusive<i16> = 8..=10;
@@ -78,10 +80,11 @@ impl Call for Metadata {
             out.since(10, |out| out.uuid(id));
             let is_internal = false;
             out.since(1, |out| out.bool(is_internal));
-            match topic {
-                Ok(topic) => write_partitions(out, topic, &cluster, &caller.app.brokers),
-                Err(_) => out.empty_array(),
-            }
+            let place = |index| Placement::of(caller, &cluster, topic.as_ref().ok()?, index);
+            out.structs(Vec::from_iter((0..).map_while(place)), |out, placement| {
+                placement.write(out, 7);
+                out.since(5, |out| out.array(placement.offline, Writer::i32));
+            });
             let wanted = topic.as_ref().ok().filter(|_| self.wants_topic_operations);
             let permitted = wanted.map(|topic| operations::on_topic(caller, &topic.name));
             out.since(8, |out| out.i32(permitted.unwrap_or(operations::OMITTED)));
@@ -95,7 +98,11 @@ impl Call for Metadata {
 
 async fn create_missing(caller: &Caller, found: &mut Found) {
     let missing = Vec::from_iter(found.iter_mut().filter_map(|entry| match entry {
-        (TopicKey::Name(name), topic @ Err(Code::UnknownTopicOrPartition)) => Some((&*name, topic)),
+        (TopicKey::Name(name), topic @ Err(Code::UnknownTopicOrPartition))
+            if !KAFKA_INTERNAL_TOPICS.contains(&name.as_str()) =>
+        {
+            Some((&*name, topic))
+        }
         _ => None,
     }));
     let partitions = caller.app.options.partitions.try_into().unwrap_or(i32::MAX);
@@ -115,24 +122,4 @@ async fn create_missing(caller: &Caller, found: &mut Found) {
             _ => Code::LeaderNotAvailable,
         });
     }
-}
-
-fn write_partitions(out: &mut Writer, topic: &Topic, cluster: &Cluster, brokers: &Brokers) {
-    let unknown = GroupView::default();
-    out.structs(topic.logs.iter().zip(0..topic.partitions), |out, (log, index)| {
-        let group = cluster.groups.get(usize::from(log.group().0)).unwrap_or(&unknown);
-        let mut replicas = group.replicas.clone();
-        if let Some(order) = topic.assignments.get(&index) {
-            replicas.sort_by_key(|id| order.iter().position(|of| of == id).unwrap_or(usize::MAX));
-        }
-        let (offline, in_sync): (Vec<i32>, _) =
-            replicas.iter().partition(|id| group.down.contains(id));
-        out.i16(if group.leader.is_some() { Code::None } else { Code::LeaderNotAvailable });
-        out.i32(index);
-        out.i32(group.leader.unwrap_or(-1));
-        out.since(7, |out| out.i32(brokers.claim_of(log.group()).map_or(-1, |claim| claim.epoch)));
-        out.array(replicas, Writer::i32);
-        out.array(in_sync, Writer::i32);
-        out.since(5, |out| out.array(offline, Writer::i32));
-    });
 }

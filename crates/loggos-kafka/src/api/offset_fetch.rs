@@ -5,7 +5,8 @@
 use futures_util::future::join_all;
 
 use super::call::Call;
-use super::group_requests::{code_of, distinct_groups, merge, refresh_topics, shard};
+use super::group_requests::{code_of, distinct_groups, refresh_topics, shard};
+use super::topic_lookup::Selection;
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::groups::{OffsetsByTopic, Partitions};
@@ -30,9 +31,7 @@ impl Query {
         let group = input.string()?;
         // Classic groups do not check the member.
         let _member = (input.since(9, Reader::nullable_string)?, input.since(9, Reader::i32)?);
-        let topics =
-            input.nullable_structs(|input| Ok((input.topic_name()?, input.array(Reader::i32)?)))?;
-        Ok(Query { group, wanted: topics.map(merge) })
+        Ok(Query { group, wanted: Selection::decode(input)?.0 })
     }
 
     /// Returns the offsets that the caller may see, without those of deleted topics.

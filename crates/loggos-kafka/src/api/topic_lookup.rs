@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::group_requests::merge;
 use crate::caller::Caller;
 use crate::error::Code;
+use crate::groups::Partitions;
 use crate::topics::{Topic, check_name};
+use crate::wire::{Decoded, Reader};
 
 /// After this long, the cache answers: clients need leaders most while some group has none.
 const REFRESH_TIME_MAX: Duration = Duration::from_millis(250);
@@ -59,5 +62,36 @@ pub(super) fn identify<'a>(
         (Ok(topic), _) => (Code::None, Some(&topic.name), topic.id),
         (Err(code), TopicKey::Name(name)) => (*code, Some(name), 0),
         (Err(code), TopicKey::Id(id)) => (*code, None, *id),
+    }
+}
+
+/// The partitions that a request lists. `None` stands for all.
+#[derive(Debug)]
+pub(super) struct Selection(pub Option<Partitions>);
+
+pub(super) struct SelectedTopic {
+    pub name: String,
+    pub topic: Result<Arc<Topic>, Code>,
+    pub indexes: Vec<i32>,
+}
+
+impl Selection {
+    pub(super) fn decode(input: &mut Reader) -> Decoded<Selection> {
+        let topic = |input: &mut Reader| Ok((input.topic_name()?, input.array(Reader::i32)?));
+        Ok(Selection(input.nullable_structs(topic)?.map(merge)))
+    }
+
+    pub(super) async fn find(&self, caller: &Caller) -> Vec<SelectedTopic> {
+        let keys =
+            self.0.as_ref().map(|listed| listed.keys().cloned().map(TopicKey::Name).collect());
+        let select = |(key, topic): (_, Result<Arc<Topic>, _>)| {
+            let TopicKey::Name(name) = key else { return None };
+            let indexes = match &self.0 {
+                Some(listed) => listed[&name].iter().copied().collect(),
+                None => (0..topic.as_ref().ok()?.logs.len() as i32).collect(),
+            };
+            Some(SelectedTopic { name, topic, indexes })
+        };
+        find(caller, keys).await.into_iter().filter_map(select).collect()
     }
 }

@@ -1,0 +1,85 @@
+//! DescribeTopicPartitions: the partitions of topics, in pages.
+
+use std::collections::BTreeSet;
+
+use super::call::Call;
+use super::operations;
+use super::placement::Placement;
+use super::topic_lookup::{TopicKey, find, identify};
+use crate::caller::Caller;
+use crate::error::Code;
+use crate::wire::{Decoded, Reader, Writer};
+
+/// The same as Kafka's default.
+const PAGE_PARTITIONS_MAX: i32 = 2000;
+
+pub(super) struct DescribeTopicPartitions {
+    /// Empty asks for all topics.
+    names: BTreeSet<String>,
+    partitions_max: usize,
+    /// The topic and the partition with which the page begins.
+    cursor: (String, i32),
+}
+
+impl Call for DescribeTopicPartitions {
+    fn decode(input: &mut Reader) -> Decoded<Self> {
+        let names = input.structs(Reader::string)?.into_iter().collect();
+        let partitions_max = input.i32()?.clamp(1, PAGE_PARTITIONS_MAX) as usize;
+        let has_cursor = input.i8()? >= 0;
+        let cursor = if has_cursor { (input.string()?, input.i32()?) } else { Default::default() };
+        Ok(Self { names, partitions_max, cursor })
+    }
+
+    async fn serve(self, caller: &Caller, out: &mut Writer) {
+        let keys = Vec::from_iter(self.names.into_iter().map(TopicKey::Name));
+        let mut found = find(caller, (!keys.is_empty()).then_some(keys)).await;
+        if found.is_empty() && !caller.app.topics.is_loaded() {
+            // The response has no error code of its own, and an empty list would be a lie.
+            found.push((TopicKey::Name(self.cursor.0.clone()), Err(Code::LeaderNotAvailable)));
+        }
+        let cluster = caller.app.brokers.cluster().await;
+        let (mut page, mut room, mut next) = (Vec::new(), self.partitions_max, None);
+        for (key, topic) in &found {
+            let (code, name, id) = identify(key, topic);
+            let Some(name) = name.filter(|name| **name >= *self.cursor.0) else { continue };
+            let first = if name == self.cursor.0 { self.cursor.1.max(0) } else { 0 };
+            let place = |index| Placement::of(caller, &cluster, topic.as_ref().ok()?, index);
+            let mut rest = (first..i32::MAX).map_while(place);
+            let placements = Vec::from_iter(rest.by_ref().take(room));
+            room -= placements.len();
+            next = rest.next().map(|placement| (name, placement.index));
+            if next.is_none() || !placements.is_empty() {
+                page.push((code, name, id, placements));
+            }
+            if next.is_some() {
+                break;
+            }
+        }
+        out.throttle_time();
+        out.structs(page, |out, (code, name, id, placements)| {
+            out.i16(code);
+            out.string(name);
+            out.uuid(id);
+            out.bool(false); // No topic is internal.
+            out.structs(placements, write_partition);
+            let permitted = (code == Code::None).then(|| operations::on_topic(caller, name));
+            out.i32(permitted.unwrap_or(operations::OMITTED));
+        });
+        write_cursor(out, next);
+    }
+}
+
+fn write_partition(out: &mut Writer, placement: Placement) {
+    placement.write(out, 0);
+    out.empty_array(); // The replicas that may lead although they are not in sync.
+    out.empty_array(); // The last known ones of that kind.
+    out.array(placement.offline, Writer::i32);
+}
+
+fn write_cursor(out: &mut Writer, cursor: Option<(&str, i32)>) {
+    let Some((name, index)) = cursor else { return out.i8(-1) };
+    out.i8(1);
+    out.string(name);
+    out.i32(index);
+    out.tags();
+}

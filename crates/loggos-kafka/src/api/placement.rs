@@ -1,0 +1,50 @@
+//! The leader and the replicas of a partition, as all responses report them.
+
+use crate::brokers::{Cluster, GroupView};
+use crate::caller::Caller;
+use crate::error::Code;
+use crate::topics::Topic;
+use crate::wire::Writer;
+
+pub(super) struct Placement {
+    pub index: i32,
+    pub leader: Option<i32>,
+    epoch: i32,
+    /// Tools take the first one for the preferred leader.
+    pub replicas: Vec<i32>,
+    pub offline: Vec<i32>,
+}
+
+impl Placement {
+    /// Returns `None` if the topic has no such partition.
+    pub(super) fn of(
+        caller: &Caller,
+        cluster: &Cluster,
+        topic: &Topic,
+        index: i32,
+    ) -> Option<Placement> {
+        let (group, unknown) = (topic.log(index)?.group(), GroupView::default());
+        let view = cluster.groups.get(usize::from(group.0)).unwrap_or(&unknown);
+        let order = topic.assignments.get(&index).map_or(view.leader.as_slice(), Vec::as_slice);
+        let mut replicas = view.replicas.clone();
+        replicas.sort_by_key(|id| order.iter().position(|of| of == id).unwrap_or(usize::MAX));
+        Some(Placement {
+            index,
+            leader: view.leader,
+            epoch: caller.app.brokers.claim_of(group).map_or(-1, |claim| claim.epoch),
+            offline: replicas.iter().copied().filter(|id| view.down.contains(id)).collect(),
+            replicas,
+        })
+    }
+
+    /// Writes the fields from the error code to the replicas that are in sync.
+    pub(super) fn write(&self, out: &mut Writer, epoch_since: i16) {
+        out.i16(if self.leader.is_some() { Code::None } else { Code::LeaderNotAvailable });
+        out.i32(self.index);
+        out.i32(self.leader.unwrap_or(-1));
+        out.since(epoch_since, |out| out.i32(self.epoch));
+        let replicas = self.replicas.iter().copied();
+        out.array(replicas.clone(), Writer::i32);
+        out.array(Vec::from_iter(replicas.filter(|id| !self.offline.contains(id))), Writer::i32);
+    }
+}
