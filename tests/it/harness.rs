@@ -510,6 +510,23 @@ impl Cluster {
             equal.then_some(first.1)
         })
     }
+
+    /// Also waits for the disks. A node outside the quorum can apply a slot before it has written it.
+    pub(crate) fn wait_until_durable(&self) {
+        self.wait_until_equal();
+        for node in &self.nodes {
+            wait_for("its disk has caught up", || {
+                node.status().filter(|of| of.durable >= of.applied)
+            });
+        }
+    }
+
+    /// Makes every disk of the only group record that its slots are chosen, which takes a later slot.
+    pub(crate) fn store_chosen_watermark(&self) {
+        self.wait_until_equal();
+        self.command("log create later").expect("a quorum runs");
+        self.wait_until_durable();
+    }
 }
 
 impl Drop for Cluster {

@@ -63,6 +63,7 @@ fn append_read_tail_status_and_inspect_agree() {
     let status: Value = serde_json::from_str(&stdout(&status)).expect("one JSON object");
     assert!(status.to_string().contains("\"leader\""), "{status}");
 
+    cluster.wait_until_durable();
     for index in 0..3 {
         cluster.kill_node(index);
         let data = cluster.nodes[index].data.to_str().expect("a plain path").to_owned();

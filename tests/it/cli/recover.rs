@@ -58,7 +58,7 @@ fn two_survivors_of_five_keep_what_either_has() {
 fn recovered_cluster_refuses_its_former_life_and_grows_again() {
     let mut cluster = Cluster::start(3);
     append(&cluster, 0..3);
-    cluster.wait_until_equal();
+    cluster.wait_until_durable();
     let options = ClientOptions {
         operation_timeout: Duration::from_secs(2),
         pin_to_targets: true,
@@ -177,7 +177,7 @@ fn revisions_that_a_recovery_has_lost_are_not_used_again() {
     let put = |cluster: &Cluster| cluster.command("kv put a 1 --timeout 60").expect("it leads");
     assert_eq!(put(&cluster), "2\n");
     append(&cluster, 0..1);
-    cluster.wait_until_equal();
+    cluster.wait_until_durable();
     cluster.kill_node(0);
     assert_eq!(put(&cluster), "3\n");
     (1..3).for_each(|index| cluster.kill_node(index));

@@ -178,8 +178,13 @@ fn the_commands_find_every_log_and_tell_of_every_group() {
     let names: Vec<&str> = listed.iter().map(|log| log["name"].as_str().unwrap()).collect();
     assert_eq!(names, expected);
 
-    let status: Value =
-        serde_json::from_str(&stdout(&["status", "--json", "--target", &targets])).unwrap();
+    // A slow disk may have moved a leader in the meantime.
+    let status = wait_for("the status shows the preferred leaders", || {
+        let status: Value = serde_json::from_str(&cluster.command("status --json").ok()?).unwrap();
+        (0..GROUPS)
+            .all(|at| status["groups"][usize::from(at)]["leader"] == at + 1)
+            .then_some(status)
+    });
     for group in 0..GROUPS {
         let of_group = &status["groups"][usize::from(group)];
         assert_eq!((&of_group["group"], &of_group["leader"]), (&group.into(), &(group + 1).into()));
@@ -279,7 +284,9 @@ fn bench_spreads_its_load_over_the_groups() {
 fn client_finds_a_group_after_its_target_died() {
     let mut cluster = start();
     let target = cluster.nodes[0].address.clone();
-    let client = Client::connect([target], harness::secure::options()).expect("it answers");
+    let mut options = harness::secure::options();
+    options.operation_timeout = harness::TEST_TIMEOUT;
+    let client = Client::connect([target], options).expect("it answers");
     cluster.kill_node(0);
     assert_eq!(a_log_each(&client).len(), usize::from(GROUPS));
 }

@@ -131,16 +131,8 @@ fn a_wiped_member_votes_nothing_away() {
 fn a_disk_of_a_cluster_of_the_same_name_is_refused() {
     let mut old = Cluster::start(3);
     append(&old, "old", 50);
-    old.wait_until_equal();
-    wait_for("its disk has caught up", || {
-        old.nodes[2].status().filter(|of| of.durable >= of.applied)
-    });
+    old.store_chosen_watermark();
     (0..3).for_each(|index| old.kill_node(index));
-    // A disk may not record that its last entries are chosen, so the tail is taken after a restart.
-    old.start_node(2);
-    let own_tail = wait_for("it has restarted", || old.nodes[2].status()).tail;
-    assert!(own_tail > 6, "it has more records than the new cluster will: {own_tail}");
-    old.kill_node(2);
     // The cluster is made again, with the same name and members; node 3's old disk is not wiped.
     let kept = format_again(&old, 2);
     format_again(&old, 0);
@@ -157,7 +149,7 @@ fn a_disk_of_a_cluster_of_the_same_name_is_refused() {
     wait_for_refusal(&old, 2, "of the same name");
     wait_for_refusal(&old, 0, "of the same name");
     append(&old, "new", 3);
-    assert_eq!(old.nodes[2].status().expect("it runs").tail, own_tail, "it learns nothing");
+    assert_eq!(old.nodes[2].status().expect("it runs").tail, 50, "it learns nothing");
     for index in 0..2 {
         let log = read_all(&old.nodes[index].address);
         assert!(log.iter().all(|record| record.starts_with(b"new-")), "{log:?}");

@@ -92,6 +92,7 @@ fn batches_take_effect_once_over_a_leader_kill_and_a_restart() {
     let records = Vec::from_iter(read.iter());
     assert!(read.parts().eq(records.iter().map(|of| (of.as_record(), of.timestamp_ms))));
 
+    cluster.store_chosen_watermark();
     cluster.kill_node(0);
     let listed = run(&["inspect", "--records", "--json", cluster.nodes[0].data.to_str().unwrap()]);
     let listed = String::from_utf8_lossy(&listed.stdout);

@@ -105,6 +105,8 @@ fn every_append_lands_once_and_in_order_while_leaders_die() {
         });
     }
     assert!(positions.into_iter().eq((0..30_000).map(|number| number / 20)));
+    // The last leader may have died before it announced its last chosen slot.
+    assert_eq!(client.of_log(logs[19]).tail(ReadLevel::ReadIndex).unwrap().0, 1500);
     cluster.wait_until_equal();
     for (index, log) in logs.iter().enumerate() {
         let stored = read_log(&cluster.nodes[index % 3].address, *log);

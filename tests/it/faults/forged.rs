@@ -91,7 +91,7 @@ fn replica_that_differs_is_exit_9() {
     for record in ["one", "this was acknowledged", "three"] {
         client.append(&[record]).expect("three are a quorum");
     }
-    cluster.wait_until_equal();
+    cluster.store_chosen_watermark();
     cluster.kill_node(follower);
     forge(&cluster.nodes[follower].data, b"this was acknowledged", |value| {
         let at = value.windows(4).position(|word| word == b"this").expect("it is there");
