@@ -37,13 +37,16 @@ pub(crate) struct App {
 
 impl App {
     /// Connects to the cluster, and starts the background tasks.
-    pub(crate) async fn start(mut options: KafkaOptions) -> Result<Arc<App>, ClientError> {
+    pub(crate) async fn start(
+        mut options: KafkaOptions,
+        more_addresses: Vec<(String, u16)>,
+    ) -> Result<Arc<App>, ClientError> {
         let client = Client::connect(&options.targets, options.client.clone()).await?;
         if options.own_node.is_none() {
             options.quota = options.quota.or(default_quota(&client).await?);
         }
         let tails = Tails::connect(&options).await?;
-        let brokers = Brokers::start(client.clone(), &options);
+        let brokers = Brokers::start(client.clone(), &options, more_addresses);
         let app = Arc::new(App {
             accounts: Accounts::new(client.clone(), &options),
             topics: Topics::start(client.clone()),

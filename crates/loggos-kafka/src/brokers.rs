@@ -57,9 +57,16 @@ pub(crate) struct Brokers {
 }
 
 impl Brokers {
-    pub(crate) fn start(client: Client, options: &KafkaOptions) -> Arc<Brokers> {
+    pub(crate) fn start(
+        client: Client,
+        options: &KafkaOptions,
+        more_addresses: Vec<(String, u16)>,
+    ) -> Arc<Brokers> {
         let brokers = Arc::new(Brokers {
-            own: Broker::new(options.own_node, options.advertised.clone()),
+            own: Broker {
+                more_addresses,
+                ..Broker::new(options.own_node, options.advertised.clone())
+            },
             registry: OnceLock::new(),
             leaderships: OnceLock::new(),
             groups: watch::Sender::default(),

@@ -20,6 +20,8 @@ pub(crate) struct Caller {
     /// Belongs to the current request.
     pub(crate) refresh: SharedRefresh,
     pub(crate) host: IpAddr,
+    /// The index of the listener that the client has connected to.
+    pub(crate) listener: usize,
 }
 
 impl Caller {

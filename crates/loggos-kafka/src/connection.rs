@@ -56,10 +56,11 @@ pub(crate) async fn serve(
     app: Arc<App>,
     stream: TcpStream,
     peer: SocketAddr,
+    listener: usize,
     stop: impl Future<Output = ()>,
 ) {
     METRICS.connections.inc();
-    if let Err(Closed::Rejected(why)) = run(app, stream, peer, stop).await {
+    if let Err(Closed::Rejected(why)) = run(app, stream, peer, listener, stop).await {
         report_rejection(peer, &why);
     }
     METRICS.connections.dec();
@@ -80,6 +81,7 @@ async fn run(
     app: Arc<App>,
     stream: TcpStream,
     peer: SocketAddr,
+    listener: usize,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Closed> {
     let mut stop = std::pin::pin!(stop);
@@ -88,7 +90,7 @@ async fn run(
         _ = timeout(IDLE_TIME_MAX, app.crowded.notified()).await;
     };
     let login::Session { reader, writer, caller, place: _place } = tokio::select! {
-        session = Box::pin(login::log_in(&app, stream, peer)) => session?,
+        session = Box::pin(login::log_in(&app, stream, peer, listener)) => session?,
         () = displaced => return Ok(()),
         () = &mut stop => return Ok(()),
     };

@@ -1,4 +1,4 @@
-//! Runs a gateway: its threads, its listener and its shutdown.
+//! Runs a gateway: its threads, its listeners and its shutdown.
 
 use std::io;
 use std::net::TcpListener;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures_util::future::select_all;
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -35,16 +36,33 @@ impl KafkaGateway {
     /// # Errors
     /// If a thread or the event loop cannot be created.
     pub fn start(listener: TcpListener, options: KafkaOptions) -> io::Result<KafkaGateway> {
+        KafkaGateway::start_with_listeners(listener, Vec::new(), options)
+    }
+
+    /// Also serves `more` listeners, each with its advertised host and port. A client is told the
+    /// address of each broker's listener with the same index as the one that it has connected to.
+    ///
+    /// # Errors
+    /// As for [`KafkaGateway::start`].
+    pub fn start_with_listeners(
+        first: TcpListener,
+        more: Vec<(TcpListener, (String, u16))>,
+        options: KafkaOptions,
+    ) -> io::Result<KafkaGateway> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads((cores / 2).clamp(1, THREADS_MAX)).thread_name("loggos-kafka");
         let runtime = builder.enable_all().build()?;
-        listener.set_nonblocking(true)?;
-        let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
+        let (more, more_addresses): (Vec<_>, _) = more.into_iter().unzip();
+        let register = |listener: TcpListener| {
+            listener.set_nonblocking(true)?;
+            runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })
+        };
+        let listeners = [first].into_iter().chain(more).map(register).collect::<io::Result<_>>()?;
         let (stop, stopping) = watch::channel(false);
         let thread = std::thread::Builder::new().name("loggos-kafka-main".to_owned());
         let thread = thread.spawn(move || {
-            runtime.block_on(serve(listener, options, stopping));
+            runtime.block_on(serve(listeners, connect(options, more_addresses), stopping));
             runtime.shutdown_background();
         })?;
         Ok(KafkaGateway { stop, thread })
@@ -69,20 +87,21 @@ async fn stopped(mut stopping: watch::Receiver<bool>) {
 }
 
 async fn serve(
-    listener: tokio::net::TcpListener,
-    options: KafkaOptions,
+    listeners: Vec<tokio::net::TcpListener>,
+    app: impl Future<Output = Arc<App>>,
     stopping: watch::Receiver<bool>,
 ) {
     let mut connections = JoinSet::new();
     let accept = async {
-        let app = connect(options).await;
+        let app = app.await;
         loop {
-            let accepted = listener.accept().await;
+            let (accepted, listener, _) =
+                select_all(listeners.iter().map(|listener| Box::pin(listener.accept()))).await;
             while connections.try_join_next().is_some() {}
             match accepted {
                 Ok((stream, peer)) if connections.len() < app.options.connections_max => {
                     let stop = stopped(stopping.clone());
-                    connections.spawn(connection::serve(app.clone(), stream, peer, stop));
+                    connections.spawn(connection::serve(app.clone(), stream, peer, listener, stop));
                 }
                 Ok((_, peer)) => {
                     connection::report_rejection(peer, "there are too many connections");
@@ -99,14 +118,14 @@ async fn serve(
         () = accept => {}
         () = stopped(stopping.clone()) => {}
     }
-    drop(listener);
+    drop(listeners);
     _ = timeout(DRAIN_TIME_MAX, connections.join_all()).await;
 }
 
-async fn connect(options: KafkaOptions) -> Arc<App> {
+async fn connect(options: KafkaOptions, more_addresses: Vec<(String, u16)>) -> Arc<App> {
     let mut warned_at = Instant::now();
     loop {
-        match App::start(options.clone()).await {
+        match App::start(options.clone(), more_addresses.clone()).await {
             Ok(app) => return app,
             Err(error) if warned_at.elapsed() >= WARNING_INTERVAL => {
                 warned_at = Instant::now();

@@ -30,10 +30,12 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), CliError> {
     let (data, stop) = (&args.data, watch_signals()?);
     // Mistakes in the flags are reported before anything is created.
     let planned = Layout::load(args)?;
+    args.kafka.check()?;
     let kafka = (0..planned.nodes).map(|step| args.kafka.shifted(step)).collect::<Option<Vec<_>>>();
     let kafka = kafka.ok_or_else(|| CliError::usage("--kafka needs one port for each node"))?;
-    let brokers = Vec::from_iter(kafka.iter().flat_map(|of| &of.kafka).map(ToString::to_string));
-    planned.check_ports(&brokers)?;
+    let listeners = kafka.iter().flat_map(|of| &of.kafka);
+    planned.check_ports(&Vec::from_iter(listeners.map(ToString::to_string)))?;
+    let brokers = Vec::from_iter(kafka.iter().filter_map(|of| Some(of.kafka.first()?.to_string())));
     format::make_folder(data).map_err(|error| CliError::file(data, error))?;
     require_real_disk(data).map_err(CliError::usage)?;
     let _lock = lock_data_dir(data).map_err(CliError::usage)?;

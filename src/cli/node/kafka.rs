@@ -17,17 +17,21 @@ const CONNECTIONS_MAX: u64 = 8192;
 /// The clients may take one in this many of the process's files.
 const FILES_SHARE: u64 = 8;
 
-/// A bound port that is not served yet.
+/// A socket, with the host and port that its clients are told.
+type Listener = (TcpListener, (String, u16));
+
+/// Bound ports that are not served yet.
 pub(crate) struct KafkaPort {
-    listener: TcpListener,
+    first: Listener,
+    more: Vec<Listener>,
     args: KafkaPortArgs,
     own_node: Option<NodeId>,
-    advertised: (String, u16),
+
     pub(crate) connections_max: u64,
 }
 
 impl KafkaPort {
-    /// Binds the port, if the flags name one. `member` is the surrounding node and its address.
+    /// Binds the ports, if the flags name any. `member` is the surrounding node and its address.
     ///
     /// # Errors
     /// Exit 2 if the address cannot be used.
@@ -35,24 +39,17 @@ impl KafkaPort {
         args: &KafkaPortArgs,
         member: Option<(NodeId, Option<HostPort>)>,
     ) -> Result<Option<KafkaPort>, CliError> {
-        let Some(at) = &args.kafka else { return Ok(None) };
-        let cannot = |error| {
-            CliError::usage(format!("cannot serve Kafka on {at}: {error}; choose another --kafka"))
-        };
-        let addresses = at.resolve_all().map_err(CliError::usage)?;
-        let listener = TcpListener::bind(&addresses[..]).map_err(cannot)?;
-        // After a failover, all clients connect at once. The kernel caps the backlog.
-        rustix::net::listen(&listener, i32::MAX).map_err(|error| cannot(error.into()))?;
-        let port = listener.local_addr().map_err(cannot)?.port();
-        let advertised = match (&args.kafka_advertise, &member) {
-            (Some(given), _) => (given.host().to_owned(), given.port()),
-            _ if !at.is_unspecified() => (at.host().to_owned(), port),
-            (None, Some((_, Some(member)))) => (member.host().to_owned(), port),
-            _ => (rustix::system::uname().nodename().to_string_lossy().into_owned(), port),
-        };
-        let (args, own_node) = (args.clone(), member.map(|(node, _)| node));
+        args.check()?;
+        let (own_node, address) = member.map_or((None, None), |(node, at)| (Some(node), at));
+        let mut listeners = args
+            .kafka
+            .iter()
+            .enumerate()
+            .map(|(index, at)| listen(at, args.kafka_advertise.get(index), address.as_ref()));
+        let Some(first) = listeners.next().transpose()? else { return Ok(None) };
+        let (more, args) = (listeners.collect::<Result<_, _>>()?, args.clone());
         let connections_max = permit_connections();
-        Ok(Some(KafkaPort { listener, args, own_node, advertised, connections_max }))
+        Ok(Some(KafkaPort { first, more, args, own_node, connections_max }))
     }
 
     /// Serves the same cluster as the other gateways of the process, with the same security.
@@ -66,12 +63,14 @@ impl KafkaPort {
             is_required,
             verifies_clients,
         };
-        let (host, port) = self.advertised.clone();
+        let addresses =
+            Vec::from_iter([&self.first].into_iter().chain(&self.more).map(|(_, at)| at.clone()));
+        let (first, advertised) = self.first;
         let options = KafkaOptions {
             targets: others.targets.clone(),
             client: others.client.clone(),
             own_node: self.own_node,
-            advertised: self.advertised,
+            advertised,
             partitions: self.args.kafka_partitions.unwrap_or(1),
             creates_topics: !self.args.kafka_no_auto_create,
             connections_max: self.connections_max as usize,
@@ -79,12 +78,37 @@ impl KafkaPort {
             compression,
             tls: others.https.clone().map(tls),
         };
-        let gateway = KafkaGateway::start(self.listener, options).map_err(|error| {
+        let gateway = KafkaGateway::start_with_listeners(first, self.more, options);
+        let gateway = gateway.map_err(|error| {
             CliError::failed(format!("cannot start the Kafka gateway: {error}"))
         })?;
-        info!(%host, port, connections_max = self.connections_max, "serving Kafka");
+        for (host, port) in addresses {
+            info!(%host, port, connections_max = self.connections_max, "serving Kafka");
+        }
         Ok(gateway)
     }
+}
+
+fn listen(
+    at: &HostPort,
+    advertised: Option<&HostPort>,
+    member: Option<&HostPort>,
+) -> Result<Listener, CliError> {
+    let cannot = |error| {
+        CliError::usage(format!("cannot serve Kafka on {at}: {error}; choose another --kafka"))
+    };
+    let addresses = at.resolve_all().map_err(CliError::usage)?;
+    let listener = TcpListener::bind(&addresses[..]).map_err(cannot)?;
+    // After a failover, all clients connect at once. The kernel caps the backlog.
+    rustix::net::listen(&listener, i32::MAX).map_err(|error| cannot(error.into()))?;
+    let port = listener.local_addr().map_err(cannot)?.port();
+    let advertised = match (advertised, member) {
+        (Some(given), _) => (given.host().to_owned(), given.port()),
+        _ if !at.is_unspecified() => (at.host().to_owned(), port),
+        (None, Some(member)) => (member.host().to_owned(), port),
+        _ => (rustix::system::uname().nodename().to_string_lossy().into_owned(), port),
+    };
+    Ok((listener, advertised))
 }
 
 /// Raises the limit of open files as far as is useful, and returns the clients' share of it.

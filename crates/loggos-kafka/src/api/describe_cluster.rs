@@ -21,11 +21,22 @@ pub(super) fn cluster_id(caller: &Caller) -> String {
     caller.app.client.cluster_id().map(|id| id.to_string()).unwrap_or_default()
 }
 
-pub(super) fn write_brokers(out: &mut Writer, brokers: &[Broker], rack_since: i16) {
+/// Writes a broker's id, and its address for the clients of a listener.
+pub(super) fn write_broker(out: &mut Writer, broker: Option<&Broker>, listener: usize) {
+    let (host, port) = broker.map(|broker| broker.address(listener)).unzip();
+    out.i32(broker.map_or(-1, |broker| broker.id));
+    out.string(host.unwrap_or_default());
+    out.i32(port.map_or(-1, i32::from));
+}
+
+pub(super) fn write_brokers(
+    out: &mut Writer,
+    brokers: &[Broker],
+    listener: usize,
+    rack_since: i16,
+) {
     out.structs(brokers, |out, broker| {
-        out.i32(broker.id);
-        out.string(&broker.host);
-        out.i32(broker.port.into());
+        write_broker(out, Some(broker), listener);
         out.since(rack_since, |out| out.nullable_string(None));
     });
 }
@@ -50,7 +61,7 @@ impl Call for DescribeCluster {
         out.since(1, |out| out.i8(BROKERS));
         out.string(&cluster_id(caller));
         out.i32(cluster.controller);
-        write_brokers(out, &cluster.brokers, 0);
+        write_brokers(out, &cluster.brokers, caller.listener, 0);
         let permitted = self.wants_operations.then(|| operations::on_cluster(caller));
         out.i32(permitted.unwrap_or(operations::OMITTED));
     }

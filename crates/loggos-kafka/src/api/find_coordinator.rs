@@ -2,6 +2,7 @@
 
 use super::admin::write_result;
 use super::call::Call;
+use super::describe_cluster::write_broker;
 use super::group_requests::{read_group_names, shard};
 use crate::brokers::Broker;
 use crate::caller::Caller;
@@ -34,12 +35,6 @@ impl FindCoordinator {
     }
 }
 
-fn write_broker(out: &mut Writer, broker: Option<&Broker>) {
-    out.i32(broker.map_or(-1, |broker| broker.id));
-    out.string(broker.map_or("", |broker| &broker.host));
-    out.i32(broker.map_or(-1, |broker| broker.port.into()));
-}
-
 impl Call for FindCoordinator {
     fn decode(input: &mut Reader) -> Decoded<Self> {
         if input.version >= 4 {
@@ -55,12 +50,12 @@ impl Call for FindCoordinator {
         if out.version < 4 {
             let found = self.find(caller, &self.keys[0]);
             write_result(out, &found, 1);
-            return write_broker(out, found.as_ref().ok());
+            return write_broker(out, found.as_ref().ok(), caller.listener);
         }
         out.structs(&self.keys, |out, key| {
             let found = self.find(caller, key);
             out.string(key);
-            write_broker(out, found.as_ref().ok());
+            write_broker(out, found.as_ref().ok(), caller.listener);
             write_result(out, &found, 0);
         });
     }

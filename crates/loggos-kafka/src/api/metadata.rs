@@ -69,7 +69,7 @@ impl Call for Metadata {
         // An empty list of topics would be a lie. Clients retry if there are no brokers either.
         let knows_nothing = found.is_empty() && !caller.app.topics.is_loaded();
         out.since(3, Writer::throttle_time);
-        write_brokers(out, if knows_nothing { &[] } else { &cluster.brokers }, 1);
+        write_brokers(out, if knows_nothing { &[] } else { &cluster.brokers }, caller.listener, 1);
         out.since(2, |out| out.string(&cluster_id(caller)));
         out.since(1, |out| out.i32(cluster.controller));
         out.structs(&found, |out, (key, topic)| {

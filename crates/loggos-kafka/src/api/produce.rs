@@ -142,6 +142,7 @@ impl Produce {
         let (Appender { throttle, is_stale, .. }, app) = (appender, caller.app.clone());
         Ok(StartedProduce {
             app,
+            listener: caller.listener,
             throttle,
             is_stale,
             wants_response: self.wants_response,
@@ -302,6 +303,7 @@ fn failure(error: ProduceError) -> Failure {
 /// A request whose batches are queued.
 pub(crate) struct StartedProduce {
     app: Arc<App>,
+    listener: usize,
     pub(crate) throttle: Throttle,
     /// A batch was refused because the request is older than this broker's epoch.
     pub(crate) is_stale: bool,
@@ -375,7 +377,7 @@ impl StartedProduce {
         out.since(1, |out| out.i32(self.throttle.time_ms()));
         if !leaders.is_empty() {
             let leaders = Vec::from_iter(leaders.into_values());
-            out.first_tagged_field(|out| write_brokers(out, &leaders, 0));
+            out.first_tagged_field(|out| write_brokers(out, &leaders, self.listener, 0));
         }
         Ok(self.wants_response.then_some(is_refusal))
     }

@@ -15,6 +15,9 @@ pub(crate) struct Broker {
     pub id: i32,
     pub host: String,
     pub port: u16,
+    /// The advertised addresses of its listeners after the first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more_addresses: Vec<(String, u16)>,
 }
 
 /// A hash that all versions agree on.
@@ -28,7 +31,14 @@ impl Broker {
     /// below 2^30: Java's client uses `i32::MAX - id` for its connection to a coordinator.
     pub(super) fn new(node: Option<NodeId>, (host, port): (String, u16)) -> Broker {
         let hash = stable_hash(&format!("{host}:{port}")).rem_euclid(STANDALONE_ID_MIN);
-        Broker { id: node.map_or(STANDALONE_ID_MIN + hash, |node| node.0.into()), host, port }
+        let id = node.map_or(STANDALONE_ID_MIN + hash, |node| node.0.into());
+        Broker { id, host, port, more_addresses: Vec::new() }
+    }
+
+    /// The address of the listener with this index, or of the first if the broker has too few.
+    pub(crate) fn address(&self, listener: usize) -> (&str, u16) {
+        let other = listener.checked_sub(1).and_then(|index| self.more_addresses.get(index));
+        other.map_or((&self.host, self.port), |(host, port)| (host, *port))
     }
 
     pub(super) fn is_standalone(&self) -> bool {

@@ -32,6 +32,7 @@ pub(super) async fn log_in(
     app: &Arc<App>,
     stream: TcpStream,
     peer: SocketAddr,
+    listener: usize,
 ) -> Result<Session, Closed> {
     let (socket, tcp, certificate) = tls::open(stream, app.options.tls.as_ref()).await?;
     let (mut reader, mut writer) = frames::split(socket, tcp);
@@ -55,6 +56,7 @@ pub(super) async fn log_in(
         client_id: String::new(),
         refresh: Default::default(),
         host,
+        listener,
     };
     Ok(Session { reader, writer, caller, place })
 }

@@ -59,3 +59,28 @@ fn standalone_gateways_agree_on_a_leader_and_replace_a_dead_one() {
         Ok(0)
     );
 }
+
+#[test]
+fn each_listener_names_the_same_listener_of_all_brokers() {
+    secure::choose(None);
+    let (mut cluster, ports) = (Cluster::formatted(2), free_ports(4));
+    for (index, own) in ports.chunks(2).enumerate() {
+        let listeners = format!("--kafka=127.0.0.1:{},127.0.0.1:{}", own[0], own[1]);
+        let advertised = format!("--kafka-advertise=inner-{index}:1,outer-{index}:2");
+        cluster.start_node_with(index, &[&listeners, &advertised]);
+    }
+    let expected = [["inner-0:1", "inner-1:1"], ["outer-0:2", "outer-1:2"]];
+    for (port, expected) in ports.iter().zip(expected.iter().cycle()) {
+        let mut kafka = Kafka::connect(&format!("127.0.0.1:{port}"));
+        let brokers = wait_for("both brokers are known", || {
+            Some(kafka.metadata(&[], false).brokers).filter(|brokers| brokers.len() == 2)
+        });
+        assert_eq!(Vec::from_iter(brokers.into_values()), expected);
+        let coordinator = wait_for("the group has a coordinator", || {
+            let mut found = kafka.call(10, 0, |out| out.string("group"));
+            let (code, _id, host) = (found.i16(), found.i32(), found.string().unwrap());
+            (code == Ok(0)).then(|| format!("{host}:{}", found.i32().unwrap()))
+        });
+        assert!(expected.contains(&&*coordinator), "{coordinator}");
+    }
+}
