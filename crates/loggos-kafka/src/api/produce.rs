@@ -243,9 +243,10 @@ impl Appender<'_> {
         let permit = self.admit(log.group(), producer.is_some()).await?;
         let turns = self.pace(account, log.group()).await?;
         let mut memory = account.budgets.appends.reserve(LARGE_APPEND_BYTES_MAX).await;
-        let now_ms = || UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
-        let append_time_ms = topic.uses_append_time().then(now_ms);
-        let block = batch.translate(Rules { append_time_ms, requires_keys: topic.is_compacted() });
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        let append_time_ms = topic.uses_append_time().then_some(now_ms);
+        let rules = Rules { append_time_ms, requires_keys: topic.is_compacted() };
+        let block = batch.translate_within(rules, topic.valid_timestamps(now_ms));
         self.inflated_bytes += block.as_ref().map_or(batch.inflated_max(), |of| of.inflated_bytes);
         let block = block?;
         memory.shrink_to(block.bytes.capacity());

@@ -1,5 +1,7 @@
 //! Validates a produced batch, and translates it into the record block of an append.
 
+use std::ops::RangeInclusive;
+
 use loggos_client::{AppendOptions, FenceToken, Position, ProducerBatch};
 use loggos_protocol::{
     APPEND_RECORDS_MAX, LARGE_APPEND_BYTES_MAX, RECORD_PREFIX_SIZE, push_record_parts,
@@ -18,6 +20,7 @@ const FENCE_HEADER: &str = "loggos-fence";
 const GROWTH_BYTES: usize = 22;
 /// The most records of one batch that a response names as invalid.
 const INVALID_RECORDS_MAX: usize = 64;
+const NO_TIMESTAMP: i64 = -1;
 
 /// The settings of a topic that affect its records.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,6 +53,12 @@ pub struct Batch<'a> {
 
 fn invalid(why: &str) -> Failure {
     Code::InvalidRecord.because(why)
+}
+
+fn untimely(index: u32, timestamp_ms: i64, valid_ms: RangeInclusive<i64>) -> Failure {
+    let (first, last) = valid_ms.into_inner();
+    let why = format!("the topic accepts timestamps from {first} to {last}, not {timestamp_ms}");
+    Failure { records: vec![index], ..Code::InvalidTimestamp.because(why) }
 }
 
 impl<'a> Batch<'a> {
@@ -111,6 +120,15 @@ impl<'a> Batch<'a> {
     /// # Errors
     /// If a record is malformed, or the records do not fit into one append.
     pub fn translate(&self, rules: Rules) -> Result<Block, Failure> {
+        self.translate_within(rules, i64::MIN..=i64::MAX)
+    }
+
+    /// Like [`Batch::translate`], but also rejects timestamps outside `valid_ms`.
+    pub(crate) fn translate_within(
+        &self,
+        rules: Rules,
+        valid_ms: RangeInclusive<i64>,
+    ) -> Result<Block, Failure> {
         let records = u32::from_be_bytes(self.field(at::COUNT));
         if records == 0 {
             return Err(invalid("the batch has no records"));
@@ -132,6 +150,9 @@ impl<'a> Batch<'a> {
                 keyless.push(index);
             }
             record.timestamp_ms = rules.append_time_ms.unwrap_or(record.timestamp_ms);
+            if !valid_ms.contains(&record.timestamp_ms) && record.timestamp_ms != NO_TIMESTAMP {
+                return Err(untimely(index, record.timestamp_ms, valid_ms));
+            }
             if !record.headers.is_empty() {
                 take_conditions(&mut record, index, &mut conditions)?;
             }

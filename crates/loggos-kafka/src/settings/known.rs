@@ -16,15 +16,24 @@ pub(crate) const CLEANUP_POLICY: Setting =
 pub(crate) const MAX_MESSAGE_BYTES: Setting = setting("max.message.bytes", Int(0), "1048588");
 pub(crate) const RETENTION_BYTES: Setting = setting("retention.bytes", Long(-1), "-1");
 pub(crate) const RETENTION_MS: Setting = setting("retention.ms", Long(-1), "-1");
+pub(crate) const TIMESTAMP_AFTER_MAX_MS: Setting =
+    setting("message.timestamp.after.max.ms", Long(0), NEVER);
+pub(crate) const TIMESTAMP_BEFORE_MAX_MS: Setting =
+    setting("message.timestamp.before.max.ms", Long(0), NEVER);
+pub(crate) const TIMESTAMP_DIFFERENCE_MAX_MS: Setting =
+    setting("message.timestamp.difference.max.ms", Long(0), NEVER);
 pub(crate) const TIMESTAMP_TYPE: Setting =
     setting("message.timestamp.type", Choice(&["CreateTime", "LogAppendTime"]), "CreateTime");
 
-/// The first five have an effect. Applications set the others routinely, so they are stored.
+/// The named ones have an effect. Applications set the others routinely, so they are stored.
 pub(crate) const OF_TOPICS: &[Setting] = &[
     CLEANUP_POLICY,
     MAX_MESSAGE_BYTES,
     RETENTION_BYTES,
     RETENTION_MS,
+    TIMESTAMP_AFTER_MAX_MS,
+    TIMESTAMP_BEFORE_MAX_MS,
+    TIMESTAMP_DIFFERENCE_MAX_MS,
     TIMESTAMP_TYPE,
     setting("compression.gzip.level", Int(-1), "-1"),
     setting("compression.lz4.level", Int(1), "9"),
@@ -42,9 +51,6 @@ pub(crate) const OF_TOPICS: &[Setting] = &[
     setting("max.compaction.lag.ms", Long(1), NEVER),
     setting("message.downconversion.enable", Boolean, "false"),
     setting("message.format.version", Kind::Text, "3.0-IV1"),
-    setting("message.timestamp.after.max.ms", Long(0), NEVER),
-    setting("message.timestamp.before.max.ms", Long(0), NEVER),
-    setting("message.timestamp.difference.max.ms", Long(0), NEVER),
     setting("min.cleanable.dirty.ratio", Ratio, "0.5"),
     setting("min.compaction.lag.ms", Long(0), "0"),
     setting("min.insync.replicas", Int(1), "1"),

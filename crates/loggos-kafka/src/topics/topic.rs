@@ -1,6 +1,7 @@
 //! A topic's entry in the catalog.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use loggos_client::{Client, LogId, Retention};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -84,6 +85,16 @@ impl Topic {
 
     pub(crate) fn uses_append_time(&self) -> bool {
         self.settings.get(&settings::TIMESTAMP_TYPE) == "LogAppendTime"
+    }
+
+    /// The timestamps that producers may give their records at this time.
+    pub(crate) fn valid_timestamps(&self, now_ms: i64) -> RangeInclusive<i64> {
+        let limit = |setting| self.settings.get(setting).parse().ok().filter(|ms| *ms < i64::MAX);
+        let both = limit(&settings::TIMESTAMP_DIFFERENCE_MAX_MS);
+        let before = limit(&settings::TIMESTAMP_BEFORE_MAX_MS).or(both);
+        let after = limit(&settings::TIMESTAMP_AFTER_MAX_MS).or(both);
+        before.map_or(i64::MIN, |ms| now_ms.saturating_sub(ms))
+            ..=after.map_or(i64::MAX, |ms| now_ms.saturating_add(ms))
     }
 
     pub(crate) fn is_compacted(&self) -> bool {
