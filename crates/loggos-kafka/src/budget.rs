@@ -8,15 +8,19 @@ use tokio::task::unconstrained;
 
 use crate::metrics::METRICS;
 
-/// The size of each of a gateway's three budgets.
+/// The size of a gateway's budgets, except that for huge requests.
 const GATEWAY_BYTES: usize = 64 << 20;
 /// The part of a budget that one access token may hold, so that a throttled or slow client leaves
 /// room for the others.
 pub(crate) const SHARE_BYTES: usize = GATEWAY_BYTES / 4;
+/// The same as Kafka's default. Some clients send their whole backlog in requests of this size.
+pub(crate) const PRODUCE_BYTES_MAX: usize = 100 << 20;
 
 /// A holder of one budget may wait for a later one, but never for the same or an earlier one.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Budgets {
+    /// Requests above [`SHARE_BYTES`]. They wait apart, so that they do not hold up ordinary ones.
+    pub(crate) huge_requests: Budget,
     /// Large requests, as they were received.
     pub(crate) requests: Budget,
     /// Translated batches that are not yet durable.
@@ -25,52 +29,79 @@ pub(crate) struct Budgets {
     pub(crate) fetches: Budget,
 }
 
+impl Default for Budgets {
+    fn default() -> Budgets {
+        let [requests, appends, fetches] = [GATEWAY_BYTES; 3].map(Budget::new);
+        Budgets { huge_requests: Budget::new(2 * PRODUCE_BYTES_MAX), requests, appends, fetches }
+    }
+}
+
 impl Budgets {
     /// Creates the budgets of one access token, which also count towards these.
     pub(crate) fn share(&self) -> Budgets {
-        let share = |of: &Budget| Budget {
-            share: Some(Arc::new(Semaphore::new(SHARE_BYTES))),
-            whole: of.whole.clone(),
-        };
-        let [requests, appends, fetches] =
-            [&self.requests, &self.appends, &self.fetches].map(share);
-        Budgets { requests, appends, fetches }
+        Budgets {
+            huge_requests: self.huge_requests.share(PRODUCE_BYTES_MAX),
+            requests: self.requests.share(SHARE_BYTES),
+            appends: self.appends.share(SHARE_BYTES),
+            fetches: self.fetches.share(SHARE_BYTES),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Pool {
+    free: Arc<Semaphore>,
+    size: usize,
+}
+
+impl Pool {
+    fn new(size: usize) -> Pool {
+        Pool { free: Arc::new(Semaphore::new(size)), size }
     }
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Budget {
-    share: Option<Arc<Semaphore>>,
-    whole: Arc<Semaphore>,
-}
-
-impl Default for Budget {
-    fn default() -> Budget {
-        Budget { share: None, whole: Arc::new(Semaphore::new(GATEWAY_BYTES)) }
-    }
+    share: Option<Pool>,
+    whole: Pool,
 }
 
 impl Budget {
-    fn pools(&self) -> impl Iterator<Item = &Arc<Semaphore>> {
+    fn new(size: usize) -> Budget {
+        Budget { share: None, whole: Pool::new(size) }
+    }
+
+    fn share(&self, size: usize) -> Budget {
+        Budget { share: Some(Pool::new(size)), whole: self.whole.clone() }
+    }
+
+    fn pools(&self) -> impl Iterator<Item = &Pool> {
         self.share.iter().chain([&self.whole])
     }
 
-    /// Reserves bytes for optional work, provided that half of a share stays free.
+    /// Reserves bytes for optional work, provided that half of the budget stays free.
     pub(crate) fn reserve_spare(&self, bytes: usize) -> Option<Reservation> {
         let is_plenty =
-            self.pools().all(|pool| pool.available_permits() >= bytes + SHARE_BYTES / 2);
+            self.pools().all(|pool| pool.free.available_permits() >= bytes + pool.size / 2);
         is_plenty.then(|| unconstrained(self.reserve(bytes)).now_or_never()).flatten()
+    }
+
+    /// How much of `bytes` a holder should take if it can do with less. Once half of the budget is
+    /// used, this falls with the cube of the rest, so that hundreds of holders leave some room.
+    pub(crate) fn ration(&self, bytes: usize) -> usize {
+        let plenty = |pool: &Pool| 2.0 * pool.free.available_permits() as f64 / pool.size as f64;
+        (bytes as f64 * self.pools().map(plenty).fold(1.0, f64::min).powi(3)) as usize
     }
 
     /// Waits until this many bytes are free.
     pub(crate) async fn reserve(&self, bytes: usize) -> Reservation {
-        assert!(bytes <= SHARE_BYTES, "a larger reservation would wait for ever");
         let mut reservation = Reservation::default();
         for (permit, pool) in reservation.0.iter_mut().zip(self.pools()) {
-            if pool.available_permits() < bytes {
+            assert!(bytes <= pool.size, "a larger reservation would wait for ever");
+            if pool.free.available_permits() < bytes {
                 METRICS.memory_waits.inc();
             }
-            *permit = pool.clone().acquire_many_owned(bytes as u32).await.ok();
+            *permit = pool.free.clone().acquire_many_owned(bytes as u32).await.ok();
         }
         reservation
     }

@@ -152,7 +152,7 @@ impl Connection {
                 .or(Err(Closed::Disconnected))??;
             self.backlog.on_request(|| is_early || self.responses.holds_refusals());
             let received_at = *self.backlog.received_at.get_or_insert_with(Instant::now);
-            let frame = self.reader.next(&self.caller.account.budgets.requests);
+            let frame = self.reader.next(&self.caller.account.budgets);
             let (frame, memory) =
                 timeout(IDLE_TIME_MAX, frame).await.or(Err(Closed::Disconnected))??;
             let mut request = Request::parse(frame)?;

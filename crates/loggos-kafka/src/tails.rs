@@ -144,6 +144,15 @@ impl Tails {
     /// Waits until the log has grown beyond `seen`, or has to be looked up again.
     pub(crate) async fn changed(&self, tail: &Tail, seen: u64) {
         let mut changes = tail.entry.subscribe();
+        if !self.watch(tail, seen) {
+            return Box::pin(sleep(LOOKUP_INTERVAL)).await;
+        }
+        _ = changes.wait_for(|entry| entry.bounds.tail > seen || !entry.bounds.is_current).await;
+    }
+
+    /// Starts a long poll if the log still ends at `seen` and has none. Returns false if there are
+    /// too many polls for that.
+    pub(crate) fn watch(&self, tail: &Tail, seen: u64) -> bool {
         let permit = self.polls.clone().try_acquire_owned();
         let (before, starts) = tail.update(|Entry { bounds, is_wanted, .. }| {
             let before = *bounds;
@@ -164,9 +173,7 @@ impl Tails {
                 METRICS.watched_partitions.dec();
                 drop(permit);
             });
-        } else if !before.is_current && before.tail == seen {
-            return Box::pin(sleep(LOOKUP_INTERVAL)).await;
         }
-        _ = changes.wait_for(|entry| entry.bounds.tail > seen || !entry.bounds.is_current).await;
+        starts || before.is_current || before.tail != seen
     }
 }

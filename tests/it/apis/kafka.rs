@@ -6,6 +6,7 @@ mod brokers;
 pub(crate) mod client;
 mod groups;
 mod leader_epochs;
+mod limits;
 mod quotas;
 mod records;
 mod security;

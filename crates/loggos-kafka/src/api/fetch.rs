@@ -24,6 +24,9 @@ pub(crate) use rotation::Rotation;
 
 /// The most bytes of records in a response. A single record is sent whatever the limits are.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// The limit falls to this while other responses wait for their clients. A socket takes this much
+/// even if its client is not reading.
+const RESPONSE_BYTES_MIN: usize = 16 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// A fetch that has records, but fewer than its minimum, reads them again after this pause,
 /// which doubles each time.
@@ -92,11 +95,16 @@ impl Fetch {
         let mut pause = REREAD_INTERVAL;
         loop {
             self.find_bounds(caller).await;
-            let (bytes, memory) = rotation.read(caller, &mut self.partitions, self.bytes_max).await;
+            let ration = caller.account.budgets.fetches.ration(RESPONSE_BYTES_MAX);
+            let bytes_max = self.bytes_max.min(ration.max(RESPONSE_BYTES_MIN));
+            let (bytes, memory) = rotation.read(caller, &mut self.partitions, bytes_max).await;
             let is_due = bytes >= self.bytes_min || Instant::now() >= deadline;
             if is_due || !self.partitions.iter().all(Partition::may_wait) {
                 if caller.account.count(Usage::ReadBytes, bytes).is_none() {
-                    rotation.read_ahead(caller, &mut self.partitions, self.bytes_max);
+                    rotation.read_ahead(caller, &mut self.partitions, bytes_max);
+                }
+                if bytes > 0 && !self.wait.is_zero() {
+                    self.partitions.iter().for_each(|partition| partition.watch_if_idle(caller));
                 }
                 METRICS.fetched_bytes.inc_by(bytes as u64);
                 self.write(Code::None, out);

@@ -14,11 +14,15 @@ use tokio::time::{Instant, sleep};
 
 use super::stream::SharedStream;
 use super::tls::Socket;
-use crate::budget::{Budget, Reservation, SHARE_BYTES};
+use crate::api::Key;
+use crate::budget::{Budgets, PRODUCE_BYTES_MAX, Reservation, SHARE_BYTES};
 use crate::error::Failure;
 use crate::wire::{Malformed, Writer};
 
+/// The limit for all requests except Produce, because their responses can be as large.
 const REQUEST_BYTES_MAX: usize = SHARE_BYTES;
+/// The time limits for a transfer apply to each part of a request of this size.
+const PART_BYTES: usize = 4 << 20;
 /// Requests up to this size need no budget. Larger ones are accepted only after authentication.
 const SMALL_REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// How long a client may hold memory that other clients are waiting for.
@@ -129,14 +133,25 @@ impl FrameReader {
         self.tcp.may_be_full()
     }
 
-    async fn next_size(&mut self) -> Result<usize, Closed> {
-        while self.buffer.len() < size_of::<u32>() {
+    async fn peek(&mut self, bytes: usize) -> Result<&[u8], Closed> {
+        while self.buffer.len() < bytes {
             self.fill().await?;
         }
-        let size = (&self.buffer[..]).get_u32() as usize;
-        if size > REQUEST_BYTES_MAX {
+        Ok(&self.buffer[..bytes])
+    }
+
+    async fn next_size(&mut self) -> Result<usize, Closed> {
+        let (size, key) = (
+            self.peek(size_of::<u32>()).await?.get_u32() as usize,
+            (Key::Produce as i16).to_be_bytes(),
+        );
+        let depends_on_key = (REQUEST_BYTES_MAX..=PRODUCE_BYTES_MAX).contains(&size);
+        let is_other =
+            depends_on_key && !self.peek(size_of::<u32>() + key.len()).await?.ends_with(&key);
+        let limit = if is_other { REQUEST_BYTES_MAX } else { PRODUCE_BYTES_MAX };
+        if size > limit {
             return Err(Closed::because(format!(
-                "a request of {size} bytes is over the limit of {REQUEST_BYTES_MAX}; does the \
+                "a request of {size} bytes is over the limit of {limit}; does the \
                  client speak another protocol, or TLS?"
             )));
         }
@@ -151,11 +166,13 @@ impl FrameReader {
         self.read_body(&Reservation::default()).await.map(Some)
     }
 
-    pub(super) async fn next(&mut self, budget: &Budget) -> Result<(Bytes, Reservation), Closed> {
+    pub(super) async fn next(&mut self, budgets: &Budgets) -> Result<(Bytes, Reservation), Closed> {
         if let Some(frame) = self.next_small().await? {
             return Ok((frame, Reservation::default()));
         }
-        let memory = budget.reserve(self.next_size().await?).await;
+        let size = self.next_size().await?;
+        let budget = if size > SHARE_BYTES { &budgets.huge_requests } else { &budgets.requests };
+        let memory = budget.reserve(size).await;
         Ok((self.read_body(&memory).await?, memory))
     }
 
@@ -163,18 +180,21 @@ impl FrameReader {
         let size = self.buffer.get_u32() as usize;
         let mut frame = Vec::with_capacity(size).limit(size);
         frame.put((&mut self.buffer).take(size));
-        let read = async {
-            while frame.has_remaining_mut() {
-                if self.input.read_buf(&mut frame).await? == 0 {
-                    return Err(Closed::Disconnected);
+        while frame.has_remaining_mut() {
+            let mut part = (&mut frame).limit(PART_BYTES);
+            let read = async {
+                while part.has_remaining_mut() {
+                    if self.input.read_buf(&mut part).await? == 0 {
+                        return Err(Closed::Disconnected);
+                    }
                 }
+                Ok(())
+            };
+            tokio::select! {
+                biased;
+                read = read => read?,
+                closed = stalled(held, TRANSFER_TIME_MAX) => return Err(closed),
             }
-            Ok(())
-        };
-        tokio::select! {
-            biased;
-            read = read => read?,
-            closed = stalled(held, TRANSFER_TIME_MAX) => return Err(closed),
         }
         Ok(frame.into_inner().into())
     }

@@ -53,6 +53,8 @@ fn a_bad_request_ends_only_its_own_connection() {
         &b"GET / HTTP/1.1\r\n\r\n"[..],
         b"\xff\xff\xff\xff",
         b"\0\0\0\0",
+        // A Metadata request of 32 MiB.
+        b"\x02\0\0\0\0\x03",
         // An unknown key, an unknown version, and an array of two billion topics.
         b"\0\0\0\x0a\x7f\0\0\0\0\0\0\0\0\0",
         b"\0\0\0\x0a\0\x03\0\x63\0\0\0\0\0\0",

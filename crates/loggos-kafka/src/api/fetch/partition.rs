@@ -28,6 +28,7 @@ pub(super) struct Partition {
     pub(super) bytes_max: usize,
     source: Result<(Arc<Topic>, Tail), Code>,
     bounds: Bounds,
+    was_looked_up: bool,
     records: Vec<u8>,
     /// The offset that follows `records`.
     next: u64,
@@ -48,6 +49,7 @@ impl Partition {
             bytes_max: input.i32()?.clamp(1, READ_BYTES_MAX) as usize,
             source: Err(Code::UnknownTopicOrPartition),
             bounds: Bounds::default(),
+            was_looked_up: false,
             records: Vec::new(),
             next: offset,
             is_paused: false,
@@ -102,7 +104,7 @@ impl Partition {
         let Ok((topic, tail)) = &self.source else { return true };
         match tail.look_up(&caller.app.client, &log_name(&topic.name, self.index)).await {
             Ok(bounds) if (bounds.first..=bounds.tail).contains(&self.offset) => {
-                self.bounds = bounds;
+                (self.bounds, self.was_looked_up) = (bounds, true);
             }
             // This makes a consumer jump, so it must never rest on a stale tail.
             Ok(_) => self.fail(Code::OffsetOutOfRange),
@@ -132,6 +134,16 @@ impl Partition {
             std::future::pending::<()>().await;
         } else if let Ok((_, tail)) = &self.source {
             caller.app.tails.changed(tail, self.bounds.tail).await;
+        }
+    }
+
+    /// A busy consumer never waits, so each of its fetches would look its idle partitions up again.
+    pub(super) fn watch_if_idle(&self, caller: &Caller) {
+        if let Ok((_, tail)) = &self.source
+            && self.was_looked_up
+            && self.offset == self.bounds.tail
+        {
+            caller.app.tails.watch(tail, self.offset);
         }
     }
 
