@@ -48,7 +48,7 @@ def shape(fields, version, values):
         name = field["name"][0].lower() + field["name"][1:]
         if covers(field["versions"], version) and (name in values or "tag" not in field):
             value = values.get(name, default(field))
-            is_nested = value and "fields" in field
+            is_nested = isinstance(value, list) and "fields" in field
             shaped[name] = [shape(field["fields"], version, item) for item in value] if is_nested else value
     return shaped
 

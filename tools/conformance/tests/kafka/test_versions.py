@@ -11,13 +11,15 @@ import pytest
 from brokers import deliver, unique
 from codec import SCHEMAS, Codec, Connection, batch, find, text
 from confluent_kafka import KafkaError as Error
-from kafka.protocol.old import commit, list_offsets, produce
+from kafka.protocol.old import admin, commit, list_offsets, offset_for_leader_epoch, produce
 from processes import wait_for
 
-ROUNDS = range(13)
+ROUNDS = range(18)
 NAMES = {schema["apiKey"]: name for name, schema in SCHEMAS.items()}
 # Advertised versions that Java's codec no longer has. Those of Produce are refused, as in Kafka 4.
-REMOVED = {"Produce": [0, 1, 2], "ListOffsets": [0], "OffsetCommit": [1]}
+REMOVED = {"Produce": [0, 1, 2], "ListOffsets": [0], "OffsetCommit": [0, 1], "OffsetFetch": [0],
+           "CreateTopics": [0, 1], "DeleteTopics": [0], "OffsetForLeaderEpoch": [0, 1], "DescribeConfigs": [0],
+           "DescribeAcls": [0], "DescribeLogDirs": [0]}
 RETRIED = {Error.COORDINATOR_LOAD_IN_PROGRESS, Error.COORDINATOR_NOT_AVAILABLE}
 
 
@@ -51,6 +53,10 @@ class Round:
             self.versions["SaslHandshake"] = 1
         else:
             self.call("SaslAuthenticate", authBytes=text(secret))
+
+    def connect_to_coordinator(self, group):
+        found = self.call("FindCoordinator", key=group, coordinatorKeys=[group])
+        self.connect("{}:{}".format(*find(found, "host"), *find(found, "port")))
 
     def call(self, api, error=0, **values):
         def attempt():
@@ -100,9 +106,12 @@ def connect_to_leader(client: Round, topic: str) -> None:
 
 
 def use_records(call, topic):
+    [topic_id] = find(call("DescribeTopicPartitions", topics=[{"name": topic}]), "topicId")
+
     def at(partition, **values):
         partitions = [{"index": partition, "partition": partition, "partitionIndex": partition, **values}]
-        topics = [{"name": topic, "topic": topic, "partitions": partitions, "partitionData": partitions}]
+        topics = [{"name": topic, "topic": topic, "topicId": topic_id, "partitions": partitions,
+                   "partitionData": partitions}]
         return {"topics": topics, "topicData": topics, "timeoutMs": 30_000, "acks": -1, "replicaId": -1}
 
     assert call("InitProducerId", transactionalId=None)["producerId"] >= 0
@@ -112,13 +121,33 @@ def use_records(call, topic):
     fetched = call("Fetch", maxWaitMs=10_000, minBytes=1, **at(1, fetchOffset=2, partitionMaxBytes=1000))
     assert (find(fetched, "records"), find(fetched, "highWatermark")) == ([["c"]], [3])
     assert find(call("DeleteRecords", **at(1, offset=1)), "lowWatermark") == [1]
-    for timestamp, offset in {-2: 1, -1: 3, 77: 1, 78: -1}.items():
+    for timestamp, offset in {-5: -1, -4: 1, -2: 1, -1: 3, 77: 1, 78: -1}.items():
         assert find(call("ListOffsets", **at(1, timestamp=timestamp)), "offset") == [offset]
     assert find(call("OffsetForLeaderEpoch", **at(1, leaderEpoch=1)), "endOffset") == [3]
     call("Fetch", Error.OFFSET_OUT_OF_RANGE, **at(1, fetchOffset=9))
     for api, field in {"Produce": "baseOffset", "Fetch": "highWatermark", "ListOffsets": "offset",
                        "DeleteRecords": "lowWatermark", "OffsetForLeaderEpoch": "endOffset"}.items():
         assert find(call(api, Error.UNKNOWN_TOPIC_OR_PART, **at(2, records=batch(b""))), field) == [-1]
+
+
+def administer(call, topic):
+    cursor = None
+    for index in (0, 1):
+        page = call("DescribeTopicPartitions", topics=[{"name": topic}], responsePartitionLimit=1, cursor=cursor)
+        assert find(page["topics"], "partitionIndex") == [index]
+        cursor = page["nextCursor"]
+    assert cursor is None
+    both = [{"topic": topic, "partitions": [0, 1]}]
+    assert [size > 0 for size in find(call("DescribeLogDirs", topics=both), "partitionSize")] == [False, True]
+    call("ElectLeaders", Error.ELECTION_NOT_NEEDED, topicPartitions=both)
+    call("ElectLeaders", Error.UNKNOWN_TOPIC_OR_PART, topicPartitions=[{"topic": topic, "partitions": [2]}])
+    quorum = call("DescribeQuorum", topics=[{"topicName": "__cluster_metadata", "partitions": [{}]}])
+    assert (find(quorum, "leaderId"), find(quorum, "replicaId")) == (find(page, "leaderId"), [1, 2, 3])
+    call("DescribeQuorum", Error.UNKNOWN_TOPIC_OR_PART)
+    call("Metadata", Error.UNKNOWN_TOPIC_OR_PART, topics=[{"name": "__consumer_offsets"}])
+    rules = call("DescribeAcls", resourceTypeFilter=2, resourceNameFilter=topic, patternTypeFilter=3,
+                 principalFilter=None, hostFilter=None, operation=1, permissionType=1)
+    assert (set(find(rules, "principal")), find(rules, "operation")) == ({f"User:{topic}"}, [3, 8, 10])
 
 
 def use_group(call, name, versions):
@@ -139,7 +168,8 @@ def use_group(call, name, versions):
 
     def offsets(*indexes):
         partitions = [{"partitionIndex": index, "committedOffset": 2, "committedMetadata": "m"} for index in indexes]
-        return {"topics": [{"name": name, "partitions": partitions, "partitionIndexes": indexes}]}
+        topics = [{"name": name, "partitions": partitions, "partitionIndexes": indexes}]
+        return {"topics": topics, "groups": [{"groupId": name, "topics": topics}]}
 
     call("OffsetCommit", **member, **offsets(0, 1))
     assert find(call("OffsetFetch", **member, **offsets(1)), "metadata") == ["m"]
@@ -159,27 +189,55 @@ def test_every_version(secure, codec, number):
     create_topic(client.call, name)
     connect_to_leader(client, name)
     use_records(client.call, name)
-    client.connect("{host}:{port}".format(**client.call("FindCoordinator", key=name)))
+    secure.run("token", "create", name, "--allow=read", f"--log=kafka/{name}/*")
+    administer(client.call, name)
+    client.connect_to_coordinator(name)
     use_group(client.call, name, client.versions)
     for error in (0, Error.UNKNOWN_TOPIC_OR_PART):
         client.call("DeleteTopics", error, topicNames=[name], topics=[{"name": name}], timeoutMs=30_000)
     assert client.used == set(client.versions)
 
 
+def test_an_id_never_finds_a_later_topic_of_the_same_name(secure, codec):
+    call, name = Round(secure, codec, ROUNDS[-1]).call, secure.topic()
+    old = [{"topicId": find(call("Metadata", topics=[{"name": name}]), "topicId")[0], "partitions": [{}]}]
+    assert find(call("DeleteTopics", topics=old), "name") == [name]
+    secure.topic(name=name)
+    for api in ("DeleteTopics", "Fetch"):
+        call(api, Error.UNKNOWN_TOPIC_ID, topics=old)
+    call("DeleteTopics", Error.INVALID_REQUEST, topics=[old[0] | {"name": name}])
+
+
+def test_a_restarted_static_leader_leads_without_assigning(secure, codec):
+    client, name = Round(secure, codec, ROUNDS[-1]), unique("static")
+    client.connect_to_coordinator(name)
+    member = {"groupId": name, "groupInstanceId": "pod", "protocolType": "test", "sessionTimeoutMs": 60_000,
+              "protocols": [{"name": "p", "metadata": text(b"wish")}]}
+    for is_restart in (False, True):
+        joined = client.call("JoinGroup", **member)
+        assert (joined["leader"], joined["skipAssignment"]) == (joined["memberId"], is_restart)
+        assert find(joined, "metadata") == [text(b"wish")]
+        shares = [] if is_restart else [joined | {"assignment": text(b"share")}]
+        assert client.call("SyncGroup", **member | joined, assignments=shares)["assignment"] == text(b"share")
+
+
 def test_removed_versions_with_the_codec_of_kafka_python(secure, codec):
-    def exchange(request, response_type):
+    def answer(request, response_type):
         request.with_header()
         client.connection.write_frame(request.encode(header=True))
         body = client.connection.read_frame()[4:]
         response = response_type.decode(body)
         assert response.encode() == body
-        [(topic, [partition])] = response.get_item(response.SCHEMA.names[0])
+        return [response.get_item(field) for field in response.SCHEMA.names]
+
+    def exchange(request, response_type):
+        [(topic, [partition])] = answer(request, response_type)[0]
         assert topic == name
         return partition
 
     client, name = Round(secure, codec, 1), secure.topic()
     deliver(secure.producer(), name, [{}] * 2)
-    client.connect("{host}:{port}".format(**client.call("FindCoordinator", key=name)))
+    client.connect_to_coordinator(name)
     for timestamp, offset in {-2: 0, -1: 2}.items():
         request = list_offsets.ListOffsetsRequest_v0(-1, [(name, [(0, timestamp, 1)])])
         assert exchange(request, list_offsets.ListOffsetsResponse_v0) == (0, 0, [offset])
@@ -188,6 +246,25 @@ def test_removed_versions_with_the_codec_of_kafka_python(secure, codec):
     wait_for(lambda: exchange(request, commit.OffsetCommitResponse_v1) == (0, 0), 30)
     fetched = client.call("OffsetFetch", groupId=name, topics=[{"name": name, "partitionIndexes": [0]}])
     assert (find(fetched, "committedOffset"), find(fetched, "metadata")) == ([2], ["m"])
+
+    request = commit.OffsetCommitRequest_v0(name, [(name, [(0, 1, "n")])])
+    assert exchange(request, commit.OffsetCommitResponse_v0) == (0, 0)
+    assert exchange(commit.OffsetFetchRequest_v0(name, [(name, [0])]), commit.OffsetFetchResponse_v0) == (0, 1, "n", 0)
+
+    for version in (0, 1):
+        request = offset_for_leader_epoch.OffsetForLeaderEpochRequest[version]([(name, [(0, 1)])])
+        assert exchange(request, offset_for_leader_epoch.OffsetForLeaderEpochResponse[version])[-1] == 2
+        new = unique("old")
+        request = admin.CreateTopicsRequest[version]([(new, 1, 1, [], [])], 30_000, *[False] * version)
+        assert answer(request, admin.CreateTopicsResponse[version])[0][0][:2] == (new, 0)
+        assert answer(admin.DeleteTopicsRequest_v0([new], 30_000), admin.DeleteTopicsResponse_v0) == [[(new, 0)]]
+    request = admin.DescribeConfigsRequest_v0([(2, name, ["retention.ms"])])
+    assert answer(request, admin.DescribeConfigsResponse_v0)[1][0][-1] == [("retention.ms", "-1", False, True, False)]
+    secure.run("token", "create", name, "--allow=read", f"--log=kafka/{name}/*")
+    request = admin.DescribeAclsRequest_v0(2, name, None, None, 3, 1)
+    assert answer(request, admin.DescribeAclsResponse_v0)[-1] == [(2, name, [(f"User:{name}", "*", 3, 3)])]
+    [(_, _, sizes)] = answer(admin.DescribeLogDirsRequest_v0(None), admin.DescribeLogDirsResponse_v0)[1]
+    assert name in dict(sizes)
 
     for version in REMOVED["Produce"]:
         request = produce.ProduceRequest[version](1, 1000, [(name, [(0, b"")])])
