@@ -11,8 +11,14 @@ const SHORTENING_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
 #[derive(Debug, Default)]
 pub(super) struct GracePeriod {
     length: Duration,
-    /// The shorter period that is waiting, and when its wait began.
-    shorter: Option<(Duration, Instant)>,
+    shorter: Option<Shortening>,
+}
+
+#[derive(Debug)]
+struct Shortening {
+    length: Duration,
+    waited: Duration,
+    counted_until: Instant,
 }
 
 impl GracePeriod {
@@ -27,12 +33,21 @@ impl GracePeriod {
         self.shorter = None;
     }
 
-    /// Returns the period in force. The wait counts only up to `head_at`, when the last successful
-    /// head was begun, because the leader has not seen any later mark.
-    pub(super) fn update(&mut self, now: Instant, head_at: Instant, wanted: Duration) -> Duration {
-        self.shorter.take_if(|(waiting, _)| wanted < *waiting);
-        let (_, began_at) = *self.shorter.get_or_insert((wanted, now));
-        let has_waited = head_at >= began_at + self.length.min(SHORTENING_DELAY_MAX);
+    /// Counts the time up to a successful head towards the wait. A gap of several head intervals
+    /// was an outage or a pause, which may have hidden a fork, so it counts only in part.
+    pub(super) fn on_head(&mut self, began_at: Instant, interval: Duration) {
+        if let Some(shorter) = self.shorter.as_mut().filter(|of| of.counted_until < began_at) {
+            shorter.waited += began_at.since(shorter.counted_until).min(2 * interval);
+            shorter.counted_until = began_at;
+        }
+    }
+
+    /// Returns the period in force.
+    pub(super) fn update(&mut self, now: Instant, wanted: Duration) -> Duration {
+        self.shorter.take_if(|shorter| wanted < shorter.length);
+        let new = Shortening { length: wanted, waited: Duration::ZERO, counted_until: now };
+        let has_waited =
+            self.shorter.get_or_insert(new).waited >= self.length.min(SHORTENING_DELAY_MAX);
         if wanted >= self.length || has_waited {
             *self = GracePeriod { length: wanted, shorter: None };
         }
@@ -44,42 +59,43 @@ impl GracePeriod {
 mod tests {
     use super::*;
 
-    /// All values are in seconds.
-    fn update(grace: &mut GracePeriod, now: u64, head_at: u64, wanted: u64) -> u64 {
-        let [now, head_at] = [now, head_at].map(|at| Instant::default() + Duration::from_secs(at));
-        grace.update(now, head_at, Duration::from_secs(wanted)).as_secs()
+    /// Writes a head in each of these seconds, and returns the first in which `wanted_s` applies.
+    fn applies_at(
+        grace: &mut GracePeriod,
+        mut seconds: impl Iterator<Item = u64>,
+        wanted_s: u64,
+    ) -> Option<u64> {
+        seconds.find(|second| {
+            let now = Instant::default() + Duration::from_secs(*second);
+            grace.on_head(now, Duration::from_secs(1));
+            grace.update(now, Duration::from_secs(wanted_s)).as_secs() == wanted_s
+        })
     }
 
-    fn shortened(from: u64, to: u64) -> GracePeriod {
+    fn inherited(length_s: u64) -> GracePeriod {
         let mut grace = GracePeriod::default();
-        grace.inherit(Duration::from_secs(from));
-        assert_eq!(update(&mut grace, 0, 0, to), from);
+        grace.inherit(Duration::from_secs(length_s));
         grace
     }
 
     #[test]
-    fn a_shorter_period_needs_a_head_after_the_old_one() {
-        let mut grace = shortened(60, 5);
-        assert_eq!(update(&mut grace, 500, 59, 5), 60);
-        assert_eq!(update(&mut grace, 500, 60, 5), 5);
-        assert_eq!(update(&mut grace, 500, 60, 90), 90);
+    fn only_a_shorter_period_waits_and_for_a_day_at_most() {
+        assert_eq!(applies_at(&mut inherited(60), 0..999, 90), Some(0));
+        assert_eq!(applies_at(&mut inherited(60), 0..999, 5), Some(60));
+        assert_eq!(applies_at(&mut inherited(9_000_000), 0..99_999, 5), Some(86_400));
+    }
+
+    #[test]
+    fn an_outage_suspends_the_wait() {
+        assert_eq!(applies_at(&mut inherited(60), (0..=10).chain(500..999), 5), Some(548));
     }
 
     #[test]
     fn a_second_cut_and_a_postponement_start_the_wait_again() {
-        let mut postponed = shortened(60, 5);
-        postponed.postpone_shortening();
-        for mut grace in [shortened(60, 59), postponed] {
-            assert_eq!(update(&mut grace, 59, 59, 5), 60);
-            assert_eq!(update(&mut grace, 118, 118, 5), 60);
-            assert_eq!(update(&mut grace, 119, 119, 5), 5);
-        }
-    }
-
-    #[test]
-    fn the_wait_lasts_a_day_at_most() {
-        let mut grace = shortened(9_000_000, 5);
-        assert_eq!(update(&mut grace, 86_399, 86_399, 5), 9_000_000);
-        assert_eq!(update(&mut grace, 86_400, 86_400, 5), 5);
+        let mut grace = inherited(60);
+        assert_eq!(applies_at(&mut grace, 0..50, 59), None);
+        assert_eq!(applies_at(&mut grace, 50..100, 5), None);
+        grace.postpone_shortening();
+        assert_eq!(applies_at(&mut grace, 100..999, 5), Some(160));
     }
 }

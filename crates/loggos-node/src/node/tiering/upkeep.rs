@@ -175,8 +175,6 @@ impl Upkeep {
     /// Such a job, an upload or a head has failed. Returns whether a purge begins because of that.
     pub(super) fn on_failed(&mut self, error: &TierError) -> bool {
         self.custody.forget_store();
-        // An outage may have kept another copy from marking a fork.
-        self.grace.postpone_shortening();
         if error.kind == TierErrorKind::Full
             && let Some(stage) = self.maintenance.stage()
             && let Stage::Starting(TierMaintenance::Purge)
@@ -224,7 +222,8 @@ impl Upkeep {
 
     fn grace_period(&mut self, now: Instant, at: &TieringContext<'_>) -> Duration {
         let wanted = at.grace().max(at.head_interval() * GRACE_HEADS_MIN);
-        self.grace.update(now, self.head_at, wanted)
+        self.grace.on_head(self.head_at, at.head_interval());
+        self.grace.update(now, wanted)
     }
 
     /// Starts a deletion or a search if one is due. The leader has written a head recently.
