@@ -35,7 +35,7 @@ use crate::node::catch_up::gaps::Gaps;
 use crate::node::catch_up::log_reader::LogReader;
 use crate::node::limits::CompactionCounters;
 use crate::node::options::NodeOptions;
-use loggos_base::limits::MIB;
+use loggos_base::limits::{KIB, MIB};
 use loggos_base::{Batch, Instant, LogId, Slot};
 use loggos_io::Io;
 use loggos_log::{Log, NotStored};
@@ -45,6 +45,12 @@ use round::{Horizons, MovingLog, Round, ScanStep, first_unscanned};
 
 /// How many bytes per second are read and proposed, together, while space is not short.
 const BYTES_PER_S: u64 = 64 * MIB as u64;
+/// The size of a batch of copies. Appends of clients wait behind it, and the read of a single
+/// record reads all of it.
+const BATCH_BYTES: usize = 128 * KIB;
+/// The size while the compaction is behind. It gets one batch for each commit, in which time a bulk
+/// writer appends about this much.
+const URGENT_BATCH_BYTES: usize = MIB;
 /// The most logs whose size is added up in one turn.
 const LOGS_PER_TURN_MAX: usize = 1024;
 /// The least slack, in segments: the first and the last one are in use in part.
@@ -222,7 +228,10 @@ impl Compaction {
             CompactionStep::Reading(round) => self.take_read(now, round, reader),
             CompactionStep::Proposing(_) if !log.has_room_for_copies() => self.pause(now),
             CompactionStep::Proposing(mut round) => {
-                value = self.next_value(now, next_slot, &mut round, machine);
+                let hurries = self.is_urgent && !log.is_space_short();
+                let batch_bytes = if hurries { URGENT_BATCH_BYTES } else { BATCH_BYTES };
+                round.fill(&mut self.builder, batch_bytes, self.value_bytes_max);
+                value = self.seal(now, next_slot, machine);
                 value.as_ref().map_or(CompactionStep::Idle, |_| CompactionStep::Proposing(round))
             }
         };
@@ -382,14 +391,7 @@ impl Compaction {
         CompactionStep::Proposing(round)
     }
 
-    fn next_value(
-        &mut self,
-        now: Instant,
-        slot: Slot,
-        round: &mut Round,
-        machine: &StateMachine,
-    ) -> Option<Batch> {
-        round.fill(&mut self.builder, self.value_bytes_max);
+    fn seal(&mut self, now: Instant, slot: Slot, machine: &StateMachine) -> Option<Batch> {
         if self.builder.is_empty() {
             return None;
         }

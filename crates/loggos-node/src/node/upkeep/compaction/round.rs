@@ -9,7 +9,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use loggos_base::limits::KIB;
 use loggos_base::records::{
     HeaderList, LOST_HEADER, Piece, RecordParts, Timestamps, push_header, push_record_parts,
     push_timestamp,
@@ -27,9 +26,6 @@ use crate::node::catch_up::gaps::Gaps;
 const REPLACED_PER_TURN_MAX: u64 = 4096;
 /// The most slots and spans that are looked at in one turn.
 const LOOKS_PER_TURN_MAX: usize = 512;
-/// The size of a batch of copies. Appends of clients wait behind it, and the read of a single
-/// record reads all of it.
-const BATCH_BYTES: usize = 128 * KIB;
 
 /// What a scan needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -356,12 +352,17 @@ impl Round {
     }
 
     /// Moves the next commands to the empty `builder`. It stays empty when none is left.
-    pub(super) fn fill(&mut self, builder: &mut BatchBuilder, value_bytes_max: usize) {
+    pub(super) fn fill(
+        &mut self,
+        builder: &mut BatchBuilder,
+        batch_bytes: usize,
+        value_bytes_max: usize,
+    ) {
         while let Some(mut next) = self.logs.first_entry() {
             let fits = |bytes: usize, pieces: u32| {
                 let size = builder.size() + command_size_max(bytes);
                 let is_alone = builder.is_empty() && pieces <= 1;
-                builder.fits(bytes) && size <= value_bytes_max && (is_alone || size <= BATCH_BYTES)
+                builder.fits(bytes) && size <= value_bytes_max && (is_alone || size <= batch_bytes)
             };
             let Some((records, block)) = next.get_mut().take(fits) else { return };
             let append = Command::append(*next.key(), records, &block);
