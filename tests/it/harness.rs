@@ -511,7 +511,7 @@ impl Cluster {
         })
     }
 
-    /// Also waits for the disks. A node outside the quorum can apply a slot before it has written it.
+    /// Also waits for the disks. A node outside the quorum can apply a slot before writing it.
     pub(crate) fn wait_until_durable(&self) {
         self.wait_until_equal();
         for node in &self.nodes {
@@ -521,7 +521,7 @@ impl Cluster {
         }
     }
 
-    /// Makes every disk of the only group record that its slots are chosen, which takes a later slot.
+    /// With one group, makes every disk record that its slots are chosen. That takes a later slot.
     pub(crate) fn store_chosen_watermark(&self) {
         self.wait_until_equal();
         self.command("log create later").expect("a quorum runs");

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use loggos_client::{ClientError, LogId};
 
 use super::call::Call;
-use super::placement::Placement;
+use super::replica_set::ReplicaSet;
 use super::topic_lookup::{SelectedTopic, Selection};
 use crate::caller::Caller;
 use crate::error::Code;
@@ -26,8 +26,8 @@ impl DescribeLogDirs {
         let logs_of = |SelectedTopic { name, topic, indexes }| {
             let topic = topic.ok()?;
             let logs = Vec::from_iter(indexes.into_iter().filter_map(|index| {
-                let placement = Placement::of(caller, &cluster, &topic, index)?;
-                let is_own = placement.replicas.contains(&own) || placement.leader == Some(own);
+                let set = ReplicaSet::of(caller, &cluster, &topic, index)?;
+                let is_own = set.replicas.contains(&own) || set.leader == Some(own);
                 (is_own && caller.sees(&log_name(&name, index)))
                     .then_some((index, topic.log(index)?))
             }));

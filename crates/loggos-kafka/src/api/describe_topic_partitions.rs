@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::call::Call;
 use super::operations;
-use super::placement::Placement;
+use super::replica_set::ReplicaSet;
 use super::topic_lookup::{TopicKey, find, identify};
 use crate::caller::Caller;
 use crate::error::Code;
@@ -43,25 +43,25 @@ impl Call for DescribeTopicPartitions {
             let (code, name, id) = identify(key, topic);
             let Some(name) = name.filter(|name| **name >= *self.cursor.0) else { continue };
             let first = if name == self.cursor.0 { self.cursor.1.max(0) } else { 0 };
-            let place = |index| Placement::of(caller, &cluster, topic.as_ref().ok()?, index);
+            let place = |index| ReplicaSet::of(caller, &cluster, topic.as_ref().ok()?, index);
             let mut rest = (first..i32::MAX).map_while(place);
-            let placements = Vec::from_iter(rest.by_ref().take(room));
-            room -= placements.len();
-            next = rest.next().map(|placement| (name, placement.index));
-            if next.is_none() || !placements.is_empty() {
-                page.push((code, name, id, placements));
+            let sets = Vec::from_iter(rest.by_ref().take(room));
+            room -= sets.len();
+            next = rest.next().map(|set| (name, set.index));
+            if next.is_none() || !sets.is_empty() {
+                page.push((code, name, id, sets));
             }
             if next.is_some() {
                 break;
             }
         }
         out.throttle_time();
-        out.structs(page, |out, (code, name, id, placements)| {
+        out.structs(page, |out, (code, name, id, sets)| {
             out.i16(code);
             out.string(name);
             out.uuid(id);
             out.bool(false); // No topic is internal.
-            out.structs(placements, write_partition);
+            out.structs(sets, write_partition);
             let permitted = (code == Code::None).then(|| operations::on_topic(caller, name));
             out.i32(permitted.unwrap_or(operations::OMITTED));
         });
@@ -69,11 +69,11 @@ impl Call for DescribeTopicPartitions {
     }
 }
 
-fn write_partition(out: &mut Writer, placement: Placement) {
-    placement.write(out, 0);
+fn write_partition(out: &mut Writer, set: ReplicaSet) {
+    set.write(out, 0);
     out.empty_array(); // The replicas that may lead although they are not in sync.
     out.empty_array(); // The last known ones of that kind.
-    out.array(placement.offline, Writer::i32);
+    out.array(set.offline, Writer::i32);
 }
 
 fn write_cursor(out: &mut Writer, cursor: Option<(&str, i32)>) {

@@ -4,7 +4,7 @@
 use super::admin::write_result;
 use super::call::Call;
 use super::operations::require_admin;
-use super::placement::Placement;
+use super::replica_set::ReplicaSet;
 use super::topic_lookup::{SelectedTopic, Selection};
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
@@ -17,8 +17,8 @@ pub(super) struct ElectLeaders {
 }
 
 impl ElectLeaders {
-    fn outcome(&self, placement: Option<Placement>) -> Failure {
-        let Some(Placement { leader, replicas, .. }) = placement else {
+    fn outcome(&self, set: Option<ReplicaSet>) -> Failure {
+        let Some(ReplicaSet { leader, replicas, .. }) = set else {
             return Code::UnknownTopicOrPartition.because("there is no such partition");
         };
         let unavailable = if self.wants_preferred {
@@ -58,7 +58,7 @@ impl Call for ElectLeaders {
                 permitted.clone()?;
                 let topic =
                     topic.as_ref().map_err(|code| code.because("the topic was not found"))?;
-                Err(self.outcome(Placement::of(caller, &cluster, topic, index)))
+                Err(self.outcome(ReplicaSet::of(caller, &cluster, topic, index)))
             };
             let mut results =
                 Vec::from_iter(indexes.into_iter().map(|index| (index, elect(index))));

@@ -10,7 +10,7 @@ use super::admin::change_each;
 use super::call::Call;
 use super::describe_cluster::{cluster_id, write_brokers};
 use super::operations;
-use super::placement::Placement;
+use super::replica_set::ReplicaSet;
 use super::topic_changes::Changes;
 use super::topic_lookup::{Found, TopicKey, find, identify};
 use crate::caller::Caller;
@@ -80,10 +80,10 @@ impl Call for Metadata {
             out.since(10, |out| out.uuid(id));
             let is_internal = false;
             out.since(1, |out| out.bool(is_internal));
-            let place = |index| Placement::of(caller, &cluster, topic.as_ref().ok()?, index);
-            out.structs(Vec::from_iter((0..).map_while(place)), |out, placement| {
-                placement.write(out, 7);
-                out.since(5, |out| out.array(placement.offline, Writer::i32));
+            let place = |index| ReplicaSet::of(caller, &cluster, topic.as_ref().ok()?, index);
+            out.structs(Vec::from_iter((0..).map_while(place)), |out, set| {
+                set.write(out, 7);
+                out.since(5, |out| out.array(set.offline, Writer::i32));
             });
             let wanted = topic.as_ref().ok().filter(|_| self.wants_topic_operations);
             let permitted = wanted.map(|topic| operations::on_topic(caller, &topic.name));

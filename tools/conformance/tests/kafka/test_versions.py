@@ -11,7 +11,13 @@ import pytest
 from brokers import deliver, unique
 from codec import SCHEMAS, Codec, Connection, batch, find, text
 from confluent_kafka import KafkaError as Error
-from kafka.protocol.old import admin, commit, list_offsets, offset_for_leader_epoch, produce
+from kafka.protocol.old import (
+    admin,
+    commit,
+    list_offsets,
+    offset_for_leader_epoch,
+    produce,
+)
 from processes import wait_for
 
 ROUNDS = range(18)

@@ -6,7 +6,7 @@ use crate::error::Code;
 use crate::topics::Topic;
 use crate::wire::Writer;
 
-pub(super) struct Placement {
+pub(super) struct ReplicaSet {
     pub index: i32,
     pub leader: Option<i32>,
     epoch: i32,
@@ -15,20 +15,20 @@ pub(super) struct Placement {
     pub offline: Vec<i32>,
 }
 
-impl Placement {
+impl ReplicaSet {
     /// Returns `None` if the topic has no such partition.
     pub(super) fn of(
         caller: &Caller,
         cluster: &Cluster,
         topic: &Topic,
         index: i32,
-    ) -> Option<Placement> {
+    ) -> Option<ReplicaSet> {
         let (group, unknown) = (topic.log(index)?.group(), GroupView::default());
         let view = cluster.groups.get(usize::from(group.0)).unwrap_or(&unknown);
         let order = topic.assignments.get(&index).map_or(view.leader.as_slice(), Vec::as_slice);
         let mut replicas = view.replicas.clone();
         replicas.sort_by_key(|id| order.iter().position(|of| of == id).unwrap_or(usize::MAX));
-        Some(Placement {
+        Some(ReplicaSet {
             index,
             leader: view.leader,
             epoch: caller.app.brokers.claim_of(group).map_or(-1, |claim| claim.epoch),
