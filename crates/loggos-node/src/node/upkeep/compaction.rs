@@ -48,9 +48,9 @@ const BYTES_PER_S: u64 = 64 * MIB as u64;
 /// The size of a batch of copies. Appends of clients wait behind it, and the read of a single
 /// record reads all of it.
 const BATCH_BYTES: usize = 128 * KIB;
-/// The size while the compaction is behind. It gets one batch for each commit, in which time a bulk
-/// writer appends about this much.
-const URGENT_BATCH_BYTES: usize = MIB;
+/// The compaction gets one batch for each commit. While it is behind, that batch grows to what
+/// clients have appended since the previous one, which the links are known to carry, up to this.
+const URGENT_BATCH_BYTES_MAX: usize = MIB;
 /// The most logs whose size is added up in one turn.
 const LOGS_PER_TURN_MAX: usize = 1024;
 /// The least slack, in segments: the first and the last one are in use in part.
@@ -110,6 +110,8 @@ pub(crate) struct Compaction {
     /// Nothing is done before then, nor before this slot is applied.
     resume_at: Instant,
     proposed: Slot,
+    /// [`Log::appended_bytes`] after the last step, including the batch that it proposed.
+    appended_bytes: u64,
     live_bytes: u64,
     measure_at: Instant,
     /// How much more than `live_bytes` the last whole pass has written. Without it, records that
@@ -144,6 +146,7 @@ impl Compaction {
             scanned: Slot::NONE,
             resume_at: Instant::default(),
             proposed: Slot::NONE,
+            appended_bytes: 0,
             live_bytes: 0,
             measure_at: Instant::default(),
             overhead_bytes: 0,
@@ -229,12 +232,16 @@ impl Compaction {
             CompactionStep::Proposing(_) if !log.has_room_for_copies() => self.pause(now),
             CompactionStep::Proposing(mut round) => {
                 let hurries = self.is_urgent && !log.is_space_short();
-                let batch_bytes = if hurries { URGENT_BATCH_BYTES } else { BATCH_BYTES };
+                let bytes_max = if hurries { URGENT_BATCH_BYTES_MAX } else { BATCH_BYTES };
+                let of_clients = log.appended_bytes().saturating_sub(self.appended_bytes);
+                let batch_bytes = (of_clients as usize).clamp(BATCH_BYTES, bytes_max);
                 round.fill(&mut self.builder, batch_bytes, self.value_bytes_max);
                 value = self.seal(now, next_slot, machine);
                 value.as_ref().map_or(CompactionStep::Idle, |_| CompactionStep::Proposing(round))
             }
         };
+        self.appended_bytes =
+            log.appended_bytes() + value.as_ref().map_or(0, Batch::entry_size) as u64;
         value
     }
 
