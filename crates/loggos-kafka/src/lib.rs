@@ -19,6 +19,7 @@ mod brokers;
 mod budget;
 mod caller;
 mod connection;
+mod epoch_clock;
 mod error;
 pub mod groups;
 pub mod leadership;

@@ -386,9 +386,10 @@ impl StartedProduce {
 
 /// The broker that is named for a partition and its epoch, if it has taken over.
 fn current_leader(app: &App, topic: &str, index: i32) -> Option<(Broker, i32)> {
-    let group = app.topics.cached(topic)?.logs.get(usize::try_from(index).ok()?)?.group();
+    let topic = app.topics.cached(topic)?;
+    let group = topic.log(index)?.group();
     let (named, claim) = (app.brokers.leader_of(group)?, app.brokers.claim_of(group)?);
-    (named.id == claim.broker).then_some((named, claim.epoch))
+    (named.id == claim.broker).then_some((named, topic.leader_epoch(claim.epoch)))
 }
 
 async fn outcome(

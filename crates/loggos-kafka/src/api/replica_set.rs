@@ -28,10 +28,12 @@ impl ReplicaSet {
         let order = topic.assignments.get(&index).map_or(view.leader.as_slice(), Vec::as_slice);
         let mut replicas = view.replicas.clone();
         replicas.sort_by_key(|id| order.iter().position(|of| of == id).unwrap_or(usize::MAX));
+        // Some clients keep the first leader that they are told for an epoch, even if it is none.
+        let claim = caller.app.brokers.claim_of(group).filter(|of| Some(of.broker) == view.leader);
         Some(ReplicaSet {
             index,
             leader: view.leader,
-            epoch: caller.app.brokers.claim_of(group).map_or(-1, |claim| claim.epoch),
+            epoch: claim.map_or(-1, |claim| topic.leader_epoch(claim.epoch)),
             offline: replicas.iter().copied().filter(|id| view.down.contains(id)).collect(),
             replicas,
         })

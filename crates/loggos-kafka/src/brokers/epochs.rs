@@ -1,6 +1,6 @@
 //! Takes over the groups for which this broker is named, and tracks the epochs of the others.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use loggos_client::{Client, ClientError};
 use tokio::time::Instant;
@@ -8,21 +8,12 @@ use tokio::time::Instant;
 use super::cluster::choose;
 use super::registry::Registry;
 use super::{Brokers, GroupView};
+use crate::epoch_clock::epoch_min;
 use crate::leadership::Leadership;
 
 /// How often an epoch is read although its broker is still the named one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_millis(50);
-/// The start of 2026, in seconds since 1970.
-const EPOCHS_BEGIN_S: u64 = 1_767_225_600;
-
-/// Clients ignore a leader whose epoch is lower than one that they have seen. Epochs therefore keep
-/// up with the clock, so that they also rise across a restore or a recovery. A clock that is
-/// decades ahead is ignored, because it would use them up.
-fn epoch_min() -> i32 {
-    let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    now_s.checked_sub(EPOCHS_BEGIN_S).filter(|seconds| *seconds < 1 << 30).unwrap_or(0) as i32
-}
 
 /// Looks after the group of `client`, until the runtime ends.
 pub(super) async fn maintain(

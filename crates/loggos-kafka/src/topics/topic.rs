@@ -7,6 +7,7 @@ use loggos_client::{Client, LogId, Retention};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::log_name;
+use crate::epoch_clock::epoch_min;
 use crate::settings::{self, Settings};
 use crate::table::random;
 
@@ -36,6 +37,10 @@ pub(crate) struct Topic {
     pub phase: Phase,
     /// The cluster in which `logs` are valid. A restore gives logs new ids.
     pub(super) cluster: Option<u128>,
+    /// Added to its groups' epochs. It rises with the time of creation, because librdkafka before
+    /// 2.8 ignores the leader of a re-created topic unless its epoch is higher.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) base_epoch: Option<i32>,
 }
 
 fn write_logs<S: Serializer>(logs: &[LogId], out: S) -> Result<S::Ok, S::Error> {
@@ -58,11 +63,17 @@ impl Topic {
             assignments: BTreeMap::new(),
             phase: Phase::Changing,
             cluster: None,
+            base_epoch: Some(epoch_min()),
         }
     }
 
     pub(crate) fn log(&self, index: i32) -> Option<LogId> {
         self.logs.get(usize::try_from(index).ok()?).copied()
+    }
+
+    /// The epoch that clients see for a partition whose group has this one.
+    pub(crate) fn leader_epoch(&self, of_group: i32) -> i32 {
+        of_group.saturating_add(self.base_epoch.unwrap_or(0))
     }
 
     pub(crate) fn log_names(&self) -> impl Iterator<Item = String> {

@@ -39,6 +39,21 @@ fn leader(broker: &str) -> (usize, i32) {
 }
 
 #[test]
+fn a_topic_that_is_created_again_later_has_a_higher_epoch() {
+    let (_cluster, brokers) = start(1, &[]);
+    let mut kafka = Kafka::connect(&brokers[0]);
+    let [first, second] = [0, 1100].map(|pause_ms| {
+        std::thread::sleep(std::time::Duration::from_millis(pause_ms));
+        kafka.create_topic("t", 1);
+        let epoch =
+            wait_for("it has an epoch", || Some(leader(&brokers[0]).1).filter(|of| *of >= 0));
+        assert_eq!(kafka.delete_topics(&["t"]), [0]);
+        epoch
+    });
+    assert!(second > first, "{first}, and then {second}");
+}
+
+#[test]
 fn paused_leader_appends_nothing_behind_its_successor() {
     let (cluster, mut brokers) = start(3, &[]);
     Kafka::connect(&brokers[0]).create_topic("t", 1);
