@@ -30,6 +30,8 @@ use crate::wire::{Decoded, Reader, Writer};
 
 /// The most bytes that the batches of one request may inflate to, which bounds its CPU time.
 const INFLATED_BYTES_MAX: usize = 128 << 20;
+/// A large request may instead inflate to this many times its size.
+const INFLATION_MAX: usize = 32;
 /// Kafka ignores the timeout unless it waits for replicas, so some clients send a tiny one.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// How long a request waits for its broker to start, or to begin an epoch.
@@ -111,6 +113,7 @@ impl Produce {
             throttle: Throttle::default(),
             is_stale: false,
             inflated_bytes: 0,
+            inflated_bytes_max: INFLATED_BYTES_MAX.max(self.bytes() * INFLATION_MAX),
             has_producers: None,
         };
         let mut topics = Vec::with_capacity(self.topics.len());
@@ -162,6 +165,7 @@ struct Appender<'a> {
     throttle: Throttle,
     is_stale: bool,
     inflated_bytes: usize,
+    inflated_bytes_max: usize,
     /// Whether the feature level permits producers, once a batch has needed it.
     has_producers: Option<Result<(), Failure>>,
 }
@@ -224,8 +228,9 @@ impl Appender<'_> {
                 format!("a batch of {size} bytes is over max.message.bytes, which is {limit}");
             return Err(Code::MessageTooLarge.because(why));
         }
-        if self.inflated_bytes >= INFLATED_BYTES_MAX {
-            let why = format!("the request inflates to more than {INFLATED_BYTES_MAX} bytes");
+        if self.inflated_bytes >= self.inflated_bytes_max {
+            let why =
+                format!("the request inflates to more than {} bytes", self.inflated_bytes_max);
             return Err(Code::MessageTooLarge.because(why));
         }
         let (batch, producer) = (Batch::parse(bytes)?, Batch::producer_of(bytes));
