@@ -87,9 +87,11 @@ class Cluster(Brokers):
 
     # These leave the processor to the clients, and avoid needless elections on a busy host.
     TUNING = ("--busy-poll=0", "--heartbeat-interval=250", "--election-timeout=2500")
+    PREALLOCATION = ("--preallocate-bytes=0",)
 
-    def __init__(self, *serve_flags, secure=False, groups=1):
+    def __init__(self, *serve_flags, secure=False, groups=1, program=PROGRAM):
         super().__init__()
+        self.program = program
         self.native, self.kafka, self.http = ({node: address() for node in NODES} for _ in range(3))
         self.serve_flags, self.secure, self.groups, self.processes = serve_flags, secure, groups, {}
         self.bootstrap = ",".join(self.kafka.values())
@@ -101,7 +103,7 @@ class Cluster(Brokers):
             self.make_credentials()
         members = ",".join(f"{node}={at}" for node, at in self.native.items())
         for node in NODES:
-            run(PROGRAM, "format", f"--data={self.folder}/node-{node}", "--cluster=test", f"--node={node}",
+            run(self.program, "format", f"--data={self.folder}/node-{node}", "--cluster=test", f"--node={node}",
                 f"--members={members}", f"--groups={self.groups}")
             self.start(node)
         self.run("init")
@@ -110,9 +112,9 @@ class Cluster(Brokers):
 
     def make_credentials(self):
         for kind in ["ca --cluster test", "client app", *(f"node {node} --host 127.0.0.1" for node in NODES)]:
-            run(PROGRAM, "cert", *kind.split(), "--dir", self.folder)
+            run(self.program, "cert", *kind.split(), "--dir", self.folder)
         self.token.touch(0o600)
-        self.token.write_text(run(PROGRAM, "token", "generate").stdout.strip())
+        self.token.write_text(run(self.program, "token", "generate").stdout.strip())
         self.config |= {"security.protocol": "sasl_ssl", "ssl.ca.location": str(self.ca), "sasl.mechanism": "PLAIN",
                         "sasl.username": "test", "sasl.password": self.token.read_text()}
 
@@ -121,7 +123,7 @@ class Cluster(Brokers):
         tls = [f"--tls-ca={self.ca}", f"--tls-cert={stem}.pem", f"--tls-key={stem}.key",
                f"--root-token-file={self.token}"]
         self.processes[node] = self.spawn(
-            node, PROGRAM, "serve", f"--data={stem}", "--preallocate-bytes=0", f"--kafka={self.kafka[node]}",
+            node, self.program, "serve", f"--data={stem}", *self.PREALLOCATION, f"--kafka={self.kafka[node]}",
             f"--http={self.http[node]}", *self.TUNING, *self.serve_flags, *tls * self.secure)
 
     def assert_running(self):
@@ -142,7 +144,7 @@ class Cluster(Brokers):
 
     def run(self, *args, **how):
         tls = [f"--tls-ca={self.ca}", f"--token-file={self.token}"]
-        return run(PROGRAM, *args, "--target", ",".join(self.native.values()), "--timeout=60",
+        return run(self.program, *args, "--target", ",".join(self.native.values()), "--timeout=60",
                    *tls * self.secure, **how).stdout
 
     def leader(self):
