@@ -94,5 +94,6 @@ class Connection:
         request = shape(SCHEMAS[api]["fields"], version, values)
         self.write_frame(base64.b64decode(self.codec.convert(**self.header, request=request)))
 
-    def receive(self):
-        return self.codec.convert(**self.header, response=text(self.read_frame()))
+    def receive(self, batches=False):
+        """Fetched records are a list of values, or with `batches` a full description."""
+        return self.codec.convert(**self.header, response=text(self.read_frame()), batches=batches)
