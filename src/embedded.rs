@@ -84,6 +84,7 @@ impl EmbeddedOptions {
         let identity = DataDir::open(&mut storage).map_err(RunError::setup)?;
         let io = backend::choose(None, |why| tracing::warn!("{why}"));
         Ok(NodePlan {
+            pipes: Default::default(),
             data: self.data.clone(),
             group_connections_max: FileBudget::claim(&identity, 0)?.connections_per_group(0),
             identity,

@@ -36,6 +36,8 @@ pub(super) const FORMAT_WITH_KEYS: u32 = 2;
 pub(super) const FORMAT_WITH_LARGE_VALUES: u32 = 3;
 /// A point with objects that were copied from a tier.
 pub(super) const FORMAT_WITH_TIERED: u32 = 4;
+/// A point that may have Kafka batches or huge records.
+pub(super) const FORMAT_WITH_BATCHES: u32 = 5;
 
 /// What one backup has found and written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -160,7 +162,7 @@ pub(crate) fn load_points(store: &Store, last: Option<usize>) -> Result<Vec<Poin
             }
             break;
         };
-        if point.format > FORMAT_WITH_TIERED {
+        if point.format > FORMAT_WITH_BATCHES {
             return Err(BackupError::NewerVersion(name));
         }
         if point.number != number

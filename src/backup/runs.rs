@@ -1,11 +1,13 @@
 //! Merges the runs of records that a restore reads from several objects.
 
+use bytes::Bytes;
 use loggos_base::limits::{APPEND_RECORDS_MAX, KIB, RESTORE_AHEAD_MS_MAX};
 use loggos_base::records::{CompressedBlock, Records};
 use loggos_base::{GroupId, LogId};
 use loggos_client::copy::Heads;
 pub(super) use loggos_client::copy::Run;
 use loggos_io::tier::RecordBlock;
+use loggos_protocol::kafka::StoredBatch;
 
 use super::error::BackupError;
 
@@ -23,9 +25,9 @@ pub(super) fn runs_of(group: GroupId, block: &RecordBlock) -> impl Iterator<Item
     })
 }
 
-/// Leaves an uncompressed run as it is. Returns `None` if the run is invalid.
+/// Leaves an uncompressed run or a Kafka batch as it is. Returns `None` if the run is invalid.
 pub(super) fn decompress(run: &mut Run) -> Option<()> {
-    if CompressedBlock::begins(&run.block) {
+    if CompressedBlock::begins(&run.block) && !run.is_indivisible() {
         let mut plain = Vec::new();
         CompressedBlock::parse(&run.block).ok()?.decompress(&mut plain).ok()?;
         run.block = plain.into();
@@ -33,14 +35,12 @@ pub(super) fn decompress(run: &mut Run) -> Option<()> {
     Some(())
 }
 
-/// Drops the records from `end` on from an uncompressed run that begins before it.
-pub(super) fn truncate(run: &mut Run, end: u64) {
-    if end < run.end() {
-        run.records = (end - run.first) as u32;
-        let kept = Records::new(&run.block).map_while(Result::ok).take(run.records as usize);
-        let bytes = kept.map(|record| record.framed().len()).sum();
-        run.block.truncate(bytes);
-    }
+/// The records of an uncompressed run or a Kafka batch, as a reader sees them.
+pub(super) fn expanded(run: &Run) -> Bytes {
+    let Some(batch) = StoredBatch::parse(&run.block) else { return run.block.clone() };
+    let mut plain = Vec::new();
+    batch.expand(&mut plain);
+    plain.into()
 }
 
 /// Shortens an uncompressed run to what a restore can append at once, and returns the rest.

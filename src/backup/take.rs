@@ -9,15 +9,15 @@ use loggos_client::blocking::Client;
 use loggos_client::copy::{Copied, CopyError, LogCopier};
 use loggos_client::{ClientError, ErrorCode, ReadLevel};
 use loggos_protocol::internal_logs::{KAFKA_TOPICS, S2_CATALOG};
-use loggos_protocol::tier;
+use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX, tier};
 
 use super::error::BackupError;
 use super::history::check_history;
 use super::keys::{list_spaces, save_space};
 use super::object::{OBJECT_BYTES, Object};
 use super::point::{
-    FORMAT_OF_LOGS, FORMAT_WITH_KEYS, FORMAT_WITH_LARGE_VALUES, FORMAT_WITH_TIERED, LeftOut, Point,
-    load_points,
+    FORMAT_OF_LOGS, FORMAT_WITH_BATCHES, FORMAT_WITH_KEYS, FORMAT_WITH_LARGE_VALUES,
+    FORMAT_WITH_TIERED, LeftOut, Point, load_points,
 };
 use super::runs::Run;
 use super::store::Store;
@@ -95,7 +95,13 @@ pub(crate) fn take_point(
         let place = (store, &*format!("keys-{number:06}-{index:05}"));
         point.key_spaces.extend(save_space(client, name, before, place, attempts, &mut on_copied)?);
     }
-    if !point.tiered.is_empty() {
+    // Objects that the store has copied may hold batches too.
+    let has_batches = point.format == FORMAT_WITH_BATCHES
+        || (!point.tiered.is_empty() && status.feature_level >= HUGE_FEATURE_LEVEL);
+    if has_batches || point.logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX)
+    {
+        point.format = FORMAT_WITH_BATCHES;
+    } else if !point.tiered.is_empty() {
         point.format = FORMAT_WITH_TIERED;
     } else if point.key_spaces.iter().any(|space| space.has_large_values) {
         point.format = FORMAT_WITH_LARGE_VALUES;
@@ -145,6 +151,9 @@ impl<'a> ObjectWriter<'a> {
         if group != self.group {
             self.flush()?;
             self.group = group;
+        }
+        if run.is_indivisible() {
+            self.point.format = FORMAT_WITH_BATCHES;
         }
         run.write(&mut self.bytes);
         self.records += u64::from(run.records);

@@ -29,9 +29,9 @@ pub(super) use super::kafka_port::KafkaPortArgs;
 pub(super) use backup::{BackupArgs, RestoreArgs};
 pub(super) use bench::{AgentArgs, BenchArgs, BenchRole, JanitorArgs, ListenArgs, ReportArgs};
 pub(super) use client::{
-    AbandonArgs, AppendArgs, CredentialArgs, FILE_BYTES_MAX, FenceArgs, InitArgs, LogArgs,
-    LogCommand, LogNameArgs, ReadArgs, RetentionArgs, StatusArgs, StatusCheck, TARGET_DEFAULT,
-    TailArgs, TargetArgs, TransferLeaderArgs, TrimArgs,
+    AbandonArgs, AppendArgs, CredentialArgs, FenceArgs, InitArgs, LogArgs, LogCommand, LogNameArgs,
+    ReadArgs, RetentionArgs, StatusArgs, StatusCheck, TARGET_DEFAULT, TailArgs, TargetArgs,
+    TransferLeaderArgs, TrimArgs,
 };
 pub(super) use dev::DevArgs;
 pub(super) use invocation::Invocation;

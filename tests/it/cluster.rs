@@ -8,6 +8,7 @@ mod compaction;
 mod compression;
 mod conditions;
 mod groups;
+mod huge_records;
 mod identity;
 mod leadership;
 mod life;

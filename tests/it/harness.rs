@@ -8,6 +8,7 @@ pub(crate) mod history;
 pub(crate) mod http;
 pub(crate) mod loop_disk;
 pub(crate) mod netns;
+pub(crate) mod old_client;
 mod old_directory;
 pub(crate) mod proxy;
 pub(crate) mod seccomp;
@@ -66,6 +67,9 @@ pub(crate) const IO_VARIABLE: &str = "LOGGOS_TEST_IO";
 
 /// Small segments, unless a test asks for others.
 const SMALL_SEGMENTS: [&str; 2] = ["--segment-bytes", "16777216"];
+
+/// The default size, which huge records need.
+pub(crate) const LARGE_SEGMENTS: [&str; 2] = ["--segment-bytes", "64MiB"];
 
 /// Looks until `look` finds something.
 ///

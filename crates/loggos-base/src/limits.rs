@@ -31,6 +31,9 @@ pub const ENTRY_HEADER_SIZE: usize = SECTOR_SIZE;
 /// header and its table of checksums it still fits the largest pooled buffer.
 pub const VALUE_BYTES_MAX: usize = loggos_protocol::PAYLOAD_SIZE_MAX;
 
+/// The largest value of a slot that holds one huge append, in bytes.
+pub const HUGE_VALUE_BYTES_MAX: usize = loggos_protocol::HUGE_PAYLOAD_SIZE_MAX;
+
 /// The most logs that the commands of one slot name, the log `default` not counted.
 pub const LOGS_PER_BATCH_MAX: usize = 4096;
 

@@ -19,17 +19,19 @@ use std::rc::{Rc, Weak};
 use loggos_protocol::PayloadBuffer;
 
 use super::checksum::Checksum;
-use super::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, MIB, VALUE_BYTES_MAX};
+use super::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, HUGE_VALUE_BYTES_MAX, MIB, VALUE_BYTES_MAX};
 use super::sectors::{self, entry_size};
 
-/// Sizes of pooled buffers: powers of two from one block to [`BUFFER_BYTES_MAX`].
-const CLASS_COUNT: usize = 10;
+/// Sizes of pooled buffers: this many for each power of two, up to what a huge value needs.
+const STEPS: usize = 4;
+const CLASS_COUNT: usize = 13 * STEPS + 1;
+const HUGE_BUFFER_BYTES_MAX: usize = size_of_class(CLASS_COUNT - 1);
 
-/// The largest pooled buffer in bytes.
-pub const BUFFER_BYTES_MAX: usize = BLOCK_SIZE << (CLASS_COUNT - 1);
+/// The largest buffer in bytes, except for those of huge values.
+pub const BUFFER_BYTES_MAX: usize = 2 * MIB;
 
 const _: () = {
-    assert!(BUFFER_BYTES_MAX == 2 * MIB);
+    assert!(entry_size(HUGE_VALUE_BYTES_MAX) <= HUGE_BUFFER_BYTES_MAX);
     assert!(entry_size(VALUE_BYTES_MAX) <= BUFFER_BYTES_MAX);
 };
 
@@ -52,11 +54,11 @@ impl PoolInner {
     /// the buffers of an earlier load could fill the pool, and the current load would reuse none.
     fn trim(&self) {
         while self.idle_bytes.get() > self.idle_bytes_max {
-            let fullest =
-                (0..CLASS_COUNT).max_by_key(|class| self.free[*class].borrow().len() << class);
+            let fullest = (0..CLASS_COUNT)
+                .max_by_key(|class| self.free[*class].borrow().len() * size_of_class(*class));
             let class = fullest.expect("there are classes");
             let pointer = self.free[class].borrow_mut().pop().expect("some bytes are idle");
-            self.idle_bytes.update(|bytes| bytes - (BLOCK_SIZE << class));
+            self.idle_bytes.update(|bytes| bytes - size_of_class(class));
             // SAFETY: it was allocated with this class's layout, and `free` was its only owner.
             unsafe { dealloc(pointer.as_ptr(), layout(class)) }
         }
@@ -82,12 +84,16 @@ pub struct BlockPool {
 }
 
 fn layout(class: usize) -> Layout {
-    Layout::from_size_align(BLOCK_SIZE << class, BLOCK_SIZE).expect("classes have valid layouts")
+    Layout::from_size_align(size_of_class(class), BLOCK_SIZE).expect("classes have valid layouts")
 }
 
 fn class_of(length: usize) -> usize {
     let blocks = length.div_ceil(BLOCK_SIZE).max(1).next_power_of_two();
-    blocks.trailing_zeros() as usize
+    blocks.trailing_zeros() as usize * STEPS
+}
+
+const fn size_of_class(class: usize) -> usize {
+    (BLOCK_SIZE / STEPS * (STEPS + class % STEPS)) << (class / STEPS)
 }
 
 impl BlockPool {
@@ -95,7 +101,7 @@ impl BlockPool {
     /// back beyond that is given to the allocator.
     pub fn new(idle_bytes_max: usize) -> BlockPool {
         let inner = PoolInner {
-            free: Default::default(),
+            free: std::array::from_fn(|_| RefCell::default()),
             idle_bytes: Cell::new(0),
             idle_bytes_max,
             live_bytes: Cell::new(0),
@@ -106,11 +112,25 @@ impl BlockPool {
     /// A buffer of at least `length` bytes. Its content is unspecified (but initialised).
     ///
     /// # Panics
-    /// When `length` is over [`BUFFER_BYTES_MAX`], which callers check against their own limits.
+    /// When `length` is over 32 MiB, which callers check against their own limits.
     pub fn take(&self, length: usize) -> BlockBuf {
-        assert!(length <= BUFFER_BYTES_MAX, "{length} bytes are over the largest buffer");
+        self.take_class(class_of(length))
+    }
+
+    /// Like [`BlockPool::take`], but wastes at most a fifth of a large buffer. It suits buffers
+    /// that may be cached.
+    pub fn take_fitting(&self, length: usize) -> BlockBuf {
         let class = class_of(length);
-        let capacity = BLOCK_SIZE << class;
+        let fits = |class: &usize| {
+            size_of_class(*class) >= length && size_of_class(*class).is_multiple_of(BLOCK_SIZE)
+        };
+        self.take_class((class.saturating_sub(STEPS)..class).find(fits).unwrap_or(class))
+    }
+
+    #[inline(always)]
+    fn take_class(&self, class: usize) -> BlockBuf {
+        assert!(class < CLASS_COUNT, "the length is over the largest buffer");
+        let capacity = size_of_class(class);
         let reused = self.inner.free[class].borrow_mut().pop();
         let pointer = match reused {
             Some(pointer) => {
@@ -125,7 +145,12 @@ impl BlockPool {
             }
         };
         self.inner.live_bytes.set(self.inner.live_bytes.get() + capacity);
-        BlockBuf { pointer, class, pool: Rc::downgrade(&self.inner) }
+        BlockBuf {
+            pointer,
+            class: class as u32,
+            capacity: capacity as u32,
+            pool: Rc::downgrade(&self.inner),
+        }
     }
 
     /// Bytes handed out and not yet returned.
@@ -151,14 +176,15 @@ impl fmt::Debug for BlockPool {
 /// Block-aligned memory with one owner. Its address is stable until it is dropped.
 pub struct BlockBuf {
     pointer: NonNull<u8>,
-    class: usize,
+    class: u32,
+    capacity: u32,
     pool: Weak<PoolInner>,
 }
 
 impl BlockBuf {
     /// How many bytes the buffer holds.
     pub fn capacity(&self) -> usize {
-        BLOCK_SIZE << self.class
+        self.capacity as usize
     }
 
     /// The address of the first byte, for an operation in flight. Whoever passes it to the
@@ -193,13 +219,13 @@ impl Drop for BlockBuf {
             pool.live_bytes.set(pool.live_bytes.get() - capacity);
             if capacity <= pool.idle_bytes_max {
                 pool.idle_bytes.set(pool.idle_bytes.get() + capacity);
-                pool.free[self.class].borrow_mut().push(self.pointer);
+                pool.free[self.class as usize].borrow_mut().push(self.pointer);
                 return pool.trim();
             }
         }
         // SAFETY: allocated with this class's layout in `take`; `self` is the only owner and
         // is being dropped, and the pointer was not put back into the pool above.
-        unsafe { dealloc(self.pointer.as_ptr(), layout(self.class)) }
+        unsafe { dealloc(self.pointer.as_ptr(), layout(self.class as usize)) }
     }
 }
 
@@ -241,7 +267,10 @@ impl Batch {
     /// # Panics
     /// When the entry does not fit the buffer or the value is empty (that is [`Batch::noop`]).
     pub fn seal(mut buffer: BlockBuf, value_size: usize) -> Batch {
-        assert!(value_size > 0 && value_size <= VALUE_BYTES_MAX, "a value of {value_size} bytes");
+        assert!(
+            value_size > 0 && value_size <= HUGE_VALUE_BYTES_MAX,
+            "a value of {value_size} bytes"
+        );
         let size = entry_size(value_size);
         assert!(size <= buffer.capacity(), "the entry fits its buffer");
         let checksum = sectors::seal(&mut buffer[..size], value_size);
@@ -254,7 +283,10 @@ impl Batch {
     /// # Panics
     /// As [`Batch::seal`].
     pub fn of_entry(buffer: BlockBuf, value_size: usize, checksum: Checksum) -> Batch {
-        assert!(value_size > 0 && value_size <= VALUE_BYTES_MAX, "a value of {value_size} bytes");
+        assert!(
+            value_size > 0 && value_size <= HUGE_VALUE_BYTES_MAX,
+            "a value of {value_size} bytes"
+        );
         assert!(entry_size(value_size) <= buffer.capacity(), "the entry fits its buffer");
         let value_size = value_size as u32;
         let inner = BatchInner { buffer, value_size, checksum, has_header: Cell::new(false) };

@@ -9,6 +9,9 @@
 //!   more              | header: fields, checksums of the table's sectors | value | table | zeros
 //! ```
 //!
+//! Above 5.9 MiB, the header cannot hold the table's checksums either. They form a *top table*,
+//! which follows the table, and whose checksums are in the header.
+//!
 //! The table follows the value, so that the value never moves: it is received, sealed, sent and
 //! written in one place. The header's own checksum covers these checksums, and the next entry's
 //! header contains that one, so the chain covers every byte.
@@ -16,10 +19,13 @@
 //! [`super::memory::Batch`] computes them when a value is sealed, and `loggos-log` uses them to
 //! check entries after a crash ([`verify`]).
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::checksum::{Checksum, then_sector};
-use super::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, SECTOR_SIZE, VALUE_BYTES_MAX, block_align};
+use super::limits::{
+    BLOCK_SIZE, ENTRY_HEADER_SIZE, HUGE_VALUE_BYTES_MAX, SECTOR_SIZE, VALUE_BYTES_MAX, block_align,
+};
 
 /// The offset of the checksums in an entry's header.
 pub const CHECKSUMS_AT: usize = 128;
@@ -31,8 +37,8 @@ const IN_HEADER_MAX: usize = (CHECKSUMS_END - CHECKSUMS_AT) / 4;
 const PER_SECTOR: usize = SECTOR_SIZE / 4;
 
 const _: () = {
-    let sectors = VALUE_BYTES_MAX.div_ceil(SECTOR_SIZE);
-    assert!(sectors.div_ceil(PER_SECTOR) <= IN_HEADER_MAX);
+    assert!(top_sectors(VALUE_BYTES_MAX) == 0);
+    assert!(top_sectors(HUGE_VALUE_BYTES_MAX) <= IN_HEADER_MAX);
     // A small entry stays one block.
     assert!(entry_size(BLOCK_SIZE - ENTRY_HEADER_SIZE) == BLOCK_SIZE);
 };
@@ -44,10 +50,39 @@ const fn value_sectors(value_size: usize) -> usize {
 
 /// How many sectors a value's table has; 0 when the header contains the checksums.
 const fn table_sectors(value_size: usize) -> usize {
-    match value_sectors(value_size) {
-        0..=IN_HEADER_MAX => 0,
-        sectors => sectors.div_ceil(PER_SECTOR),
-    }
+    sectors_for_checksums(value_sectors(value_size))
+}
+
+const fn top_sectors(value_size: usize) -> usize {
+    sectors_for_checksums(table_sectors(value_size))
+}
+
+const fn sectors_for_checksums(count: usize) -> usize {
+    if count <= IN_HEADER_MAX { 0 } else { count.div_ceil(PER_SECTOR) }
+}
+
+/// Consecutive sectors of an entry, and where their checksums are.
+struct Level {
+    name: &'static str,
+    at: usize,
+    sectors: usize,
+    checksums_at: usize,
+}
+
+/// The value, the table and the top table. Either table may have no sectors.
+#[inline(always)]
+fn levels(value_size: usize) -> [Level; 3] {
+    let level = |name, at, sectors| {
+        let checksums_at =
+            if sectors <= IN_HEADER_MAX { CHECKSUMS_AT } else { at + sectors * SECTOR_SIZE };
+        Level { name, at, sectors, checksums_at }
+    };
+    let (table_at, table) = (table_at(value_size), table_sectors(value_size));
+    [
+        level("the value", ENTRY_HEADER_SIZE, value_sectors(value_size)),
+        level("the table", table_at, table),
+        level("the top table", table_at + table * SECTOR_SIZE, top_sectors(value_size)),
+    ]
 }
 
 /// The offset of the table in an entry.
@@ -63,7 +98,10 @@ pub fn value_checksums(value_size: usize) -> Option<Range<usize>> {
 
 /// The offset of the zeros behind an entry's last sector.
 const fn padding_at(value_size: usize) -> usize {
-    table_at(value_size) + table_sectors(value_size) * SECTOR_SIZE
+    match table_sectors(value_size) {
+        0 => table_at(value_size),
+        table => table_at(value_size) + (table + top_sectors(value_size)) * SECTOR_SIZE,
+    }
 }
 
 /// The size of the entry on disk for a value of this size: header, value, table and padding, in
@@ -101,11 +139,7 @@ fn get(entry: &[u8], at: usize, index: usize) -> Checksum {
 pub fn seal(entry: &mut [u8], value_size: usize) -> Checksum {
     entry[..ENTRY_HEADER_SIZE].fill(0);
     entry[ENTRY_HEADER_SIZE + value_size..entry_size(value_size)].fill(0);
-    let table = table_sectors(value_size);
-    let (at, sectors) = match table {
-        0 => (CHECKSUMS_AT, value_sectors(value_size)),
-        _ => (table_at(value_size), value_sectors(value_size)),
-    };
+    let [Level { sectors, checksums_at: at, .. }, ..] = levels(value_size);
     let mut whole = Checksum::of(&[]);
     for index in 0..sectors {
         let start = ENTRY_HEADER_SIZE + index * SECTOR_SIZE;
@@ -118,12 +152,19 @@ pub fn seal(entry: &mut [u8], value_size: usize) -> Checksum {
         };
         put(entry, at, index, checksum);
     }
-    for index in 0..table {
-        let start = table_at(value_size) + index * SECTOR_SIZE;
-        let checksum = Checksum::of(&entry[start..start + SECTOR_SIZE]);
-        put(entry, CHECKSUMS_AT, index, checksum);
+    if sectors > IN_HEADER_MAX {
+        seal_tables(entry, value_size);
     }
     whole
+}
+
+fn seal_tables(entry: &mut [u8], value_size: usize) {
+    for table in &levels(value_size)[1..] {
+        for index in 0..table.sectors {
+            let checksum = Checksum::of(&entry[table.at + index * SECTOR_SIZE..][..SECTOR_SIZE]);
+            put(entry, table.checksums_at, index, checksum);
+        }
+    }
 }
 
 /// The state of an entry behind an intact header.
@@ -174,23 +215,17 @@ pub fn verify_over(entry: &[u8], value_size: usize, is_old: IsOld<'_>) -> EntryI
         }
         Ok(false)
     };
-    let table = table_sectors(value_size);
-    let mut known = vec![true; table];
-    for (index, known) in known.iter_mut().enumerate() {
-        let wanted = get(entry, CHECKSUMS_AT, index);
-        let start = table_at(value_size) + index * SECTOR_SIZE;
-        match verify_sector(start, Some(wanted), "the table") {
-            Ok(is_new) => *known = is_new,
-            Err(why) => return EntryIntegrity::Damaged(why),
-        }
-    }
-    let at = if table == 0 { CHECKSUMS_AT } else { table_at(value_size) };
-    for index in 0..value_sectors(value_size) {
-        let is_known = known.get(index / PER_SECTOR).copied().unwrap_or(true);
-        let wanted = is_known.then(|| get(entry, at, index));
-        let start = ENTRY_HEADER_SIZE + index * SECTOR_SIZE;
-        if let Err(why) = verify_sector(start, wanted, "the value") {
-            return EntryIntegrity::Damaged(why);
+    // The offsets of the sectors that were not written, or whose checksums were not.
+    let mut unknown = BTreeSet::new();
+    for Level { name, at, sectors, checksums_at } in levels(value_size).into_iter().rev() {
+        for index in 0..sectors {
+            let is_known = !unknown.contains(&(checksums_at + index / PER_SECTOR * SECTOR_SIZE));
+            let start = at + index * SECTOR_SIZE;
+            match verify_sector(start, is_known.then(|| get(entry, checksums_at, index)), name) {
+                Ok(true) => {}
+                Ok(false) => _ = unknown.insert(start),
+                Err(why) => return EntryIntegrity::Damaged(why),
+            }
         }
     }
     for start in (padding_at(value_size)..entry.len()).step_by(SECTOR_SIZE) {
@@ -306,6 +341,29 @@ mod tests {
                 bytes[at] = 1;
                 assert!(!is_zero(&bytes));
                 bytes[at] = 0;
+            }
+        }
+    }
+
+    #[test]
+    fn each_level_of_a_huge_entry_tells_torn_from_damaged() {
+        let two_levels = IN_HEADER_MAX * PER_SECTOR * SECTOR_SIZE;
+        for size in [two_levels, two_levels + 1, HUGE_VALUE_BYTES_MAX] {
+            let mut entry = vec![7; entry_size(size)];
+            assert_eq!(seal(&mut entry, size), Checksum::of(&vec![7; size]));
+            assert_eq!(verify(&entry, size), EntryIntegrity::Intact);
+            for level in levels(size).iter().filter(|level| level.sectors > 0) {
+                let (mut changed, last) =
+                    (entry.clone(), level.at + (level.sectors - 1) * SECTOR_SIZE);
+                changed[last] ^= 1;
+                let found = verify(&changed, size);
+                assert!(matches!(found, EntryIntegrity::Damaged(why) if why.contains(level.name)));
+                changed[last..][..SECTOR_SIZE].fill(0);
+                assert!(
+                    matches!(verify(&changed, size), EntryIntegrity::Torn(_)),
+                    "{}",
+                    level.name
+                );
             }
         }
     }

@@ -62,6 +62,14 @@ impl Client {
         self.runtime.block_on(self.client.set_compression(compression))
     }
 
+    /// See [`crate::Client::allow_huge_records`].
+    ///
+    /// # Errors
+    /// When the cluster does not answer, or its feature level cannot be raised.
+    pub fn allow_huge_records(&self) -> Result<(), ClientError> {
+        self.block_on(async |client| client.allow_huge_records().await)
+    }
+
     /// Closes the session. See [`crate::Client::close`].
     pub fn close(self) {
         self.runtime.block_on(self.client.close());

@@ -1,37 +1,39 @@
 //! The public interface of the async client.
 
 mod group_end;
+mod reads;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_protocol::kafka::StoredBatch;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use loggos_protocol::{
     APPEND_RECORDS_MAX, ClusterId, Compression, ErrorCode, FenceGuard, FenceToken, GROUPS_MAX,
-    GroupId, LARGE_APPEND_BYTES_MAX, LogConfig, LogId, LogStatus, NodeId, NodeStatus, Position,
-    ProducerBatch, RECORD_BYTES_MAX, ReadLevel, Retention, push_record_parts,
+    GroupId, HUGE_FEATURE_LEVEL, HUGE_RECORD_BYTES_MAX, LARGE_APPEND_BYTES_MAX, LogConfig, LogId,
+    LogStatus, NodeId, NodeStatus, Position, ProducerBatch, RECORD_BYTES_MAX, ReadLevel, Retention,
+    is_huge_record, push_record_parts,
 };
 
 use crate::addresses::AddressBook;
 use crate::appends::AppendRequest;
 use crate::block_headers::BlockHeaders;
 use crate::callers::{Job, QueuedAppend};
-use crate::connection::{ReadRequest, SubmitError, block_size};
+use crate::connection::{SubmitError, block_size};
 use crate::detour::{has_time_to_retry, set_clears_cache};
 use crate::driver::SESSION_CLOSE_MAX;
-use crate::error::{AppendError, ClientError, ProduceError, ReadError};
+use crate::error::{AppendError, ClientError, ProduceError};
 use crate::find_time::find_time;
 use crate::follower::Follower;
 use crate::link::{Backoff, Link};
 use crate::member_status::{ask_status, member_status};
 use crate::new_record::AsRecord;
 use crate::options::{AppendOptions, ClientOptions, ReadOptions};
-use crate::records::RecordBatch;
 use crate::sequences::Shared;
 use crate::session::{NoAnswer, Operation, Reply, Session};
 use group_end::GroupEnd;
@@ -62,6 +64,7 @@ struct Inner {
     compression: watch::Sender<Compression>,
     withdraws_cancelled: Arc<AtomicBool>,
     orders_by_log: AtomicBool,
+    allows_huge_records: AtomicBool,
 }
 
 impl Inner {
@@ -136,6 +139,7 @@ impl Client {
             compression: watch::Sender::default(),
             withdraws_cancelled: Arc::default(),
             orders_by_log: AtomicBool::new(false),
+            allows_huge_records: AtomicBool::new(false),
         };
         let client = Client { inner: Arc::new(inner), log: LogId(0) };
         client.group_count().await?;
@@ -287,11 +291,42 @@ impl Client {
         options: AppendOptions,
         records: &[R],
     ) -> Result<Appended, AppendError> {
-        let block = block_of(records).map_err(AppendError::Invalid)?;
+        let block = block_of(records)
+            .or_else(|error| self.huge_block_of(records, error))
+            .map_err(AppendError::Invalid)?;
         let count = records.len() as u32;
         let AppendOptions { if_tail, fence } = options;
         let ask = AppendRequest { log: self.log, if_tail, fence, records: count, block };
         Ok(Appended { first: self.submit(ask).await?, count })
+    }
+
+    /// Encodes `records` if they are one huge record and that is allowed, or else returns `error`.
+    #[cold]
+    fn huge_block_of<R: AsRecord>(
+        &self,
+        records: &[R],
+        error: SubmitError,
+    ) -> Result<Bytes, SubmitError> {
+        let ([record], true) = (records, self.inner.allows_huge_records.load(Ordering::Relaxed))
+        else {
+            return Err(error);
+        };
+        let mut block = Vec::with_capacity(block_size(records, HUGE_RECORD_BYTES_MAX)?);
+        push_record_parts(&mut block, &record.as_record());
+        Ok(block.into())
+    }
+
+    /// Lets this client and all its handles append records of up to 16 MiB. A record above 1 MiB
+    /// must be alone in its append, and needs a log with a higher [`LogConfig::record_bytes_max`].
+    ///
+    /// The first use raises the cluster's feature level, as [`Client::set_compression`] does.
+    ///
+    /// # Errors
+    /// When the cluster does not answer, or its level cannot be raised.
+    pub async fn allow_huge_records(&self) -> Result<(), ClientError> {
+        self.require_feature_level("a record above 1 MiB", HUGE_FEATURE_LEVEL).await?;
+        self.inner.allows_huge_records.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Queues an append of the `records` records in `block`, which is encoded with
@@ -345,6 +380,8 @@ impl Client {
         headers: BlockHeaders,
     ) -> QueuedAppend {
         if let Err(error) = check_record_count(records as usize).and(check_block_size(block.len()))
+            && StoredBatch::parse(&block).is_none()
+            && !(self.inner.allows_huge_records.load(Ordering::Relaxed) && is_huge_record(&block))
         {
             return QueuedAppend::failed(AppendError::Invalid(error));
         }
@@ -434,6 +471,9 @@ impl Client {
     /// [`ClientError`]
     pub async fn create_log(&self, config: &LogConfig) -> Result<LogId, ClientError> {
         config.validate().map_err(ClientError::Options)?;
+        if config.record_bytes_max as usize > RECORD_BYTES_MAX {
+            Box::pin(self.allow_huge_records()).await?;
+        }
         let client = self.of_name(&config.name).await?;
         let create = Operation::CreateLog(config.clone());
         let mut asked = client.ask(&create).await;
@@ -572,74 +612,6 @@ impl Client {
             }
         }
         Ok(all)
-    }
-
-    /// Reads records starting at `from`. The batch is empty if that position has no record yet.
-    ///
-    /// # Errors
-    /// [`ClientError::Trimmed`] when `from` is below the oldest record that is kept. Otherwise
-    /// [`ClientError`]; a read has no effect, so it is retried until `operation_timeout`.
-    pub async fn read(
-        &self,
-        from: Position,
-        options: ReadOptions,
-    ) -> Result<RecordBatch, ClientError> {
-        let (deadline, mut backoff) = (self.deadline(), None);
-        loop {
-            let called_at = Instant::now();
-            let error = match self.read_by(from, options, deadline).await {
-                Err(ReadError::Store(
-                    error @ ClientError::Server { code: ErrorCode::Unavailable, .. },
-                )) => error,
-                result => return Ok(result?),
-            };
-            let pause = backoff.get_or_insert_with(|| Backoff::new(self.inner.seed())).next();
-            if !has_time_to_retry(called_at, pause, deadline) {
-                return Err(error);
-            }
-            sleep(pause).await;
-        }
-    }
-
-    /// Like [`Client::read`], but returns a failure of the [tier](crate::tier)'s store without
-    /// retrying. Use it where a waiting read holds resources that other requests need.
-    ///
-    /// # Errors
-    /// [`ReadError`], which tells the store's errors from all others.
-    pub async fn try_read(
-        &self,
-        from: Position,
-        options: ReadOptions,
-    ) -> Result<RecordBatch, ReadError> {
-        self.read_by(from, options, self.deadline()).await
-    }
-
-    async fn read_by(
-        &self,
-        from: Position,
-        options: ReadOptions,
-        deadline: Instant,
-    ) -> Result<RecordBatch, ReadError> {
-        let ClientOptions { stall_timeout, operation_timeout, .. } = self.inner.options;
-        let wait_max = stall_timeout.min(operation_timeout) / 2;
-        let wait_ms = options.wait.min(wait_max).as_millis().min(u128::from(u32::MAX)) as u32;
-        let ReadOptions { level, records_max, bytes_max, wait: _ } = options;
-        let ask = ReadRequest { log: self.log, from, records_max, bytes_max, level, wait_ms };
-        let outcome = self.perform(&Operation::Read(ask), deadline).await;
-        let is_of_store = matches!(&outcome, Ok((reply, _)) if reply.is_store_error());
-        let (answer, target) = reply_of(outcome).map_err(if is_of_store {
-            ReadError::Store
-        } else {
-            ReadError::Other
-        })?;
-        match answer {
-            Reply::Records(batch) if batch.is_empty() || batch.first() == from => Ok(batch),
-            Reply::Records(batch) => {
-                let why = format!("records from {} where {from} was asked for", batch.first());
-                Err(ReadError::Other(ClientError::BadAnswer { target, why }))
-            }
-            other => Err(ReadError::Other(bad_answer(target, &other))),
-        }
     }
 
     /// Returns the position of the first record that arrived at or after this time (in milliseconds

@@ -10,22 +10,25 @@
 
 use std::fmt;
 
+use bytes::Bytes;
+use loggos_protocol::kafka::{READ_AS_STORED, StoredBatch};
 #[cfg(feature = "tokio")]
 use loggos_protocol::tier::TierRequest;
 use loggos_protocol::{
     AccessRequest, AppendConditions, AppendHead, ClusterDigest, Codecs, Compression, Epoch,
-    FenceToken, Frame, FrameDecoder, FrameEncoder, GroupId, Hello, HelloReply, HelloRole, Limits,
-    LogConfig, LogId, MemberChange, NodeId, PROTOCOL_VERSION, Position, ProducerBatch,
-    RECORD_BYTES_MAX, RECORD_PREFIX_SIZE, ReadLevel, RefuseReason, Request, RequestId, Response,
-    Retention, Routing, Secret, SessionConfig, SessionId, Welcome, WireError, decode_hello_reply,
-    decode_response, decompress_records, encode_append, encode_request, encode_routed_hello,
-    push_compressed, push_compressed_batch, push_record_parts, spanning,
+    FenceToken, Frame, FrameDecoder, FrameEncoder, FrameKind, GroupId, HUGE_PAYLOAD_SIZE_MAX,
+    Hello, HelloReply, HelloRole, Limits, LogConfig, LogId, MemberChange, NodeId, PROTOCOL_VERSION,
+    Position, ProducerBatch, RECORD_BYTES_MAX, RECORD_PREFIX_SIZE, ReadLevel, RefuseReason,
+    Request, RequestId, Response, Retention, Routing, Secret, SessionConfig, SessionId, Timestamps,
+    Welcome, WireError, decode_hello_reply, decode_response, decompress_records, encode_append,
+    encode_request, encode_routed_hello, is_huge_record, push_compressed, push_compressed_batch,
+    push_record_parts, spanning,
 };
 
 use crate::block_headers::BlockHeaders;
 use crate::inflight::{Expected, Slab};
 use crate::new_record::AsRecord;
-use crate::reused_buffer::{ReusedBuffer, SpareBuffer};
+use crate::reused_buffer::{ReusedBuffer, SHARED_BYTES_MIN, SpareBuffer};
 
 /// The highest limit on in-flight requests that a connection can be configured with.
 pub const INFLIGHT_MAX: usize = 64 * 1024;
@@ -181,16 +184,38 @@ impl<T> ClientConnection<T> {
         member: Option<NodeId>,
         inflight_max: usize,
     ) -> ClientConnection<T> {
+        Self::with_codecs(cluster, group, token, member, inflight_max, Codecs::BUILT_IN)
+    }
+
+    pub(crate) fn with_codecs(
+        cluster: Option<ClusterDigest>,
+        group: GroupId,
+        token: Option<Secret>,
+        member: Option<NodeId>,
+        inflight_max: usize,
+        codecs: Codecs,
+    ) -> ClientConnection<T> {
         assert!((1..=INFLIGHT_MAX).contains(&inflight_max), "inflight_max {inflight_max}");
         let mut encoder = FrameEncoder::new();
         let mut output = Vec::new();
         let role = HelloRole::Client;
         let hello = Hello { protocol_version: PROTOCOL_VERSION, cluster, role, group, token };
         let routing = Routing { to: member, origin: None };
-        encode_routed_hello(&hello, Codecs::BUILT_IN, &routing, &mut encoder, &mut output);
+        encode_routed_hello(
+            &hello,
+            codecs.with_huge_records(),
+            &routing,
+            &mut encoder,
+            &mut output,
+        );
+        let mut decoder = FrameDecoder::new();
+        decoder.accept_huge_payloads();
+        if codecs.is_in_process() {
+            decoder.skip_payload_checksums();
+        }
         ClientConnection {
             encoder,
-            decoder: FrameDecoder::new(),
+            decoder,
             spare: SpareBuffer::default(),
             output,
             slab: Slab::new(inflight_max),
@@ -352,8 +377,32 @@ impl<T> ClientConnection<T> {
         records: u32,
         block: &[u8],
     ) -> Result<RequestId, (T, SubmitError)> {
+        if is_indivisible(block) {
+            return self.append_indivisible(tag, log, conditions, records, block);
+        }
         let put_block = |out: &mut Vec<u8>| out.extend_from_slice(block);
         self.append_with(tag, log, conditions, records as usize, block.len(), put_block)
+    }
+
+    /// The limits from the handshake do not apply to such a block, and it is never compressed.
+    fn append_indivisible(
+        &mut self,
+        tag: T,
+        log: LogId,
+        (conditions, headers): (AppendConditions, &BlockHeaders),
+        records: u32,
+        block: &[u8],
+    ) -> Result<RequestId, (T, SubmitError)> {
+        if let Err(error) = self.check_open() {
+            return Err((tag, error));
+        }
+        let request = self.slab.insert(tag, Expected::Append { records });
+        let head = AppendHead { request, log, conditions, records };
+        encode_append(&head, self.group, &mut self.encoder, &mut self.output, |out| {
+            headers.encode(out);
+            out.extend_from_slice(block);
+        });
+        Ok(request)
     }
 
     fn append_with(
@@ -440,8 +489,22 @@ impl<T> ClientConnection<T> {
     /// # Errors
     /// [`SubmitError`], in which case nothing was submitted.
     pub fn read(&mut self, tag: T, wanted: &ReadRequest) -> Result<RequestId, (T, SubmitError)> {
+        self.submit_read(
+            tag,
+            &ReadRequest { records_max: wanted.records_max.min(READ_AS_STORED - 1), ..*wanted },
+        )
+    }
+
+    /// Like [`ClientConnection::read`], but also accepts [`READ_AS_STORED`].
+    pub(crate) fn submit_read(
+        &mut self,
+        tag: T,
+        wanted: &ReadRequest,
+    ) -> Result<RequestId, (T, SubmitError)> {
         let ReadRequest { log, from, records_max, bytes_max, level, wait_ms } = *wanted;
-        self.submit(tag, Expected::Read, |request| Request::Read {
+        let expected =
+            if records_max == READ_AS_STORED { Expected::StoredRead } else { Expected::Read };
+        self.submit(tag, expected, |request| Request::Read {
             request,
             log,
             from,
@@ -717,7 +780,7 @@ impl<T> ClientConnection<T> {
     /// # Errors
     /// [`SubmitError`], in which case nothing was submitted.
     pub fn restore(&mut self, tag: T, values: &[u8]) -> Result<RequestId, (T, SubmitError)> {
-        let (size, limit) = (values.len(), self.limits().append_bytes_max as usize);
+        let (size, limit) = (values.len(), HUGE_PAYLOAD_SIZE_MAX);
         if size > limit {
             return Err((tag, SubmitError::TooLarge { what: "values in bytes", size, limit }));
         }
@@ -757,6 +820,16 @@ impl<T> ClientConnection<T> {
         bytes: &[u8],
         mut on_incoming: impl FnMut(Incoming<'_, T>),
     ) -> Result<(), ConnectionError> {
+        self.receive_shared(bytes, |incoming, _| on_incoming(incoming))
+    }
+
+    /// Like [`ClientConnection::receive`], but lets the callback keep records without a copy.
+    #[inline]
+    pub(crate) fn receive_shared(
+        &mut self,
+        bytes: &[u8],
+        mut on_incoming: impl FnMut(Incoming<'_, T>, Delivery<'_>),
+    ) -> Result<(), ConnectionError> {
         let mut rest = bytes;
         while self.state != State::Ended {
             let ClientConnection { decoder, spare, slab, state, limits, plain, .. } = self;
@@ -764,9 +837,20 @@ impl<T> ClientConnection<T> {
                 Ok(None) => return Ok(()),
                 Err(error) => Err(error.into()),
                 Ok(Some(frame)) if *state == State::Handshaking => {
-                    finish_handshake(&frame, slab, state, limits, &mut on_incoming)
+                    finish_handshake(&frame, slab, state, limits, &mut |incoming| {
+                        on_incoming(incoming, Delivery::default())
+                    })
                 }
-                Ok(Some(frame)) => answer(&frame, slab, plain, &mut on_incoming),
+                Ok(Some(frame))
+                    if frame.payload().len() > bytes.len().max(SHARED_BYTES_MIN)
+                        && frame.kind == FrameKind::Records =>
+                {
+                    answer_assembled(frame, spare, slab, plain, &mut on_incoming)
+                }
+                Ok(Some(frame)) => match decode_response(&frame) {
+                    Ok(response) => answer(response, None, slab, plain, &mut on_incoming),
+                    Err(error) => Err(error.into()),
+                },
             };
             if let Err(error) = result {
                 self.state = State::Ended;
@@ -782,6 +866,12 @@ impl<T> ClientConnection<T> {
         self.state = State::Ended;
         self.slab.drain()
     }
+}
+
+/// Whether `block` is one Kafka batch or one huge record.
+#[inline]
+pub(crate) fn is_indivisible(block: &[u8]) -> bool {
+    StoredBatch::parse(block).is_some() || (block.len() > RECORD_BYTES_MAX && is_huge_record(block))
 }
 
 /// The size of the block that `records` make, of which each may have `record_max` bytes.
@@ -853,27 +943,65 @@ fn finish_handshake<T>(
     Ok(())
 }
 
-fn answer<T>(
-    frame: &Frame<'_, ReusedBuffer>,
+/// How the records of a reply have arrived.
+#[derive(Clone, Copy, Default)]
+#[cfg_attr(not(feature = "tokio"), allow(dead_code))]
+pub(crate) struct Delivery<'a> {
+    /// The memory that they were received in.
+    pub(crate) buffer: Option<&'a Bytes>,
+    pub(crate) is_as_stored: bool,
+}
+
+/// Answers with a frame of records that was assembled in a buffer of its own.
+fn answer_assembled<T>(
+    frame: Frame<'_, ReusedBuffer>,
+    spare: &SpareBuffer,
     slab: &mut Slab<T>,
     plain: &mut Vec<u8>,
-    on_incoming: &mut impl FnMut(Incoming<'_, T>),
+    on_incoming: &mut impl FnMut(Incoming<'_, T>, Delivery<'_>),
 ) -> Result<(), ConnectionError> {
-    let mut response = decode_response(frame)?;
-    if let Response::Records { block, .. } = &mut response {
+    let Response::Records { request, first, records, tail, block, .. } = decode_response(&frame)?
+    else {
+        unreachable!("the caller has checked the kind")
+    };
+    let block_bytes = block.len();
+    let (buffer, size) = frame.into_payload(spare);
+    let buffer = Bytes::from_owner(buffer);
+    let (block, timestamps) = (&buffer[..block_bytes], Timestamps::new(&buffer[block_bytes..size]));
+    answer(
+        Response::Records { request, first, records, tail, block, timestamps },
+        Some(&buffer),
+        slab,
+        plain,
+        on_incoming,
+    )
+}
+
+#[inline(always)]
+fn answer<'a, T>(
+    mut response: Response<'a>,
+    buffer: Option<&Bytes>,
+    slab: &mut Slab<T>,
+    plain: &'a mut Vec<u8>,
+    on_incoming: &mut impl FnMut(Incoming<'_, T>, Delivery<'_>),
+) -> Result<(), ConnectionError> {
+    let id = response.id();
+    let expected = slab.expected(id).ok_or(ConnectionError::UnknownRequest(id))?;
+    let delivery = Delivery { buffer, is_as_stored: expected == Expected::StoredRead };
+    if let Response::Records { block, .. } = &mut response
+        && !delivery.is_as_stored
+    {
         *block = decompress_records(block, plain)
             .map_err(|_| ConnectionError::WrongAnswer("its records cannot be decompressed"))?;
     }
-    let id = response.id();
-    let expected = slab.expected(id).ok_or(ConnectionError::UnknownRequest(id))?;
     match (&response, expected) {
         (Response::Records { .. }, Expected::Follow) => {
             let tag = slab.tag(id).ok_or(ConnectionError::UnknownRequest(id))?;
-            on_incoming(Incoming::Pushed { tag, response });
+            on_incoming(Incoming::Pushed { tag, response }, delivery);
             return Ok(());
         }
         (Response::Failed { .. }, _)
-        | (Response::Records { .. }, Expected::Read)
+        | (Response::Records { .. }, Expected::Read | Expected::StoredRead)
         | (Response::TailReply { .. }, Expected::Tail)
         | (Response::StatusReply { .. }, Expected::Status)
         | (Response::SessionOpened { .. }, Expected::Session)
@@ -900,6 +1028,6 @@ fn answer<T>(
         _ => return Err(ConnectionError::WrongAnswer("unexpected reply kind")),
     }
     let tag = slab.remove(id).ok_or(ConnectionError::UnknownRequest(id))?;
-    on_incoming(Incoming::Reply { tag, response });
+    on_incoming(Incoming::Reply { tag, response }, delivery);
     Ok(())
 }

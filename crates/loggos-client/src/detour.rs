@@ -87,6 +87,7 @@ impl Link {
         let is_result = match &reply {
             // A member that lags may not know the records yet.
             Reply::Records(batch) => !batch.is_empty(),
+            Reply::Stored(read) => !read.parts.is_empty(),
             other => matches!(other, Reply::Tier(_)),
         };
         is_result.then(|| (reply, session.target.clone()))

@@ -2,16 +2,13 @@
 
 use std::io;
 
-use loggos_protocol::{RefuseReason, Welcome};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use loggos_protocol::{Codecs, RefuseReason, Welcome};
+use tokio::io::AsyncWriteExt;
 
 use crate::connection::{ClientConnection, Incoming};
 use crate::error::ClientError;
 use crate::route::Route;
-use crate::transport::{Connection, Destination};
-
-/// Bytes read from a connection at a time.
-pub(crate) const RECEIVE_BYTES: usize = 64 * 1024;
+use crate::transport::{Destination, Reader, Stream};
 
 /// Why no session came to be.
 #[derive(Clone, Debug)]
@@ -37,7 +34,7 @@ pub(crate) async fn connect<T>(
     route: &Route,
     destination: &Destination,
     inflight_max: usize,
-) -> Result<(Connection, ClientConnection<T>, Welcome), OpenError> {
+) -> Result<(Stream, ClientConnection<T>, Welcome), OpenError> {
     let failed = |error: &dyn std::fmt::Display| OpenError::Failed(format!("{route}: {error}"));
     let broken = |error: io::Error| {
         // The node's alert about a certificate comes after this side's handshake has ended.
@@ -52,26 +49,29 @@ pub(crate) async fn connect<T>(
         }
     };
     let Destination { transport, cluster, group, token, .. } = destination;
-    let dialled = transport.dial_group(route.address().to_owned(), *group).await;
+    let dialled = Stream::open(&**transport, route.address(), *group).await;
     let mut stream = dialled.map_err(broken)?;
-    let mut connection = ClientConnection::to_member(
+    let is_in_process = matches!(stream.reader, Reader::Pipe(_)) && route.relayed_to().is_none();
+    let codecs = if is_in_process { Codecs::BUILT_IN.in_process() } else { Codecs::BUILT_IN };
+    let mut connection = ClientConnection::with_codecs(
         *cluster,
         *group,
         token.clone(),
         route.relayed_to(),
         inflight_max,
+        codecs,
     );
     let hello = connection.take_output(Vec::new());
     stream.writer.write_all(&hello).await.map_err(|error| failed(&error))?;
     stream.writer.flush().await.map_err(|error| failed(&error))?;
-    let mut buffer = vec![0; RECEIVE_BYTES];
+
     loop {
-        let size = stream.reader.read(&mut buffer).await.map_err(broken)?;
-        if size == 0 {
+        let bytes = stream.reader.receive().await.map_err(broken)?;
+        if bytes.is_empty() {
             return Err(failed(&"closed the connection instead of answering the hello"));
         }
         let mut result = None;
-        let received = connection.receive(&buffer[..size], |incoming| match incoming {
+        let received = connection.receive(&bytes, |incoming| match incoming {
             Incoming::Welcome(welcome) => result = Some(Ok(welcome.clone())),
             // The node cannot relay at the moment, which says nothing about this client.
             Incoming::Refused { reason: RefuseReason::WrongNode, text } => {

@@ -11,6 +11,8 @@ pub(crate) enum Expected {
     },
     Parts,
     Read,
+    /// Records, which are not decompressed.
+    StoredRead,
     Tail,
     Status,
     Session,

@@ -91,6 +91,9 @@ mod operator;
 #[cfg(feature = "tokio")]
 mod options;
 #[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub mod pipe;
+#[cfg(feature = "tokio")]
 mod probe;
 #[cfg(feature = "tokio")]
 mod quorum_status;
@@ -108,6 +111,9 @@ mod sequences;
 mod session;
 #[cfg(feature = "tokio")]
 mod sessionless;
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub mod stored;
 #[cfg(all(test, feature = "tokio"))]
 mod tests;
 #[cfg(feature = "tokio")]

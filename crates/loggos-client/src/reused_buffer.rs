@@ -1,20 +1,34 @@
-//! The buffer that a connection reuses to assemble large replies.
+//! The buffers that a connection reuses to assemble large replies.
 //!
 //! With a new buffer for each reply, the allocator would return the pages to the kernel every time,
 //! and a scan would spend half of the client's time getting them back. Each connection therefore
-//! keeps one buffer, as large as its largest reply.
+//! keeps the buffers of its last few large replies.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use loggos_protocol::PayloadBuffer;
 
-/// Holds the buffer between two answers.
+/// Smaller replies are copied, so that their records do not keep a large buffer alive.
+pub(crate) const SHARED_BYTES_MIN: usize = 256 << 10;
+const SPARE_MAX: usize = 8;
+const SPARE_BYTES_MAX: usize = 2 << 20;
+
+/// Holds buffers between their uses.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SpareBuffer(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct SpareBuffer(Arc<Mutex<Vec<Vec<u8>>>>);
 
 impl SpareBuffer {
-    fn swap(&self, bytes: &mut Vec<u8>) {
-        std::mem::swap(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), bytes);
+    fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a buffer with its old contents, or an empty one.
+    pub(crate) fn take(&self) -> Vec<u8> {
+        self.lock().pop().unwrap_or_default()
+    }
+
+    pub(crate) fn lend(&self, bytes: Vec<u8>) -> ReusedBuffer {
+        ReusedBuffer { bytes, spare: self.clone() }
     }
 }
 
@@ -29,12 +43,11 @@ impl PayloadBuffer for ReusedBuffer {
     type Source = SpareBuffer;
 
     fn take(spare: &SpareBuffer, size: usize) -> ReusedBuffer {
-        let mut bytes = Vec::new();
-        spare.swap(&mut bytes);
+        let mut bytes = spare.take();
         if bytes.len() < size {
             bytes = vec![0; size];
         }
-        ReusedBuffer { bytes, spare: spare.clone() }
+        spare.lend(bytes)
     }
 
     fn payload(&self, size: usize) -> &[u8] {
@@ -48,7 +61,16 @@ impl PayloadBuffer for ReusedBuffer {
 
 impl Drop for ReusedBuffer {
     fn drop(&mut self) {
-        self.spare.swap(&mut self.bytes);
+        let mut spare = self.spare.lock();
+        if spare.len() < SPARE_MAX && self.bytes.capacity() <= SPARE_BYTES_MAX {
+            spare.push(std::mem::take(&mut self.bytes));
+        }
+    }
+}
+
+impl AsRef<[u8]> for ReusedBuffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 

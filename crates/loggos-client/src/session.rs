@@ -14,7 +14,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -22,19 +21,22 @@ use loggos_protocol::kv::{self, Encoded};
 use loggos_protocol::tier::{TierEnvelope, TierReply, TierRequest};
 use loggos_protocol::{
     AccessRequest, AppendConditions, ClusterId, Compression, Epoch, ErrorCode, FenceToken,
-    LogConfig, LogId, LogStatus, MemberChange, NodeId, NodeStatus, Position, ReadLevel, RequestId,
-    Response, Retention, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome, spanning,
+    LogConfig, LogId, LogStatus, MemberChange, NodeId, NodeStatus, PAYLOAD_SIZE_MAX, Position,
+    ReadLevel, RequestId, Response, Retention, Sequence, SessionConfig, SessionId, StoredToken,
+    Timestamps, Token, Welcome, spanning,
 };
 
 use crate::addresses::AddressBook;
 use crate::block_headers::BlockHeaders;
-use crate::connection::{ClientConnection, Incoming, ReadRequest, SubmitError};
-use crate::handshake::{OpenError, RECEIVE_BYTES, connect};
+use crate::connection::{ClientConnection, Delivery, Incoming, ReadRequest, SubmitError};
+use crate::handshake::{OpenError, connect};
 use crate::options::ClientOptions;
 use crate::probe::Prober;
 use crate::records::RecordBatch;
+use crate::reused_buffer::SHARED_BYTES_MIN;
 use crate::route::Route;
-use crate::transport::{Connection, Destination, write};
+use crate::stored::StoredRead;
+use crate::transport::{Destination, Stream, write};
 
 /// Calls handed to a connection and not yet encoded; more wait.
 const COMMANDS_MAX: usize = 1024;
@@ -148,6 +150,7 @@ pub(crate) enum Reply {
     /// The results of a spanning run.
     Parts(Bytes),
     Records(RecordBatch),
+    Stored(StoredRead),
     Tail(Position),
     Status(Box<NodeStatus>),
     Tier(TierReply),
@@ -319,6 +322,7 @@ impl Session {
             is_open: true,
             outgoing: Vec::new(),
             written: 0,
+            has_huge_output: false,
             stall_timeout: options.stall_timeout,
             last_progress: Instant::now(),
             received_bytes: received_bytes.clone(),
@@ -465,6 +469,8 @@ struct Task {
     is_open: bool,
     outgoing: Vec<u8>,
     written: usize,
+    /// A huge append has been encoded since the output was last empty.
+    has_huge_output: bool,
     stall_timeout: Duration,
     /// When something last came in, or went out after silence.
     last_progress: Instant,
@@ -479,7 +485,7 @@ struct Task {
 type Probe = Option<Pin<Box<dyn Future<Output = Option<NodeId>> + Send>>>;
 
 impl Task {
-    async fn run(mut self, stream: Connection, target: &str, ended: &OnceLock<End>) {
+    async fn run(mut self, stream: Stream, target: &str, ended: &OnceLock<End>) {
         let end = self.serve(stream).await;
         // Said before the replies are dropped (with `self`): whoever waits for one reads it.
         let _ = ended.set(End { why: format!("{target}: {}", end.why), ..end });
@@ -488,14 +494,14 @@ impl Task {
     }
 
     /// Moves bytes until there is a reason to stop, which it returns.
-    async fn serve(&mut self, stream: Connection) -> End {
+    async fn serve(&mut self, stream: Stream) -> End {
         let mut probe: Probe = None;
-        let Connection { mut reader, mut writer } = stream;
-        let mut buffer = vec![0; RECEIVE_BYTES];
+        let Stream { mut reader, mut writer } = stream;
         let mut is_flushed = true;
         loop {
             self.refill();
             let has_output = self.written < self.outgoing.len() || !is_flushed;
+            self.has_huge_output &= has_output;
             let inflight = self.connection.inflight_count();
             // Followers may be silent for as long as there is nothing to tell.
             let waiting = inflight - self.connection.followers_count();
@@ -510,13 +516,13 @@ impl Task {
             // Every branch may be dropped half way without losing bytes or commands.
             tokio::select! {
                 biased;
-                result = reader.read(&mut buffer) => match result {
-                    Ok(0) => return End::because("closed by the server"),
-                    Ok(size) => {
+                result = reader.receive() => match result {
+                    Ok(bytes) if bytes.is_empty() => return End::because("closed by the server"),
+                    Ok(bytes) => {
                         self.last_progress = Instant::now();
-                        self.received_bytes.fetch_add(size as u64, Ordering::Relaxed);
+                        self.received_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
                         probe = None;
-                        if let Err(end) = self.receive(&buffer[..size]) {
+                        if let Err(end) = self.receive(&bytes) {
                             return end;
                         }
                     }
@@ -526,6 +532,10 @@ impl Task {
                     match result {
                         Ok((size, flushed)) => {
                             (self.written, is_flushed) = (self.written + size, flushed);
+                            // The node cannot answer a huge append before all of it has arrived.
+                            if self.has_huge_output {
+                                self.last_progress = Instant::now();
+                            }
                         }
                         Err(error) => return End::because(error.to_string()),
                     }
@@ -554,12 +564,12 @@ impl Task {
         }
     }
 
-    fn receive(&mut self, bytes: &[u8]) -> Result<(), End> {
-        let received = self.connection.receive(bytes, |incoming| {
+    fn receive(&mut self, bytes: &Bytes) -> Result<(), End> {
+        let received = self.connection.receive_shared(bytes, |incoming, delivery| {
             if let Some((addresses, cluster)) = self.unbound.take_if(|_| has_position(&incoming)) {
                 addresses.bind(cluster);
             }
-            finish(incoming);
+            finish(incoming, Delivery { buffer: delivery.buffer.or(Some(bytes)), ..delivery });
         });
         received.map_err(|error| End::because(error.to_string()))
     }
@@ -604,10 +614,11 @@ impl Task {
                 connection.append_spanning(reply, conditions, records, &block)
             }
             Operation::Append { log, conditions, headers, records, block } => {
+                self.has_huge_output |= block.len() > PAYLOAD_SIZE_MAX;
                 connection.set_compression(*self.compression.borrow());
                 connection.append_with_headers(reply, log, (conditions, &headers), records, &block)
             }
-            Operation::Read(ask) => connection.read(reply, &ask),
+            Operation::Read(ask) => connection.submit_read(reply, &ask),
             Operation::Tail { log, level } => connection.tail(reply, log, level),
             Operation::Status => connection.status(reply),
             Operation::OpenSession(config) => connection.open_session(reply, config),
@@ -669,16 +680,16 @@ async fn awaiting(probe: &mut Probe) -> Option<NodeId> {
 }
 
 /// Hands an answer to its caller, who may have gone.
-fn finish(incoming: Incoming<'_, ReplyTo>) {
+fn finish(incoming: Incoming<'_, ReplyTo>, delivery: Delivery<'_>) {
     match incoming {
         Incoming::Reply {
             tag: tag @ (ReplyTo::Append { .. } | ReplyTo::Probe(_)),
             response: Response::Keys { reply, .. },
         } => tag.send(Reply::Parts(Bytes::copy_from_slice(reply))),
-        Incoming::Reply { tag, response } => tag.send(answer_of(&response)),
+        Incoming::Reply { tag, response } => tag.send(answer_of(&response, delivery)),
         Incoming::Pushed { tag: ReplyTo::Follow { to, .. }, response } => {
             // A follower that is gone has asked for its end, or its credit runs out.
-            let _ = to.send(answer_of(&response));
+            let _ = to.send(answer_of(&response, delivery));
         }
         _ => {}
     }
@@ -698,12 +709,30 @@ fn has_position(incoming: &Incoming<'_, ReplyTo>) -> bool {
     )
 }
 
-fn answer_of(response: &Response<'_>) -> Reply {
+/// Shares a large block with the buffer that it was received in, and copies any other.
+fn keep(block: &[u8], buffer: Option<&Bytes>) -> Bytes {
+    let is_shared = |buffer: &&Bytes| {
+        block.len() > SHARED_BYTES_MIN && buffer.as_ptr_range().contains(&block.as_ptr())
+    };
+    buffer
+        .filter(is_shared)
+        .map_or_else(|| Bytes::copy_from_slice(block), |buffer| buffer.slice_ref(block))
+}
+
+fn answer_of(response: &Response<'_>, delivery: Delivery<'_>) -> Reply {
     match *response {
         Response::Appended { first, records, .. } => Reply::Appended { first, records },
         Response::Records { first, records, tail, block, timestamps, .. } => {
-            let block = Bytes::copy_from_slice(block);
+            let block = keep(block, delivery.buffer);
             let timestamps = Bytes::copy_from_slice(timestamps.bytes());
+            if delivery.is_as_stored {
+                let read =
+                    StoredRead::new(first, tail, records, block, Timestamps::new(&timestamps));
+                return read.map_or_else(
+                    || Reply::Bad("its records are malformed".to_owned()),
+                    Reply::Stored,
+                );
+            }
             match RecordBatch::new(first, tail, records, block, timestamps) {
                 Ok(batch) => Reply::Records(batch),
                 Err(error) => Reply::Bad(error.to_string()),

@@ -13,11 +13,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 
+use bytes::{Bytes, BytesMut};
 use loggos_protocol::{ClusterDigest, Compression, GroupId, Secret};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::sync::watch;
+
+use crate::pipe::ClientEnd;
 
 /// The two directions of a connection.
 pub struct Connection {
@@ -32,6 +35,50 @@ impl Connection {
     pub fn over(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Connection {
         let (reader, writer) = tokio::io::split(stream);
         Connection { reader: Box::new(reader), writer: Box::new(writer) }
+    }
+}
+
+/// Bytes read from a socket at a time.
+const RECEIVE_BYTES: usize = 64 * 1024;
+
+/// An open connection of either kind.
+pub(crate) struct Stream {
+    pub(crate) reader: Reader,
+    pub(crate) writer: Box<dyn AsyncWrite + Send + Unpin>,
+}
+
+impl Stream {
+    pub(crate) async fn open(
+        transport: &dyn Transport,
+        target: &str,
+        group: GroupId,
+    ) -> io::Result<Stream> {
+        if let Some(pipe) = transport.open_pipe(target, group) {
+            return Ok(Stream { writer: pipe.writer(), reader: Reader::Pipe(pipe) });
+        }
+        let Connection { reader, writer } = transport.dial_group(target.to_owned(), group).await?;
+        Ok(Stream { reader: Reader::Socket(reader, BytesMut::new()), writer })
+    }
+}
+
+pub(crate) enum Reader {
+    Socket(Box<dyn AsyncRead + Send + Unpin>, BytesMut),
+    Pipe(ClientEnd),
+}
+
+impl Reader {
+    /// Returns no bytes at the end of the stream. Cancelling it loses nothing.
+    pub(crate) async fn receive(&mut self) -> io::Result<Bytes> {
+        match self {
+            Reader::Socket(socket, buffer) => {
+                buffer.reserve(RECEIVE_BYTES);
+                socket.read_buf(buffer).await?;
+                Ok(buffer.split().freeze())
+            }
+            Reader::Pipe(pipe) => {
+                Ok(std::future::poll_fn(|context| pipe.poll_receive(context)).await)
+            }
+        }
     }
 }
 
@@ -85,6 +132,12 @@ pub trait Transport: Debug + Send + Sync {
     /// Connects to one group of the node at `target`. TLS names the group in its handshake.
     fn dial_group(&self, target: String, _group: GroupId) -> Dialing {
         self.dial(target)
+    }
+
+    /// Connects without a socket, if that node runs in this process.
+    #[doc(hidden)]
+    fn open_pipe(&self, _target: &str, _group: GroupId) -> Option<ClientEnd> {
+        None
     }
 
     /// Draws the number that identifies a new client's sessions and key changes. Only a simulated

@@ -122,7 +122,7 @@ pub(crate) async fn list(caller: Caller, InQuery(query): InQuery<ListQuery>) -> 
 pub(crate) struct CreateBody {
     #[cfg_attr(test, schema(pattern = "^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$", max_length = 255))]
     name: String,
-    #[cfg_attr(test, schema(minimum = 1, maximum = 1048576, default = 1048576))]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 16777216, default = 1048576))]
     record_bytes_max: Option<u32>,
     #[serde(default)]
     retention: RetentionChange,

@@ -45,7 +45,7 @@ mod tests {
     use crate::console::{FILE_ROUTE, PAGE_ROUTE};
     use crate::limits::{LOGS_MAX, READ_WAIT_MAX};
     use crate::options::GatewayOptions;
-    use crate::records::{RECORD_BYTES_MAX, RECORDS_MAX};
+    use crate::records::RECORDS_MAX;
     use crate::routes;
 
     #[test]
@@ -94,7 +94,7 @@ mod tests {
         };
         assert_eq!(property(records, "records")["maxItems"], RECORDS_MAX);
         let record_bytes_max = property(logs, "record_bytes_max");
-        assert_eq!(record_bytes_max["maximum"], RECORD_BYTES_MAX);
+        assert_eq!(record_bytes_max["maximum"], loggos_protocol::HUGE_RECORD_BYTES_MAX);
         assert_eq!(record_bytes_max["default"], LogConfig::named("a").record_bytes_max);
     }
 

@@ -114,6 +114,24 @@ pub enum Event<C> {
     Woken,
 }
 
+impl<C> Event<C> {
+    /// The same event, for a layer with another type of chunk.
+    #[inline]
+    pub fn map_chunk<D>(self, wrap: impl FnOnce(C) -> D) -> Event<D> {
+        match self {
+            Event::Disk(event) => Event::Disk(event),
+            Event::Accepted { conn, from } => Event::Accepted { conn, from },
+            Event::Migrated { conn, from, received } => Event::Migrated { conn, from, received },
+            Event::Connected { conn } => Event::Connected { conn },
+            Event::Received { conn, chunk } => Event::Received { conn, chunk: wrap(chunk) },
+            Event::Sent { conn, parts } => Event::Sent { conn, parts },
+            Event::Closed { conn, reason } => Event::Closed { conn, reason },
+            Event::LookedUp { lookup, addresses } => Event::LookedUp { lookup, addresses },
+            Event::Woken => Event::Woken,
+        }
+    }
+}
+
 /// Disk, network and clock of one thread, with one wait for all of them.
 pub trait Io: Disk + Net + Clock {
     /// Submits what is pending, waits as told, advances the clock, and appends what has completed

@@ -14,6 +14,7 @@ use crate::groups::Groups;
 use crate::options::KafkaOptions;
 use crate::pauses::ProcessPauses;
 use crate::tails::Tails;
+use crate::time_bounds::TimeBounds;
 use crate::topics::Topics;
 
 const COMPRESSION_RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -27,6 +28,7 @@ pub(crate) struct App {
     pub(crate) brokers: Arc<Brokers>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) tails: Tails,
+    pub(crate) time_bounds: TimeBounds,
     pub(crate) pauses: Arc<ProcessPauses>,
     /// Notified when a client is turned away because there are too many connections.
     pub(crate) crowded: Notify,
@@ -53,6 +55,7 @@ impl App {
             groups: Groups::start(client.clone(), brokers.clone()),
             pauses: ProcessPauses::start(),
             crowded: Notify::new(),
+            time_bounds: TimeBounds::default(),
             may_compress: AtomicBool::new(false),
             has_producers: OnceCell::new(),
             brokers,

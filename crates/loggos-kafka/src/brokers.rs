@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use loggos_client::{Client, GroupId};
+use loggos_protocol::{FenceGuard, HUGE_FEATURE_LEVEL};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -22,10 +23,7 @@ pub(crate) use self::leaders::GroupView;
 use self::registry::Registry;
 use crate::leadership::{Claim, Leadership};
 use crate::options::KafkaOptions;
-use crate::settings::Settings;
-use crate::table::Table;
 
-const SETTINGS_LOG: &str = "loggos/kafka/broker-settings";
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long requests wait for a gateway that has not registered yet.
 const START_TIME_MAX: Duration = Duration::from_secs(3);
@@ -52,8 +50,6 @@ pub(crate) struct Brokers {
     is_ready: watch::Sender<bool>,
     /// Signals that a client has asked for brokers.
     demand: Notify,
-    /// The settings of each broker, by its id. The empty key holds those for all brokers.
-    pub settings: Table<Settings>,
 }
 
 impl Brokers {
@@ -72,7 +68,6 @@ impl Brokers {
             groups: watch::Sender::default(),
             is_ready: watch::Sender::default(),
             demand: Notify::new(),
-            settings: Table::new(client.clone(), SETTINGS_LOG),
         });
         tokio::spawn(brokers.clone().run(client));
         brokers
@@ -105,6 +100,21 @@ impl Brokers {
         views
             .get(usize::from(group.0))
             .is_some_and(|view| !view.members.is_empty() && !view.has_epochs)
+    }
+
+    /// Whether the group's feature level is known to permit stored batches.
+    pub(crate) fn stores_batches(&self, group: GroupId) -> bool {
+        const { assert!(HUGE_FEATURE_LEVEL == FenceGuard::FEATURE_LEVEL) };
+        self.groups.borrow().get(usize::from(group.0)).is_some_and(|view| view.has_epochs)
+    }
+
+    /// Whether some of the group's replicas are down, and fewer than `wanted` are left. Without a
+    /// majority, the group itself refuses appends.
+    pub(crate) fn lacks_replicas(&self, group: GroupId, wanted: usize) -> bool {
+        self.groups.borrow().get(usize::from(group.0)).is_some_and(|view| {
+            let up = view.replicas.iter().filter(|id| !view.down.contains(id)).count();
+            up < wanted.min(view.replicas.len()) && 2 * view.down.len() < view.members.len()
+        })
     }
 
     /// Waits while this gateway is starting, or is about to take the group over.

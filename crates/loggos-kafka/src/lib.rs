@@ -33,6 +33,7 @@ mod settings;
 mod store_errors;
 mod table;
 mod tails;
+mod time_bounds;
 mod topics;
 pub mod wire;
 
@@ -42,3 +43,4 @@ pub use options::{KafkaOptions, TlsOptions};
 pub use pauses::ProcessPauses;
 pub use server::KafkaGateway;
 pub use table::require_no_restore;
+pub use topics::local_retentions;

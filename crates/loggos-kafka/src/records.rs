@@ -1,16 +1,20 @@
-//! Translates between Kafka's record batches and the records of a log.
+//! Converts between Kafka's record batches and the contents of a log.
 //!
-//! Each Kafka record becomes one record of the log, so that every other API can read it.
+//! A batch is stored as it was sent. Below feature level 7, or if the gateway compresses, it is
+//! translated into native records instead. Either way, each Kafka record takes one position.
 
 mod batch;
 mod codecs;
-mod fields;
-mod mapping;
+mod fetched;
 #[cfg(test)]
 mod tests;
+mod validation;
 mod writer;
 
-pub use batch::{Batch, Block, Rules};
-pub use mapping::{KafkaRecord, timestamp_of};
+pub use batch::{Batch, Block};
+pub use codecs::Encoding;
+pub use fetched::Fetched;
+use loggos_protocol::kafka::fields;
+pub use loggos_protocol::kafka::{KafkaRecord, timestamp_of};
+pub use validation::{Intake, Rules};
 pub use writer::BatchWriter;
-pub(crate) use writer::encode_fetched;

@@ -92,6 +92,18 @@ impl Settings {
         self.0.get(setting.name).map_or(setting.default, String::as_str)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The values among these settings of all brokers that topics inherit, under the topics' names.
+    pub(crate) fn for_topics(&self) -> Settings {
+        let inherited = |(name, setting): &(&str, Setting)| {
+            Some((setting.name.to_owned(), self.0.get(*name)?.clone()))
+        };
+        Settings(TOPIC_DEFAULTS.iter().filter_map(inherited).collect())
+    }
+
     /// Applies edits of the `known` settings. Applying them twice gives the same result.
     pub(crate) fn edited(mut self, known: &[Setting], edits: &[Edit]) -> Result<Self, Failure> {
         let mut seen = BTreeSet::new();

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use loggos_client::stored::StoredRead;
 use loggos_client::{
     Client, ClientError, ClientOptions, ErrorCode, LogId, Position, ReadLevel, ReadOptions,
 };
@@ -19,6 +20,8 @@ use crate::options::KafkaOptions;
 /// The most long polls. This leaves a quarter of a node's limit to other clients.
 const POLLS_MAX: usize = 12 * 1024;
 const POLL_TIME: Duration = Duration::from_secs(5);
+/// A poll that returns no more than this hands its records to the waiting fetches, and goes on.
+const POLLED_BYTES_MAX: usize = 8 << 10;
 /// A log that cannot be polled is looked up at this interval instead.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(200);
 /// While a consumer catches up, the first position that it is told may be this old.
@@ -41,6 +44,8 @@ pub(crate) struct Bounds {
 struct Entry {
     bounds: Bounds,
     looked_up_at: Option<Instant>,
+    /// The records that the last poll has returned.
+    polled: Option<Arc<StoredRead>>,
     /// Whether a fetch has asked for the entry since the last poll began.
     is_wanted: bool,
 }
@@ -101,11 +106,34 @@ impl Tail {
         })
     }
 
-    /// Polls until the log has grown beyond `from`, or no fetch needs it any more.
-    async fn poll(&self, client: &Client, from: Position) -> Result<(), ClientError> {
-        let options = ReadOptions { records_max: 1, wait: POLL_TIME, ..ReadOptions::default() };
+    /// The records from `offset` to the tail, if the last poll has returned exactly those.
+    pub(crate) fn polled_from(&self, offset: u64) -> Option<Arc<StoredRead>> {
+        let entry = self.entry.borrow();
+        entry
+            .polled
+            .clone()
+            .filter(|read| (read.first.0, read.next.0) == (offset, entry.bounds.tail))
+    }
+
+    /// Polls until the log grows quickly, or no fetch needs it any more.
+    async fn poll(&self, client: &Client, mut from: Position) -> Result<(), ClientError> {
+        let mut options = ReadOptions {
+            bytes_max: POLLED_BYTES_MAX as u32,
+            wait: POLL_TIME,
+            ..ReadOptions::default()
+        };
         while self.update(|entry| std::mem::take(&mut entry.is_wanted)) || !self.entry.is_closed() {
-            if self.advance_to(client.read(from, options).await?.tail().0) > from.0 {
+            let read = client.read_stored(from, options).await?;
+            let (has_records, goes_on) =
+                (read.next > from, read.next >= read.tail && read.bytes <= POLLED_BYTES_MAX);
+            // New records show that the node is in touch with its quorum.
+            options.level = if has_records { ReadLevel::Local } else { ReadLevel::ReadIndex };
+            from = read.next;
+            self.update(|entry| {
+                entry.bounds.tail = entry.bounds.tail.max(read.tail.0);
+                entry.polled = (has_records && goes_on).then(|| Arc::new(read));
+            });
+            if !goes_on {
                 break;
             }
         }
@@ -169,7 +197,7 @@ impl Tails {
                 if tail.poll(&client, Position(seen)).await.is_err() {
                     sleep(LOOKUP_INTERVAL).await;
                 }
-                tail.update(|entry| entry.bounds.is_current = false);
+                tail.update(|entry| (entry.bounds.is_current, entry.polled) = (false, None));
                 METRICS.watched_partitions.dec();
                 drop(permit);
             });

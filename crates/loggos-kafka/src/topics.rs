@@ -14,13 +14,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::try_join_all;
 use loggos_client::{Client, ClientError, LogId};
+use loggos_protocol::tier::LocalRetention;
 use tokio::sync::{Notify, OnceCell};
 
 pub(crate) use self::names::{check_name, log_name};
 use self::reconciler::Reconciler;
 pub(crate) use self::topic::{Phase, Topic};
+use crate::settings::Settings;
 use crate::table::{Row, Rows, Table};
 
+const SETTINGS_LOG: &str = "loggos/kafka/broker-settings";
 const CATALOG_LOG: &str = "loggos/kafka/topics";
 /// The most topics that one request works on at a time.
 pub(crate) const TOPICS_AT_ONCE: usize = 16;
@@ -31,6 +34,23 @@ pub(crate) async fn read_all(client: &Client) -> Result<Vec<Arc<Topic>>, ClientE
     Ok(live_topics(&Table::inspect(client.clone(), CATALOG_LOG).await?))
 }
 
+/// The partitions whose topics have a local retention of their own, which a new tier must respect.
+///
+/// # Errors
+/// If the cluster is unavailable.
+pub async fn local_retentions(
+    client: &Client,
+) -> Result<Vec<(LogId, LocalRetention)>, ClientError> {
+    let mut found = Vec::new();
+    for topic in read_all(client).await? {
+        if let Some(local) = topic.local_retention() {
+            let logs = reconciler::find_logs(client, &topic).await?;
+            found.extend(logs.into_iter().flatten().map(|log| (log, local)));
+        }
+    }
+    Ok(found)
+}
+
 fn live_topics(rows: &Rows<Topic>) -> Vec<Arc<Topic>> {
     rows.values().filter(|row| row.value.is_live()).map(|row| row.value.clone()).collect()
 }
@@ -39,6 +59,8 @@ fn live_topics(rows: &Rows<Topic>) -> Vec<Arc<Topic>> {
 pub(crate) struct Topics {
     client: Client,
     catalog: Table<Topic>,
+    /// The settings of each broker, by its id. The empty key holds those for all brokers.
+    pub broker_settings: Table<Settings>,
     /// The names of topics by their ids, and the rows that they were taken from.
     names: Mutex<(HashMap<u128, String>, Rows<Topic>)>,
     /// Set once the catalog has been read, and restored topics have found their logs.
@@ -53,7 +75,9 @@ impl Topics {
     pub(crate) fn start(client: Client) -> Arc<Topics> {
         let catalog = Table::new(client.clone(), CATALOG_LOG);
         let (names, loaded, bound, first_use) = Default::default();
-        let topics = Arc::new(Topics { client, catalog, names, loaded, bound, first_use });
+        let broker_settings = Table::new(client.clone(), SETTINGS_LOG);
+        let topics =
+            Arc::new(Topics { client, catalog, broker_settings, names, loaded, bound, first_use });
         let own = topics.clone();
         tokio::spawn(async move {
             own.first_use.notified().await;
@@ -63,12 +87,33 @@ impl Topics {
     }
 
     fn reconciler(&self) -> Reconciler<'_> {
-        Reconciler { client: &self.client, catalog: &self.catalog }
+        Reconciler {
+            client: &self.client,
+            catalog: &self.catalog,
+            broker_settings: &self.broker_settings,
+        }
     }
 
     /// Finishes the change that a topic's entry describes.
     pub(crate) async fn settle(&self, name: &str) -> Result<(), ClientError> {
         self.reconciler().settle(name).await
+    }
+
+    pub(crate) async fn has_tier(&self) -> Result<bool, ClientError> {
+        self.reconciler().has_tier().await
+    }
+
+    /// Reads the settings that topics inherit.
+    pub(crate) async fn defaults(&self) -> Result<Settings, ClientError> {
+        self.broker_settings.read().await.map(|_| self.reconciler().defaults())
+    }
+
+    /// Passes a change of those settings on to all topics.
+    pub(crate) async fn apply_defaults(&self) -> Result<(), ClientError> {
+        for names in Vec::from_iter(self.read().await?.keys()).chunks(TOPICS_AT_ONCE) {
+            try_join_all(names.iter().map(|name| self.settle(name))).await?;
+        }
+        Ok(())
     }
 
     /// Writes a topic's entry and brings its logs in line. Returns `false` if another request has

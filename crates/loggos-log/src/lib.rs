@@ -309,7 +309,7 @@ impl Log {
     /// Gives the entry its location in the log and queues it. Does no I/O: see [`Log::submit`].
     ///
     /// # Panics
-    /// When the slot is 0, the entry is over `entry_bytes_max`, or its layout over what an entry of
+    /// When the slot is 0, the entry is larger than a huge one, or its layout over what an entry of
     /// that size can need ([`layout_bytes_worst`]).
     pub fn append(&mut self, entry: Entry<'_>) -> AppendId {
         let entry_bytes_max = self.shared.options.entry_bytes_max;
@@ -317,7 +317,10 @@ impl Log {
         let reserved_max = layout_bytes_worst(entry_bytes_max);
         assert!(entry.slot > Slot::NONE, "slots start at 1");
         assert!(reserved <= reserved_max, "a layout of {reserved} bytes is within its limit");
-        assert!(size <= entry_bytes_max, "an entry of {size} bytes fits a segment");
+        assert!(
+            size <= entry_bytes_max || size <= self.shared.options.huge_entry_bytes_max(),
+            "an entry of {size} bytes fits a segment"
+        );
         let slot_max = self.shared.index.slot_max();
         assert!(entry.chosen <= slot_max, "the log contains what is chosen");
         let location = self.next_location(size, reserved);

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
-use loggos_base::limits::{BLOCK_SIZE, KIB, MIB};
+use loggos_base::limits::{BLOCK_SIZE, HUGE_VALUE_BYTES_MAX, KIB, MIB};
 use loggos_base::memory::BUFFER_BYTES_MAX;
+use loggos_base::sectors::entry_size;
 use loggos_base::{BlockPool, GroupId, Incarnation, IncarnationTag, NodeId};
 use loggos_io::LogSync;
 
@@ -38,7 +39,8 @@ pub const SECOND_WRITE_BYTES_MIN: usize = 256 * KIB;
 /// disk from the ninety-nine that follow. Measured with one replica and 16 appends in flight: p50
 /// falls from 260 us to 196 us.
 pub(crate) const SECOND_WRITE_EQUAL_BYTES_MAX: usize = 64 * KIB;
-/// One vectored write gathers entries up to this size.
+/// One vectored write gathers entries up to this size. A larger entry is written by itself, and
+/// only once all earlier writes are acknowledged: recovery relies on that (`is_blank`).
 pub(crate) const WRITE_BYTES_MAX: usize = 4 * MIB;
 /// The default of [`LogOptions::fill_write_bytes_max`]. Measured with three writers on one disk, in
 /// MB/s of entries, filled first and reserved only: 64 KiB 691 and 553, 256 KiB 1,152 and 1,305, 1
@@ -138,7 +140,7 @@ pub struct LogOptions {
     pub group: GroupId,
     /// The size of a segment file, in whole blocks. It is fixed when the directory is formatted.
     pub segment_bytes: u64,
-    /// The largest entry (header, value, padding) that will be appended. A segment must hold one.
+    /// The largest ordinary entry (header, value, padding). A segment must hold one.
     pub entry_bytes_max: usize,
     /// How many segments are always preallocated behind the active one.
     pub spare_segments: usize,
@@ -248,6 +250,18 @@ impl LogOptions {
             Some((_, rule)) => Err(LogError::Options(rule)),
             None => Ok(()),
         }
+    }
+
+    /// The largest value of a slot with one huge append: about eight ordinary entries. `None` if
+    /// that would take much more than a quarter of a segment.
+    pub fn huge_value_bytes_max(&self) -> Option<usize> {
+        let scaled = HUGE_VALUE_BYTES_MAX * self.entry_bytes_max / BUFFER_BYTES_MAX;
+        (self.segment_bytes >= 32 * self.entry_bytes_max as u64).then_some(scaled)
+    }
+
+    /// The largest entry of any kind.
+    pub fn huge_entry_bytes_max(&self) -> usize {
+        self.huge_value_bytes_max().map_or(self.entry_bytes_max, entry_size)
     }
 
     /// How long a scrub pauses for a read of so many `bytes`.

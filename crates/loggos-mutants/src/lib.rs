@@ -394,6 +394,12 @@ mutants! {
     OldRequestInNewEpoch = 12 "old-request-in-new-epoch",
     /// A broker lets an unknown producer begin at any sequence.
     FirstSequenceUnchecked = 12 "first-sequence-unchecked",
+    /// A fetch that begins inside a stored batch gives the batch that offset.
+    WrongBaseOffset = 12 "wrong-base-offset",
+    /// The copy of a trimmed batch does not skip its first records.
+    SkipCountIgnored = 12 "skip-count-ignored",
+    /// A batch is fetched whole although its first records were trimmed.
+    TrimmedBatchSent = 12 "trimmed-batch-sent",
     // ---- consumer groups ----
     /// A coordinator replies before its records are durable.
     GroupReplyBeforeDurable = 13 "group-reply-before-durable",

@@ -16,6 +16,9 @@
 //! rejects the block as an oversized record. The header has everything that the state machine
 //! needs, so replicas apply an append without decompressing it.
 
+pub(crate) mod kafka_batch;
+
+use self::kafka_batch::StoredBatch;
 use crate::compression::Compression;
 use crate::limits::{APPEND_BYTES_MAX, PAYLOAD_SIZE_MAX, RECORD_BYTES_MAX};
 use crate::records::{RECORD_PREFIX_SIZE, Records, RecordsError, check_record_block, split_record};
@@ -74,18 +77,31 @@ impl<'a> CompressedBlock<'a> {
         let header = bytes.first_chunk::<HEADER_SIZE>().filter(|_| Self::begins(bytes));
         let header = header.ok_or(CompressionError::Header)?;
         let field = |at: usize| u32::from_le_bytes(std::array::from_fn(|byte| header[at + byte]));
-        let codec = Compression::ALL.get(usize::from(header[4])).filter(|codec| !codec.is_none());
+        let mut known = Compression::ALL[1..].iter().chain(&[Compression::KafkaBatch]);
+        let codec = known.find(|codec| **codec as u8 == header[4]);
         let codec = *codec.ok_or(CompressionError::UnknownCodec(header[4]))?;
         let size = RECORD_PREFIX_SIZE + (field(0) & !COMPRESSED_BIT) as usize;
         let [plain_bytes, largest_record_bytes, data_bytes] =
             [9, 13, 17].map(|at| field(at) as usize);
-        let is_valid = may_compress(plain_bytes, largest_record_bytes)
-            && data_bytes < size
-            && size == framed_size(data_bytes, plain_bytes)
-            && size < plain_bytes;
-        let framed = bytes.get(..size).filter(|_| is_valid).ok_or(CompressionError::Header)?;
-        let (records, data) = (field(5), &framed[HEADER_SIZE..][..data_bytes]);
-        Ok(CompressedBlock { codec, records, plain_bytes, largest_record_bytes, data, framed })
+        let framed = bytes.get(..size).ok_or(CompressionError::Header)?;
+        let data = framed.get(HEADER_SIZE..).and_then(|rest| rest.get(..data_bytes));
+        let (records, data) = (field(5), data.ok_or(CompressionError::Header)?);
+        let block =
+            CompressedBlock { codec, records, plain_bytes, largest_record_bytes, data, framed };
+        let is_valid = if codec == Compression::KafkaBatch {
+            StoredBatch::of(&block).is_some_and(|batch| batch.is_valid())
+        } else {
+            may_compress(plain_bytes, largest_record_bytes)
+                && size == framed_size(data_bytes, plain_bytes)
+                && size < plain_bytes
+        };
+        is_valid.then_some(block).ok_or(CompressionError::Header)
+    }
+
+    /// The size that retention counts: that of a Kafka batch as it was sent, and otherwise that of
+    /// the uncompressed records.
+    pub fn retained_bytes(&self) -> usize {
+        StoredBatch::of(self).map_or(self.plain_bytes, |batch| batch.bytes().len())
     }
 
     /// The compressed blocks at the start of `bytes`, up to the first one that is invalid.
@@ -107,6 +123,11 @@ impl<'a> CompressedBlock<'a> {
     /// # Errors
     /// If the data is not a valid record block that matches the header. Discard `out` in that case.
     pub fn decompress(&self, out: &mut Vec<u8>) -> Result<(), CompressionError> {
+        #[cfg(feature = "kafka")]
+        if let Some(batch) = StoredBatch::of(self) {
+            batch.expand(out);
+            return Ok(());
+        }
         let start = out.len();
         out.resize(start + self.plain_bytes, 0);
         let plain = &mut out[start..];
@@ -173,17 +194,18 @@ fn try_compress(out: &mut Vec<u8>, codec: Compression, plain: &[u8]) -> Option<(
     let size = framed_size(data_bytes, plain.len());
     out.truncate(start + HEADER_SIZE + data_bytes);
     out.resize(start + size, 0);
-    out[start + 4] = codec as u8;
-    for (at, field) in [
-        (0, (size - RECORD_PREFIX_SIZE) as u32 | COMPRESSED_BIT),
-        (5, records),
-        (9, plain.len() as u32),
-        (13, largest as u32),
-        (17, data_bytes as u32),
-    ] {
-        out[start + at..][..4].copy_from_slice(&field.to_le_bytes());
-    }
+    write_header(&mut out[start..], codec, [records as usize, plain.len(), largest, data_bytes]);
     (size < plain.len()).then_some(())
+}
+
+/// Fills in the header of a whole block. `fields` are those that follow the codec.
+fn write_header(block: &mut [u8], codec: Compression, fields: [usize; 4]) {
+    let length = (block.len() - RECORD_PREFIX_SIZE) as u32 | COMPRESSED_BIT;
+    block[..4].copy_from_slice(&length.to_le_bytes());
+    block[4] = codec as u8;
+    for (out, field) in block[5..].chunks_exact_mut(4).zip(fields) {
+        out.copy_from_slice(&(field as u32).to_le_bytes());
+    }
 }
 
 /// The smallest unit of stored records that can be copied as it is.
@@ -239,11 +261,13 @@ pub fn decompress_records<'a>(
     scratch: &'a mut Vec<u8>,
 ) -> Result<&'a [u8], CompressionError> {
     scratch.clear();
-    let (mut copied, mut at) = (0, 0);
+    // The stated sizes count, because a malformed Kafka batch expands to another size.
+    let (mut copied, mut at, mut stated) = (0, 0, 0);
     for piece in Piece::all(block) {
         if let Piece::Compressed(compressed) = piece {
             scratch.extend_from_slice(&block[copied..at]);
-            if scratch.len() + compressed.plain_bytes > PAYLOAD_SIZE_MAX {
+            stated += at - copied + compressed.plain_bytes;
+            if stated > PAYLOAD_SIZE_MAX {
                 return Err(CompressionError::Header);
             }
             compressed.decompress(scratch)?;

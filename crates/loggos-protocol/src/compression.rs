@@ -16,6 +16,10 @@ pub enum Compression {
     /// A Zstandard frame, which is smaller. It needs the crate feature `zstd`.
     #[cfg(feature = "zstd")]
     Zstd = 2,
+    /// A batch as its Kafka producer has sent it. Clients cannot choose this for their appends.
+    #[doc(hidden)]
+    #[serde(skip)]
+    KafkaBatch = 3,
 }
 
 impl Compression {
@@ -34,6 +38,7 @@ impl Compression {
     pub fn name(self) -> &'static str {
         match self {
             Compression::None => "none",
+            Compression::KafkaBatch => "kafka",
             Compression::Lz4 => "lz4",
             #[cfg(feature = "zstd")]
             Compression::Zstd => "zstd",
@@ -52,7 +57,7 @@ impl Compression {
         out.resize(start + lz4_flex::block::get_maximum_output_size(plain.len()), 0);
         let room = &mut out[start..];
         match self {
-            Compression::None => None,
+            Compression::None | Compression::KafkaBatch => None,
             Compression::Lz4 => lz4_flex::block::compress_into(plain, room).ok(),
             #[cfg(feature = "zstd")]
             Compression::Zstd => zstd::compress(plain, room),
@@ -62,7 +67,7 @@ impl Compression {
     /// Decompresses `data` into `room`, and returns the size. Fails if it does not fit.
     pub(crate) fn decompress(self, data: &[u8], room: &mut [u8]) -> Option<usize> {
         match self {
-            Compression::None => None,
+            Compression::None | Compression::KafkaBatch => None,
             Compression::Lz4 => lz4_flex::block::decompress_into(data, room).ok(),
             #[cfg(feature = "zstd")]
             Compression::Zstd => zstd::decompress(data, room),
@@ -93,7 +98,37 @@ pub struct Codecs(pub(crate) u8);
 
 impl Codecs {
     /// The codecs of this build.
-    pub const BUILT_IN: Codecs = Codecs((1 << Compression::ALL.len()) - 2);
+    pub const BUILT_IN: Codecs = Codecs(
+        ((1 << Compression::ALL.len()) - 2)
+            | (cfg!(feature = "kafka") as u8) << Compression::KafkaBatch as u8,
+    );
+
+    const HUGE_RECORDS: u8 = 0x80;
+    const IN_PROCESS: u8 = 0x40;
+
+    /// Also declares that the client shares the node's memory, and does not check the payloads of
+    /// replies.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn in_process(self) -> Codecs {
+        Codecs(self.0 | Codecs::IN_PROCESS)
+    }
+
+    #[doc(hidden)]
+    pub fn is_in_process(self) -> bool {
+        self.0 & Codecs::IN_PROCESS != 0
+    }
+
+    /// Also declares that the client receives frames up to [`crate::HUGE_PAYLOAD_SIZE_MAX`].
+    #[must_use]
+    pub const fn with_huge_records(self) -> Codecs {
+        Codecs(self.0 | Codecs::HUGE_RECORDS)
+    }
+
+    /// Whether the client has declared that.
+    pub fn has_huge_records(self) -> bool {
+        self.0 & Codecs::HUGE_RECORDS != 0
+    }
 
     /// Whether `codec` is among them.
     pub fn contains(self, codec: Compression) -> bool {

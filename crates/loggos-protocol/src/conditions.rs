@@ -6,7 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{FenceToken, Position, Sequence, SessionId};
-use crate::limits::{LOG_NAME_BYTES_MAX, RECORD_BYTES_MAX, SESSION_WINDOW_MAX};
+use crate::limits::{
+    HUGE_RECORD_BYTES_MAX, LOG_NAME_BYTES_MAX, RECORD_BYTES_MAX, SESSION_WINDOW_MAX,
+};
 
 /// The conditions for an append. The default is an unconditional append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -155,7 +157,7 @@ pub struct LogConfig {
 }
 
 impl LogConfig {
-    /// The configuration of a log with no limits beyond those of the cluster.
+    /// The configuration of a log that keeps all records, and accepts those of up to 1 MiB.
     pub fn named(name: &str) -> LogConfig {
         let (name, record_bytes_max) = (name.to_owned(), RECORD_BYTES_MAX as u32);
         LogConfig { name, record_bytes_max, retention: Retention::default() }
@@ -170,8 +172,8 @@ impl LogConfig {
             Err("a log's name may contain only letters, digits, '.', '-', '_' and '/'")
         } else if self.name.split('/').any(|part| matches!(part, "" | "." | "..")) {
             Err("no part of a log's name between '/' may be empty, '.' or '..'")
-        } else if !(1..=RECORD_BYTES_MAX).contains(&(self.record_bytes_max as usize)) {
-            Err("a log's record size limit must be from 1 byte to 1 MiB")
+        } else if !(1..=HUGE_RECORD_BYTES_MAX).contains(&(self.record_bytes_max as usize)) {
+            Err("a log's record size limit must be from 1 byte to 16 MiB")
         } else {
             self.retention.validate()
         }

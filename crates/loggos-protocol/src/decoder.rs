@@ -8,13 +8,13 @@ use crate::error::WireError;
 use crate::frame::{FRAME_HEADER_SIZE, Header, check_start};
 use crate::ids::GroupId;
 use crate::kind::FrameKind;
-use crate::limits::{META_SIZE_MAX, PAYLOAD_SIZE_MAX};
+use crate::limits::{HUGE_PAYLOAD_SIZE_MAX, META_SIZE_MAX, PAYLOAD_SIZE_MAX};
 
 /// A buffer for assembling a payload that spans chunks: a `Vec`, or one from the caller's pool.
 pub trait PayloadBuffer: Sized {
     /// The source of buffers, such as a pool.
     type Source;
-    /// A buffer for a payload of `size` bytes (at most [`PAYLOAD_SIZE_MAX`]).
+    /// A buffer for a payload of `size` bytes (at most the decoder's limit).
     fn take(source: &Self::Source, size: usize) -> Self;
     /// The payload's `size` bytes.
     fn payload(&self, size: usize) -> &[u8];
@@ -108,6 +108,7 @@ struct Ready<'c, B> {
 pub struct FrameDecoder<B = Vec<u8>> {
     next_sequence: u32,
     payload_max: usize,
+    checks_payloads: bool,
     /// Header and meta of a frame whose head straddles chunks, or whose payload does.
     head: Vec<u8>,
     /// Set once `head` is complete and checked.
@@ -138,6 +139,7 @@ impl<B: PayloadBuffer> FrameDecoder<B> {
         FrameDecoder {
             next_sequence: 0,
             payload_max: PAYLOAD_SIZE_MAX,
+            checks_payloads: true,
             head: Vec::new(),
             checked: None,
             payload: None,
@@ -151,6 +153,23 @@ impl<B: PayloadBuffer> FrameDecoder<B> {
     /// and a client sends nothing larger than an append.
     pub fn limit_payload(&mut self, bytes_max: usize) {
         self.payload_max = bytes_max.min(PAYLOAD_SIZE_MAX);
+    }
+
+    /// For a stream that never leaves the process.
+    #[doc(hidden)]
+    pub fn skip_payload_checksums(&mut self) {
+        self.checks_payloads = false;
+    }
+
+    /// Raises the limit to [`HUGE_PAYLOAD_SIZE_MAX`].
+    pub fn accept_huge_payloads(&mut self) {
+        self.payload_max = HUGE_PAYLOAD_SIZE_MAX;
+    }
+
+    /// Whether a payload above [`PAYLOAD_SIZE_MAX`] has been partly received.
+    #[inline]
+    pub fn is_inside_huge_frame(&self) -> bool {
+        self.checked.as_ref().is_some_and(|checked| checked.header.payload_size > PAYLOAD_SIZE_MAX)
     }
 
     /// Whether a frame has been partly received, so that ending the stream would truncate it.
@@ -232,7 +251,7 @@ impl<B: PayloadBuffer> FrameDecoder<B> {
         let (head, behind) = chunk.split_at(head_size);
         let kind = header.verify(head, self.next_sequence)?;
         let (payload, behind) = behind.split_at(header.payload_size);
-        check_payload(kind, &header, payload)?;
+        self.check_payload(kind, &header, payload)?;
         *rest = behind;
         let meta = Some(&head[FRAME_HEADER_SIZE..]);
         let checked = Checked { header, kind };
@@ -277,7 +296,7 @@ impl<B: PayloadBuffer> FrameDecoder<B> {
         if self.payload.is_none() && rest.len() >= size {
             let chunk: &'c [u8] = rest;
             let (payload, behind) = chunk.split_at(size);
-            check_payload(kind, &header, payload)?;
+            self.check_payload(kind, &header, payload)?;
             *rest = behind;
             return Ok(Some(Payload::Slice(payload)));
         }
@@ -295,16 +314,24 @@ impl<B: PayloadBuffer> FrameDecoder<B> {
             return Ok(None);
         }
         self.payload_filled = 0;
-        check_payload(kind, &header, buffer.payload(size))?;
+        self.check_payload(kind, &header, buffer.payload(size))?;
         Ok(Some(Payload::Buffer(buffer, size)))
     }
-}
 
-#[inline]
-fn check_payload(kind: FrameKind, header: &Header, payload: &[u8]) -> Result<(), WireError> {
-    if kind.has_value() || Checksum::of(payload) == header.payload_checksum {
-        Ok(())
-    } else {
-        Err(WireError::PayloadChecksum { kind })
+    #[inline]
+    fn check_payload(
+        &self,
+        kind: FrameKind,
+        header: &Header,
+        payload: &[u8],
+    ) -> Result<(), WireError> {
+        if kind.has_value()
+            || !self.checks_payloads
+            || Checksum::of(payload) == header.payload_checksum
+        {
+            Ok(())
+        } else {
+            Err(WireError::PayloadChecksum { kind })
+        }
     }
 }

@@ -25,7 +25,7 @@ use crate::checksum::Checksum;
 use crate::error::WireError;
 use crate::ids::GroupId;
 use crate::kind::{FRAME_VERSION, FrameKind};
-use crate::limits::{META_SIZE_MAX, PAYLOAD_SIZE_MAX};
+use crate::limits::{HUGE_PAYLOAD_SIZE_MAX, META_SIZE_MAX};
 
 /// The size in bytes of the header, which precedes the meta section and the payload.
 pub const FRAME_HEADER_SIZE: usize = 32;
@@ -218,7 +218,7 @@ impl FrameEncoder {
     ) {
         let (header, meta) = out[head].split_at_mut(FRAME_HEADER_SIZE);
         assert!(meta.len() <= META_SIZE_MAX, "a meta of {} bytes", meta.len());
-        assert!(payload.size <= PAYLOAD_SIZE_MAX, "a payload of {} bytes", payload.size);
+        assert!(payload.size <= HUGE_PAYLOAD_SIZE_MAX, "a payload of {} bytes", payload.size);
         header[..3].copy_from_slice(&MAGIC);
         header[3] = FRAME_VERSION;
         header[4..6].copy_from_slice(&(kind as u16).to_le_bytes());

@@ -46,6 +46,10 @@ mod handshake;
 mod ids;
 #[doc(hidden)]
 pub mod internal_logs;
+#[doc(hidden)]
+pub mod kafka;
+#[doc(hidden)]
+pub mod kafka_fields;
 mod kind;
 pub mod kv;
 mod limits;
@@ -94,7 +98,8 @@ pub use ids::{
 };
 pub use kind::{FRAME_VERSION, FrameKind};
 pub use limits::{
-    ADDRESS_BYTES_MAX, APPEND_BYTES_MAX, APPEND_RECORDS_MAX, GROUPS_MAX, LARGE_APPEND_BYTES_MAX,
+    ADDRESS_BYTES_MAX, APPEND_BYTES_MAX, APPEND_RECORDS_MAX, GROUPS_MAX, HUGE_APPEND_BYTES_MAX,
+    HUGE_FEATURE_LEVEL, HUGE_PAYLOAD_SIZE_MAX, HUGE_RECORD_BYTES_MAX, LARGE_APPEND_BYTES_MAX,
     LOG_NAME_BYTES_MAX, LOG_NUMBER_BITS, MEMBERS_MAX, META_SIZE_MAX, OVERSIZE_RECORD_BYTES_MAX,
     PAYLOAD_SIZE_MAX, RECORD_BYTES_MAX, SESSION_WINDOW_MAX,
 };
@@ -106,7 +111,7 @@ pub use producer::{ProducerBatch, ProducerRejection};
 pub use quota::{Meter, Quota};
 pub use records::{
     FramedRecord, RECORD_PREFIX_SIZE, Records, RecordsError, check_record_block, has_block_header,
-    push_record, push_record_parts, split_record,
+    is_huge_record, push_lost_record, push_record, push_record_parts, split_record,
 };
 pub use routing::{Origin, Routing};
 pub use status::{

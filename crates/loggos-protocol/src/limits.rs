@@ -24,6 +24,19 @@ pub const APPEND_BYTES_MAX: usize = MIB + 64 * KIB;
 /// every version can store and serve it, so it needs no feature level.
 pub const LARGE_APPEND_BYTES_MAX: usize = PAYLOAD_SIZE_MAX - 8 * KIB;
 
+/// The highest record size limit that a log can have, in bytes. A *huge* record is one above
+/// [`RECORD_BYTES_MAX`], and is appended by itself.
+pub const HUGE_RECORD_BYTES_MAX: usize = 16 * MIB;
+
+/// The largest append of one huge record or one Kafka batch, in bytes.
+pub const HUGE_APPEND_BYTES_MAX: usize = HUGE_RECORD_BYTES_MAX + 16 * KIB;
+
+/// The largest payload of a frame that carries a huge append, in bytes.
+pub const HUGE_PAYLOAD_SIZE_MAX: usize = HUGE_APPEND_BYTES_MAX + 16 * KIB;
+
+/// A cluster accepts huge records and stored Kafka batches from this feature level on.
+pub const HUGE_FEATURE_LEVEL: u16 = 7;
+
 /// The longest name of a log, in bytes.
 pub const LOG_NAME_BYTES_MAX: usize = 255;
 

@@ -7,8 +7,11 @@
 //! back to readers. Code that extracts individual records copies them with their length prefixes
 //! ([`FramedRecord::framed`]). Nothing here allocates.
 
-use crate::envelope::{EnvelopeError, RecordParts};
-use crate::limits::{APPEND_RECORDS_MAX, LARGE_APPEND_BYTES_MAX, RECORD_BYTES_MAX};
+use crate::envelope::{EnvelopeError, HeaderList, LOST_HEADER, RecordParts, push_header};
+use crate::limits::{
+    APPEND_RECORDS_MAX, HUGE_APPEND_BYTES_MAX, HUGE_RECORD_BYTES_MAX, LARGE_APPEND_BYTES_MAX,
+    RECORD_BYTES_MAX,
+};
 
 /// The size of a record's length prefix, in bytes.
 pub const RECORD_PREFIX_SIZE: usize = 4;
@@ -93,7 +96,7 @@ impl<'a> FramedRecord<'a> {
 /// Adds a record without headers or timestamp to the end of a block.
 ///
 /// # Panics
-/// When it is larger than [`RECORD_BYTES_MAX`]; the caller checks its size.
+/// When it is larger than [`HUGE_APPEND_BYTES_MAX`]; the caller checks its size.
 pub fn push_record(block: &mut Vec<u8>, record: &[u8]) {
     push_record_parts(block, &RecordParts::plain(record));
 }
@@ -101,15 +104,32 @@ pub fn push_record(block: &mut Vec<u8>, record: &[u8]) {
 /// Adds a record to the end of a block.
 ///
 /// # Panics
-/// Unless [`RecordParts::has_valid_size`].
+/// See [`push_record`].
 #[inline]
 pub fn push_record_parts(block: &mut Vec<u8>, record: &RecordParts<'_>) {
     let size = record.size();
-    assert!(record.has_valid_size(), "the caller checks the record's size");
+    assert!(size <= HUGE_APPEND_BYTES_MAX, "the caller checks the record's size");
     let envelope_bit = if record.has_envelope() { ENVELOPE_BIT } else { 0 };
     block.extend_from_slice(&(size as u32 | envelope_bit).to_le_bytes());
     record.put_envelope(block);
     block.extend_from_slice(record.body);
+}
+
+/// Adds the record that stands for one that cannot be read. See [`LOST_HEADER`].
+pub fn push_lost_record(block: &mut Vec<u8>) {
+    let mut header = Vec::new();
+    push_header(&mut header, LOST_HEADER, &[]);
+    push_record_parts(
+        block,
+        &RecordParts { headers: HeaderList::new(&header), ..RecordParts::default() },
+    );
+}
+
+/// Whether `block` is exactly one valid record that needs a log with a raised size limit.
+pub fn is_huge_record(block: &[u8]) -> bool {
+    let Ok((record, [])) = split_record(block) else { return false };
+    record.size() <= HUGE_RECORD_BYTES_MAX
+        && record.parts().is_ok_and(|parts| !parts.has_valid_size())
 }
 
 /// Whether `block` may begin with a [`crate::ProducerBatch`] or a [`crate::CompressedBlock`]

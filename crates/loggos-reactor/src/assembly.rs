@@ -19,6 +19,7 @@ use loggos_sys::shared::{DirLock, DirectStorage, Waker, random_u128};
 use loggos_sys::uring::UringOptions;
 
 use crate::memory::MemoryBudget;
+use crate::pipes::Pipes;
 use crate::{BackendOptions, RunError};
 
 /// Returned buffers kept for reuse, in bytes, by all groups together.
@@ -68,6 +69,7 @@ pub struct NodePlan {
     /// The options of group 0. The other groups get a copy.
     pub tls: Option<TlsOptions>,
     pub resources: fn() -> ResourceStatus,
+    pub pipes: Pipes,
     pub host: Box<dyn Host>,
 }
 
@@ -181,6 +183,7 @@ impl Assembly {
                 assembly.nudge_threads();
             }
         });
+        server.set_read_cache_bytes(memory.read_cache_bytes);
         server.limit_keys(self.key_memory.clone());
         let members = plan.identity.members.len();
         server.limit_connections(ConnectionLimits::within(plan.group_connections_max, members));

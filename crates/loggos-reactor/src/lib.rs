@@ -14,6 +14,7 @@ mod backend;
 mod error;
 mod files;
 mod memory;
+mod pipes;
 mod supervisor;
 mod worker;
 
@@ -22,4 +23,5 @@ pub use backend::BackendOptions;
 pub use error::RunError;
 pub use files::{FileBudget, files_wanted};
 pub use memory::MEMORY_BYTES_MIN;
+pub use pipes::Pipes;
 pub use supervisor::{RunningNode, Stopper};

@@ -19,6 +19,8 @@ const KEY_COST_TENTHS: usize = 22;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemoryBudget {
     pub slot_cache_bytes: usize,
+    /// How far the caches of records may grow beyond that, while readers gain from it.
+    pub read_cache_bytes: usize,
     pub index_cache_bytes: usize,
     pub tier_cache_bytes: usize,
     pub tier_round_bytes: usize,
@@ -47,6 +49,7 @@ impl MemoryBudget {
             None => total,
         } as u64;
         MemoryBudget {
+            read_cache_bytes: total / 4 / groups,
             slot_cache_bytes,
             index_cache_bytes,
             tier_cache_bytes,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use loggos_base::GroupId;
-use loggos_io::{Net, Wait};
+use loggos_io::{Channel, Net, Wait};
 use loggos_node::node::NodeFailure;
 use loggos_node::scheduler::Scheduler;
 use loggos_node::server::{Server, Turn};
@@ -18,6 +18,7 @@ use tracing::{error, info, warn};
 use crate::RunError;
 use crate::assembly::{Assembly, Opened};
 use crate::backend::{Backend, BackendSetup};
+use crate::pipes::{Piped, ServedPipes};
 
 /// How many logs of one thread are opened at a time.
 const OPENING_MAX: usize = 4;
@@ -65,8 +66,8 @@ pub(crate) fn run<B: Backend>(
     drop(progress.send(Progress::Ended(thread, result)));
 }
 
-/// A group's server, once its log is open, and the encryption of its connections.
-type Group<C> = (Option<Box<Server>>, TlsLayer<C>);
+/// A group's server and pipes, once its log is open, and the encryption of its connections.
+type Group<C> = (Option<Box<Server>>, Option<ServedPipes>, TlsLayer<C>);
 
 struct Worker<'a, B: Backend> {
     assembly: Arc<Assembly>,
@@ -116,7 +117,7 @@ impl<'a, B: Backend> Worker<'a, B> {
             progress,
             thread,
             scheduler: Scheduler::new(layout.clone(), thread),
-            groups: unopened.iter().map(|group| (None, tls.for_group(*group))).collect(),
+            groups: unopened.iter().map(|group| (None, None, tls.for_group(*group))).collect(),
             unopened,
             opening: Vec::new(),
             waker,
@@ -126,7 +127,7 @@ impl<'a, B: Backend> Worker<'a, B> {
 
     /// Serves until every group has shut down, or the node fails.
     fn serve(&mut self) -> Result<(), RunError> {
-        let mut events = Vec::new();
+        let (mut events, mut socket_events) = (Vec::new(), Vec::new());
         while !self.scheduler.has_stopped() && !self.assembly.has_failed() {
             if self.unopened.len() + self.opening.len() > 0 && !self.scheduler.is_stopping() {
                 self.open_groups()?;
@@ -136,17 +137,31 @@ impl<'a, B: Backend> Worker<'a, B> {
                 .collect(io)
                 .map_err(|why| failed(GroupId(*thread), NodeFailure::Ring(why)))?;
             let now = io.now();
+            for (group, (_, pipes, _)) in assembly.layout.groups_of(*thread).zip(&*groups) {
+                if pipes.as_ref().is_some_and(ServedPipes::need_turn) {
+                    scheduler.schedule(group, now, Wait::No, false);
+                }
+            }
             while let Some(group) = scheduler.next_ready(now) {
-                let (server, tls) = &mut groups[assembly.layout.index_of(group)];
-                let server = server.as_mut().expect("a group is started with its server");
+                let (server, served, tls) = &mut groups[assembly.layout.index_of(group)];
+                let (server, pipes) =
+                    server.as_mut().zip(served.as_mut()).expect("the group is serving");
                 let mut own = scheduler.io_of(group, io);
-                let turn = server.turn(&mut Secured::new(&mut own, tls), Wait::No, &mut events);
+                let mut secured = Secured::new(&mut own, tls);
+                let mut piped =
+                    Piped { io: &mut secured, pipes, socket_events: &mut socket_events };
+                let turn = server.turn(&mut piped, Wait::No, &mut events);
                 if turn.map_err(|failure| failed(group, failure))? == Turn::Stop {
                     info!(%group, "stopping");
                     scheduler.stop(group);
+                    *served = None;
                     scheduler.connections(group).for_each(|conn| Net::close(io, conn));
                 } else {
-                    let wait = tls.limit_wait(now, server.wait(now));
+                    let wait = if pipes.need_turn() {
+                        Wait::No
+                    } else {
+                        tls.limit_wait(now, server.wait(now))
+                    };
                     scheduler.schedule(group, now, wait, server.awaits_threads());
                 }
             }
@@ -190,7 +205,11 @@ impl<'a, B: Backend> Worker<'a, B> {
         let listen = || plan.host.listen(&node, &mut |address| self.io.listen(address));
         let address = (group == GroupId(0)).then(listen).transpose()?;
         let server = self.assembly.server(node, self.io.measure(), self.waker.clone());
-        self.groups[self.assembly.layout.index_of(group)].0 = Some(Box::new(server));
+        let channel =
+            plan.tls.as_ref().map_or(Channel::Plain, |_| Channel::Node(plan.identity.node));
+        let pipes = ServedPipes::start(&plan.pipes, group, channel, self.waker.clone());
+        let own = &mut self.groups[self.assembly.layout.index_of(group)];
+        (own.0, own.1) = (Some(Box::new(server)), Some(pipes));
         self.scheduler.start(group);
         let (cluster, node) = (&plan.identity.cluster, plan.identity.node);
         let listening = address.map(tracing::field::display);

@@ -45,7 +45,7 @@ use super::relocation::Relocation;
 use super::tier_change::TierChange;
 use super::tokens::StoredToken;
 use loggos_base::limits::{
-    APPEND_BYTES_MAX, ENTRY_HEADER_SIZE, LOGS_PER_BATCH_MAX, VALUE_BYTES_MAX,
+    APPEND_BYTES_MAX, ENTRY_HEADER_SIZE, HUGE_VALUE_BYTES_MAX, LOGS_PER_BATCH_MAX, VALUE_BYTES_MAX,
 };
 use loggos_base::sectors::entry_size;
 use loggos_base::{
@@ -372,12 +372,15 @@ impl BatchBuilder {
     /// Adds a command.
     ///
     /// # Panics
-    /// When it does not fit: see [`BatchBuilder::fits`].
+    /// When it does not even fit a huge value. Ordinary batches keep to [`BatchBuilder::fits`].
     pub fn push(&mut self, command: &Command<'_>) {
         let command =
             if command.kind == CommandKind::Append { command } else { &command.canonical() };
         let size = command.size();
-        assert!(self.fits(command.block.len()), "a command of {size} bytes fits the batch");
+        assert!(
+            self.size + size <= HUGE_VALUE_BYTES_MAX && self.logs.len() < LOGS_PER_BATCH_MAX,
+            "a command of {size} bytes fits the batch"
+        );
         assert!(command.kind.has_records() || command.records == 0, "its kind has records");
         debug_assert!(command.is_known(), "what is proposed is understood: {command:?}");
         self.reserve(self.size + size);

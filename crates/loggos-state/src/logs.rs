@@ -13,6 +13,7 @@ use loggos_base::{
     AppendConditions, DEFAULT_LOG_NAME, FenceToken, IdMap, LogConfig, LogId, LogMap, Position,
     Retention, Slot, SlotLayout, Span,
 };
+use loggos_protocol::is_huge_record;
 
 use super::kept_records::{self, KeptRecords, LogEnd, TierSplit};
 use super::outcome::{AppendRejection, AppendResult, PositionRange};
@@ -91,11 +92,15 @@ impl LogSettings {
 
     fn check_sizes(&self, block: &[u8]) -> Result<(), AppendRejection> {
         let limit = self.config.record_bytes_max as usize;
+        // The default limit also admits oversize records, and any record in a Kafka batch.
+        let is_lowered = limit < RECORD_BYTES_MAX;
         let too_large = |piece: Piece<'_>| match piece {
             Piece::Record(framed) => framed.len() - RECORD_PREFIX_SIZE > limit,
             Piece::Compressed(block) => block.largest_record_bytes > limit,
         };
-        if limit < RECORD_BYTES_MAX && Piece::all(block).any(too_large) {
+        if (is_lowered || (block.len() > limit && is_huge_record(block)))
+            && Piece::all(block).any(too_large)
+        {
             return Err(AppendRejection::RecordTooLarge { limit: self.config.record_bytes_max });
         }
         Ok(())
@@ -109,10 +114,10 @@ impl LogSettings {
 
 /// The uncompressed size of an append's records. Retention counts this size, so a log keeps the
 /// same records however they are stored. Otherwise it would trim some after a restore, which does
-/// not compress.
+/// not compress. A Kafka batch is restored whole, and counts as it was sent.
 pub(super) fn plain_bytes(block: &[u8]) -> usize {
     if CompressedBlock::begins(block) {
-        return CompressedBlock::all(block).map(|compressed| compressed.plain_bytes).sum();
+        return CompressedBlock::all(block).map(|compressed| compressed.retained_bytes()).sum();
     }
     block.len()
 }
@@ -279,11 +284,12 @@ impl Logs {
         (block, plain_bytes): (&[u8], usize),
     ) -> AppendResult {
         let state = self.tails.get_mut(log).ok_or(AppendRejection::NoSuchLog(log))?;
-        let mut settings = if state.has_rules || conditions.fence.is_some() {
-            self.settings.get_mut(&log)
-        } else {
-            None
-        };
+        let mut settings =
+            if state.has_rules || conditions.fence.is_some() || block.len() > RECORD_BYTES_MAX {
+                self.settings.get_mut(&log)
+            } else {
+                None
+            };
         if let Some(settings) = &settings {
             settings.check_fence(conditions.fence)?;
         }

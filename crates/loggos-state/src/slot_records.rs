@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use loggos_base::records::{CompressedBlock, Compression, Records, push_compressed};
 use loggos_base::{LogId, Position, SlotLayout, Span};
+use loggos_protocol::kafka::StoredBatch;
 
 use super::batch::BatchView;
 
@@ -24,7 +25,8 @@ pub struct StoredRecords<'a> {
     pub block: &'a [u8],
 }
 
-/// Why stored records can be decompressed. Checksums have covered them ever since.
+/// Why stored records can be decompressed. Checksums have covered them ever since. The leader has
+/// checked only the header of a Kafka batch, but expanding one never fails.
 const VALIDATED: &str = "the leader decompressed the block before proposing it";
 
 impl<'a> StoredRecords<'a> {
@@ -44,11 +46,16 @@ impl<'a> StoredRecords<'a> {
     }
 
     /// Appends the records at `positions`, which must be among these, to `out`. Compressed records
-    /// stay compressed. Returns their uncompressed size.
+    /// stay compressed. Returns the size that retention counts for them.
     pub fn copy_to(&self, positions: Range<Position>, out: &mut Vec<u8>) -> usize {
         if positions == (self.first..self.first.plus(self.records.into())) {
             out.extend_from_slice(self.block);
-            return self.compressed().map_or(self.block.len(), |block| block.plain_bytes);
+            return self.compressed().map_or(self.block.len(), |block| block.retained_bytes());
+        }
+        if let Some(batch) = StoredBatch::parse(self.block) {
+            let index = |position: Position| (position.0 - self.first.0) as u32;
+            batch.push_slice(index(positions.start)..index(positions.end), out);
+            return batch.block.retained_bytes();
         }
         let plain = self.plain();
         let offset_of = |position: Position| -> usize {

@@ -136,8 +136,9 @@ impl<'a> RestorePlan<'a> {
                 if is_misdated(run.timestamp_ms, self.now_ms) { u64::from(run.records) } else { 0 };
             let limit = limits.entry(run.log).or_default();
             let records = Records::new(&run.block).map_while(Result::ok);
-            // The highest limit also admits oversize records.
-            let sizes = records.map(|record| record.size().min(RECORD_BYTES_MAX) as u32);
+            // The default limit also admits oversize records.
+            let limit_max = if run.is_indivisible() { usize::MAX } else { RECORD_BYTES_MAX };
+            let sizes = records.map(|record| record.size().min(limit_max) as u32);
             *limit = sizes.fold(*limit, u32::max);
             Ok(())
         })?;

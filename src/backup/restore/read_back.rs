@@ -10,7 +10,7 @@ use loggos_client::blocking::Client;
 use loggos_client::{ClientError, LogStatus, Position, ReadOptions};
 
 use crate::backup::error::BackupError;
-use crate::backup::runs::Run;
+use crate::backup::runs::{Run, expanded};
 
 /// A digest of the record bodies that a log should hold.
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub(super) struct ExpectedRecords(DefaultHasher);
 
 impl ExpectedRecords {
     pub(super) fn add(&mut self, run: &Run) {
-        for parts in Records::new(&run.block).map_while(|record| record.ok()?.parts().ok()) {
+        for parts in Records::new(&expanded(run)).map_while(|record| record.ok()?.parts().ok()) {
             parts.body.hash(&mut self.0);
         }
     }

@@ -15,6 +15,7 @@ use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
 use loggos_kafka::groups::rewind_offsets;
 use loggos_protocol::internal_logs::{RESTORE_MARKER, is_internal};
+use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX};
 use loggos_state::{Command, CommandKind};
 
 use super::plan::{Contents, RestorePlan};
@@ -26,7 +27,7 @@ use crate::backup::error::BackupError;
 use crate::backup::keys::{
     advance_unused_default, compare_space, restore_space, set_revision_floor,
 };
-use crate::backup::runs::{Run, is_misdated};
+use crate::backup::runs::{Run, expanded, is_misdated};
 use crate::backup::tokens::SavedToken;
 
 /// The feature level at which a group holds more than 65,536 logs.
@@ -102,6 +103,9 @@ impl RestoreTarget {
         // The marker keeps gateways away from their internal logs, and permits `--resume`.
         self.push_creation(&LogConfig::named(RESTORE_MARKER))?;
         self.groups.iter_mut().try_for_each(GroupWriter::send)?;
+        if logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX) {
+            self.permit_batches()?;
+        }
         self.prepare_existing_logs(logs)?;
         let made = match self.create_logs(logs) {
             Err(BackupError::NoRoom(_)) => {
@@ -207,6 +211,9 @@ impl RestoreTarget {
             if run.records == 0 {
                 return Ok(());
             }
+            if run.is_indivisible() {
+                self.permit_batches()?;
+            }
             if is_misdated(run.timestamp_ms, plan.now_ms) {
                 run.timestamp_ms = plan.now_ms;
             }
@@ -286,6 +293,17 @@ impl RestoreTarget {
         }
     }
 
+    /// Raises the feature level for Kafka batches and huge records. It also permits backdating.
+    fn permit_batches(&mut self) -> Result<(), BackupError> {
+        const { assert!(HUGE_FEATURE_LEVEL == Command::BACKDATE_FEATURE_LEVEL) };
+        if !self.groups.iter().all(|group| group.backdates) {
+            self.groups.iter_mut().try_for_each(GroupWriter::send)?;
+            self.raise_feature_level(HUGE_FEATURE_LEVEL)?;
+            self.groups.iter_mut().for_each(|group| group.backdates = true);
+        }
+        Ok(())
+    }
+
     fn raise_feature_level(&self, level: u16) -> Result<(), BackupError> {
         let options = ChangeOptions { if_epoch: None, wait: UPGRADE_TIME_MAX };
         self.client.change_members(
@@ -309,7 +327,7 @@ impl RestoreTarget {
             read.iter()
                 .take(1)
                 .for_each(|record| push_record_parts(&mut block, &record.as_record()));
-            if !run.block.starts_with(&block) {
+            if !expanded(run).starts_with(&block) {
                 return Err(BackupError::Differs(log.name.clone()));
             }
             let is_redated =

@@ -26,7 +26,7 @@ pub(super) struct GroupWriter {
     timestamp_ms: u64,
     request: Vec<u8>,
     values: usize,
-    backdates: bool,
+    pub(super) backdates: bool,
     /// Without backdating, the lowest timestamp that the next record can have.
     group_ms: u64,
     /// Some records are moved from the future to the present, and the operator has been warned.

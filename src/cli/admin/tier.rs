@@ -7,6 +7,7 @@ mod verify;
 use std::time::Duration;
 
 use loggos_base::LogId;
+use loggos_client::ClientError;
 use loggos_client::blocking::Client;
 use loggos_client::tier::{LocalRetention, TierSettings, TieredLog};
 
@@ -40,10 +41,29 @@ fn tiered_log(client: &Client, log: LogId) -> Result<TieredLog, CliError> {
     found.map_err(CliError::failed)?.pop().ok_or_else(|| CliError::failed("the log was deleted"))
 }
 
+/// Topics may have asked to keep their records local. Their logs can take that setting only once
+/// there is a tier, so the tier begins without limits.
+async fn protect_kafka_topics(
+    client: &loggos_client::Client,
+    settings: &TierSettings,
+) -> Result<(), ClientError> {
+    let (logs, mut unlimited) = (loggos_kafka::local_retentions(client).await?, settings.clone());
+    unlimited.local = LocalRetention::default();
+    if !logs.is_empty() {
+        client.tier().configure(&unlimited).await?;
+    }
+    for (log, local) in logs {
+        client.tier().set_local_retention(log, Some(local)).await?;
+    }
+    Ok(())
+}
+
 /// Changes the settings that were given, and prints all of them.
 pub(crate) fn configure(args: &TierSettingsArgs, change: &ChangeArgs) -> Result<(), CliError> {
     let client = connect(&change.target)?;
-    let mut settings = match current_settings(&client)? {
+    let current = current_settings(&client)?;
+    let is_first = current.is_none();
+    let mut settings = match current {
         Some(current) => current,
         None => {
             let mut first = TierSettings::new(args.tier.as_ref().ok_or_else(no_tier)?);
@@ -59,7 +79,12 @@ pub(crate) fn configure(args: &TierSettingsArgs, change: &ChangeArgs) -> Result<
     settings.flush_ms = args.tier_flush_interval.map_or(settings.flush_ms, ms);
     settings.grace_ms = args.tier_grace_period.map_or(settings.grace_ms, ms);
     settings.validate().map_err(CliError::usage)?;
-    let configured = client.block_on(async |client| client.tier().configure(&settings).await);
+    let configured = client.block_on(async |client| {
+        if is_first {
+            protect_kafka_topics(client, &settings).await?;
+        }
+        client.tier().configure(&settings).await
+    });
     configured.map_err(|error| CliError::operation(&error))?;
     let mut output = Output::stdout();
     output.set_effect("the tier's settings were changed".to_owned());

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
-use loggos_base::limits::RECORD_BYTES_MAX;
 use loggos_base::records::KEY_HEADER;
 use loggos_base::{DEFAULT_LOG_NAME, Position};
 use loggos_client::{Headers, NewRecord, Retention};
@@ -137,9 +136,6 @@ fn header(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// The largest file that `--file` takes in bytes.
-pub(crate) const FILE_BYTES_MAX: u64 = RECORD_BYTES_MAX as u64;
-
 const READ_EXAMPLES: &str = "Examples:
   loggos read --from 0 --to 100
   loggos read --since 2h --follow --json
@@ -263,7 +259,7 @@ pub(crate) enum LogCommand {
         /// Which cluster to connect to.
         #[command(flatten)]
         target: TargetArgs,
-        /// The maximum record size in bytes, up to 1048576 [default: 1048576]
+        /// The maximum record size in bytes, up to 16MiB [default: 1048576]
         #[arg(long, value_name = "BYTES",
               value_parser = bytes_in(0..=u32::MAX.into()).map(|bytes| bytes as u32))]
         record_bytes_max: Option<u32>,

@@ -11,12 +11,15 @@ use loggos_base::limits::{APPEND_BYTES_MAX, APPEND_RECORDS_MAX, RECORD_BYTES_MAX
 use loggos_base::records::RECORD_PREFIX_SIZE;
 use loggos_base::{FenceToken, LogId, Position};
 use loggos_client::blocking::Client;
-use loggos_client::{AppendError, AppendOptions, Appended, AsRecord, NewRecord};
+use loggos_client::{
+    AppendError, AppendOptions, Appended, AsRecord, ClientError, NewRecord, ReadLevel,
+};
+use loggos_protocol::HUGE_RECORD_BYTES_MAX;
 use loggos_protocol::internal_logs::require_ordinary;
 use serde_json::json;
 
 use super::targets::{connect, select_log};
-use crate::cli::args::{AppendArgs, FILE_BYTES_MAX};
+use crate::cli::args::AppendArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
 
@@ -36,6 +39,16 @@ pub(crate) fn run(args: &AppendArgs) -> Result<(), CliError> {
     result
 }
 
+/// Does nothing unless the log accepts such records.
+fn allow_huge_records(client: &Client, log: &str) -> Result<(), ClientError> {
+    match client.find_log(log, ReadLevel::ReadIndex)? {
+        Some(log) if log.record_bytes_max as usize > RECORD_BYTES_MAX => {
+            client.allow_huge_records()
+        }
+        _ => Ok(()),
+    }
+}
+
 fn append(args: &AppendArgs, client: &Client) -> Result<(), CliError> {
     let mut conditions =
         AppendOptions { if_tail: args.if_tail.map(Position), fence: args.fence.map(FenceToken) };
@@ -47,8 +60,11 @@ fn append(args: &AppendArgs, client: &Client) -> Result<(), CliError> {
             let cannot = |error| CliError::usage(format!("{}: {error}", path.display()));
             let file = std::fs::File::open(path).map_err(cannot)?;
             let mut record = Vec::new();
-            file.take(FILE_BYTES_MAX + 1).read_to_end(&mut record).map_err(cannot)?;
+            file.take(HUGE_RECORD_BYTES_MAX as u64 + 1).read_to_end(&mut record).map_err(cannot)?;
             let record = NewRecord { bytes: record.into(), ..template };
+            if !record.as_record().has_valid_size() {
+                allow_huge_records(client, name).map_err(CliError::failed)?;
+            }
             let appended = client.append_if(conditions, &[record]);
             let appended = appended.map_err(|error| after(0, describe(&error)))?;
             printer.print(appended, "the record was appended".to_owned())

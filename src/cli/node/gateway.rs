@@ -9,6 +9,7 @@ use std::time::Duration;
 use loggos_client::{ClientOptions, Compression};
 use loggos_gateway::{AllowedOrigin, Api, ExtraOptions, Gateway, GatewayOptions, HttpsOptions};
 use loggos_kafka::KafkaGateway;
+use loggos_reactor::Pipes;
 use loggos_security::{Credentials, Reloader};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -139,22 +140,33 @@ pub(crate) fn listen(gateways: &GatewayAddresses) -> Result<Vec<(Api, TcpListene
     Ok(listeners)
 }
 
-/// Starts the gateways of a node that listens at `node` for its clients. `others` are the addresses
-/// of the other members.
+/// The node in whose process the gateways run.
+pub(crate) struct OwnNode<'a> {
+    pub listen: &'a ListenAddress,
+    /// Its address in the list of members.
+    pub address: Option<String>,
+    pub pipes: &'a Pipes,
+}
+
+/// Starts the gateways of a node. `others` are the addresses of the other members.
 pub(crate) fn start_beside_node(
     listeners: Vec<(Api, TcpListener)>,
     kafka: Option<KafkaPort>,
-    node: &ListenAddress,
+    node: OwnNode<'_>,
     others: impl Iterator<Item = String>,
     security: &NodeSecurity,
     connections_max: usize,
     extra: &ExtraOptions,
 ) -> Result<Gateways, CliError> {
-    let own = node.reached_at();
+    let own = node.listen.reached_at();
+    let mut client = client_options(&security.credentials());
+    client.transport = node
+        .pipes
+        .transport(node.address.into_iter().chain([own.clone()]).collect(), client.transport);
     let targets = std::iter::once(own.clone()).chain(others);
     let options = GatewayOptions {
         targets: targets.collect(),
-        client: client_options(&security.credentials()),
+        client,
         https: security.https(),
         quota: security.access().quota,
         own_node: Some(own),

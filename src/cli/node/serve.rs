@@ -9,7 +9,9 @@ use loggos_base::GroupId;
 use loggos_io::tier::TierPort;
 use loggos_log::{DataDir, Identity as DiskIdentity, IdentityError, LogError};
 use loggos_node::node::{Node, NodeFailure, NodeOptions};
-use loggos_reactor::{BackendOptions, Bind, FileBudget, Host, NodePlan, RunError, RunningNode};
+use loggos_reactor::{
+    BackendOptions, Bind, FileBudget, Host, NodePlan, Pipes, RunError, RunningNode,
+};
 use loggos_security::Reloader;
 use loggos_sys::shared::{DirectStorage, Waker, lock_data_dir};
 use loggos_sys::uring::host::require_real_disk;
@@ -102,6 +104,7 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     let http = gateway::listen(&options.gateways)?;
     let own = identity.members.iter().find(|member| member.node == identity.node);
     let own = options.address_of(identity.node).cloned().or_else(|| own?.address.parse().ok());
+    let own_address = own.as_ref().map(ToString::to_string);
     let kafka = KafkaPort::bind(&options.kafka, Some((identity.node, own)))?;
     let io = backend::choose(options.io, |why| warn!("{why}"));
 
@@ -115,10 +118,11 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
                 .address_of(other.node)
                 .map_or_else(|| other.address.clone(), ToString::to_string)
         });
+    let pipes = Pipes::default();
     let gateways = gateway::start_beside_node(
         http,
         kafka,
-        &listen,
+        gateway::OwnNode { listen: &listen, address: own_address, pipes: &pipes },
         others,
         &security,
         http_connections_max,
@@ -137,6 +141,7 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     }
     let scheme = if security.https().is_some() { "https" } else { "http" };
     let plan = NodePlan {
+        pipes,
         data: options.data.clone(),
         tls: security.tls(GroupId(0), identity.group_count),
         identity,

@@ -10,4 +10,6 @@ mod limits;
 mod quotas;
 mod records;
 mod security;
+mod settings;
+mod stored_batches;
 mod topics;

@@ -1,16 +1,14 @@
 //! Compressed appends with real processes: they take less disk space, and nothing else changes.
 
-use std::io::{Read, Write};
-
 use loggos_client::{AppendError, Compression, LogConfig, NewRecord};
 use loggos_protocol::{
-    AppendConditions, ErrorCode, FrameDecoder, FrameEncoder, FrameKind, GroupId, Hello, HelloRole,
-    LogId, PROTOCOL_VERSION, Position, ReadLevel, Request, RequestId, Response, decode_response,
-    encode_hello, encode_request, push_compressed, push_record,
+    AppendConditions, ErrorCode, LogId, Position, ReadLevel, Request, RequestId, push_compressed,
+    push_record,
 };
 use serde_json::json;
 
 use crate::harness::http::{Gateways, send};
+use crate::harness::old_client::ask;
 use crate::harness::segments::{append, read_own};
 use crate::harness::{self, Cluster, read_all, run, wait_for};
 
@@ -26,34 +24,6 @@ fn written_by(cluster: &Cluster, work: impl FnOnce()) -> u64 {
     let before = written();
     work();
     written() - before
-}
-
-/// Sends one request as a client that predates compression. Returns the records of the reply.
-fn ask(cluster: &Cluster, request: Request<'_>) -> Result<Vec<u8>, ErrorCode> {
-    let (mut encoder, mut bytes, group) = (FrameEncoder::new(), Vec::new(), GroupId(0));
-    let (protocol_version, role) = (PROTOCOL_VERSION, HelloRole::Client);
-    let hello = Hello { protocol_version, cluster: None, role, group, token: None };
-    encode_hello(&hello, &mut encoder, &mut bytes);
-    encode_request(&request, group, &mut encoder, &mut bytes);
-    let leader = &cluster.nodes[cluster.wait_for_leader()];
-    let mut stream = std::net::TcpStream::connect(&leader.address).unwrap();
-    stream.set_read_timeout(Some(harness::TEST_TIMEOUT)).unwrap();
-    stream.write_all(&bytes).unwrap();
-    let (mut decoder, mut buffer) = (FrameDecoder::plain(), [0; 4096]);
-    loop {
-        let size = stream.read(&mut buffer).unwrap();
-        assert!(size > 0, "the node replies");
-        let mut rest = &buffer[..size];
-        while let Some(frame) = decoder.next(&mut rest, &()).unwrap() {
-            if frame.kind != FrameKind::HelloReply {
-                return match decode_response(&frame).unwrap() {
-                    Response::Failed { error, .. } => Err(error),
-                    Response::Records { block, .. } => Ok(block.to_vec()),
-                    _ => Ok(Vec::new()),
-                };
-            }
-        }
-    }
 }
 
 #[test]

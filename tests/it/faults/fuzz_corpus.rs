@@ -14,13 +14,14 @@ use std::path::{Path, PathBuf};
 
 type Target = fn(&[u8]);
 
-const TARGETS: [(&str, Target); 11] = [
+const TARGETS: [(&str, Target); 12] = [
     ("certificates", tls::certificates),
     ("client_protocol", node::client_protocol),
     ("kafka_batch", kafka::kafka_batch),
     ("kafka_request", kafka::kafka_request),
     ("log_recovery", node::log_recovery),
     ("server_protocol", node::server_protocol),
+    ("stored_batch", kafka::stored_batch),
     ("tls_hello", tls::tls_hello),
     ("tls_records", tls::tls_records),
     ("tokens", tls::tokens),

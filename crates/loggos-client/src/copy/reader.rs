@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use loggos_protocol::{APPEND_RECORDS_MAX, push_record_parts};
 
 use super::{CopyError, Run};
+use crate::stored::Part;
 use crate::{
     AsRecord, Client, ClientError, ErrorCode, LogId, LogStatus, Position, ReadOptions, Record,
 };
@@ -41,22 +42,19 @@ impl LogReader {
     /// Reads the next records, and returns how much memory they take. After a trim it goes on with
     /// the records that are left, since the next attempt needs those.
     pub(super) async fn read(&mut self, bytes_max: usize) -> Result<usize, CopyError> {
-        let records_max = (self.log.tail - self.next).min(APPEND_RECORDS_MAX as u64) as u32;
-        let options =
-            ReadOptions { records_max, bytes_max: bytes_max as u32, ..ReadOptions::default() };
+        let options = ReadOptions { bytes_max: bytes_max as u32, ..ReadOptions::default() };
         let mut bytes = 0;
-        match self.client.read(Position(self.next), options).await {
-            Ok(read) if read.is_empty() => {
+        match self.client.read_stored(Position(self.next), options).await {
+            Ok(read) if read.parts.is_empty() => {
                 return Err(CopyError::MissingRecord(self.log.name.clone(), self.next));
             }
             Ok(read) => {
-                let records: Vec<Record> = read.iter().collect();
-                for records in records.chunk_by(|a, b| a.timestamp_ms == b.timestamp_ms) {
-                    let run = run_of(self.log.log, records);
-                    bytes += size_of::<Run>() + run.block.len();
+                let runs = read.parts.iter().flat_map(|part| runs_of(self.log.log, part));
+                for mut run in runs.take_while(|run| run.first < self.log.tail) {
+                    run.truncate(self.log.tail);
+                    (self.next, bytes) = (run.end(), bytes + size_of::<Run>() + run.block.len());
                     self.runs.push_back(run);
                 }
-                self.next = read.next().0;
             }
             Err(ClientError::Trimmed { first }) => (self.next, self.is_overtaken) = (first.0, true),
             Err(ClientError::Server { code: ErrorCode::NoSuchLog, .. }) => {
@@ -72,6 +70,26 @@ impl LogReader {
             self.read(self.bytes_max).await?;
         }
         Ok(self.runs.pop_front())
+    }
+}
+
+fn runs_of(log: u32, part: &Part) -> Vec<Run> {
+    match part {
+        Part::Batch(part) => vec![Run {
+            timestamp_ms: part.arrival_ms,
+            log,
+            first: part.first.0,
+            records: part.batch().block.records,
+            block: part.block.clone(),
+        }],
+        Part::Records(records) => {
+            let records = Vec::from_iter(records.iter());
+            let arrivals = records.chunk_by(|a, b| a.timestamp_ms == b.timestamp_ms);
+            arrivals
+                .flat_map(|records| records.chunks(APPEND_RECORDS_MAX))
+                .map(|records| run_of(log, records))
+                .collect()
+        }
     }
 }
 

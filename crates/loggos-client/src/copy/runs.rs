@@ -8,9 +8,13 @@
 //! logs. Both backup and restore merge their sources with [`Heads`].
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
-use loggos_protocol::{check_record_block, split_record};
+use loggos_protocol::kafka::StoredBatch;
+use loggos_protocol::{Records, check_record_block, is_huge_record};
+
+use crate::connection::is_indivisible;
 
 /// Consecutive records of one log that share a timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,20 +53,57 @@ impl Run {
         let (first, records) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u32_le().ok()?);
         let size = bytes.try_get_u32_le().ok()? as usize;
         first.checked_add(records.into())?;
-        check_record_block(bytes.get(..size)?, records).ok()?;
-        Some(Run { timestamp_ms, log, first, records, block: bytes.split_to(size) })
+        let block = bytes.get(..size)?;
+        let is_valid = match StoredBatch::parse(block) {
+            Some(batch) => batch.block.records == records,
+            None => {
+                check_record_block(block, records).is_ok()
+                    || (records == 1 && is_huge_record(block))
+            }
+        };
+        is_valid.then(|| Run { timestamp_ms, log, first, records, block: bytes.split_to(size) })
+    }
+
+    /// Whether it is a Kafka batch or a huge record, which earlier versions cannot restore.
+    pub fn is_indivisible(&self) -> bool {
+        is_indivisible(&self.block)
+    }
+
+    /// Drops the records from `end` on.
+    pub fn truncate(&mut self, end: u64) {
+        self.keep(self.first..end.clamp(self.first, self.end()));
     }
 
     /// Drops the records below `position`.
     ///
     /// # Panics
-    /// If `position` is not below the end of the run.
+    /// If `position` is beyond the end of the run.
     pub fn skip_to(&mut self, position: u64) {
-        while self.first < position {
-            let (_, rest) = split_record(&self.block).expect("the block was checked");
-            self.block = self.block.slice_ref(rest);
-            (self.first, self.records) = (self.first + 1, self.records - 1);
-        }
+        assert!(position <= self.end(), "the run reaches the position");
+        self.keep(position.max(self.first)..self.end());
+    }
+
+    fn keep(&mut self, positions: Range<u64>) {
+        let kept = (positions.start - self.first) as u32..(positions.end - self.first) as u32;
+        self.block = match StoredBatch::parse(&self.block) {
+            _ if kept == (0..self.records) => return,
+            _ if kept.is_empty() => Bytes::new(),
+            Some(batch) => {
+                let mut block = Vec::new();
+                batch.push_slice(kept.clone(), &mut block);
+                block.into()
+            }
+            None => {
+                let sizes = || {
+                    Records::new(&self.block)
+                        .map_while(Result::ok)
+                        .map(|record| record.framed().len())
+                };
+                let offset = |index: u32| sizes().take(index as usize).sum::<usize>();
+                self.block.slice(offset(kept.start)..offset(kept.end))
+            }
+        };
+        (self.first, self.records) = (positions.start, kept.end - kept.start);
     }
 }
 

@@ -8,7 +8,7 @@ use super::resource::{Resource, Target};
 use super::topic_changes::{Changes, admin_failure};
 use crate::brokers::Cluster;
 use crate::caller::Caller;
-use crate::error::Failure;
+use crate::error::{Code, Failure};
 use crate::settings::{self, Edit, Operation, Setting, Settings};
 use crate::table::{ATTEMPTS_MAX, contended};
 use crate::wire::{Decoded, Malformed, Reader, Writer};
@@ -72,12 +72,19 @@ impl<const IS_INCREMENTAL: bool> Alter<IS_INCREMENTAL> {
 
     async fn alter_broker(&self, caller: &Caller, id: &str, edits: &[Edit]) -> Result<(), Failure> {
         require_admin(caller)?;
-        let table = &caller.app.brokers.settings;
+        let table = &caller.app.topics.broker_settings;
+        let is_default =
+            |edit: &&Edit| settings::TOPIC_DEFAULTS.iter().any(|(name, _)| *name == edit.name);
+        if let Some(Edit { name, .. }) = edits.iter().find(is_default).filter(|_| !id.is_empty()) {
+            let why = format!("{name} can only be set for all brokers: use --entity-default");
+            return Err(Code::InvalidConfig.because(why));
+        }
         for _ in 0..ATTEMPTS_MAX {
             let rows = table.read().await.map_err(admin_failure)?;
             let old = rows.get(id).map(|row| row.value.clone()).unwrap_or_default();
-            let new = Self::apply(&old, settings::OF_BROKERS, edits)?;
+            let new = Self::apply(&old, &settings::of_all_brokers(), edits)?;
             if self.is_dry_run || new == *old {
+                caller.app.topics.apply_defaults().await.map_err(admin_failure)?;
                 return table.compact_if_due().await.map_err(admin_failure);
             }
             caller.audit("alter-broker", id).await.map_err(admin_failure)?;

@@ -7,7 +7,7 @@ use super::admin::{change_each, write_result};
 use super::alter_configs::read_values;
 use super::call::Call;
 use super::describe_configs::topic_entries;
-use super::topic_changes::Changes;
+use super::topic_changes::{Changes, admin_failure};
 use crate::brokers::Cluster;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
@@ -74,6 +74,7 @@ impl NewTopic {
             }
         }
         topic.settings = topic.settings.edited(settings::OF_TOPICS, &self.settings)?;
+        topic.inherited = changes.caller.app.topics.defaults().await.map_err(admin_failure)?;
         changes.create(&topic).await?;
         Ok(topic)
     }

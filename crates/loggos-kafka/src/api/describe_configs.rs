@@ -91,21 +91,19 @@ impl Entry {
 }
 
 pub(super) fn topic_entries(topic: &Topic) -> Vec<Entry> {
-    let layers = [(&topic.settings, Source::Topic)];
+    let layers = [(&topic.settings, Source::Topic), (&topic.inherited, Source::AllBrokers)];
     settings::OF_TOPICS.iter().map(|setting| Entry::of(setting, &layers)).collect()
 }
 
 fn broker_entries(caller: &Caller, cluster: &Cluster, id: &str) -> Vec<Entry> {
-    let (rows, options) = (caller.app.brokers.settings.cached(), &caller.app.options);
+    let (rows, options) = (caller.app.topics.broker_settings.cached(), &caller.app.options);
     let own = (!id.is_empty()).then_some((id, Source::Broker));
     let layers = own.into_iter().chain([("", Source::AllBrokers)]);
     let layers = Vec::from_iter(layers.filter_map(|(key, of)| Some((&*rows.get(key)?.value, of))));
-    let stored = settings::OF_BROKERS.iter().map(|setting| Entry::of(setting, &layers));
+    let stored = settings::of_all_brokers().into_iter().map(|setting| Entry::of(&setting, &layers));
     if id.is_empty() {
         return stored.filter(|entry| entry.source != Source::Default).collect();
     }
-    let defaults = settings::TOPIC_DEFAULTS.iter();
-    let defaults = defaults.map(|of| Entry::fixed(of.name, of.kind, of.default));
     let fixed = [
         Entry::fixed("auto.create.topics.enable", Kind::Boolean, options.creates_topics),
         Entry::fixed("broker.id", Kind::Int(0), id),
@@ -113,7 +111,7 @@ fn broker_entries(caller: &Caller, cluster: &Cluster, id: &str) -> Vec<Entry> {
         Entry::fixed("delete.topic.enable", Kind::Boolean, true),
         Entry::fixed("num.partitions", Kind::Int(1), options.partitions),
     ];
-    fixed.into_iter().chain(defaults).chain(stored).collect()
+    fixed.into_iter().chain(stored).collect()
 }
 
 fn describe(caller: &Caller, cluster: &Cluster, of: &Resource) -> Result<Vec<Entry>, Failure> {
@@ -144,7 +142,7 @@ impl Call for DescribeConfigs {
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         let cluster = caller.app.brokers.cluster().await;
         let read =
-            tokio::try_join!(caller.app.topics.refresh(), caller.app.brokers.settings.read());
+            tokio::try_join!(caller.app.topics.refresh(), caller.app.topics.broker_settings.read());
         let read = read.map(drop).map_err(admin_failure);
         out.throttle_time();
         out.structs(&self.resources, |out, (resource, names)| {

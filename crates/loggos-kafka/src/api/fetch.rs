@@ -22,7 +22,7 @@ use partition::Partition;
 use rotation::CONCURRENCY;
 pub(crate) use rotation::Rotation;
 
-/// The most bytes of records in a response. A single record is sent whatever the limits are.
+/// The most bytes of records in a response. A single batch is sent whatever the limits are.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The limit falls to this while other responses wait for their clients. A socket takes this much
 /// even if its client is not reading.
@@ -97,6 +97,9 @@ impl Fetch {
             self.find_bounds(caller).await;
             let ration = caller.account.budgets.fetches.ration(RESPONSE_BYTES_MAX);
             let bytes_max = self.bytes_max.min(ration.max(RESPONSE_BYTES_MIN));
+            self.partitions
+                .iter_mut()
+                .for_each(|partition| partition.is_rationed = ration < RESPONSE_BYTES_MAX / 4);
             let (bytes, memory) = rotation.read(caller, &mut self.partitions, bytes_max).await;
             let is_due = bytes >= self.bytes_min || Instant::now() >= deadline;
             if is_due || !self.partitions.iter().all(Partition::may_wait) {

@@ -1,31 +1,26 @@
 //! Produce: appends each batch atomically, and acknowledges it once it is durable on a quorum.
 
+mod appender;
 mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::Either;
-use loggos_client::{Action, AppendError, ClientError, GroupId, ProduceError};
-use loggos_protocol::LARGE_APPEND_BYTES_MAX;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
+use self::appender::Appender;
 use self::throttle::Throttle;
 use super::describe_cluster::write_brokers;
-use super::first_batches::{FirstBatches, Verdict};
-use crate::accounts::Account;
+use super::first_batches::FirstBatches;
 use crate::app::App;
 use crate::brokers::Broker;
-use crate::caller::{Caller, partition_failure};
+use crate::caller::Caller;
 use crate::error::{Code, Failure};
-use crate::leadership::Permit;
 use crate::metrics::METRICS;
-use crate::pacer::Turn;
-use crate::records::{Batch, Rules};
+use crate::records::Batch;
 use crate::wire::{Decoded, Reader, Writer};
 
 /// The most bytes that the batches of one request may inflate to, which bounds its CPU time.
@@ -34,10 +29,6 @@ const INFLATED_BYTES_MAX: usize = 128 << 20;
 const INFLATION_MAX: usize = 32;
 /// Kafka ignores the timeout unless it waits for replicas, so some clients send a tiny one.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// How long a request waits for its broker to start, or to begin an epoch.
-const TAKE_OVER_TIME_MAX: Duration = Duration::from_secs(5);
-/// At least what a node counts against a quota for an append, besides its records.
-const APPEND_OVERHEAD_BYTES: usize = 128;
 
 /// A value for each partition of each topic.
 type ByPartition<T> = Vec<(String, Vec<(i32, T)>)>;
@@ -50,6 +41,7 @@ pub(crate) struct Produce {
     /// Why all of the request's batches are rejected.
     refusal: Option<Failure>,
     pub(crate) wants_response: bool,
+    wants_replicas: bool,
     pub(crate) timeout: Duration,
     topics: ByPartition<Bytes>,
 }
@@ -80,7 +72,13 @@ impl Produce {
             _ => Some(Code::InvalidRequiredAcks.because("acks must be 0, 1 or all")),
         };
         let timeout = Duration::from_millis(timeout_ms.max(0) as u64).max(TIMEOUT_MIN);
-        Ok(Produce { refusal, wants_response: acks != 0, timeout, topics })
+        Ok(Produce {
+            refusal,
+            wants_response: acks != 0,
+            wants_replicas: acks == -1,
+            timeout,
+            topics,
+        })
     }
 
     pub(crate) fn batch_count(&self) -> usize {
@@ -112,6 +110,7 @@ impl Produce {
             quota_deadline: self.wants_response.then(|| began_at + self.timeout * 3 / 4),
             throttle: Throttle::default(),
             is_stale: false,
+            wants_replicas: self.wants_replicas,
             inflated_bytes: 0,
             inflated_bytes_max: INFLATED_BYTES_MAX.max(self.bytes() * INFLATION_MAX),
             has_producers: None,
@@ -155,157 +154,6 @@ impl Produce {
     }
 }
 
-/// Translates and queues the batches of one request.
-struct Appender<'a> {
-    caller: &'a Caller,
-    began_at: Instant,
-    received_at: Option<Instant>,
-    /// Batches that still wait for their quota by then are refused, before the client times out.
-    quota_deadline: Option<Instant>,
-    throttle: Throttle,
-    is_stale: bool,
-    inflated_bytes: usize,
-    inflated_bytes_max: usize,
-    /// Whether the feature level permits producers, once a batch has needed it.
-    has_producers: Option<Result<(), Failure>>,
-}
-
-impl Appender<'_> {
-    /// Fails unless this broker leads the group. Returns `None` if the batch needs no epoch.
-    async fn admit(
-        &mut self,
-        group: GroupId,
-        is_idempotent: bool,
-    ) -> Result<Option<Permit>, Failure> {
-        // With `acks=0`, a refused batch would be lost, and there is no retry to overtake it.
-        if self.received_at.is_none() {
-            return Ok(None);
-        }
-        let brokers = &self.caller.app.brokers;
-        _ = timeout_at(self.began_at + TAKE_OVER_TIME_MAX, brokers.settle(group)).await;
-        let leadership = brokers.leadership(group);
-        let received_at = self.received_at.filter(|_| !is_idempotent);
-        let permit = leadership.and_then(|leadership| leadership.admit(received_at));
-        if permit.is_some() || brokers.lacks_epochs(group) {
-            return Ok(permit);
-        }
-        self.is_stale |= leadership.is_some_and(|leadership| leadership.is_held());
-        Err(Code::NotLeaderOrFollower.because("the request did not reach the partition's leader"))
-    }
-
-    /// Waits for the batch's turn in the quotas of requests and of bytes.
-    async fn pace<'a>(
-        &mut self,
-        account: &'a Account,
-        group: GroupId,
-    ) -> Result<[Option<Turn<'a>>; 2], Failure> {
-        let turns = async {
-            [account.written_batches.turn(group).await, account.written_bytes.turn(group).await]
-        };
-        let Some(deadline) = self.quota_deadline else { return Ok(turns.await) };
-        let began_at = Instant::now();
-        let turns = timeout_at(deadline, turns).await;
-        if !matches!(turns, Ok([None, None])) {
-            self.throttle.waited += began_at.elapsed();
-        }
-        // Every client retries after this code, and knows that the batch was not appended.
-        let why = "the quota does not cover this batch within the request's timeout";
-        turns.map_err(|_| Code::NotLeaderOrFollower.because(why))
-    }
-
-    async fn queue(
-        &mut self,
-        name: &str,
-        index: i32,
-        bytes: &[u8],
-        verdict: Option<Verdict>,
-    ) -> Result<Appending, Failure> {
-        let Caller { app, account, client, .. } = self.caller;
-        let (topic, log) = self.caller.partition(Some(Action::Append), name, index).await?;
-        let (size, limit) = (bytes.len(), topic.batch_bytes_max());
-        if size > limit {
-            let why =
-                format!("a batch of {size} bytes is over max.message.bytes, which is {limit}");
-            return Err(Code::MessageTooLarge.because(why));
-        }
-        if self.inflated_bytes >= self.inflated_bytes_max {
-            let why =
-                format!("the request inflates to more than {} bytes", self.inflated_bytes_max);
-            return Err(Code::MessageTooLarge.because(why));
-        }
-        let (batch, producer) = (Batch::parse(bytes)?, Batch::producer_of(bytes));
-        if producer.is_some() {
-            if self.has_producers.is_none() {
-                let enabled = app.enable_producers().await;
-                self.has_producers =
-                    Some(enabled.map_err(|why| Code::NotLeaderOrFollower.because(why)));
-            }
-            self.has_producers.clone().transpose()?;
-        }
-        if app.may_compress.load(Ordering::Relaxed) {
-            account.compress(app.options.compression).await;
-        }
-        let permit = self.admit(log.group(), producer.is_some()).await?;
-        let turns = self.pace(account, log.group()).await?;
-        let mut memory = account.budgets.appends.reserve(LARGE_APPEND_BYTES_MAX).await;
-        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
-        let append_time_ms = topic.uses_append_time().then_some(now_ms);
-        let rules = Rules { append_time_ms, requires_keys: topic.is_compacted() };
-        let block = batch.translate_within(rules, topic.valid_timestamps(now_ms));
-        self.inflated_bytes += block.as_ref().map_or(batch.inflated_max(), |of| of.inflated_bytes);
-        let block = block?;
-        memory.shrink_to(block.bytes.capacity());
-        for (turn, amount) in turns.into_iter().zip([1, block.bytes.len() + APPEND_OVERHEAD_BYTES])
-        {
-            let paid_at = turn.and_then(|mut turn| turn.charge(amount));
-            self.throttle.paid_at = self.throttle.paid_at.max(paid_at);
-        }
-        let (client, records) = (client.of_log(log), block.records);
-        let (bytes, options) = (block.bytes.into(), block.conditions);
-        let queued = match permit {
-            Some(permit) => {
-                Either::Left(permit.queue(client, (bytes, records), options, producer).await)
-            }
-            None => Either::Right(client.queue_block(bytes, records, options, producer).await),
-        };
-        Ok(tokio::spawn(async move {
-            let outcome = queued.await;
-            drop(memory);
-            // These outcomes show that the log knows the producer.
-            if let Some(verdict) = verdict {
-                use ProduceError::{AlreadyAppended, SequenceGap, StaleEpoch};
-                verdict.send_replace(matches!(
-                    outcome,
-                    Ok(_) | Err(AlreadyAppended | SequenceGap | StaleEpoch)
-                ));
-            }
-            let offset = outcome.map_err(failure)?.0 as i64;
-            METRICS.produced_records.inc_by(records.into());
-            Ok(Appended { offset, append_time_ms })
-        }))
-    }
-}
-
-fn failure(error: ProduceError) -> Failure {
-    let code = match error {
-        ProduceError::GuardFailed | ProduceError::UnknownProducer => Code::NotLeaderOrFollower,
-        ProduceError::StaleEpoch => Code::InvalidProducerEpoch,
-        ProduceError::SequenceGap => Code::OutOfOrderSequenceNumber,
-        ProduceError::AlreadyAppended => Code::DuplicateSequenceNumber,
-        ProduceError::Append(AppendError::Invalid(_)) => Code::MessageTooLarge,
-        ProduceError::Append(AppendError::TailMoved { .. } | AppendError::Fenced { .. }) => {
-            Code::InvalidRecord
-        }
-        ProduceError::Append(AppendError::Rejected { code, text }) => {
-            return partition_failure(ClientError::Server { code, text });
-        }
-        ProduceError::Append(AppendError::Unavailable(error)) => return partition_failure(error),
-        // Only this code tells a client that the batch may have been appended.
-        _ => Code::RequestTimedOut,
-    };
-    code.because(error)
-}
-
 /// A request whose batches are queued.
 pub(crate) struct StartedProduce {
     app: Arc<App>,
@@ -346,6 +194,7 @@ impl StartedProduce {
                     Code::NotLeaderOrFollower
                     | Code::RequestTimedOut
                     | Code::KafkaStorageError
+                    | Code::NotEnoughReplicas
                     | Code::CorruptMessage => *awaits_retry = true,
                     code @ Code::OutOfOrderSequenceNumber if *awaits_retry => {
                         return Err(code.because("a producer must first retry an earlier batch"));

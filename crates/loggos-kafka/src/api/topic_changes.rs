@@ -131,6 +131,14 @@ impl Changes<'_> {
         if let Some(log) = topic.log_names().find(|log| !self.caller.permits(Action::Manage, log)) {
             return Err(denied(&log));
         }
+        let is_new = rows.get(&topic.name).is_none_or(|old| !old.value.requires_tier());
+        if topic.requires_tier()
+            && is_new
+            && !self.caller.app.topics.has_tier().await.map_err(admin_failure)?
+        {
+            let why = "remote.storage.enable needs a tier: run `loggos cluster set --tier URL`";
+            return Err(Code::InvalidConfig.because(why));
+        }
         if self.is_dry_run {
             return Ok(true);
         }

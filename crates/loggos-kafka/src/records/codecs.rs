@@ -1,81 +1,74 @@
-//! Decompresses the records of a batch, and stops at the size of the largest append.
+//! Compresses the records of a batch that the gateway has to rebuild.
 
-use std::borrow::Cow;
-use std::fmt::Display;
-use std::io::Read;
+use std::io::{self, Write};
 
-use loggos_protocol::LARGE_APPEND_BYTES_MAX;
+use loggos_protocol::kafka::XERIAL_HEADER;
+use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 
-use crate::error::{Code, Failure};
+use super::fields::Codec;
 
-/// Java's client frames Snappy with this magic number, followed by two versions.
-const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
-const XERIAL_HEADER_SIZE: usize = 16;
+const SNAPPY_BLOCK_BYTES: usize = 32 << 10;
 
-pub(super) fn too_large() -> Failure {
-    Code::MessageTooLarge.because(format!(
-        "the batch takes more than {LARGE_APPEND_BYTES_MAX} bytes uncompressed; lower batch.size"
-    ))
+/// A codec with its level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Encoding {
+    /// The format of the output.
+    pub codec: Codec,
+    /// Only gzip and zstd have levels. `None` stands for the default.
+    pub level: Option<i32>,
 }
 
-fn undecodable(error: impl Display) -> Failure {
-    Code::InvalidRecord.because(format!("the batch cannot be decompressed: {error}"))
-}
-
-pub(super) fn decompress(codec: u16, bytes: &[u8]) -> Result<Cow<'_, [u8]>, Failure> {
-    let inflated = match codec {
-        0 => return Ok(Cow::Borrowed(bytes)),
-        1 => read_bounded(&mut flate2::bufread::MultiGzDecoder::new(bytes)),
-        2 => snappy(bytes),
-        3 => read_bounded(&mut lz4_flex::frame::FrameDecoder::new(bytes)),
-        4 => zstd(bytes),
-        _ => Err(Code::UnsupportedCompressionType.because(format!("codec {codec} is unknown"))),
-    };
-    inflated.map(Cow::Owned)
-}
-
-fn read_bounded(decoder: &mut dyn Read) -> Result<Vec<u8>, Failure> {
-    let mut out = Vec::new();
-    decoder.take(LARGE_APPEND_BYTES_MAX as u64 + 1).read_to_end(&mut out).map_err(undecodable)?;
-    if out.len() > LARGE_APPEND_BYTES_MAX { Err(too_large()) } else { Ok(out) }
-}
-
-/// Works in one pass, because the streaming decoder allocates the window that a frame asks for.
-fn zstd(bytes: &[u8]) -> Result<Vec<u8>, Failure> {
-    use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall;
-
-    let mut out = Vec::with_capacity(LARGE_APPEND_BYTES_MAX);
-    match zstd::zstd_safe::decompress(&mut out, bytes) {
-        Ok(_) => Ok(out),
-        Err(code) if code.wrapping_neg() == ZSTD_error_dstSize_tooSmall as usize => {
-            Err(too_large())
+impl Encoding {
+    pub(super) fn compress(self, records: &[u8]) -> io::Result<Vec<u8>> {
+        match self.codec {
+            Codec::None => Ok(records.to_vec()),
+            Codec::Gzip => {
+                let level = self.level.and_then(|level| u32::try_from(level.min(9)).ok());
+                let mut encoder = flate2::write::GzEncoder::new(
+                    Vec::new(),
+                    level.map(flate2::Compression::new).unwrap_or_default(),
+                );
+                encoder.write_all(records)?;
+                encoder.finish()
+            }
+            Codec::Snappy => {
+                let (mut encoder, mut out) = (snap::raw::Encoder::new(), XERIAL_HEADER.to_vec());
+                for block in records.chunks(SNAPPY_BLOCK_BYTES) {
+                    let block = encoder.compress_vec(block)?;
+                    out.extend((block.len() as u32).to_be_bytes());
+                    out.extend(block);
+                }
+                Ok(out)
+            }
+            Codec::Lz4 => {
+                let mut encoder = FrameEncoder::with_frame_info(
+                    FrameInfo::new().block_size(BlockSize::Max64KB),
+                    Vec::new(),
+                );
+                encoder.write_all(records)?;
+                Ok(encoder.finish()?)
+            }
+            Codec::Zstd => zstd::bulk::compress(records, self.level.unwrap_or(0)),
         }
-        Err(code) => Err(undecodable(zstd::zstd_safe::get_error_name(code))),
     }
 }
 
-fn snappy(bytes: &[u8]) -> Result<Vec<u8>, Failure> {
-    let mut out = Vec::new();
-    if !bytes.starts_with(XERIAL_MAGIC) {
-        return snappy_block(bytes, &mut out).map(|()| out);
+/// Whether `bytes` are exactly one LZ4 frame with independent blocks. Our decoder accepts other
+/// input too, but Java's does not.
+pub(super) fn is_portable_lz4(bytes: &[u8]) -> bool {
+    const INDEPENDENT: u8 = 0x20;
+    const BLOCK_CHECKSUMS: u8 = 0x10;
+    const CONTENT_SIZE: u8 = 0x08;
+    const CONTENT_CHECKSUM: u8 = 0x04;
+    let [0x04, 0x22, 0x4d, 0x18, flags, ..] = *bytes else { return false };
+    let optional = |flag: u8, size: usize| if flags & flag == 0 { 0 } else { size };
+    let mut at = 7 + optional(CONTENT_SIZE, 8);
+    while let Some((size, rest)) = bytes.get(at..).and_then(<[u8]>::split_first_chunk) {
+        // The highest bit marks a block that is not compressed.
+        match (u32::from_le_bytes(*size) & (u32::MAX >> 1)) as usize {
+            0 => return flags & INDEPENDENT != 0 && rest.len() == optional(CONTENT_CHECKSUM, 4),
+            size => at += size_of::<u32>() + size + optional(BLOCK_CHECKSUMS, 4),
+        }
     }
-    let truncated = || undecodable("a Snappy block is truncated");
-    let mut rest = bytes.get(XERIAL_HEADER_SIZE..).ok_or_else(truncated)?;
-    while !rest.is_empty() {
-        let size;
-        (size, rest) = rest.split_first_chunk().ok_or_else(truncated)?;
-        let block = rest.split_off(..u32::from_be_bytes(*size) as usize).ok_or_else(truncated)?;
-        snappy_block(block, &mut out)?;
-    }
-    Ok(out)
-}
-
-fn snappy_block(block: &[u8], out: &mut Vec<u8>) -> Result<(), Failure> {
-    let start = out.len();
-    let end = start + snap::raw::decompress_len(block).map_err(undecodable)?;
-    if end > LARGE_APPEND_BYTES_MAX {
-        return Err(too_large());
-    }
-    out.resize(end, 0);
-    snap::raw::Decoder::new().decompress(block, &mut out[start..]).map(drop).map_err(undecodable)
+    false
 }

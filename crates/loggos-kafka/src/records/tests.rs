@@ -2,12 +2,13 @@
 
 use std::io::Write;
 
+use loggos_protocol::kafka::{ExpandedSize, StoredBatch, TimeBound};
 use loggos_protocol::{LARGE_APPEND_BYTES_MAX, RECORD_BYTES_MAX, Records, check_record_block};
 
-use super::batch::{Batch, Block, Rules};
-use super::fields::at;
-use super::mapping::KafkaRecord;
+use super::batch::{Batch, Block};
+use super::fields::{Codec, Header, at};
 use super::writer::BatchWriter;
+use super::{Encoding, Intake, KafkaRecord, Rules};
 use crate::error::Code;
 
 fn encode(records: &[KafkaRecord<'_>]) -> Vec<u8> {
@@ -25,6 +26,20 @@ fn wrap(attributes: u16, records: u16, bytes: &[u8]) -> Vec<u8> {
 
 fn translate(bytes: &[u8]) -> Result<Block, Code> {
     Batch::parse(bytes).and_then(|of| of.translate(Rules::default())).map_err(|error| error.code)
+}
+
+fn store(bytes: &[u8]) -> Result<Block, Code> {
+    Batch::parse(bytes)
+        .and_then(|of| of.store(&mut Rules::default().into()))
+        .map_err(|error| error.code)
+}
+
+fn expand(block: Block) -> Block {
+    let (batch, mut bytes) = (StoredBatch::parse(&block.bytes).unwrap(), Vec::new());
+    Batch::parse(batch.bytes()).expect("its checksum is right");
+    batch.expand(&mut bytes);
+    assert_eq!(bytes.len(), batch.block.plain_bytes);
+    Block { bytes, ..block }
 }
 
 fn load(block: &Block) -> Vec<KafkaRecord<'_>> {
@@ -67,6 +82,7 @@ fn nulls_reserved_names_and_odd_timestamps_survive() {
         }
     }
     assert!(load(&translate(&encode(&records)).unwrap()) == records);
+    assert!(load(&expand(store(&encode(&records)).unwrap())) == records);
 }
 
 #[test]
@@ -77,7 +93,8 @@ fn every_codec_is_read_and_stops_at_the_limit() {
         let truncated = wrap(codec, 1, &bytes[..bytes.len() / 2]);
         assert_eq!(translate(&truncated).err(), Some(Code::InvalidRecord), "{codec}");
     }
-    for (codec, bomb) in compress(&vec![0; LARGE_APPEND_BYTES_MAX + 1]) {
+    let large = encode(&[with_value(&vec![0; LARGE_APPEND_BYTES_MAX])]);
+    for (codec, bomb) in compress(&large[at::RECORDS..]) {
         assert_eq!(translate(&wrap(codec, 1, &bomb)).err(), Some(Code::MessageTooLarge), "{codec}");
     }
 }
@@ -133,4 +150,51 @@ fn a_compacted_topic_names_the_first_records_without_a_key() {
     let failure = Batch::parse(&batch.finish()).unwrap().translate(rules).unwrap_err();
     assert_eq!(failure.code, Code::InvalidRecord);
     assert_eq!(failure.records, Vec::from_iter((1..128).step_by(2)));
+}
+
+#[test]
+fn a_batch_is_stored_as_it_was_sent_unless_its_topic_has_a_codec() {
+    let records = vec![with_value(&[7; 700]); 100];
+    for (codec, bytes) in compress(&encode(&records)[at::RECORDS..]) {
+        let sent = wrap(codec, 100, &bytes);
+        assert!(
+            StoredBatch::parse(&store(&sent).unwrap().bytes).unwrap().bytes() == sent,
+            "{codec}"
+        );
+        for codec in Codec::ALL {
+            let intake = &mut Intake {
+                encoding: Some(Encoding { codec, level: None }),
+                ..Rules::default().into()
+            };
+            let block = Batch::parse(&sent).unwrap().store(intake).unwrap();
+            assert_eq!(StoredBatch::parse(&block.bytes).unwrap().header.codec(), Some(codec));
+            assert!(load(&expand(block)) == records);
+        }
+    }
+}
+
+#[test]
+fn irregular_offsets_and_unfinished_frames_are_rebuilt() {
+    let (one, two) = (encode(&[with_value(b"a")]), encode(&[with_value(b"a"), with_value(b"a")]));
+    let block = store(&wrap(0, 2, &one[at::RECORDS..].repeat(2))).unwrap();
+    assert_eq!(StoredBatch::parse(&block.bytes).unwrap().bytes(), two);
+    let (codec, lz4) = &compress(&one[at::RECORDS..])[3];
+    let block = store(&wrap(*codec, 1, &lz4[..lz4.len() - 4])).unwrap();
+    assert!(block.bytes.ends_with(lz4));
+}
+
+#[test]
+fn a_bomb_is_refused_and_harms_no_reader_if_it_is_stored_anyway() {
+    let record = encode(&[with_value(&vec![0; RECORD_BYTES_MAX / 2])]);
+    let bomb =
+        wrap(4, 60_000, &zstd::encode_all(&record[at::RECORDS..], 1).unwrap().repeat(60_000));
+    assert_eq!(store(&bomb).err(), Some(Code::MessageTooLarge));
+    let (header, records) = Header::split(&bomb).unwrap();
+    let size = ExpandedSize { bytes: 2 * RECORD_BYTES_MAX, largest_record_bytes: RECORD_BYTES_MAX };
+    let (block, mut plain) =
+        (StoredBatch::encode(&header, records, size, TimeBound::default()), Vec::new());
+    StoredBatch::parse(&block).unwrap().expand(&mut plain);
+    let is_readable = Records::new(&plain)
+        .map(|record| KafkaRecord::default().load(&record.unwrap().parts().unwrap(), 0));
+    assert!(is_readable.eq((0..60_000).map(|index| index < 3)));
 }

@@ -2,8 +2,8 @@
 
 use loggos_client::{ProducerBatch, RecordBatch};
 
+use super::KafkaRecord;
 use super::fields::{APPEND_TIME_FLAG, MAGIC, at, bytes_size, put_bytes, put_varint, varint_size};
-use super::mapping::KafkaRecord;
 
 /// How much larger a record without an envelope usually is in a batch.
 const GROWTH_BYTES: usize = 8;

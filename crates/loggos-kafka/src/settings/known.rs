@@ -11,6 +11,14 @@ const fn setting(name: &'static str, kind: Kind, default: &'static str) -> Setti
     Setting { name, kind, default }
 }
 
+pub(crate) const GZIP_LEVEL: Setting = setting("compression.gzip.level", Int(-1), "-1");
+pub(crate) const COMPRESSION_TYPE: Setting =
+    setting("compression.type", Choice(CODECS), "producer");
+pub(crate) const ZSTD_LEVEL: Setting = setting("compression.zstd.level", Int(-131_072), "3");
+pub(crate) const LOCAL_RETENTION_BYTES: Setting = setting("local.retention.bytes", Long(-2), "-2");
+pub(crate) const LOCAL_RETENTION_MS: Setting = setting("local.retention.ms", Long(-2), "-2");
+pub(crate) const MIN_INSYNC_REPLICAS: Setting = setting("min.insync.replicas", Int(1), "1");
+pub(crate) const REMOTE_STORAGE: Setting = setting("remote.storage.enable", Boolean, "false");
 pub(crate) const CLEANUP_POLICY: Setting =
     setting("cleanup.policy", Choices(&["compact", "delete"]), "delete");
 pub(crate) const MAX_MESSAGE_BYTES: Setting = setting("max.message.bytes", Int(0), "1048588");
@@ -35,10 +43,14 @@ pub(crate) const OF_TOPICS: &[Setting] = &[
     TIMESTAMP_BEFORE_MAX_MS,
     TIMESTAMP_DIFFERENCE_MAX_MS,
     TIMESTAMP_TYPE,
-    setting("compression.gzip.level", Int(-1), "-1"),
+    REMOTE_STORAGE,
+    MIN_INSYNC_REPLICAS,
+    LOCAL_RETENTION_MS,
+    LOCAL_RETENTION_BYTES,
+    ZSTD_LEVEL,
+    COMPRESSION_TYPE,
+    GZIP_LEVEL,
     setting("compression.lz4.level", Int(1), "9"),
-    setting("compression.type", Choice(CODECS), "uncompressed"),
-    setting("compression.zstd.level", Int(-131_072), "3"),
     setting("delete.retention.ms", Long(0), "86400000"),
     setting("file.delete.delay.ms", Long(0), "60000"),
     setting("flush.messages", Long(1), "1"),
@@ -46,16 +58,12 @@ pub(crate) const OF_TOPICS: &[Setting] = &[
     setting("follower.replication.throttled.replicas", List, ""),
     setting("index.interval.bytes", Int(0), "4096"),
     setting("leader.replication.throttled.replicas", List, ""),
-    setting("local.retention.bytes", Long(-2), "-2"),
-    setting("local.retention.ms", Long(-2), "-2"),
     setting("max.compaction.lag.ms", Long(1), NEVER),
     setting("message.downconversion.enable", Boolean, "false"),
     setting("message.format.version", Kind::Text, "3.0-IV1"),
     setting("min.cleanable.dirty.ratio", Ratio, "0.5"),
     setting("min.compaction.lag.ms", Long(0), "0"),
-    setting("min.insync.replicas", Int(1), "1"),
     setting("preallocate", Boolean, "false"),
-    setting("remote.storage.enable", Choice(&["false"]), "false"),
     setting("segment.bytes", Int(14), "1073741824"),
     setting("segment.index.bytes", Int(4), "10485760"),
     setting("segment.jitter.ms", Long(0), "0"),
@@ -75,11 +83,25 @@ pub(crate) const OF_BROKERS: &[Setting] = &[
     setting("sasl.kerberos.min.time.before.relogin", Long(0), "60000"),
 ];
 
-/// The names under which a broker reports the defaults of topics.
-pub(crate) const TOPIC_DEFAULTS: &[Setting] = &[
-    Setting { name: "log.cleanup.policy", ..CLEANUP_POLICY },
-    Setting { name: "log.message.timestamp.type", ..TIMESTAMP_TYPE },
-    Setting { name: "log.retention.bytes", ..RETENTION_BYTES },
-    Setting { name: "log.retention.ms", ..RETENTION_MS },
-    Setting { name: "message.max.bytes", ..MAX_MESSAGE_BYTES },
+/// The brokers' settings that are the defaults of topics, each with the topic's setting.
+pub(crate) const TOPIC_DEFAULTS: &[(&str, Setting)] = &[
+    ("compression.gzip.level", GZIP_LEVEL),
+    ("compression.type", COMPRESSION_TYPE),
+    ("compression.zstd.level", ZSTD_LEVEL),
+    ("log.cleanup.policy", CLEANUP_POLICY),
+    ("log.local.retention.bytes", LOCAL_RETENTION_BYTES),
+    ("log.local.retention.ms", LOCAL_RETENTION_MS),
+    ("log.message.timestamp.after.max.ms", TIMESTAMP_AFTER_MAX_MS),
+    ("log.message.timestamp.before.max.ms", TIMESTAMP_BEFORE_MAX_MS),
+    ("log.message.timestamp.type", TIMESTAMP_TYPE),
+    ("log.retention.bytes", RETENTION_BYTES),
+    ("log.retention.ms", RETENTION_MS),
+    ("message.max.bytes", MAX_MESSAGE_BYTES),
+    ("min.insync.replicas", MIN_INSYNC_REPLICAS),
 ];
+
+/// What may be set for all brokers together. The defaults of topics cannot differ between them.
+pub(crate) fn of_all_brokers() -> Vec<Setting> {
+    let defaults = TOPIC_DEFAULTS.iter().map(|&(name, setting)| Setting { name, ..setting });
+    defaults.chain(OF_BROKERS.iter().copied()).collect()
+}

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use loggos_client::{Client, ClientError, LogConfig, LogId, ReadLevel, Retention};
+use loggos_protocol::tier;
 use tokio::time::sleep;
 
 use super::topic::{Phase, Topic};
+use crate::settings::Settings;
 use crate::table::{ATTEMPTS_MAX, Row, Table, contended};
 
 /// The most logs of one topic that are worked on at a time.
@@ -21,10 +23,14 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Reconciler<'a> {
     pub client: &'a Client,
     pub catalog: &'a Table<Topic>,
+    pub broker_settings: &'a Table<Settings>,
 }
 
 /// Looks up the log of each partition by its name.
-async fn find_logs(client: &Client, topic: &Topic) -> Result<Vec<Option<LogId>>, ClientError> {
+pub(super) async fn find_logs(
+    client: &Client,
+    topic: &Topic,
+) -> Result<Vec<Option<LogId>>, ClientError> {
     let mut logs = Vec::new();
     for names in Vec::from_iter(topic.log_names()).chunks(LOGS_AT_ONCE) {
         let found = names.iter().map(|name| client.find_log(name, ReadLevel::ReadIndex));
@@ -35,7 +41,19 @@ async fn find_logs(client: &Client, topic: &Topic) -> Result<Vec<Option<LogId>>,
 
 impl Reconciler<'_> {
     fn is_settled(self, topic: &Topic) -> bool {
-        topic.phase == Phase::Ready && topic.is_bound_to(self.client)
+        topic.phase == Phase::Ready
+            && topic.is_bound_to(self.client)
+            && topic.inherited == self.defaults()
+    }
+
+    /// The settings that topics inherit, as of the last read.
+    pub(super) fn defaults(self) -> Settings {
+        self.broker_settings.cached().get("").map(|row| row.value.for_topics()).unwrap_or_default()
+    }
+
+    pub(super) async fn has_tier(self) -> Result<bool, ClientError> {
+        Ok(self.client.status().await?.feature_level >= tier::FEATURE_LEVEL
+            && self.client.tier().status().await?.settings.is_some())
     }
 
     /// Returns once the topic is ready or gone.
@@ -64,6 +82,17 @@ impl Reconciler<'_> {
 
     async fn prepare_logs(self, row: &Row<Topic>) -> Result<(), ClientError> {
         let (topic, wanted) = (&*row.value, row.value.retention());
+        self.broker_settings.read().await?;
+        let inherited = self.defaults();
+        if topic.inherited != inherited {
+            let changing = Topic { inherited, phase: Phase::Changing, ..topic.clone() };
+            return self.catalog.swap(&topic.name, Some(row), Some(changing)).await.map(drop);
+        } else if self.is_settled(topic) {
+            return Ok(());
+        }
+        let (local, tier) = (topic.local_retention(), self.client.tier());
+        let manages_local = topic.manages_local || local.is_some();
+        let sets_local = manages_local && self.has_tier().await?;
         let mut logs = Vec::new();
         for names in Vec::from_iter(topic.log_names()).chunks(LOGS_AT_ONCE) {
             let mut opened = try_join_all(names.iter().map(|name| self.open_log(name))).await?;
@@ -72,6 +101,14 @@ impl Reconciler<'_> {
                 return Ok(());
             }
             logs.extend(opened.iter().map(|(log, _)| log.log()));
+            if sets_local {
+                let set = try_join_all(
+                    opened.iter().map(|(log, _)| tier.set_local_retention(log.log(), local)),
+                )
+                .await;
+                self.correct_late_retention(topic).await?;
+                set?;
+            }
             // A restored topic only has to find its logs, which keep their own retention.
             let is_changing = topic.phase == Phase::Changing;
             opened
@@ -84,7 +121,15 @@ impl Reconciler<'_> {
             }
         }
         let cluster = self.client.cluster_id().map(|id| id.0);
-        let ready = Topic { logs, cluster, phase: Phase::Ready, ..topic.clone() };
+        let applied_local = local.filter(|_| sets_local);
+        let ready = Topic {
+            logs,
+            cluster,
+            applied_local,
+            manages_local,
+            phase: Phase::Ready,
+            ..topic.clone()
+        };
         self.catalog.swap(&topic.name, Some(row), Some(ready)).await.map(drop)
     }
 
@@ -104,7 +149,8 @@ impl Reconciler<'_> {
             let rows = self.catalog.read().await?;
             let Some(row) = rows.get(&applied.name) else { return Ok(()) };
             if row.value.phase == Phase::Deleting
-                || row.value.retention() == applied.retention()
+                || (row.value.retention() == applied.retention()
+                    && row.value.local_retention() == applied.local_retention())
                 || self.reopen(row).await?
             {
                 return Ok(());
@@ -131,9 +177,28 @@ impl Reconciler<'_> {
         self.catalog.swap(&row.value.name, Some(row), None).await.map(drop)
     }
 
+    /// Reopens the topics whose local retention has waited for a tier, once there is one.
+    async fn adopt_tier(self) -> Result<(), ClientError> {
+        let rows = self.catalog.cached();
+        let waits = |topic: &Topic| {
+            topic.phase == Phase::Ready && topic.applied_local != topic.local_retention()
+        };
+        let waiting = Vec::from_iter(rows.values().filter(|row| waits(&row.value)));
+        if !waiting.is_empty() && self.has_tier().await? {
+            for row in waiting {
+                self.reopen(row).await?;
+                self.settle(&row.value.name).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Finishes abandoned changes, until the runtime ends.
     pub(super) async fn keep_sweeping(self) {
         loop {
+            if let Err(error) = self.adopt_tier().await {
+                tracing::debug!(%error, "cannot set the local retention of Kafka topics");
+            }
             let before = self.catalog.cached();
             sleep(SWEEP_INTERVAL).await;
             for (name, row) in &before {

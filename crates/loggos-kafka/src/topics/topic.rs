@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use loggos_client::{Client, LogId, Retention};
+use loggos_protocol::kafka::fields::Codec;
+use loggos_protocol::tier::LocalRetention;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::log_name;
 use crate::epoch_clock::epoch_min;
+use crate::records::Encoding;
 use crate::settings::{self, Settings};
 use crate::table::random;
 
@@ -32,6 +35,15 @@ pub(crate) struct Topic {
     /// The number of partitions, including those that are still being created.
     pub partitions: i32,
     pub settings: Settings,
+    /// A copy of the cluster's defaults. They change here first, as its own settings do.
+    #[serde(default, skip_serializing_if = "Settings::is_empty")]
+    pub inherited: Settings,
+    /// The local retention that its logs have been given. That has to wait until there is a tier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) applied_local: Option<LocalRetention>,
+    /// It has had a local retention, which its logs may still have.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) manages_local: bool,
     /// The replicas that were assigned to partitions by hand. Only their order has an effect.
     pub assignments: BTreeMap<i32, Vec<i32>>,
     pub phase: Phase,
@@ -60,6 +72,9 @@ impl Topic {
             logs: Vec::new(),
             partitions,
             settings: Settings::default(),
+            inherited: Settings::default(),
+            applied_local: None,
+            manages_local: false,
             assignments: BTreeMap::new(),
             phase: Phase::Changing,
             cluster: None,
@@ -90,17 +105,58 @@ impl Topic {
         client.cluster_id().is_some_and(|id| Some(id.0) == self.cluster)
     }
 
+    fn setting(&self, setting: &settings::Setting) -> &str {
+        if self.settings.is_set(setting) { &self.settings } else { &self.inherited }.get(setting)
+    }
+
+    /// How batches are to be compressed, unless that is left to the producers.
+    pub(crate) fn encoding(&self) -> Option<Encoding> {
+        let (codec, level) = match self.setting(&settings::COMPRESSION_TYPE) {
+            "uncompressed" => (Codec::None, None),
+            "gzip" => (Codec::Gzip, Some(&settings::GZIP_LEVEL)),
+            "snappy" => (Codec::Snappy, None),
+            "lz4" => (Codec::Lz4, None),
+            "zstd" => (Codec::Zstd, Some(&settings::ZSTD_LEVEL)),
+            _ => return None,
+        };
+        Some(Encoding { codec, level: level.and_then(|level| self.setting(level).parse().ok()) })
+    }
+
+    pub(crate) fn replicas_min(&self) -> usize {
+        self.setting(&settings::MIN_INSYNC_REPLICAS).parse().unwrap_or(1)
+    }
+
+    pub(crate) fn requires_tier(&self) -> bool {
+        self.setting(&settings::REMOTE_STORAGE) == "true"
+    }
+
+    /// Which records stay on the nodes' disks. With `None`, the cluster's tier decides.
+    pub(super) fn local_retention(&self) -> Option<LocalRetention> {
+        if self.settings.is_set(&settings::REMOTE_STORAGE) && !self.requires_tier() {
+            return Some(LocalRetention::default());
+        }
+        let both = [&settings::LOCAL_RETENTION_MS, &settings::LOCAL_RETENTION_BYTES];
+        let [age_ms, bytes] = both.map(|setting| {
+            self.setting(setting).parse::<u64>().ok().filter(|limit| *limit < i64::MAX as u64)
+        });
+        let local = LocalRetention {
+            age_s: age_ms.map(|age_ms| age_ms.div_ceil(1000).max(1)),
+            bytes: bytes.map(|bytes| bytes.max(1)),
+        };
+        both.iter().any(|setting| self.setting(setting) != setting.default).then_some(local)
+    }
+
     pub(crate) fn batch_bytes_max(&self) -> usize {
-        self.settings.get(&settings::MAX_MESSAGE_BYTES).parse().unwrap_or(usize::MAX)
+        self.setting(&settings::MAX_MESSAGE_BYTES).parse().unwrap_or(usize::MAX)
     }
 
     pub(crate) fn uses_append_time(&self) -> bool {
-        self.settings.get(&settings::TIMESTAMP_TYPE) == "LogAppendTime"
+        self.setting(&settings::TIMESTAMP_TYPE) == "LogAppendTime"
     }
 
     /// The timestamps that producers may give their records at this time.
     pub(crate) fn valid_timestamps(&self, now_ms: i64) -> RangeInclusive<i64> {
-        let limit = |setting| self.settings.get(setting).parse().ok().filter(|ms| *ms < i64::MAX);
+        let limit = |setting| self.setting(setting).parse().ok().filter(|ms| *ms < i64::MAX);
         let both = limit(&settings::TIMESTAMP_DIFFERENCE_MAX_MS);
         let before = limit(&settings::TIMESTAMP_BEFORE_MAX_MS).or(both);
         let after = limit(&settings::TIMESTAMP_AFTER_MAX_MS).or(both);
@@ -109,18 +165,18 @@ impl Topic {
     }
 
     pub(crate) fn is_compacted(&self) -> bool {
-        self.settings.get(&settings::CLEANUP_POLICY).contains("compact")
+        self.setting(&settings::CLEANUP_POLICY).contains("compact")
     }
 
     /// Whether the cleanup policy permits dropping the oldest records.
     pub(crate) fn drops_records(&self) -> bool {
-        self.settings.get(&settings::CLEANUP_POLICY).contains("delete")
+        self.setting(&settings::CLEANUP_POLICY).contains("delete")
     }
 
     /// The retention of each log. Limits are rounded up to what a log supports.
     pub(super) fn retention(&self) -> Retention {
         let limit = |setting| {
-            let limit = self.settings.get(setting).parse::<u64>().ok();
+            let limit = self.setting(setting).parse::<u64>().ok();
             // Kafka's users write both -1 and the largest number for "no limit".
             limit.filter(|limit| self.drops_records() && *limit < i64::MAX as u64)
         };

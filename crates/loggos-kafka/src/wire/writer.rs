@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 /// Shorter byte strings are copied, which is cheaper than sending them as separate chunks.
-const SHARED_BYTES_MIN: usize = 32 * 1024;
+const SHARED_BYTES_MIN: usize = 4 * 1024;
 
 /// Writes the fields of a message in order.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ impl Writer {
         self.bytes.extend(value.to_be_bytes());
     }
 
-    fn length(&mut self, length: Option<usize>) {
+    pub(crate) fn length(&mut self, length: Option<usize>) {
         if !self.is_flexible {
             return self.i32(length.map_or(-1, |length| length as i32));
         }
@@ -129,11 +129,17 @@ impl Writer {
 
     /// Like [`Writer::bytes`], but does not copy a long byte string.
     pub fn shared_bytes(&mut self, bytes: Bytes) {
-        if bytes.len() < SHARED_BYTES_MIN {
-            return self.bytes(&bytes);
-        }
         self.length(Some(bytes.len()));
-        self.chunks.extend([std::mem::take(&mut self.bytes).into(), bytes]);
+        self.share(bytes);
+    }
+
+    /// Adds bytes without a length, and copies them only if they are short.
+    pub(crate) fn share(&mut self, bytes: Bytes) {
+        if bytes.len() < SHARED_BYTES_MIN {
+            self.bytes.extend_from_slice(&bytes);
+        } else {
+            self.chunks.extend([std::mem::take(&mut self.bytes).into(), bytes]);
+        }
     }
 
     /// Writes an array without elements.

@@ -23,7 +23,7 @@
 
 use std::rc::Rc;
 
-use loggos_base::limits::{BLOCK_SIZE, MIB, VALUE_BYTES_MAX, block_align};
+use loggos_base::limits::{BLOCK_SIZE, HUGE_VALUE_BYTES_MAX, MIB, block_align};
 use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_base::sectors::entry_size;
 use loggos_base::{
@@ -226,7 +226,7 @@ fn decode_row(row: &[u8]) -> Result<IndexEntry, String> {
         (1..u64::MAX).contains(&entry.slot.0)
     } else {
         entry.records == 0
-    } && entry.value_size as usize <= VALUE_BYTES_MAX;
+    } && entry.value_size as usize <= HUGE_VALUE_BYTES_MAX;
     if !is_possible || entry.first.0.checked_add(entry.records.into()).is_none() {
         return Err(format!("a row of the index footer is impossible (slot {})", entry.slot));
     }
@@ -413,7 +413,7 @@ mod tests {
             decode(&bytes, &LOCATION).map(|(_, entries)| entries)
         };
         assert_eq!(decoded(sound.clone()), Ok(vec![sound.clone()]));
-        let size = VALUE_BYTES_MAX as u32 + 1;
+        let size = HUGE_VALUE_BYTES_MAX as u32 + 1;
         assert!(decoded(IndexEntry { value_size: size, ..sound.clone() }).is_err());
         let (first, records) = (Position(u64::MAX), 2);
         assert!(decoded(IndexEntry { first, records, more: None, ..sound }).is_err());

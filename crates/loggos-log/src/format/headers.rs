@@ -6,7 +6,7 @@
 //! itself but in the wrong place (a misdirected or lost write, a file of another node, remains of
 //! an older generation) is recognised.
 
-use loggos_base::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, SECTOR_SIZE, VALUE_BYTES_MAX};
+use loggos_base::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, HUGE_VALUE_BYTES_MAX, SECTOR_SIZE};
 pub(crate) use loggos_base::sectors::is_zero;
 use loggos_base::sectors::{self, CHECKSUMS_AT, CHECKSUMS_END, EntryIntegrity, entry_size};
 use loggos_base::{Ballot, Checksum, GroupId, IncarnationTag, NodeId, Slot};
@@ -172,7 +172,7 @@ impl EntryHeader {
             layout_bytes_max: get_u32(bytes, 92),
             value_digest: get_u64(bytes, 96),
         };
-        if header.value_size as usize > VALUE_BYTES_MAX {
+        if header.value_size as usize > HUGE_VALUE_BYTES_MAX {
             return Err(format!("a value of {} bytes is over the limit", header.value_size));
         }
         if header.layout_bytes_max > LAYOUT_BYTES_MAX {
@@ -224,7 +224,7 @@ impl EntryHeader {
         }
     }
 
-    fn has_value(&self, bytes: &[u8]) -> bool {
+    pub(crate) fn has_value(&self, bytes: &[u8]) -> bool {
         let value = bytes
             .get(..self.entry_size())
             .map(|entry| &entry[ENTRY_HEADER_SIZE..][..self.value_size as usize]);

@@ -8,7 +8,7 @@
 //!
 //! Numbers are varints. Rows are sorted by log, and none crosses the end of a page.
 
-use loggos_base::limits::VALUE_BYTES_MAX;
+use loggos_base::limits::HUGE_VALUE_BYTES_MAX;
 use loggos_base::{Checksum, LogId, Position, Span};
 use loggos_io::tier::Arrival;
 use loggos_protocol::kv::{Encoded, Reader};
@@ -74,7 +74,8 @@ impl EncodedRow<'_> {
             offset = offset.checked_add(take(&mut rest)?)?;
             timestamp_ms = timestamp_ms.wrapping_add(take(&mut rest)?);
             let records = take(&mut rest)?;
-            let bytes = take(&mut rest).filter(|of| (1..=VALUE_BYTES_MAX as u32).contains(of))?;
+            let bytes =
+                take(&mut rest).filter(|of| (1..=HUGE_VALUE_BYTES_MAX as u32).contains(of))?;
             let checksum = Checksum(u32::from_le_bytes(rest.split_off(..4)?.try_into().ok()?));
             span.records = span.records.checked_add(records)?;
             if span.end() <= wanted.first {

@@ -2,8 +2,10 @@
 
 use std::cell::{Cell, OnceCell};
 use std::cmp::Reverse;
+use std::ops::Range;
 use std::rc::Rc;
 
+use loggos_base::sectors::entry_size;
 use loggos_base::{LogId, Position, Slot, SlotLayout};
 
 use crate::index::entry::{EntryState, IndexEntry};
@@ -28,6 +30,18 @@ pub(crate) struct LoadedFooter {
 }
 
 impl LoadedFooter {
+    /// Where the entries with values of these sizes are, in the order of their offsets.
+    pub(crate) fn entries_of_size(&self, sizes: Range<usize>) -> Vec<Range<u64>> {
+        let wanted =
+            self.applied.iter().filter(|entry| sizes.contains(&(entry.value_size as usize)));
+        let mut found = Vec::from_iter(wanted.map(|entry| {
+            let start = u64::from(entry.offset);
+            start..start + entry_size(entry.value_size as usize) as u64
+        }));
+        found.sort_unstable_by_key(|bytes| bytes.start);
+        found
+    }
+
     pub(crate) fn new(entries: Vec<IndexEntry>) -> LoadedFooter {
         let mut applied = entries;
         applied.retain(|entry| entry.state == EntryState::Applied);

@@ -11,12 +11,14 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 
 use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::{BlockBuf, Instant};
 use loggos_io::{Disk, DiskEvent};
 
+use super::footer_cache::LoadedFooter;
 use super::scan_rate::ScanRate;
 use super::scan_throttle::ScanThrottle;
 use crate::index::segment::FooterState;
@@ -56,7 +58,8 @@ struct Chunk {
     /// Comes back with the completion of its read.
     id: u64,
     bytes: Range<u64>,
-    /// `None` while it is in flight.
+    is_read: bool,
+    /// `None` while it is in flight, and once a read has taken it.
     buffer: Option<BlockBuf>,
 }
 
@@ -64,6 +67,8 @@ struct Scan {
     last: LastRead,
     /// In order, without a gap.
     chunks: VecDeque<Chunk>,
+    /// Each of these entries gets a chunk to itself, so that it need not be copied.
+    large: Vec<Range<u64>>,
     /// The reads that it is to serve, in order.
     waiting: VecDeque<(ReadHandle, Range<u64>)>,
     /// Grows by what it is served. The scan with the lowest one comes next, so that a scan of
@@ -78,12 +83,26 @@ impl Scan {
     /// Whether the first read that waits can end.
     fn is_ready(&self) -> bool {
         let Some((_, wanted)) = self.waiting.front() else { return false };
-        let mut read = self.chunks.iter().take_while(|chunk| chunk.buffer.is_some());
+        let mut read = self.chunks.iter().take_while(|chunk| chunk.is_read);
         self.has_failed || read.any(|chunk| wanted.end <= chunk.bytes.end)
     }
 
+    /// Where the chunk that begins at `start` ends.
+    fn chunk_end(&self, start: u64, chunk_bytes: usize) -> u64 {
+        match self.large.get(self.large.partition_point(|entry| entry.start < start)) {
+            Some(entry) if entry.start == start => entry.end,
+            next => (start + chunk_bytes as u64).min(next.map_or(u64::MAX, |entry| entry.start)),
+        }
+    }
+
+    /// Returns `None` if an earlier read has taken the entry's chunk.
+    fn take(&mut self, wanted: &Range<u64>, shared: &Shared) -> Option<BlockBuf> {
+        let first = self.chunks.front_mut()?;
+        if first.bytes == *wanted { first.buffer.take() } else { Some(self.copy(wanted, shared)) }
+    }
+
     fn copy(&self, wanted: &Range<u64>, shared: &Shared) -> BlockBuf {
-        let mut out = shared.buffer((wanted.end - wanted.start) as usize);
+        let mut out = shared.options.pool.take_fitting((wanted.end - wanted.start) as usize);
         for Chunk { bytes, buffer, .. } in &self.chunks {
             let (start, end) = (bytes.start.max(wanted.start), bytes.end.min(wanted.end));
             if let Some(buffer) = buffer.as_ref().filter(|_| start < end) {
@@ -161,6 +180,7 @@ impl ReadAhead {
         &mut self,
         handle: ReadHandle,
         (segment, bytes): (u64, Range<u64>),
+        footer: Option<&Rc<LoadedFooter>>,
         shared: &mut Shared,
         disk: &mut D,
     ) -> bool {
@@ -175,6 +195,10 @@ impl ReadAhead {
         let found = self.scans.iter().position(|scan| scan.last.leads_to(&read));
         let Some(at) = found.or_else(|| self.detect(&read)) else { return false };
         let scan = &mut self.scans[at];
+        if let (None, Some(footer)) = (found, footer) {
+            let chunk_bytes = shared.options.reads.chunk_bytes;
+            scan.large = footer.entries_of_size(chunk_bytes / 4..chunk_bytes * 4);
+        }
         scan.waiting.push_back((handle, read.bytes.clone()));
         (scan.last, scan.is_used) = (read, true);
         self.advance(at, shared, disk);
@@ -197,6 +221,7 @@ impl ReadAhead {
         }
         let (last, chunks, waiting) = (read.clone(), VecDeque::new(), VecDeque::new());
         self.scans.push(Scan {
+            large: Vec::new(),
             last,
             chunks,
             waiting,
@@ -223,12 +248,19 @@ impl ReadAhead {
         let near = scan.last.bytes.end + shared.options.reads.chunk_bytes as u64;
         let until = if self.is_yielding { tail.min(near) } else { tail };
         while scan.chunks.len() < CHUNKS_MAX && start < until && !scan.has_failed {
-            let size = shared.options.reads.chunk_bytes.min((tail - start) as usize);
+            let size = (scan.chunk_end(start, shared.options.reads.chunk_bytes).min(tail) - start)
+                as usize;
             self.chunks_started += 1;
             let (id, end) = (self.chunks_started, start + size as u64);
-            disk.read(shared.start(Op::ReadChunk(id)), file, start, shared.buffer(size), size);
+            disk.read(
+                shared.start(Op::ReadChunk(id)),
+                file,
+                start,
+                shared.options.pool.take_fitting(size),
+                size,
+            );
             self.in_flight.push((id, scan.last.segment));
-            scan.chunks.push_back(Chunk { id, bytes: start..end, buffer: None });
+            scan.chunks.push_back(Chunk { id, bytes: start..end, is_read: false, buffer: None });
             start = end;
         }
     }
@@ -240,7 +272,7 @@ impl ReadAhead {
             if let Some(chunk) = scan.chunks.iter_mut().find(|chunk| chunk.id == id) {
                 let size = chunk.bytes.end - chunk.bytes.start;
                 scan.has_failed |= !event.result.is_ok_and(|done| u64::from(done) == size);
-                chunk.buffer = event.buffer;
+                (chunk.is_read, chunk.buffer) = (true, event.buffer);
                 return;
             }
         }
@@ -268,7 +300,7 @@ impl ReadAhead {
         self.throttle.note_served(now, size, bytes_per_s);
         self.share_bytes_min = self.share_bytes_min.max(scan.share_bytes);
         scan.share_bytes = self.share_bytes_min + size;
-        let bytes = (!scan.has_failed).then(|| scan.copy(&wanted, shared));
+        let bytes = (!scan.has_failed).then(|| scan.take(&wanted, shared)).flatten();
         self.advance(at, shared, disk);
         Some((handle, bytes))
     }

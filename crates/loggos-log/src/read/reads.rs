@@ -69,6 +69,8 @@ pub enum NotStored {
 pub(crate) struct Reader {
     limits: ReadLimits,
     reads: HashMap<ReadHandle, PendingRead>,
+    /// By segment and offset: the clients' reads of an entry. Only the first goes to the disk.
+    shared_entries: HashMap<(u64, u32), Vec<ReadHandle>>,
     /// The reads that have ended with records instead of an entry.
     pub records: Vec<(ReadHandle, RecordBlock)>,
     footers: FooterCache,
@@ -101,6 +103,7 @@ impl Reader {
             limits,
             reads: HashMap::new(),
             records: Vec::new(),
+            shared_entries: HashMap::new(),
             footers: FooterCache::new(limits.footers_cached_max, footer_bytes),
             partial_footers: HashMap::new(),
             pages: PageLoader::default(),
@@ -352,7 +355,15 @@ impl Reader {
             Some(found) => {
                 let size = entry_size(found.entry.value_size as usize);
                 let offset = u64::from(found.entry.offset);
+                let place = (number, found.entry.offset);
                 read.entry = Some(found);
+                if let ReadTarget::Records(_) = target {
+                    let readers = self.shared_entries.entry(place).or_default();
+                    readers.push(handle);
+                    if readers.len() > 1 {
+                        return None;
+                    }
+                }
                 (Op::ReadEntry(handle), offset, size)
             }
             None => {
@@ -366,9 +377,15 @@ impl Reader {
         // A repair must see what the disk holds now.
         let may_scan = op == Op::ReadEntry(handle) && handle != REPAIR_HANDLE;
         if !may_scan
-            || !self.ahead.take(handle, (number, offset..offset + size as u64), shared, disk)
+            || !self.ahead.take(
+                handle,
+                (number, offset..offset + size as u64),
+                self.footers.peek(number),
+                shared,
+                disk,
+            )
         {
-            disk.read(shared.start(op), file, offset, shared.buffer(size), size);
+            disk.read(shared.start(op), file, offset, shared.options.pool.take_fitting(size), size);
         }
         None
     }
@@ -474,9 +491,10 @@ impl Reader {
             let found = self.reads[&handle].entry.as_ref().expect("its entry was located");
             let size = entry_size(found.entry.value_size as usize);
             bytes += size;
-            if let Some(Ok(entry)) = buffer.map(|buffer| verify(found, buffer, size, shared)) {
-                self.reads.remove(&handle);
-                out.push(LogEvent::Read { handle, result: Ok(entry) });
+            if let Some(Ok(entry)) =
+                buffer.map(|buffer| verify(&self.reads[&handle], buffer, size, shared))
+            {
+                self.end_entry_read(handle, &Ok(entry), out);
             } else {
                 let file = shared.index.segment(found.segment).and_then(|segment| segment.file);
                 let (file, offset) = (file.expect("this read uses it"), found.entry.offset.into());
@@ -508,12 +526,12 @@ impl Reader {
         let (number, loaded) = match op {
             Op::ReadEntry(handle) => {
                 let result = self.finish_entry(handle, event, shared);
-                let read = self.reads.remove(&handle).expect("the read is in flight");
-                if let Err(error) = &result {
-                    let LocatedEntry { segment, entry } = read.entry.expect("it was located");
-                    failed.push(FailedRead { segment, slot: entry.slot, error: error.clone() });
-                }
-                out.push(LogEvent::Read { handle, result });
+                let LocatedEntry { segment, entry } = self.end_entry_read(handle, &result, out);
+                failed.extend(result.err().map(|error| FailedRead {
+                    segment,
+                    slot: entry.slot,
+                    error,
+                }));
                 return failed;
             }
             Op::ReadChunk(id) => {
@@ -542,6 +560,28 @@ impl Reader {
             }
         }
         failed
+    }
+
+    /// Ends the read of an entry, and the reads that have shared it.
+    fn end_entry_read(
+        &mut self,
+        handle: ReadHandle,
+        result: &Result<ReadEntry, ReadError>,
+        out: &mut Vec<LogEvent>,
+    ) -> LocatedEntry {
+        let read = self.reads.remove(&handle).expect("the read is in flight");
+        let found = read.entry.expect("it was located");
+        let readers = match read.target {
+            ReadTarget::Records(_) => {
+                self.shared_entries.remove(&(found.segment, found.entry.offset))
+            }
+            _ => None,
+        };
+        for &handle in readers.as_deref().unwrap_or(&[handle]) {
+            self.reads.remove(&handle);
+            out.push(LogEvent::Read { handle, result: result.clone() });
+        }
+        found
     }
 
     /// Too many files are open: closes one, and opens the segment then, or later. Returns `false`
@@ -624,23 +664,28 @@ impl Reader {
         shared: &Shared,
     ) -> Result<ReadEntry, ReadError> {
         let read = self.reads.get(&handle).expect("the read is in flight");
-        let found = read.entry.as_ref().expect("its entry was located");
         let done = event.result.map_err(|error| ReadError::Io(error.to_string()))?;
         let buffer = event.buffer.expect("a read returns its buffer");
-        verify(found, buffer, done as usize, shared)
+        verify(read, buffer, done as usize, shared)
     }
 }
 
-/// The entry that was `found`, if the first `length` bytes of `buffer` hold it.
+/// The entry that the read has located, if the first `length` bytes of `buffer` hold it.
 fn verify(
-    found: &LocatedEntry,
+    read: &PendingRead,
     buffer: BlockBuf,
     length: usize,
     shared: &Shared,
 ) -> Result<ReadEntry, ReadError> {
-    let LocatedEntry { segment, entry } = found;
+    let LocatedEntry { segment, entry } = read.entry.as_ref().expect("its entry was located");
     let location = shared.location(*segment);
-    let batch = open_entry(buffer, length, &location, entry).map_err(|why| {
+    // The batch of a client is never written again, so only its value matters.
+    let check = if let ReadTarget::Records(_) = read.target {
+        EntryHeader::has_value
+    } else {
+        EntryHeader::is_as_written
+    };
+    let batch = open_entry_with(buffer, length, &location, entry, check).map_err(|why| {
         let (name, offset) = (shared.segment_path(*segment), u64::from(entry.offset));
         ReadError::Damaged(Damage::new(&name, offset, Some(entry.slot), why))
     })?;
@@ -656,6 +701,16 @@ pub(crate) fn open_entry(
     location: &BlockLocation,
     entry: &IndexEntry,
 ) -> Result<Batch, String> {
+    open_entry_with(buffer, length, location, entry, EntryHeader::is_as_written)
+}
+
+fn open_entry_with(
+    buffer: BlockBuf,
+    length: usize,
+    location: &BlockLocation,
+    entry: &IndexEntry,
+    is_intact: fn(&EntryHeader, &[u8]) -> bool,
+) -> Result<Batch, String> {
     let bytes = &buffer[..length];
     let (header, _) = EntryHeader::decode(bytes)?;
     header.check_at(location, u64::from(entry.offset))?;
@@ -666,7 +721,7 @@ pub(crate) fn open_entry(
         let (slot, ballot) = (header.slot, header.ballot);
         return Err(format!("the index lists another entry than slot {slot} at ballot {ballot}"));
     }
-    let is_as_written = header.is_as_written(bytes);
+    let is_as_written = is_intact(&header, bytes);
     if !is_as_written {
         header.check_value(bytes)?;
     }

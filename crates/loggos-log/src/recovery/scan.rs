@@ -61,6 +61,7 @@ pub(crate) struct SegmentReader {
     pub repairable: (u64, Slot),
     /// The slots of such entries that a scan has passed; `None` for a sync entry.
     pub damaged: Vec<Option<Slot>>,
+    pool: BlockPool,
     buffer: BlockBuf,
     start: u64,
     filled: usize,
@@ -81,6 +82,7 @@ impl SegmentReader {
             unread_is_damage,
             repairable: (0, Slot::NONE),
             damaged: Vec::new(),
+            pool: pool.clone(),
             buffer,
             start,
             filled,
@@ -97,7 +99,10 @@ impl SegmentReader {
         let end = offset + length as u64;
         if offset < self.start || end > self.start + self.filled as u64 {
             let left = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
-            let wanted = length.clamp(self.read_ahead, BUFFER_BYTES_MAX).min(left);
+            let wanted = length.max(self.read_ahead).min(left);
+            if wanted > self.buffer.capacity() {
+                self.buffer = self.pool.take(wanted);
+            }
             self.start = offset;
             self.filled = 0;
             if wanted == 0 {
@@ -422,6 +427,9 @@ const IN_FLIGHT_SEGMENTS: u64 = WRITES_UNACKNOWLEDGED_MAX as u64 + 1;
 ///   block of every segment after them. (Read whole, the later segments would show the damage even
 ///   then, as far as anything is left in them; a hole of that size cannot be distinguished from the
 ///   loss of everything behind it.)
+///
+/// The write of a huge entry exceeds `WRITE_BYTES_MAX`, but starts only when all earlier writes are
+/// acknowledged. So it is either W1, whose segment is read whole, or its header records W1.
 ///
 /// In the blocks that are not read there was no write in flight. Whatever is there is damage of
 /// blank space, or a misdirected write. It is found and truncated when the log's end comes near.

@@ -154,7 +154,7 @@ impl Log {
     ) -> Result<AppendId, String> {
         let (size, reserved) = (entry.batch.entry_size(), entry.layout_bytes_max);
         slot_layouts::fits(&layout, reserved)?;
-        if size > self.shared.options.entry_bytes_max || !self.missing.remove(entry.slot) {
+        if size > self.shared.options.huge_entry_bytes_max() || !self.missing.remove(entry.slot) {
             return Err(format!("an entry of {size} bytes for slot {} is not wanted", entry.slot));
         }
         let location = self.next_location(size, reserved);

@@ -15,6 +15,7 @@
 //! Sizes are in the bytes of [`entry_cost`].
 
 use loggos_base::limits::{BLOCK_SIZE, KIB};
+use loggos_base::sectors::entry_size;
 
 use crate::format::footer::{ROW_SIZE, TRAILER_SIZE};
 use crate::{Log, layout_bytes_worst};
@@ -113,6 +114,19 @@ impl Log {
         let is_half_free = self.active_bytes_left() * 2 > options.segment_bytes;
         let fits = |left: RoomLeft| left.bytes >= left.kept_bytes + options.entry_bytes_max as u64;
         (is_half_free || self.shared.hole.is_some()) && self.room_left().is_none_or(fits)
+    }
+
+    /// Whether the segments are large enough for huge entries.
+    pub fn takes_huge_entries(&self) -> bool {
+        self.shared.options.huge_value_bytes_max().is_some()
+    }
+
+    /// Whether this log also has room for a copy of this size, which may be huge.
+    pub fn has_room_for_copy(&self, value_bytes: usize) -> bool {
+        let size = entry_size(value_bytes);
+        let cost = entry_cost(size, layout_bytes_worst(BLOCK_SIZE));
+        size <= self.shared.options.entry_bytes_max
+            || self.room_left().is_none_or(|left| left.bytes >= left.kept_bytes + cost)
     }
 
     /// What this log has room for, regardless of the other members.

@@ -192,7 +192,8 @@ impl Writer {
         match self.writes.len() {
             0 => !self.queue.is_empty(),
             count if count < WRITES_UNACKNOWLEDGED_MAX => {
-                !self.queue.is_empty() && self.queued_value_bytes >= self.second_write_threshold()
+                self.queue.front().is_some_and(|head| head.batch.entry_size() < WRITE_BYTES_MAX)
+                    && self.queued_value_bytes >= self.second_write_threshold()
             }
             _ => false,
         }
@@ -294,11 +295,12 @@ impl Writer {
             (bytes, offset) = (BLOCK_SIZE, 0);
         }
         let (mut id, mut slot_max, mut chosen_max) = (None, Slot::NONE, Slot::NONE);
-        let mut value_bytes = 0;
+        let (mut value_bytes, headers) = (0, parts.len());
         let writable_end = shared.writable_end(number);
         while let Some(head) = self.queue.front() {
             let size = head.batch.entry_size();
-            let fits = parts.len() < D::WRITE_PARTS_MAX && bytes + size <= WRITE_BYTES_MAX;
+            let fits = parts.len() < D::WRITE_PARTS_MAX
+                && (bytes + size <= WRITE_BYTES_MAX || parts.len() == headers);
             if head.segment != number || !fits || head.offset + size as u64 > writable_end {
                 break;
             }

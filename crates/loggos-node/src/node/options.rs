@@ -24,6 +24,10 @@ pub const CLOCK_JUMP_HOLD: Duration = Duration::from_secs(3600);
 /// The default of [`NodeOptions::compaction_round_bytes`].
 const COMPACTION_ROUND_BYTES: usize = 8 * MIB;
 
+/// More than a relocation, or a guard and a producer, add to a record block.
+const BLOCK_OVERHEAD_BYTES: usize =
+    Relocation::OVERHEAD_BYTES + FenceGuard::ENCODED_SIZE + ProducerBatch::ENCODED_SIZE;
+
 /// The parameters of one replica of one group.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
@@ -143,6 +147,13 @@ impl NodeOptions {
         let has_default_limits = self.append_bytes_max == APPEND_BYTES_MAX
             && self.log.entry_bytes_max == BUFFER_BYTES_MAX;
         if has_default_limits { LARGE_APPEND_BYTES_MAX } else { self.append_bytes_max }
+    }
+
+    /// The largest block of a huge append. It must also fit with its headers, or when relocated.
+    pub(crate) fn huge_append_bytes_max(&self) -> usize {
+        self.log
+            .huge_value_bytes_max()
+            .map_or(0, |bytes| bytes - BATCH_HEADER_SIZE - command_size_max(BLOCK_OVERHEAD_BYTES))
     }
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {

@@ -9,6 +9,7 @@
 //! Guarantee: unless a member fails or another program takes its space meanwhile, admitted appends
 //! fit an accept quorum without its reserves.
 
+use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_base::{Batch, Instant, NodeId, Slot};
 use loggos_log::{GroupRoom, Log, RESERVED_ENTRY_BYTES, RoomLevel, entry_cost, layout_bytes_max};
 use loggos_paxos::{Core, DiskRoom};
@@ -89,6 +90,7 @@ impl QuorumRoom {
             lacks_key_memory: self.lacks_own_key_memory,
             lacks_store: self.lacks_store,
             has_no_clients: self.has_no_clients,
+            has_small_segments: !log.takes_huge_entries(),
             first_needed,
         };
         peers.set_own_resources(now, own);
@@ -115,7 +117,7 @@ impl QuorumRoom {
         core.set_full_peers(is_full, needs_reserves);
         core.set_peers_without_clients(|id| self.find(id).is_some_and(|of| of.has_no_clients));
         core.set_disk_room(left.map(|left| DiskRoom {
-            cost,
+            cost: if log.spare_bytes() > 0 { cost_with_waste } else { cost },
             bytes: left.bytes,
             kept_bytes: left.kept_bytes,
             small_size_max: RESERVED_ENTRY_BYTES,
@@ -140,7 +142,8 @@ impl QuorumRoom {
                 Resources { level, ..Resources::default() }
             });
             if let Some(bytes) = resources.append_bytes.as_mut().filter(|bytes| **bytes > 0) {
-                *bytes = bytes.saturating_sub(core.unacknowledged_by(id).map(cost).sum());
+                *bytes =
+                    bytes.saturating_sub(core.unacknowledged_by(id).map(cost_with_waste).sum());
             }
             (id, resources)
         });
@@ -170,6 +173,11 @@ impl QuorumRoom {
         open_bytes: impl FnOnce() -> Option<usize>,
     ) -> bool {
         self.append_limit.is_some_and(|limit| is_over(limit, open_bytes(), core, log))
+    }
+
+    /// Whether a huge entry fits, together with the end of a segment that it may leave unused.
+    pub(super) fn fits_huge(&self, log: &Log, bytes: usize) -> bool {
+        self.append_limit.is_none_or(|limit| log.appended_bytes() + 2 * bytes as u64 <= limit)
     }
 
     /// Whether an accept quorum without this member has room for appends.
@@ -220,6 +228,11 @@ fn is_over(limit: u64, open_bytes: Option<usize>, core: &Core<Batch>, log: &Log)
     let is_idle = open_bytes.is_none() && core.next_slot() == core.chosen().next();
     let admitted = log.appended_bytes() + open_bytes.unwrap_or(0) as u64;
     log.has_room() && admitted >= limit && !(is_idle && log.takes_any_entry())
+}
+
+/// The log allows for one ordinary entry of waste at the end of a segment. A huge one wastes more.
+fn cost_with_waste(value: &Batch) -> u64 {
+    cost(value) + value.entry_size().saturating_sub(BUFFER_BYTES_MAX) as u64
 }
 
 fn cost(value: &Batch) -> u64 {

@@ -7,9 +7,11 @@
 use loggos_base::limits::{RESTORE_AHEAD_MS_MAX, RESTORE_VALUES_MAX};
 use loggos_base::{GroupId, LogConfig, LogId, SessionId, Token, TokenId};
 use loggos_io::ConnId;
+use loggos_protocol::RECORD_BYTES_MAX;
 use loggos_state::{BatchView, Command, CommandKind, StoredToken};
 
-use super::commands::{check_append, invalid_argument};
+use super::append_checks::{check_append, is_indivisible};
+use super::commands::invalid_argument;
 use super::error::RequestError;
 use crate::wire::status::LogStatus;
 
@@ -48,6 +50,8 @@ pub(super) struct RestoreLimits {
     pub time_of_day_ms: u64,
     pub feature_level: u16,
     pub backdating_feature_level: u16,
+    /// The feature level permits Kafka batches and huge records.
+    pub has_batches: bool,
 }
 
 impl RestoreLimits {
@@ -60,8 +64,13 @@ impl RestoreLimits {
             let size = u32::from_le_bytes(*size) as usize;
             let (value, rest) = rest.split_at_checked(size).ok_or_else(malformed)?;
             let batch = BatchView::parse(value).map_err(|_| malformed())?;
+            let is_one_append = || {
+                let mut commands = batch.commands().skip(batch.is_backdated().into());
+                commands.next().is_some_and(|append| is_indivisible(&append))
+                    && commands.next().is_none()
+            };
             let is_valid = values.len() < RESTORE_VALUES_MAX
-                && size <= self.bytes_max
+                && (size <= self.bytes_max || is_one_append())
                 && batch.log_time_ms() == 0
                 && !batch.names_too_many_logs()
                 && batch.commands().all(|command| self.permits(&command));
@@ -86,10 +95,12 @@ impl RestoreLimits {
                 has_log
                     && command.conditions.session == SessionId::NONE
                     && command.conditions.if_tail.is_some()
-                    && check_append(command, self.bytes_max).is_ok()
+                    && (check_append(command, self.bytes_max).is_ok()
+                        || (self.has_batches && is_indivisible(command)))
             }
             CommandKind::CreateLog => LogConfig::decode(command.block).is_some_and(|log| {
                 log.validate().is_ok()
+                    && (self.has_batches || log.record_bytes_max as usize <= RECORD_BYTES_MAX)
                     && GroupId::of_log_name(&log.name, self.group_count) == self.group
             }),
             CommandKind::StartAt if command.block.is_empty() => {
@@ -120,6 +131,7 @@ mod tests {
         time_of_day_ms: 0,
         feature_level: 0,
         backdating_feature_level: Command::BACKDATE_FEATURE_LEVEL,
+        has_batches: true,
     };
 
     fn request(command: Command<'_>, timestamp_ms: u64) -> Vec<u8> {

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use loggos_base::records::Codecs;
-use loggos_base::{Ballot, GroupId, IdMap, Instant, LogId, Quota};
+use loggos_base::{Ballot, GroupId, IdMap, Instant, LogId, Position, Quota};
 use loggos_io::{CloseReason, ConnId, Io, MIGRATION_BYTES_MAX, Net, SendPart};
 use tracing::{debug, warn};
 
@@ -20,6 +20,7 @@ use super::audit_log::AuditEntry;
 use super::client_hello::ClientHello;
 use super::error::{RequestError, refusal};
 use super::log_numbers::LogNumbers;
+use super::record_read::RecordRead;
 use super::reply_buffers::ReplyBuffers;
 use super::{HANDSHAKE_TIMEOUT, ServerLimits};
 use crate::node::{SPARE_BUFFER_BYTES_MAX, SendQueue};
@@ -32,6 +33,9 @@ use crate::wire::{
 
 /// A client counts as light again once it has sent no bulk data for this long.
 const BULK_TIME: Duration = Duration::from_millis(200);
+
+/// The most huge requests that are received at a time. The others wait in their sockets.
+const HUGE_UPLOADS_MAX: usize = 8;
 
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,6 +108,8 @@ struct Client {
     /// So many of those bytes are decoded already.
     backlog_decoded: usize,
     is_paused: bool,
+    /// It has begun a huge request, and is not among the first of [`Clients::huge_uploads`].
+    awaits_upload: bool,
     /// When it last sent bulk data. At first this is when it connected, since nothing is known yet.
     bulk_at: Instant,
     /// The connection is listed in [`Clients::dirty`].
@@ -131,6 +137,7 @@ impl Client {
             backlog: Vec::new(),
             backlog_decoded: 0,
             is_paused: false,
+            awaits_upload: false,
             bulk_at: now,
             is_dirty: false,
         }
@@ -139,6 +146,7 @@ impl Client {
     #[inline]
     fn takes_replies(&self, accounts: &Accounts, limits: &ServerLimits) -> bool {
         self.queue.queued_bytes() < limits.client_queue_bytes_max
+            && !self.awaits_upload
             && !self.principal.is_some_and(|of| accounts.is_throttled(of))
     }
 
@@ -168,6 +176,8 @@ pub(super) struct Clients {
     /// Connections with replies to flush.
     dirty: Vec<ConnId>,
     buffers: ReplyBuffers,
+    /// The connections that are inside a huge frame, in the order in which they began.
+    huge_uploads: Vec<ConnId>,
     /// The most bytes that have waited for a client while its input was decoded.
     bytes_at_request_max: usize,
     /// Until then, some client counts as a sender of bulk data.
@@ -183,6 +193,7 @@ impl Clients {
             admission: Admission::default(),
             accounts: Accounts::default(),
             buffers: ReplyBuffers::default(),
+            huge_uploads: Vec::new(),
             delayed: VecDeque::new(),
             authentication_failures: 0,
             tls_failures: 0,
@@ -486,7 +497,24 @@ impl Clients {
     #[inline]
     pub(super) fn return_decoder(&mut self, conn: ConnId, decoder: Box<FrameDecoder>) {
         if let Some(client) = self.conns.get_mut(&conn) {
-            client.decoder = Some(decoder);
+            let is_uploading = client.decoder.insert(decoder).is_inside_huge_frame();
+            if is_uploading || !self.huge_uploads.is_empty() {
+                self.note_upload(conn, is_uploading);
+            }
+        }
+    }
+
+    /// Records whether the connection is inside a huge frame.
+    #[cold]
+    pub(super) fn note_upload(&mut self, conn: ConnId, is_uploading: bool) {
+        if is_uploading == self.huge_uploads.contains(&conn) {
+            return;
+        }
+        self.huge_uploads.retain(|other| *other != conn);
+        self.huge_uploads.extend(is_uploading.then_some(conn));
+        for (place, conn) in self.huge_uploads.iter().enumerate() {
+            self.conns.get_mut(conn).expect("`remove` ends its upload").awaits_upload =
+                place >= HUGE_UPLOADS_MAX;
         }
     }
 
@@ -549,18 +577,25 @@ impl Clients {
         if let Response::Failed { error, .. } = response {
             self.failures[*error as usize] += 1;
         }
-        let mut is_large = false;
-        if let Response::Records { block, .. } = response {
-            self.charge_read(conn, block.len());
-            is_large = block.len() > SPARE_BUFFER_BYTES_MAX;
-        }
         if let Some(client) = self.conns.get_mut(&conn) {
             let Client { encoder, queue, .. } = client;
-            if is_large {
-                queue.begin_buffer(self.buffers.take());
-            }
             queue.encode(|out| encode_response(response, group, encoder, out));
             client.mark_dirty(conn, &mut self.dirty);
+        }
+    }
+
+    /// Queues the reply to a read. A large one is sent from the buffer in which it was collected.
+    pub(super) fn respond_records(&mut self, mut read: RecordRead, tail: Position) {
+        let (conn, bytes) = (read.conn, read.block().len());
+        self.charge_read(conn, bytes);
+        if bytes > SPARE_BUFFER_BYTES_MAX
+            && let Some(client) = self.conns.get_mut(&conn)
+        {
+            client.queue.push_bytes(read.into_frame(tail, self.group, &mut client.encoder));
+            client.mark_dirty(conn, &mut self.dirty);
+        } else {
+            self.respond(conn, &read.response(tail));
+            read.release_memory(&mut self.buffers);
         }
     }
 
@@ -666,6 +701,7 @@ impl Clients {
     /// came from.
     pub(super) fn remove(&mut self, conn: ConnId) -> Option<SocketAddr> {
         let client = self.conns.remove(&conn)?;
+        self.note_upload(conn, false);
         self.admission.remove(client.handshake_deadline, conn, client.principal.is_some());
         client.principal.into_iter().for_each(|of| self.accounts.disconnect(of, conn));
         Some(client.from)

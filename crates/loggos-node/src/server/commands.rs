@@ -6,114 +6,16 @@
 
 use std::borrow::Cow;
 
-use loggos_base::limits::APPEND_RECORDS_MAX;
-use loggos_base::records::{CompressedBlock, CompressionError, RecordsError, check_record_block};
-use loggos_base::{LogId, NodeId, SessionId};
+use loggos_base::{LogId, NodeId};
 use loggos_protocol::tier::URL_IN_USE;
-use loggos_protocol::{FenceGuard, ProducerBatch};
 use loggos_state::{
-    AppendRejection, Command, CommandOutcome, PositionRange, StateMachine, TierOutcome,
-    TokenOutcome,
+    AppendRejection, CommandOutcome, PositionRange, StateMachine, TierOutcome, TokenOutcome,
 };
 
-use super::ServerLimits;
 use super::error::RequestError;
 use super::log_numbers::LogNumbers;
-use crate::node::{ChangeStep, CommandFailure, Node, Rejection};
+use crate::node::{ChangeStep, CommandFailure, Rejection};
 use crate::wire::{ErrorCode, RequestId, Response};
-
-/// Checks an append; its record block may have at most `bytes_max` bytes.
-#[inline]
-pub(super) fn check_append(append: &Command<'_>, bytes_max: usize) -> Result<(), RequestError> {
-    // An append without records takes its place in its session, or sets a fence.
-    let may_be_empty =
-        append.conditions.session != SessionId::NONE || append.conditions.fence.is_some();
-    let is_empty = append.records == 0 && append.block.is_empty() && may_be_empty;
-    if !is_empty && let Err(error) = check_record_block(append.block, append.records) {
-        return Err(invalid_records(error.into()));
-    }
-    check_size(append.block.len(), bytes_max)
-}
-
-/// Checks an append that may have a guard or a producer, or be compressed.
-pub(super) fn check_append_with_header(
-    node: &Node,
-    limits: &ServerLimits,
-    append: &Command<'_>,
-) -> Result<(), RequestError> {
-    let (guard, block) = FenceGuard::split(append.block);
-    if guard.is_some() {
-        check_level(node, "a guarded append", limits.guards_feature_level)?;
-    }
-    let (producer, block) = ProducerBatch::split(block);
-    if let Some(batch) = producer {
-        check_level(node, "an idempotent producer", limits.producers_feature_level)?;
-        if batch.first_sequence > ProducerBatch::SEQUENCE_MAX {
-            return Err(invalid_argument("a producer's sequence must be below 2^31"));
-        }
-    }
-    let append = Command { block, ..*append };
-    let bytes_max = node.options().large_append_bytes_max();
-    if !CompressedBlock::begins(block) {
-        return check_append(&append, bytes_max);
-    }
-    check_level(node, "compression", limits.compression_feature_level)?;
-    check_compressed_append(&append, if producer.is_some() { 2 } else { 1 }, bytes_max)
-}
-
-pub(super) fn check_level(node: &Node, feature: &str, level: u16) -> Result<(), RequestError> {
-    if node.feature_level() >= level {
-        return Ok(());
-    }
-    // Only the leader is sure of the level.
-    if !node.leads() {
-        return Err(node.not_leader().into());
-    }
-    let remedy = "run `loggos cluster upgrade --finalize`";
-    let text = format!("{feature} needs feature level {level}: {remedy}");
-    Err(RequestError::new(ErrorCode::Unsupported, text))
-}
-
-/// Replicas and readers trust the header of a compressed block, so it is decompressed once here.
-fn check_compressed_append(
-    append: &Command<'_>,
-    blocks_max: usize,
-    bytes_max: usize,
-) -> Result<(), RequestError> {
-    CompressedBlock::parse(append.block).map_err(invalid_records)?;
-    let blocks = || CompressedBlock::all(append.block).take(blocks_max);
-    let records: u64 = blocks().map(|block| u64::from(block.records)).sum();
-    let bytes: usize = blocks().map(|block| block.framed().len()).sum();
-    if (records, bytes) != (append.records.into(), append.block.len()) {
-        return Err(invalid_records(CompressionError::Mismatch));
-    }
-    if append.records as usize > APPEND_RECORDS_MAX {
-        return Err(invalid_records(RecordsError::TooMany(append.records).into()));
-    }
-    check_size(blocks().map(|block| block.plain_bytes).sum(), bytes_max)?;
-    blocks().try_for_each(|block| block.decompress(&mut Vec::new())).map_err(invalid_records)
-}
-
-#[inline]
-pub(super) fn check_size(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
-    if bytes > bytes_max {
-        let text = format!("{bytes} bytes are over this node's limit of {bytes_max}");
-        return Err(RequestError::new(ErrorCode::TooLarge, text));
-    }
-    Ok(())
-}
-
-fn invalid_records(error: CompressionError) -> RequestError {
-    use RecordsError::{BlockTooLarge, RecordTooLarge, TooMany};
-    let code = match error {
-        CompressionError::Records(RecordTooLarge(_) | BlockTooLarge(_) | TooMany(_)) => {
-            ErrorCode::TooLarge
-        }
-        CompressionError::UnknownCodec(_) => ErrorCode::Unsupported,
-        _ => ErrorCode::BadRequest,
-    };
-    RequestError::new(code, error.to_string())
-}
 
 /// The error for invalid arguments of a command.
 pub(super) fn invalid_argument(fault: &'static str) -> RequestError {

@@ -9,6 +9,7 @@ use loggos_protocol::internal_logs::{
     KAFKA_BROKERS_PREFIX, SNAPSHOT_HEADER, covered_by_snapshot, fence_max, is_internal,
     needs_snapshot, refusal,
 };
+use loggos_protocol::kafka::StoredBatch;
 use loggos_protocol::{CompressedBlock, Records};
 use loggos_state::{LogState, visit_blocks};
 
@@ -90,7 +91,7 @@ fn has_snapshot(node: &Node, log: LogId, before: Position, tail: Position) -> bo
         visit_blocks(slot.batch.value(), &slot.layout, &mut |span, _, block| {
             let mut plain = Vec::new();
             let block = match CompressedBlock::parse(block) {
-                _ if span.log != log => return,
+                _ if span.log != log || StoredBatch::parse(block).is_some() => return,
                 Ok(compressed) if compressed.decompress(&mut plain).is_ok() => &plain,
                 _ => block,
             };

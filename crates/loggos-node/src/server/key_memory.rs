@@ -39,6 +39,11 @@ impl KeyMemory {
         node.set_lacks_key_memory(self.used_bytes() >= self.bytes_max);
     }
 
+    /// Whether the caches of records may borrow from this share.
+    pub(super) fn has_spare(&self) -> bool {
+        self.used_bytes() < self.bytes_max / 2
+    }
+
     fn used_bytes(&self) -> u64 {
         self.used.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
     }

@@ -35,6 +35,8 @@ pub struct ServerLimits {
     pub spanning_feature_level: u16,
     /// The same for the backdated batches of a restore.
     pub backdating_feature_level: u16,
+    /// The same for stored Kafka batches and huge records.
+    pub batches_feature_level: u16,
 }
 
 impl Default for ServerLimits {
@@ -52,6 +54,7 @@ impl Default for ServerLimits {
             guards_feature_level: loggos_protocol::FenceGuard::FEATURE_LEVEL,
             spanning_feature_level: loggos_protocol::spanning::FEATURE_LEVEL,
             backdating_feature_level: loggos_state::Command::BACKDATE_FEATURE_LEVEL,
+            batches_feature_level: loggos_protocol::HUGE_FEATURE_LEVEL,
         }
     }
 }

@@ -8,6 +8,7 @@
 mod access;
 mod accounts;
 mod admission;
+mod append_checks;
 mod audit_log;
 mod authorizer;
 mod backups;

@@ -5,6 +5,8 @@
 //! [`super::record_read`]. Guarantee: every read that was started ends in one reply, or continues
 //! in its subscription, and the numbers of in-flight and waiting reads stay within their limits.
 
+mod cache;
+mod expansions;
 mod followers;
 mod tiered;
 
@@ -12,10 +14,12 @@ use std::time::Duration;
 
 use tracing::warn;
 
+use self::cache::ReadCache;
+use self::expansions::Expansions;
 use super::clients::Clients;
 use super::error::RequestError;
 use super::long_polls::LongPolls;
-use super::record_read::{ReadPurpose, RecordRead};
+use super::record_read::{Obstacle, ReadPurpose, RecordRead};
 use super::{Gauges, ServerCounters, ServerLimits};
 use crate::node::{Node, RequestHandle};
 use crate::wire::ErrorCode;
@@ -55,18 +59,6 @@ impl<I> Backend<'_, I> {
         let first = self.node.machine().logs().first(log)?;
         (position < first).then(|| RequestError::trimmed(first))
     }
-
-    /// Collects from the cache. Returns whether the next record of the read was there.
-    pub(super) fn collect_cached(&self, read: &mut RecordRead) -> bool {
-        let mut is_cached = false;
-        for (_, applied) in self.node.cache().starting_at(read.log, read.next()) {
-            is_cached = true;
-            if !read.collect(&applied.layout, applied.batch.value()) {
-                break;
-            }
-        }
-        is_cached
-    }
 }
 
 /// All reads in progress.
@@ -80,6 +72,8 @@ pub(super) struct ReadService {
     /// Reads that wait for room among those.
     queued: FairQueue<ConnId, RecordRead>,
     tiered: TieredReads,
+    cache: ReadCache,
+    expansions: Expansions,
     long_polls: LongPolls,
     followers: Followers,
     /// Empty between turns: kept for its memory.
@@ -89,6 +83,29 @@ pub(super) struct ReadService {
 impl ReadService {
     pub(super) fn set_limits(&mut self, limits: ServerLimits) {
         self.limits = limits;
+    }
+
+    pub(super) fn set_cache_bytes(&mut self, bytes: usize) {
+        if bytes != self.cache.bytes_max {
+            self.cache = ReadCache::new(bytes);
+        }
+    }
+
+    /// Whether [`ReadService::work`] needs another turn.
+    #[inline]
+    pub(super) fn has_work(&self, now: Instant) -> bool {
+        self.expansions.has_work() || self.cache.is_idle(now)
+    }
+
+    /// Does one step of the work that is spread over several turns.
+    #[cold]
+    pub(super) fn work<I: Io>(&mut self, at: &mut Backend<'_, I>) {
+        if self.cache.is_idle(at.io.now()) {
+            self.cache.shrink();
+        }
+        if let Some(read) = self.expansions.step(self.limits.read_bytes_max / 8) {
+            self.finish(at, read);
+        }
     }
 
     /// How often a limit was reached.
@@ -111,6 +128,7 @@ impl ReadService {
     /// The connection has ended.
     pub(super) fn drop_conn(&mut self, conn: ConnId) {
         self.long_polls.drop_conn(conn);
+        self.expansions.drop_conn(conn);
         self.queued.remove(conn);
         self.tiered.queued.remove(conn);
         self.followers.drop_conn(conn);
@@ -131,7 +149,7 @@ impl ReadService {
         } else if read.from < tail {
             self.advance(at, read);
         } else if wait.is_zero() {
-            self.reply(at, &read);
+            self.reply(at, read);
         } else if self.long_polls.count() >= self.limits.waiting_reads_max {
             self.counters.waiting_reads_refused += 1;
             let text = "too many reads wait for new records";
@@ -146,13 +164,38 @@ impl ReadService {
     /// Collects from the cache. If the next record is not cached, reads it from the log's files
     /// first.
     fn advance<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
-        let is_done = at.collect_cached(&mut read) || read.is_full() || is_at_tail(at, &read);
+        let is_done = self.collect_cached(at, &mut read) || read.is_full() || is_at_tail(at, &read);
         if is_done {
             self.counters.cache_hits += 1;
             self.finish(at, read);
         } else {
             self.read_disk(at, read);
         }
+    }
+
+    /// Collects from both caches. Returns whether the read is complete.
+    fn collect_cached<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &mut RecordRead) -> bool {
+        let kept_from = at.node.machine().logs().first(read.log).unwrap_or(read.from);
+        read.set_bounds(kept_from, self.limits.read_bytes_max);
+        read.reuse_memory(at.clients.buffers());
+        loop {
+            let next = read.next();
+            let mut recent = at.node.cache().starting_at(read.log, next).peekable();
+            if recent.peek().is_some() {
+                _ = recent.all(|(_, applied)| read.collect(&applied.layout, applied.batch.value()));
+                return true;
+            }
+            let Some(cached) = self.cache.find(at.io.now(), read.log, next) else { break };
+            if !read.collect(&cached.layout, cached.batch.value()) || is_at_tail(at, read) {
+                return true;
+            }
+            assert!(read.next() > next, "the slot that was found has the position");
+        }
+        // The read may have to queue, and should not hold a buffer meanwhile.
+        if read.is_empty() {
+            read.release_memory(at.clients.buffers());
+        }
+        false
     }
 
     /// Reads the slot with the next record from the log's files, when it is this client's turn. If
@@ -163,6 +206,8 @@ impl ReadService {
             self.read_tier(at, read);
         } else if has_begun || (self.has_disk_room() && self.queued.is_empty()) {
             self.start_disk_read(at, read);
+        } else if !read.is_empty() {
+            self.finish(at, read);
         } else if self.queued.count_of(read.conn) < self.queued_max(&read) {
             self.queued.push(read.conn, read);
         } else {
@@ -260,9 +305,11 @@ impl ReadService {
         let (before, bytes_before) = (read.next(), read.bytes());
         let layout = entry.layout.expect("found by position, so it is applied");
         let can_continue = read.collect(&layout, entry.batch.value());
+        at.node.cache_mut().note_miss(entry.slot, read.bytes() - bytes_before);
+        self.cache.insert(at.io.now(), entry.slot, layout, entry.batch);
         // The next record may be over the byte limit of the read. But the first one is always
         // collected.
-        let has_progressed = read.next() > before;
+        let has_progressed = read.next() > before || read.obstacle.is_some();
         assert!(has_progressed || !read.is_empty(), "the slot that was found has the position");
         // If as many records follow again, they will hardly fit into any reply. The next read would
         // then have to load and verify their slot a second time.
@@ -287,12 +334,26 @@ impl ReadService {
         }
     }
 
-    fn finish<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
-        match read.purpose {
-            ReadPurpose::Request => self.reply(at, &read),
-            ReadPurpose::Follower => self.on_follower_read(at, &read),
-        }
-        read.release_memory(at.clients.buffers());
+    fn finish<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
+        let error = match (read.obstacle.take(), read.purpose) {
+            (None, ReadPurpose::Request) => return self.reply(at, read),
+            (None, ReadPurpose::Follower) => return self.on_follower_read(at, read),
+            (Some(Obstacle::LargeBatch(batch)), _) if self.expansions.has_room() => {
+                return self.expansions.push(read, batch);
+            }
+            (Some(Obstacle::LargeBatch(_)), _) => RequestError::new(
+                ErrorCode::Overloaded,
+                "too many reads wait for large Kafka batches",
+            ),
+            (Some(Obstacle::HugeRecord(bytes)), _) => {
+                let position = read.next();
+                let text = format!(
+                    "the record at position {position} has {bytes} bytes, and needs a newer client"
+                );
+                RequestError::new(ErrorCode::TooLarge, text).with_detail(position.0)
+            }
+        };
+        self.fail(at, &read, error);
     }
 
     fn fail<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &RecordRead, error: RequestError) {
@@ -307,13 +368,13 @@ impl ReadService {
     /// Sends what has been collected, unless it was trimmed meanwhile. If the log was deleted
     /// meanwhile, the read fails: there is no tail to report, and one lower than before would make
     /// this a stale read.
-    pub(super) fn reply<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &RecordRead) {
+    pub(super) fn reply<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
         if let Some(error) = at.check_trimmed(read.log, read.from) {
             return at.clients.fail(read.conn, read.request, error);
         }
         self.counters.reads += 1;
         match at.tail(read.log) {
-            Some(tail) => at.clients.respond(read.conn, &read.response(tail)),
+            Some(tail) => at.clients.respond_records(read, tail),
             None => at.clients.fail_no_log(read.conn, read.request, read.log),
         }
     }
@@ -335,7 +396,7 @@ impl ReadService {
         }
         let now = at.io.now();
         while let Some(read) = self.long_polls.take_expired(now) {
-            self.reply(at, &read);
+            self.reply(at, read);
         }
         logs.iter().for_each(|log| self.serve_followers_of(at, *log));
         logs.clear();

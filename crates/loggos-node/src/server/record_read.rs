@@ -7,6 +7,10 @@ use loggos_base::records::{Codecs, Records};
 use loggos_base::{Instant, LogId, Position, SlotLayout, Span};
 use loggos_io::ConnId;
 use loggos_io::tier::{Arrival, RecordBlock};
+use loggos_protocol::kafka::{READ_AS_STORED, StoredBatch};
+use loggos_protocol::{
+    CompressedBlock, FrameEncoder, GroupId, RECORD_BYTES_MAX, RecordsHead, is_huge_record,
+};
 use loggos_state::{StoredRecords, visit_records};
 
 use super::reply_buffers::ReplyBuffers;
@@ -24,6 +28,22 @@ pub(super) enum ReadPurpose {
     Follower,
 }
 
+/// Why a read could not collect its first record.
+#[derive(Debug)]
+pub(super) enum Obstacle {
+    /// The client cannot receive a record of this size.
+    HugeRecord(usize),
+    /// The record is in a Kafka batch that is too large to expand in one turn.
+    LargeBatch(Box<LargeBatch>),
+}
+
+#[derive(Debug)]
+pub(super) struct LargeBatch {
+    pub(super) first: Position,
+    pub(super) timestamp_ms: u64,
+    pub(super) block: Vec<u8>,
+}
+
 /// A read in progress.
 #[derive(Debug)]
 pub(super) struct RecordRead {
@@ -33,12 +53,19 @@ pub(super) struct RecordRead {
     pub(super) log: LogId,
     /// The first position asked for.
     pub(super) from: Position,
-    /// The records collected so far: those from `from` on.
-    block: Vec<u8>,
-    /// Their uncompressed size, which limits and credit count.
+    /// Room for the head of the reply, and then the records from `from` on. Empty at first.
+    frame: Vec<u8>,
+    /// The size that limits and credit count: that of the records as the client will hold them.
     bytes: usize,
     /// Blocks in these codecs are sent as they are stored, where all their records are wanted.
     codecs: Codecs,
+    /// The client wants Kafka batches whole, and does not expand them.
+    wants_batches: bool,
+    /// The log's first position. No batch is sent that has records below it.
+    kept_from: Position,
+    /// The node's own limit on a reply. A batch that expands to more is an [`Obstacle`].
+    reply_bytes_max: usize,
+    pub(super) obstacle: Option<Obstacle>,
     /// When they arrived: see [`Timestamps`].
     timestamps: Vec<u8>,
     records: u32,
@@ -63,7 +90,11 @@ impl RecordRead {
             purpose: ReadPurpose::Request,
             log,
             from,
-            block: Vec::new(),
+            frame: Vec::new(),
+            wants_batches: records_max == READ_AS_STORED,
+            kept_from: from,
+            reply_bytes_max: bytes_max,
+            obstacle: None,
             bytes: 0,
             codecs: Codecs::default(),
             timestamps: Vec::new(),
@@ -84,16 +115,21 @@ impl RecordRead {
         RecordRead { purpose: ReadPurpose::Follower, ..self }
     }
 
+    /// Takes note of the log's first position, and of the node's limit on a reply.
+    pub(super) fn set_bounds(&mut self, kept_from: Position, reply_bytes_max: usize) {
+        (self.kept_from, self.reply_bytes_max) = (kept_from, reply_bytes_max);
+    }
+
     /// Collects into memory that an earlier reply has used, unless it has begun.
     pub(super) fn reuse_memory(&mut self, buffers: &mut ReplyBuffers) {
-        if self.block.capacity() == 0 {
-            self.block = buffers.take();
+        if self.frame.capacity() == 0 {
+            self.frame = buffers.take();
         }
     }
 
-    /// The read has been answered.
-    pub(super) fn release_memory(mut self, buffers: &mut ReplyBuffers) {
-        buffers.reclaim(&mut self.block);
+    /// Gives the buffer back, with any records in it.
+    pub(super) fn release_memory(&mut self, buffers: &mut ReplyBuffers) {
+        buffers.reclaim(&mut self.frame);
     }
 
     /// The next position to collect.
@@ -122,6 +158,7 @@ impl RecordRead {
     pub(super) fn is_full(&self) -> bool {
         self.records >= self.records_max
             || self.bytes >= self.bytes_max
+            || self.block().len() >= self.reply_bytes_max
             || self.timestamps.len() >= TIMESTAMPS_BYTES_MAX
     }
 
@@ -134,7 +171,31 @@ impl RecordRead {
     pub(super) fn response(&self, tail: Position) -> Response<'_> {
         let RecordRead { request, from, records, .. } = *self;
         let timestamps = Timestamps::new(&self.timestamps);
-        Response::Records { request, first: from, records, tail, block: &self.block, timestamps }
+        Response::Records { request, first: from, records, tail, block: self.block(), timestamps }
+    }
+
+    /// The same reply as a whole frame. The read must have records.
+    pub(super) fn into_frame(
+        mut self,
+        tail: Position,
+        group: GroupId,
+        encoder: &mut FrameEncoder,
+    ) -> Vec<u8> {
+        let head = RecordsHead { request: self.request, first: self.from, tail };
+        head.finish_frame(
+            self.records,
+            Timestamps::new(&self.timestamps),
+            group,
+            self.codecs,
+            encoder,
+            &mut self.frame,
+        );
+        self.frame
+    }
+
+    /// The records that it has collected so far.
+    pub(super) fn block(&self) -> &[u8] {
+        self.frame.get(RecordsHead::FRAMED_SIZE..).unwrap_or_default()
     }
 
     /// Collects the wanted records of a slot; `layout` has their positions. Returns whether the
@@ -154,26 +215,91 @@ impl RecordRead {
     }
 
     /// Collects the wanted ones of these records. Returns whether there is room for more.
-    fn collect_stored(&mut self, stored: StoredRecords<'_>) -> bool {
-        let StoredRecords { first, records, timestamp_ms, block, .. } = stored;
-        let before = self.records;
-        let compressed = stored.compressed();
-        let bytes = compressed.map_or(block.len(), |block| block.plain_bytes);
-        let takes_all = first == self.next()
-            && records <= self.records_max - self.records
-            && self.bytes + bytes <= self.bytes_max
-            && compressed.is_none_or(|block| self.codecs.contains(block.codec));
-        if takes_all {
-            self.block.extend_from_slice(block);
-            self.records += records;
-            self.bytes += bytes;
+    pub(super) fn collect_stored(&mut self, stored: StoredRecords<'_>) -> bool {
+        if stored.first.plus(stored.records.into()) <= self.next() {
+            return true;
         }
-        let had_room =
-            first.plus(records.into()) <= self.next() || self.collect_some(first, &stored.plain());
+        let (before, compressed) = (self.records, stored.compressed());
+        let had_room = match compressed.as_ref().and_then(StoredBatch::of) {
+            Some(batch) => self.collect_batch(&stored, &batch),
+            None => {
+                self.collect_whole(&stored, compressed)
+                    || self.collect_some(stored.first, &stored.plain())
+            }
+        };
         if self.records > before {
-            push_timestamp(&mut self.timestamps, self.records - before, timestamp_ms);
+            push_timestamp(&mut self.timestamps, self.records - before, stored.timestamp_ms);
         }
         had_room && (self.is_empty() || !self.is_full())
+    }
+
+    /// Counts new records, and returns the buffer to which the caller must add them.
+    fn add(&mut self, records: u32, bytes: usize) -> &mut Vec<u8> {
+        if self.frame.is_empty() {
+            self.frame.resize(RecordsHead::FRAMED_SIZE, 0);
+        }
+        self.records += records;
+        self.bytes += bytes;
+        &mut self.frame
+    }
+
+    fn fits(&self, records: u32, bytes: usize) -> bool {
+        records <= self.records_max - self.records
+            && self.bytes + bytes <= self.bytes_max
+            && self.block().len() + bytes <= self.reply_bytes_max
+    }
+
+    /// Collects the records as they are stored, if the client wants them all and can decode them.
+    fn collect_whole(
+        &mut self,
+        stored: &StoredRecords<'_>,
+        compressed: Option<CompressedBlock<'_>>,
+    ) -> bool {
+        let bytes = compressed.map_or(stored.block.len(), |block| block.plain_bytes);
+        let takes_all = stored.first == self.next()
+            && self.fits(stored.records, bytes)
+            && compressed.is_none_or(|block| self.codecs.contains(block.codec));
+        if takes_all {
+            self.add(stored.records, bytes).extend_from_slice(stored.block);
+        }
+        takes_all
+    }
+
+    /// Collects a Kafka batch whole if possible, and expands it otherwise.
+    fn collect_batch(&mut self, stored: &StoredRecords<'_>, batch: &StoredBatch<'_>) -> bool {
+        let StoredRecords { first, records, timestamp_ms, block, .. } = *stored;
+        let Some(seen) = self.next().0.checked_sub(first.0) else { return true };
+        let (seen, plain_bytes) = (seen as u32, batch.block.plain_bytes);
+        let has_room = self.block().len() + block.len() <= self.reply_bytes_max;
+        let is_kept = first >= self.kept_from.plus(batch.skipped.into()) && batch.has_end();
+        let takes_batches = self.wants_batches
+            && self.codecs.contains(batch.block.codec)
+            && self.codecs.has_huge_records();
+        if is_kept && takes_batches {
+            let bytes = batch.bytes().len();
+            let fits = self.is_empty()
+                || (batch.skipped + seen == 0 && self.fits(records, bytes) && has_room);
+            if fits {
+                batch.push_slice(seen..records, self.add(records - seen, bytes));
+            }
+            return fits;
+        }
+        let is_whole = records == batch.header.count() && has_room;
+        if is_whole && self.collect_whole(stored, Some(batch.block)) {
+            return true;
+        }
+        // The next read may be able to take it whole.
+        if !self.is_empty() && !self.fits(0, plain_bytes) {
+            return false;
+        }
+        if plain_bytes <= self.reply_bytes_max {
+            return self.collect_some(first, &stored.plain());
+        }
+        if self.is_empty() {
+            let batch = LargeBatch { first, timestamp_ms, block: block.to_vec() };
+            self.obstacle = Some(Obstacle::LargeBatch(Box::new(batch)));
+        }
+        false
     }
 
     /// Collects single records of a block, whose first one is at position `first`.
@@ -182,13 +308,18 @@ impl RecordRead {
         for record in Records::new(block).map_while(Result::ok) {
             if position == self.next() {
                 let size = record.framed().len();
-                let fits = self.is_empty() || self.bytes + size <= self.bytes_max;
+                let fits = self.is_empty() || self.fits(1, size);
                 if self.records >= self.records_max || !fits {
                     return false;
                 }
-                self.block.extend_from_slice(record.framed());
-                self.records += 1;
-                self.bytes += size;
+                if record.size() > RECORD_BYTES_MAX
+                    && !self.codecs.has_huge_records()
+                    && is_huge_record(record.framed())
+                {
+                    self.obstacle = Some(Obstacle::HugeRecord(record.size()));
+                    return false;
+                }
+                self.add(1, size).extend_from_slice(record.framed());
             }
             position = position.plus(1);
         }
@@ -226,7 +357,7 @@ mod tests {
     }
 
     fn positions(read: &RecordRead) -> Vec<u64> {
-        Records::new(&read.block)
+        Records::new(read.block())
             .map(|record| record.unwrap().parts().unwrap().body)
             .map(|body| u64::from_le_bytes(body.try_into().unwrap()))
             .collect()
@@ -262,12 +393,12 @@ mod tests {
             let expected = plain(from..to);
             for (records_max, bytes_max) in [(u32::from(to - from), ALL), (0, expected.len())] {
                 let read = || read(from.into(), records_max, bytes_max);
-                assert_eq!(collect(read()).block, expected);
+                assert_eq!(collect(read()).block(), expected);
                 let new = collect(read().with_codecs(Codecs::BUILT_IN));
-                assert_eq!(decompress_records(&new.block, &mut Vec::new()), Ok(&expected[..]));
+                assert_eq!(decompress_records(new.block(), &mut Vec::new()), Ok(&expected[..]));
                 assert_eq!(new.bytes(), expected.len());
                 let has_whole_block = (from == 0 && to >= 4) || (from <= 4 && to == 8);
-                assert_eq!(new.block.len() < expected.len(), has_whole_block, "{from}..{to}");
+                assert_eq!(new.block().len() < expected.len(), has_whole_block, "{from}..{to}");
             }
         }
     }
@@ -325,7 +456,7 @@ mod tests {
         builder.push(&Command::append(LogId(0), 3, &block));
         let mut read = read(1, 1, ALL);
         read.collect(&SlotLayout::simple(Position(0), 3), builder.seal(0).value());
-        let found: Vec<_> = Records::new(&read.block).map(|r| r.unwrap().parts()).collect();
+        let found: Vec<_> = Records::new(read.block()).map(|r| r.unwrap().parts()).collect();
         assert_eq!(found, [Ok(stamped)]);
     }
 

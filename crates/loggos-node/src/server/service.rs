@@ -42,6 +42,7 @@ pub struct Server {
     reads: ReadService,
     keys: KeyService,
     key_memory: Option<KeyMemory>,
+    read_cache_bytes: usize,
     read_index: ReadIndexWaits,
     listing: Listing,
     shutdown: Shutdown,
@@ -111,6 +112,7 @@ impl Server {
             reads: ReadService::default(),
             keys: KeyService::default(),
             key_memory: None,
+            read_cache_bytes: 0,
             read_index: ReadIndexWaits::default(),
             listing: Listing::default(),
             shutdown: Shutdown::default(),
@@ -143,6 +145,22 @@ impl Server {
     /// Sets the most connections by kind.
     pub fn limit_connections(&mut self, limits: ConnectionLimits) {
         self.clients.set_limits(limits);
+    }
+
+    /// Sets how much the caches may grow: half for recent slots, and half for those read from disk.
+    pub fn set_read_cache_bytes(&mut self, bytes: usize) {
+        self.read_cache_bytes = bytes;
+    }
+
+    /// Precedes each chance of the caches to grow, because key spaces may need their memory.
+    fn limit_caches(&mut self) {
+        let bytes = if self.key_memory.as_ref().is_none_or(KeyMemory::has_spare) {
+            self.read_cache_bytes
+        } else {
+            0
+        };
+        self.node.cache_mut().set_extra_bytes_max(bytes / 2);
+        self.reads.set_cache_bytes(bytes / 2);
     }
 
     /// Sets the memory that the key spaces of all groups share.
@@ -204,6 +222,7 @@ impl Server {
     pub fn wait(&self, now: Instant) -> Wait {
         if self.needs_turn
             || self.keys.has_work()
+            || self.reads.has_work(now)
             || self.node.is_checkpoint_due()
             || self.shutdown.is_stage_done(now, &self.node)
             || (!self.backpressured.is_empty() && self.may_resume())
@@ -386,6 +405,11 @@ impl Server {
             memory.publish(&mut self.node);
         }
         self.needs_turn = false;
+        if self.reads.has_work(io.now()) {
+            self.close_invalid(io);
+            let (reads, mut at) = self.reads(io);
+            reads.work(&mut at);
+        }
         self.send_replies(io);
         Ok(())
     }

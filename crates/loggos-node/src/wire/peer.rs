@@ -317,6 +317,8 @@ pub struct Resources {
     pub lacks_store: bool,
     /// No client is connected to it, so it is in no hurry to learn what is chosen.
     pub has_no_clients: bool,
+    /// Its segments are too small for huge entries.
+    pub has_small_segments: bool,
     /// The first slot with a record that its state retains.
     pub first_needed: Slot,
 }
@@ -326,11 +328,16 @@ impl Resources {
     const LACKS_KEY_MEMORY: u8 = 1;
     const LACKS_STORE: u8 = 2;
     const NO_CLIENTS: u8 = 4;
+    const SMALL_SEGMENTS: u8 = 8;
 
     #[inline]
     pub(crate) fn are_short(&self) -> bool {
-        let has_no_clients = self.has_no_clients;
-        self.differs_urgently(&Resources { has_no_clients, ..Resources::default() })
+        let Resources { has_no_clients, has_small_segments, .. } = *self;
+        self.differs_urgently(&Resources {
+            has_no_clients,
+            has_small_segments,
+            ..Resources::default()
+        })
     }
 
     /// Whether the leader must learn of the change before it admits more.
@@ -343,7 +350,8 @@ impl Resources {
         let memory = if self.lacks_key_memory { Resources::LACKS_KEY_MEMORY } else { 0 };
         let store = if self.lacks_store { Resources::LACKS_STORE } else { 0 };
         let clients = if self.has_no_clients { Resources::NO_CLIENTS } else { 0 };
-        out.put_u8(memory | store | clients);
+        let segments = if self.has_small_segments { Resources::SMALL_SEGMENTS } else { 0 };
+        out.put_u8(memory | store | clients | segments);
         out.put_u64(self.append_bytes.unwrap_or(u64::MAX));
         out.put_u64(self.first_needed.0);
     }
@@ -362,6 +370,7 @@ impl Resources {
             level,
             lacks_key_memory: flags & Resources::LACKS_KEY_MEMORY != 0,
             lacks_store: flags & Resources::LACKS_STORE != 0,
+            has_small_segments: flags & Resources::SMALL_SEGMENTS != 0,
             has_no_clients: flags & Resources::NO_CLIENTS != 0,
             append_bytes: Some(fields.u64()?).filter(|bytes| *bytes != u64::MAX),
             first_needed: fields.slot()?,

@@ -251,6 +251,43 @@ pub struct RecordsHead {
     pub tail: Position,
 }
 
+impl RecordsHead {
+    /// The bytes of a frame that precede its record block.
+    pub const FRAMED_SIZE: usize = crate::FRAME_HEADER_SIZE + 32;
+
+    /// Completes a frame in place, so that its records need not be copied. `frame` holds
+    /// [`RecordsHead::FRAMED_SIZE`] unused bytes, followed by the record block.
+    ///
+    /// # Panics
+    /// See [`encode_response`].
+    #[doc(hidden)]
+    pub fn finish_frame(
+        &self,
+        records: u32,
+        timestamps: Timestamps<'_>,
+        group: GroupId,
+        codecs: crate::Codecs,
+        encoder: &mut FrameEncoder,
+        frame: &mut Vec<u8>,
+    ) {
+        let mut meta = Vec::with_capacity(Self::FRAMED_SIZE);
+        meta.put_u64(self.request.0);
+        meta.put_u64(self.first.0);
+        meta.put_u64(self.tail.0);
+        meta.put_u32(records);
+        meta.put_u32(timestamps.bytes().len() as u32);
+        frame[crate::FRAME_HEADER_SIZE..Self::FRAMED_SIZE].copy_from_slice(&meta);
+        frame.extend_from_slice(timestamps.bytes());
+        let payload = &frame[Self::FRAMED_SIZE..];
+        let payload = if codecs.is_in_process() {
+            PayloadStamp { size: payload.len(), ..PayloadStamp::NONE }
+        } else {
+            PayloadStamp::of(payload)
+        };
+        encoder.finish(FrameKind::Records, group, 0..Self::FRAMED_SIZE, payload, frame);
+    }
+}
+
 /// Appends a [`Response::Records`] frame without timestamps to `out`. `put_block` writes the record
 /// block, which it may gather from several buffers, and returns the number of records written.
 ///

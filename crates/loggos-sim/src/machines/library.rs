@@ -6,6 +6,7 @@
 //! so a task learns of an event up to that much later. The same seed gives the same run.
 
 mod backups;
+mod batches;
 mod brokers;
 mod consumer_groups;
 mod keys;
@@ -71,6 +72,8 @@ struct ClientSetup {
     restores: bool,
     /// It also runs an idempotent producer, unless its log is fenced.
     produces: bool,
+    /// The most bytes of records in one of its Kafka batches.
+    batch_bytes_max: usize,
     /// The runtime's time at the begin of the run.
     began: Option<Instant>,
     exactly_once: bool,
@@ -322,6 +325,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
         restores: plan.environment.limits.logs_max > 100
             && Rng::new(seed.rotate_left(7)).below(2) == 0,
         produces: Rng::new(Stream::Library.seed(plan.seed, 13)).below(3) > 0,
+        batch_bytes_max: plan.log.batch_bytes_max(),
         began: None,
         burst_logs: (1..=workload.logs)
             .map(|log| log_name(log, group, plan.groups as u16))

@@ -31,6 +31,7 @@ pub(crate) const OPAQUE_LOG: &str = "consumer-groups";
 pub(crate) const NAME_SIZE: usize = 6;
 /// The size of an envelope with a timestamp and a key of [`NAME_SIZE`] bytes.
 const ENVELOPE_SIZE: usize = 6 + 8 + (4 + KEY_HEADER.len()) + (4 + NAME_SIZE);
+pub(crate) const ENVELOPED_SIZE_MIN: usize = ENVELOPE_SIZE + NAME_SIZE;
 
 impl fmt::Display for ValueId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -41,6 +42,9 @@ impl fmt::Display for ValueId {
 impl ValueId {
     /// Added to a client's id for its appends to many logs, which share its session.
     pub(crate) const MANY_LOGS_OFFSET: u16 = 300;
+
+    /// The ids of the producers of Kafka batches. All of their records have envelopes.
+    pub(crate) const KAFKA_CLIENTS: std::ops::Range<u16> = 600..700;
 
     /// The client whose session carries this value.
     pub(crate) fn session_owner(self) -> u16 {
@@ -72,7 +76,8 @@ impl fmt::Debug for Record {
 impl Record {
     /// Whether it has headers and a timestamp.
     fn has_envelope(self) -> bool {
-        self.value.number % 4 == 3 && self.size as usize >= ENVELOPE_SIZE + NAME_SIZE
+        (self.value.number % 4 == 3 || ValueId::KAFKA_CLIENTS.contains(&self.value.client))
+            && self.size as usize >= ENVELOPED_SIZE_MIN
     }
 
     fn body(self) -> Vec<u8> {

@@ -141,6 +141,7 @@ impl Default for Environment {
                 guards_feature_level: 0,
                 spanning_feature_level: 0,
                 backdating_feature_level: 0,
+                batches_feature_level: 0,
                 ..ServerLimits::default()
             },
             // A state of some KiB is sent in many chunks, any of which may be lost.

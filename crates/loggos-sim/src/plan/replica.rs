@@ -63,6 +63,15 @@ pub struct LogPlan {
 }
 
 impl LogPlan {
+    /// The most bytes of records in a Kafka batch. It needs a huge entry if the segments permit.
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        if self.segment_bytes >= 32 * self.entry_bytes_max as u64 {
+            3 * self.entry_bytes_max
+        } else {
+            BLOCK_SIZE
+        }
+    }
+
     pub(super) fn draw(rng: &mut Rng, checkpoints: &mut Rng) -> LogPlan {
         let blocks = pick(rng, &[4, 8, 16, 64]);
         let entry_bytes_max = blocks * BLOCK_SIZE;

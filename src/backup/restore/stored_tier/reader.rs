@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use loggos_base::limits::APPEND_RECORDS_MAX;
-use loggos_base::records::{HeaderList, LOST_HEADER, RecordParts, push_header, push_record_parts};
 use loggos_base::{GroupId, LogId};
 use loggos_io::tier::{ObjectId, RecordBlock, StoredLog};
+use loggos_protocol::push_lost_record;
 use loggos_tier::StoredGroup;
 
 use super::{Gap, StoredTier};
 use crate::backup::error::BackupError;
-use crate::backup::runs::{Run, RunSource, decompress, runs_of, split_off_excess, truncate};
+use crate::backup::runs::{Run, RunSource, decompress, runs_of, split_off_excess};
 
 /// A log that still lacks records.
 struct OpenLog<'a> {
@@ -97,7 +97,7 @@ impl<'a> StoredRuns<'a> {
             // Records that cannot be decompressed become a gap.
             if decompress(&mut run).is_some() {
                 run.skip_to(next);
-                truncate(&mut run, end);
+                run.truncate(end);
                 if let Some(rest) = split_off_excess(&mut run) {
                     self.loaded.push_front(rest);
                 }
@@ -115,10 +115,8 @@ impl<'a> StoredRuns<'a> {
         if std::mem::replace(&mut open.gap_end, end) != end {
             self.tier.note_gap(Gap { log: open.stored.config.name.clone(), first, end })?;
         }
-        let (mut header, mut record) = (Vec::new(), Vec::new());
-        push_header(&mut header, LOST_HEADER, &[]);
-        let headers = HeaderList::new(&header);
-        push_record_parts(&mut record, &RecordParts { headers, ..RecordParts::plain(&[]) });
+        let mut record = Vec::new();
+        push_lost_record(&mut record);
         let records = (end - first).min(APPEND_RECORDS_MAX as u64) as u32;
         Ok(Run { timestamp_ms, log, first, records, block: record.repeat(records as usize).into() })
     }

@@ -9,6 +9,7 @@ use super::client::Kafka;
 use crate::harness::wait_for;
 
 const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
 const TIMEOUT_MS: i32 = 30_000;
 
 pub(super) struct Metadata {
@@ -140,9 +141,18 @@ impl Kafka {
     }
 
     pub(super) fn configure(&mut self, topic: &str, name: &str, value: &str) -> i16 {
+        self.alter((TOPIC, topic), name, value)
+    }
+
+    /// The empty id stands for all brokers.
+    pub(super) fn configure_broker(&mut self, id: &str, name: &str, value: &str) -> i16 {
+        self.alter((BROKER, id), name, value)
+    }
+
+    fn alter(&mut self, (kind, resource): (i8, &str), name: &str, value: &str) -> i16 {
         let response = self.call(44, 0, |out| {
-            out.array([TOPIC], Writer::i8);
-            out.string(topic);
+            out.array([kind], Writer::i8);
+            out.string(resource);
             out.array([name], Writer::string);
             out.i8(0);
             out.string(value);

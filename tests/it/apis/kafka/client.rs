@@ -14,8 +14,17 @@ use crate::harness::{Cluster, free_ports, secure, wait_for};
 
 /// Starts a cluster without TLS, and returns the Kafka address of each node.
 pub(super) fn start(nodes: usize, flags: &[&str]) -> (Cluster, Vec<String>) {
+    start_formatted(nodes, &[], flags)
+}
+
+/// Also passes flags to `format`.
+pub(super) fn start_formatted(
+    nodes: usize,
+    format: &[&str],
+    flags: &[&str],
+) -> (Cluster, Vec<String>) {
     secure::choose(None);
-    let mut cluster = Cluster::formatted(nodes);
+    let mut cluster = Cluster::formatted_with(nodes, format);
     let brokers = Vec::from_iter(free_ports(nodes).iter().map(|port| format!("127.0.0.1:{port}")));
     for (index, address) in brokers.iter().enumerate() {
         cluster.start_node_with(index, &[&["--kafka", address], flags].concat());

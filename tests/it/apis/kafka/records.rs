@@ -67,7 +67,7 @@ fn retries_and_waiting_fetches_survive_a_failover() {
         Err(Code::InvalidProducerEpoch.into())
     );
     let (end, records) = consumer.fetched().remove(0).unwrap();
-    assert_eq!((end, &records[8..]), (6, &batch(None, &[record(b"x")])[8..]));
+    assert_eq!((end, &records[8..]), (6, &numbered(1, 5)[8..]));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_full_response_hides_no_partition() {
             *served += bytes.len();
         }
     }
-    assert_eq!(served, [batch(None, &records[..1]).len(); 3]);
+    assert_eq!(served, [batch(None, &records).len(); 3]);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::api::topic_lookup::TopicKey;
 use crate::caller::{Caller, partition_failure};
 use crate::error::Code;
 use crate::metrics::METRICS;
+use crate::records::Fetched;
 use crate::store_errors;
 use crate::tails::{Bounds, Tail};
 use crate::topics::{Topic, log_name};
@@ -29,9 +30,11 @@ pub(super) struct Partition {
     source: Result<(Arc<Topic>, Tail), Code>,
     bounds: Bounds,
     was_looked_up: bool,
-    records: Vec<u8>,
-    /// The offset that follows `records`.
-    next: u64,
+    /// This fetch has seen the log end at its offset.
+    was_at_tail: bool,
+    accepts_zstd: bool,
+    pub(super) is_rationed: bool,
+    records: Fetched,
     /// A paused partition returns its bounds, but no records.
     is_paused: bool,
     /// The log that the tier's store has failed to read, and how long that took.
@@ -50,8 +53,10 @@ impl Partition {
             source: Err(Code::UnknownTopicOrPartition),
             bounds: Bounds::default(),
             was_looked_up: false,
-            records: Vec::new(),
-            next: offset,
+            was_at_tail: false,
+            accepts_zstd: input.version >= 10,
+            is_rationed: false,
+            records: Fetched::none(offset),
             is_paused: false,
             store_failure: None,
         })
@@ -96,6 +101,7 @@ impl Partition {
     /// Returns false if the bounds must be looked up.
     pub(super) fn use_cached_bounds(&mut self) -> bool {
         let Ok((_, tail)) = &self.source else { return true };
+        self.was_at_tail = self.bounds.is_current && self.bounds.tail == self.offset;
         tail.cached(self.offset).map(|bounds| self.bounds = bounds).is_some()
     }
 
@@ -116,17 +122,18 @@ impl Partition {
     /// About how many bytes the next read would return.
     pub(super) fn expected_bytes(&self) -> usize {
         let Bounds { tail, record_bytes, .. } = self.bounds;
-        let backlog = (tail.saturating_sub(self.next) as usize).saturating_mul(record_bytes);
+        let backlog =
+            (tail.saturating_sub(self.records.next) as usize).saturating_mul(record_bytes);
         backlog.min(self.bytes_max).max(record_bytes)
     }
 
     pub(super) fn has_records(&self) -> bool {
-        self.source.is_ok() && !self.is_paused && self.next < self.bounds.tail
+        self.source.is_ok() && !self.is_paused && self.records.next < self.bounds.tail
     }
 
     /// Whether the partition has nothing more to return for now.
     pub(super) fn may_wait(&self) -> bool {
-        self.source.is_ok() && (self.is_paused || self.next == self.bounds.tail)
+        self.source.is_ok() && (self.is_paused || self.records.next == self.bounds.tail)
     }
 
     pub(super) async fn changed(&self, caller: &Caller) {
@@ -152,14 +159,16 @@ impl Partition {
         let (topic, tail) = self.source.as_ref().ok()?;
         Some(Read {
             client: caller.client.of_log(tail.log),
-            offset: self.next,
+            offset: self.records.next,
             bytes_max: bytes_max.min(self.bytes_max),
             uses_append_time: topic.uses_append_time(),
+            accepts_zstd: self.accepts_zstd,
+            is_rationed: self.is_rationed,
         })
     }
 
     pub(super) fn continues_with(&self, ahead: &ReadAhead) -> bool {
-        self.log().is_some_and(|log| ahead.from == (log, self.next))
+        self.log().is_some_and(|log| ahead.from == (log, self.records.next))
     }
 
     /// Reads at least one record. Returns false if the cluster or its store is unavailable.
@@ -170,12 +179,21 @@ impl Partition {
         ahead: Option<ReadAhead>,
     ) -> bool {
         let Some(read) = self.next_read(caller, bytes_max) else { return true };
+        if self.was_at_tail
+            && let Ok((_, tail)) = &self.source
+            && let Some(polled) = tail.polled_from(self.offset)
+            && let Some(chunk) = Some(read.chunk_of(&polled)).filter(|chunk| read.accepts(chunk))
+        {
+            self.accept(chunk);
+            return true;
+        }
         if let Some(ahead) = ahead
             && let Some(chunk) = ahead.finish().await
-            && chunk.records.len() <= self.bytes_max
+            && chunk.records.size() <= self.bytes_max
+            && read.accepts(&chunk)
         {
             // An old tail would tell the consumer that it has reached the end.
-            let is_tail_needed = chunk.next >= self.bounds.tail && !self.bounds.is_current;
+            let is_tail_needed = chunk.records.next >= self.bounds.tail && !self.bounds.is_current;
             let is_available = !is_tail_needed || self.look_up_bounds(caller).await;
             self.accept(chunk);
             return is_available;
@@ -198,16 +216,16 @@ impl Partition {
     fn accept(&mut self, chunk: Chunk) {
         if let Ok((_, tail)) = &self.source {
             self.bounds.tail = tail.advance_to(chunk.tail);
-            (self.records, self.next) = (chunk.records, chunk.next);
+            self.records = chunk.records;
         }
     }
 
     pub(super) fn size(&self) -> usize {
-        self.records.len()
+        self.records.size()
     }
 
     pub(super) fn discard_records(&mut self) {
-        (self.records, self.next) = (Vec::new(), self.offset);
+        self.records = Fetched::none(self.offset);
     }
 
     pub(super) fn write(self, out: &mut Writer) {
@@ -220,6 +238,6 @@ impl Partition {
         out.since(5, |out| out.i64(offset(self.bounds.first)));
         out.empty_array(); // Aborted transactions.
         out.since(11, |out| out.i32(-1)); // There is no preferred replica.
-        out.shared_bytes(self.records.into());
+        self.records.write(out);
     }
 }

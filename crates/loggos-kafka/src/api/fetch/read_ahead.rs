@@ -4,22 +4,22 @@
 
 use std::time::Duration;
 
+use loggos_client::stored::StoredRead;
 use loggos_client::tier::ReadError;
 use loggos_client::{Client, ClientError, LogId, Position, ReadLevel, ReadOptions};
+use loggos_protocol::OVERSIZE_RECORD_BYTES_MAX;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::budget::Reservation;
-use crate::records::encode_fetched;
+use crate::records::Fetched;
 
 /// Records that no fetch has asked for within this time are dropped.
 const KEEP_TIME: Duration = Duration::from_secs(1);
 
 /// The encoded records of one read.
 pub(super) struct Chunk {
-    pub(super) records: Vec<u8>,
-    /// The offset that follows the records.
-    pub(super) next: u64,
+    pub(super) records: Fetched,
     pub(super) tail: u64,
 }
 
@@ -29,22 +29,50 @@ pub(super) struct Read {
     pub(super) offset: u64,
     pub(super) bytes_max: usize,
     pub(super) uses_append_time: bool,
+    pub(super) accepts_zstd: bool,
+    /// Memory is short, so a batch above the limit is split instead of being sent whole.
+    pub(super) is_rationed: bool,
 }
 
 impl Read {
     pub(super) async fn run(self, mut level: ReadLevel) -> Result<Chunk, ReadError> {
-        let batch = loop {
-            let options =
-                ReadOptions { level, bytes_max: self.bytes_max as u32, ..Default::default() };
-            match (self.client.try_read(Position(self.offset), options).await, level) {
-                (Ok(batch), ReadLevel::Local) if batch.is_empty() => {}
-                (Err(ReadError::Other(ClientError::Server { .. })), ReadLevel::Local) => {}
-                (batch, _) => break batch?,
+        let mut expands = false;
+        loop {
+            let (from, bytes_max) = (Position(self.offset), self.bytes_max as u32);
+            let options = ReadOptions { level, bytes_max, ..Default::default() };
+            let read = if expands {
+                self.client.try_read(from, options).await.map(StoredRead::from)
+            } else {
+                self.client.try_read_stored(from, options).await
+            };
+            let may_lag = match &read {
+                Ok(read) => read.parts.is_empty(),
+                Err(error) => matches!(error, ReadError::Other(ClientError::Server { .. })),
+            };
+            if may_lag && level == ReadLevel::Local {
+                level = ReadLevel::ReadIndex;
+                continue;
             }
-            level = ReadLevel::ReadIndex; // The replica may be lagging.
-        };
-        let (records, next) = encode_fetched(&batch, self.uses_append_time, self.bytes_max);
-        Ok(Chunk { records, next, tail: batch.tail().0 })
+            let chunk = self.chunk_of(&read?);
+            if expands || self.accepts(&chunk) {
+                return Ok(chunk);
+            }
+            expands = true;
+        }
+    }
+
+    pub(super) fn chunk_of(&self, read: &StoredRead) -> Chunk {
+        Chunk {
+            records: Fetched::new(read, self.uses_append_time, self.bytes_max),
+            tail: read.tail.0,
+        }
+    }
+
+    /// Whether these batches may be sent as they are.
+    pub(super) fn accepts(&self, Chunk { records, .. }: &Chunk) -> bool {
+        let must_split =
+            self.is_rationed && records.size() > self.bytes_max && records.next > self.offset + 1;
+        !must_split && (self.accepts_zstd || !records.has_zstd)
     }
 }
 
@@ -60,6 +88,7 @@ impl ReadAhead {
         let ahead = ReadAhead { from: (read.client.log(), read.offset), claim };
         tokio::spawn(async move {
             if let Ok(chunk) = read.run(ReadLevel::Local).await
+                && chunk.records.size() <= OVERSIZE_RECORD_BYTES_MAX
                 && let Ok(Ok(reply)) = timeout(KEEP_TIME, claimed).await
             {
                 _ = reply.send(chunk);

@@ -10,7 +10,7 @@ use loggos_protocol::OVERSIZE_RECORD_BYTES_MAX;
 use super::partition::Partition;
 use super::pauses::Pauses;
 use super::read_ahead::ReadAhead;
-use crate::budget::Reservation;
+use crate::budget::{Reservation, SHARE_BYTES};
 use crate::caller::Caller;
 
 /// The most concurrent reads or lookups of one fetch.
@@ -24,6 +24,8 @@ pub(crate) struct Rotation {
     /// The first log that was left out.
     start: Option<LogId>,
     ahead: Vec<ReadAhead>,
+    /// The size of the last response, if its first batch exceeded the limits.
+    oversize_bytes: usize,
     pub(super) pauses: Pauses,
 }
 
@@ -42,17 +44,37 @@ impl Rotation {
         partitions: &mut [Partition],
         bytes_max: usize,
     ) -> (usize, Reservation) {
+        loop {
+            let (bytes, memory) = self.try_read(caller, partitions, bytes_max).await;
+            if let Some(memory) = memory {
+                return (bytes, memory);
+            }
+            partitions.iter_mut().for_each(Partition::discard_records);
+        }
+    }
+
+    /// Returns no memory if a huge batch needs more than was reserved. The next call reserves that.
+    async fn try_read(
+        &mut self,
+        caller: &Caller,
+        partitions: &mut [Partition],
+        bytes_max: usize,
+    ) -> (usize, Option<Reservation>) {
         let (mut ready, mut ahead) = (self.ready(partitions), std::mem::take(&mut self.ahead));
         let wanted = ready.iter().map(|of| of.bytes_max.max(of.expected_bytes()));
         let limit = bytes_max.min(wanted.sum());
         if limit == 0 {
-            return Default::default();
+            return (0, Some(Reservation::default()));
         }
         let budget = &caller.account.budgets.fetches;
-        let mut memory = budget.reserve(limit.max(OVERSIZE_RECORD_BYTES_MAX)).await;
+        let reserved = limit.max(OVERSIZE_RECORD_BYTES_MAX).max(self.oversize_bytes);
+        let mut memory = budget.reserve(reserved).await;
         let (mut rest, mut bytes) = (&mut ready[..], 0);
         while !rest.is_empty() && bytes <= bytes_max / 2 && bytes < limit {
-            let shares = divide(rest, limit - bytes);
+            let mut shares = divide(rest, limit - bytes);
+            if self.oversize_bytes > OVERSIZE_RECORD_BYTES_MAX {
+                shares.truncate(1);
+            }
             let wave = rest.split_off_mut(..shares.len()).expect("one share for each at most");
             let reads = Vec::from_iter(wave.iter_mut().zip(shares).map(|(partition, share)| {
                 let started = ahead.extract_if(.., |ahead| partition.continues_with(ahead)).next();
@@ -63,7 +85,7 @@ impl Rotation {
             }
             for partition in wave {
                 partition.pause_after_failure(&mut self.pauses);
-                // The first record of a read may exceed the limit of that read.
+                // The first batch of a read may exceed the limit of that read.
                 if bytes > 0 && bytes + partition.size() > limit {
                     partition.discard_records();
                     rest = &mut [];
@@ -71,10 +93,15 @@ impl Rotation {
                 bytes += partition.size();
             }
         }
+        self.oversize_bytes =
+            if bytes > limit { bytes.next_power_of_two().min(SHARE_BYTES) } else { 0 };
+        if bytes.min(SHARE_BYTES) > reserved {
+            return (0, None);
+        }
         let mut skipped = ready.iter().skip(1).filter(|partition| partition.size() == 0);
         self.start = skipped.find_map(|partition| partition.log());
         memory.shrink_to(bytes);
-        (bytes, memory)
+        (bytes, Some(memory))
     }
 
     /// Starts the reads of the next fetch, as far as memory is plentiful.
@@ -88,6 +115,7 @@ impl Rotation {
         for (partition, share) in ready.iter().zip(divide(&ready, bytes_max)) {
             if (READ_BYTES_MIN..=share.min(partition.bytes_max))
                 .contains(&partition.expected_bytes())
+                && partition.size() <= OVERSIZE_RECORD_BYTES_MAX
                 && let Some(read) = partition.next_read(caller, share)
                 && let Some(memory) = budget.reserve_spare(OVERSIZE_RECORD_BYTES_MAX)
             {

@@ -1,24 +1,40 @@
-//! Searches a partition by the timestamps that consumers see, which producers may have chosen.
+//! Searches a partition by the timestamps that consumers see, which need not be in order.
 //!
-//! Those timestamps need not be in order, and nodes keep no index of them. Bisection finds a place
-//! where they cross the wanted time, and a scan of the window before that place finds the first
-//! match. The result is exact unless a record is out of order by more than the window.
+//! Each stored batch has a [`TimeBound`] for earlier records. Following the bounds from the tail
+//! divides the partition into stretches. Within one, they never decrease, so bisection is exact.
+//!
+//! Stretches without a bound are scanned. If one is too long for that, the scan begins a window
+//! before a place where the timestamps cross the wanted time.
 
 use std::ops::Range;
 
+use loggos_client::stored::{Part, StoredRead};
 use loggos_client::{Client, ClientError, LogId, LogStatus, Position, ReadOptions};
+use loggos_protocol::kafka::fields::at;
+use loggos_protocol::kafka::{
+    INFLATED_BYTES_MAX, KafkaRecord, RecordStream, StoredBatch, TimeBound, timestamp_of,
+};
 
 use crate::accounts::{Account, Usage};
 use crate::caller::Caller;
-use crate::records::timestamp_of;
 use crate::store_errors;
 
 const WINDOW_BYTES: u64 = 16 << 20;
+/// The longest stretch that is scanned from its start, in windows.
+const WINDOWS_MAX: u64 = 16;
+/// The most batches whose bounds are followed. Older records count as having none.
+const HOPS_MAX: usize = 1024;
+const READ_BYTES: u32 = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found {
     pub(crate) offset: u64,
     pub(super) timestamp_ms: i64,
+}
+
+struct Stretch {
+    offsets: Range<u64>,
+    highest_ms: Option<i64>,
 }
 
 pub(super) struct Search<'a> {
@@ -42,59 +58,192 @@ impl<'a> Search<'a> {
 
     /// Finds the first record with this timestamp or a later one.
     pub(super) async fn first_since(self, time_ms: i64) -> Result<Option<Found>, ClientError> {
-        let matches = |record: Found| record.timestamp_ms >= time_ms;
-        let (mut low, mut high) = (self.kept.start, self.kept.end);
-        while low < high && high - self.kept.start > self.window {
-            let middle = low.midpoint(high);
-            match self.scan(middle..middle + 1, matches).await? {
-                Some(_) => high = middle,
-                None => low = middle + 1,
+        for stretch in self.stretches().await?.iter().rev() {
+            if let Some(found) = self.first_within(stretch, time_ms).await? {
+                return Ok(Some(found));
             }
-        }
-        self.scan(high.saturating_sub(self.window)..self.kept.end, matches).await
-    }
-
-    /// Finds the first record with the highest timestamp in the last window.
-    pub(super) async fn highest(self) -> Result<Option<Found>, ClientError> {
-        let mut highest: Option<Found> = None;
-        let note = |record: Found| {
-            if record.timestamp_ms > highest.map_or(-1, |highest| highest.timestamp_ms) {
-                highest = Some(record);
-            }
-            false
-        };
-        self.scan(self.kept.end.saturating_sub(self.window)..self.kept.end, note).await?;
-        Ok(highest)
-    }
-
-    /// Returns the first record in `range` that matches. Skips trimmed records.
-    async fn scan(
-        &self,
-        mut range: Range<u64>,
-        mut matches: impl FnMut(Found) -> bool,
-    ) -> Result<Option<Found>, ClientError> {
-        while !range.is_empty() {
-            let mut options = ReadOptions::default();
-            options.records_max = (range.end - range.start).min(options.records_max.into()) as u32;
-            self.account.charge(Usage::ReadBytes, 0).await;
-            let _memory = self.account.budgets.fetches.reserve(options.bytes_max as usize).await;
-            let read = self.client.try_read(Position(range.start), options).await;
-            let batch = match read.map_err(store_errors::report) {
-                Err(ClientError::Trimmed { first }) => {
-                    range.start = first.0;
-                    continue;
-                }
-                batch => batch?,
-            };
-            self.account.count(Usage::ReadBytes, batch.block_bytes());
-            for ((parts, arrival_ms), offset) in batch.parts().zip(range.start..) {
-                let record = Found { offset, timestamp_ms: timestamp_of(&parts, arrival_ms) };
-                if matches(record) {
-                    return Ok(Some(record));
-                }
-            }
-            range.start = batch.next().0;
         }
         Ok(None)
     }
+
+    /// Finds the first record with the highest timestamp.
+    pub(super) async fn highest(self) -> Result<Option<Found>, ClientError> {
+        let mut best: Option<Found> = None;
+        for stretch in self.stretches().await? {
+            let (least_ms, Range { mut start, end }) =
+                (best.map_or(0, |best| best.timestamp_ms), stretch.offsets.clone());
+            match stretch.highest_ms {
+                Some(highest_ms) if highest_ms < least_ms => continue,
+                Some(highest_ms) => {
+                    // The record with that timestamp may have been trimmed.
+                    if let Some(found) = self.first_within(&stretch, highest_ms).await? {
+                        best = Some(found);
+                        continue;
+                    }
+                }
+                None if self.is_long(&stretch) => start = end - self.window,
+                None => {}
+            }
+            best = self.scan(start..end, least_ms, Goal::Highest).await?.or(best);
+        }
+        Ok(best)
+    }
+
+    fn is_long(&self, stretch: &Stretch) -> bool {
+        stretch.offsets.end - stretch.offsets.start > WINDOWS_MAX * self.window
+    }
+
+    /// Divides the kept records, and returns the newest stretch first.
+    async fn stretches(&self) -> Result<Vec<Stretch>, ClientError> {
+        let Range { start: first, mut end } = self.kept;
+        let (mut stretches, mut behind, mut step) = (Vec::new(), end, 1);
+        for _ in 0..HOPS_MAX {
+            if behind <= first {
+                break;
+            }
+            if let Some(TimeBound { from, until, highest_ms }) = self.bound_at(behind - 1).await?
+                && until > first
+            {
+                stretches.push(Stretch { offsets: until..end, highest_ms: None });
+                stretches.push(Stretch {
+                    offsets: from.max(first)..until,
+                    highest_ms: Some(highest_ms),
+                });
+                (end, behind, step) = (from.max(first), from, 1);
+            } else {
+                (behind, step) = (behind.saturating_sub(step), step.saturating_mul(4));
+            }
+        }
+        stretches.push(Stretch { offsets: first..end, highest_ms: None });
+        Ok(stretches)
+    }
+
+    async fn first_within(
+        &self,
+        stretch: &Stretch,
+        time_ms: i64,
+    ) -> Result<Option<Found>, ClientError> {
+        let Range { mut start, end } = stretch.offsets;
+        let (mut low, mut high) = (start, end);
+        match stretch.highest_ms {
+            Some(highest_ms) if highest_ms < time_ms => return Ok(None),
+            Some(_) => {
+                while high - low > self.window / WINDOWS_MAX {
+                    let middle = low.midpoint(high);
+                    match self.bound_at(middle).await?.filter(|bound| {
+                        (bound.from..=bound.until).contains(&start)
+                            && bound.until > stretch.offsets.start
+                    }) {
+                        Some(bound) if bound.highest_ms >= time_ms => high = middle,
+                        bound => {
+                            (low, start) = (middle + 1, bound.map_or(start, |bound| bound.until))
+                        }
+                    }
+                }
+            }
+            None if self.is_long(stretch) => {
+                while low < high {
+                    let middle = low.midpoint(high);
+                    match self.scan(middle..middle + 1, time_ms, Goal::First).await? {
+                        Some(_) => high = middle,
+                        None => low = middle + 1,
+                    }
+                }
+                start = start.max(high.saturating_sub(self.window));
+            }
+            None => {}
+        }
+        self.scan(start..end, time_ms, Goal::First).await
+    }
+
+    /// The bound that is stored with this record.
+    async fn bound_at(&self, offset: u64) -> Result<Option<TimeBound>, ClientError> {
+        let read = self.read(offset, 1).await?;
+        let Some(Part::Batch(part)) = read.parts.first() else { return Ok(None) };
+        Ok(Some(part.batch().time_bound())
+            .filter(|bound| bound.from < bound.until && bound.until <= offset))
+    }
+
+    /// Looks among the records in `range` whose timestamp is at least `least_ms`.
+    async fn scan(
+        &self,
+        mut range: Range<u64>,
+        mut least_ms: i64,
+        goal: Goal,
+    ) -> Result<Option<Found>, ClientError> {
+        let mut best = None;
+        while !range.is_empty() {
+            let read = self
+                .read(range.start, if range.end - range.start == 1 { 1 } else { READ_BYTES })
+                .await?;
+            for part in &read.parts {
+                for found in candidates(part, least_ms).take_while(|found| found.offset < range.end)
+                {
+                    if found.timestamp_ms < least_ms {
+                        continue;
+                    }
+                    if goal == Goal::First || found.timestamp_ms == i64::MAX {
+                        return Ok(Some(found));
+                    }
+                    (best, least_ms) = (Some(found), found.timestamp_ms + 1);
+                }
+                tokio::task::consume_budget().await;
+            }
+            range.start = read.next.0;
+        }
+        Ok(best)
+    }
+
+    /// Reads from `offset`, or from the first record if that has been trimmed.
+    async fn read(&self, offset: u64, bytes_max: u32) -> Result<StoredRead, ClientError> {
+        self.account.charge(Usage::ReadBytes, 0).await;
+        let _memory = self.account.budgets.fetches.reserve(READ_BYTES as usize).await;
+        let (mut from, options) =
+            (Position(offset), ReadOptions { bytes_max, ..ReadOptions::default() });
+        loop {
+            match self.client.try_read_stored(from, options).await.map_err(store_errors::report) {
+                Err(ClientError::Trimmed { first }) => from = first,
+                read => {
+                    return read
+                        .inspect(|read| _ = self.account.count(Usage::ReadBytes, read.bytes));
+                }
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    First,
+    Highest,
+}
+
+/// The records of a part, unless its header shows that all are older than `least_ms`.
+fn candidates(part: &Part, least_ms: i64) -> Box<dyn Iterator<Item = Found> + '_> {
+    let found = |(offset, timestamp_ms)| Found { offset, timestamp_ms };
+    match part {
+        Part::Batch(part) if part.batch().header.highest_ms() < least_ms => {
+            Box::new(std::iter::empty())
+        }
+        Part::Batch(part) => Box::new((part.first.0..).zip(timestamps(part.batch())).map(found)),
+        Part::Records(records) => {
+            let timestamps =
+                records.parts().map(|(parts, arrival_ms)| timestamp_of(&parts, arrival_ms));
+            Box::new((records.first().0..).zip(timestamps).map(found))
+        }
+    }
+}
+
+/// Ends at the first malformed record.
+fn timestamps(batch: StoredBatch<'_>) -> impl Iterator<Item = i64> {
+    let (header, records) = (batch.header, &batch.bytes()[at::RECORDS..]);
+    let mut stream = header
+        .codec()
+        .and_then(|codec| RecordStream::new(codec, records.into(), INFLATED_BYTES_MAX).ok());
+    let all = std::iter::from_fn(move || {
+        let (record, _) =
+            KafkaRecord::decode(stream.as_mut()?.next_record().ok()??, header.base_ms())?;
+        Some(header.append_time_ms().unwrap_or(record.timestamp_ms))
+    });
+    all.skip(batch.skipped as usize).take(batch.block.records as usize)
 }

@@ -268,6 +268,10 @@ impl Applier {
         &self.machine
     }
 
+    pub(crate) fn cache_mut(&mut self) -> &mut SlotCache {
+        &mut self.cache
+    }
+
     pub(crate) fn cache(&self) -> &SlotCache {
         &self.cache
     }

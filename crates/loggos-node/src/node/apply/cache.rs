@@ -11,6 +11,8 @@ use loggos_base::{Ballot, Batch, LogId, Position, PositionIndex, Slot, SlotLayou
 
 /// What a span costs in memory, its entry in the position index included, in bytes.
 const SPAN_COST: usize = 48;
+/// A cache that has grown shrinks this many times more slowly.
+const SHRINK_DIVISOR: usize = 16;
 
 /// A slot that was applied to the state machine.
 #[derive(Clone, Debug)]
@@ -32,6 +34,11 @@ pub(crate) struct SlotCache {
     positions: PositionIndex,
     bytes: usize,
     bytes_max: usize,
+    /// The cache exceeds `bytes_max` by this much while readers lag behind it.
+    extra_bytes: usize,
+    extra_bytes_max: usize,
+    /// Readers have lately missed this much, and the cache has not grown by it yet.
+    missed_bytes: usize,
 }
 
 impl SlotCache {
@@ -42,6 +49,24 @@ impl SlotCache {
             positions: PositionIndex::default(),
             bytes: 0,
             bytes_max,
+            extra_bytes: 0,
+            extra_bytes_max: 0,
+            missed_bytes: 0,
+        }
+    }
+
+    pub(crate) fn set_extra_bytes_max(&mut self, bytes: usize) {
+        (self.extra_bytes, self.extra_bytes_max) = (self.extra_bytes.min(bytes), bytes);
+    }
+
+    /// A reader has needed the disk for this slot. The cache grows with the next slots if it could
+    /// reach that far back.
+    pub(crate) fn note_miss(&mut self, slot: Slot, bytes: usize) {
+        let Some(first) = self.slots.front() else { return };
+        let distance = (first.slot.0.saturating_sub(slot.0) as usize)
+            .saturating_mul(self.bytes / self.slots.len());
+        if distance < self.extra_bytes_max - self.extra_bytes {
+            self.missed_bytes = (self.missed_bytes + bytes).min(self.bytes_max);
         }
     }
 
@@ -50,10 +75,17 @@ impl SlotCache {
         if let Some(last) = self.slots.back() {
             assert_eq!(applied.slot, last.slot.next(), "slots are applied without a gap");
         }
-        self.bytes += cost(&applied);
+        let added = cost(&applied);
+        self.bytes += added;
+        if self.missed_bytes > 0 {
+            self.missed_bytes = self.missed_bytes.saturating_sub(added);
+            self.extra_bytes = (self.extra_bytes + added).min(self.extra_bytes_max);
+        } else {
+            self.extra_bytes = self.extra_bytes.saturating_sub(added / SHRINK_DIVISOR);
+        }
         self.positions.push(applied.slot, applied.layout.clone());
         self.slots.push_back(applied);
-        while self.bytes > self.bytes_max && self.slots.len() > 1 {
+        while self.bytes > self.bytes_max + self.extra_bytes && self.slots.len() > 1 {
             let oldest = self.slots.pop_front().expect("not empty");
             self.bytes -= cost(&oldest);
             self.positions.forget_through(oldest.slot);
@@ -62,7 +94,8 @@ impl SlotCache {
 
     /// The next slot does not follow the last one.
     pub(crate) fn clear(&mut self) {
-        *self = SlotCache::new(self.bytes_max);
+        *self =
+            SlotCache { extra_bytes_max: self.extra_bytes_max, ..SlotCache::new(self.bytes_max) };
     }
 
     /// The slot, if it is cached.

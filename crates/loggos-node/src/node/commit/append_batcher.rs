@@ -120,7 +120,8 @@ impl AppendBatcher {
         handle: RequestHandle,
         command: &Command<'_>,
     ) -> bool {
-        let fits = self.has_room_for(command) && self.builder.fits_parts();
+        // A huge command fits only an empty batch, and leaves no room in it.
+        let fits = self.is_empty() || (self.has_room_for(command) && self.builder.fits_parts());
         if fits {
             if self.builder.is_empty() {
                 self.open_since = now;

@@ -53,10 +53,10 @@ impl SendQueue {
         self.queued_bytes() + self.padding_bytes + self.in_flight_padding_bytes
     }
 
-    /// The next bytes are encoded into this `buffer`, which is empty.
-    pub(crate) fn begin_buffer(&mut self, buffer: Vec<u8>) {
-        assert!(buffer.is_empty(), "nothing is sent that was not encoded");
-        self.queue.push_back(SendPart::Bytes(buffer));
+    /// Queues encoded bytes without copying them.
+    pub(crate) fn push_bytes(&mut self, bytes: Vec<u8>) {
+        self.queued_bytes += bytes.len();
+        self.queue.push_back(SendPart::Bytes(bytes));
     }
 
     /// Lets `encode` write to the end of the queue.

@@ -187,6 +187,27 @@ impl Node {
         Ok(())
     }
 
+    /// A member that is known not to take huge entries.
+    pub(crate) fn member_with_small_segments(&self) -> Option<NodeId> {
+        let own = self.options.log.huge_value_bytes_max().is_none().then_some(self.core.id());
+        let is_small =
+            |id: &NodeId| self.peers.resources(*id).is_some_and(|of| of.has_small_segments);
+        own.or_else(|| self.core.config().members.iter().copied().find(is_small))
+    }
+
+    /// Checks that a huge append fits the disks, whose usual margin is one ordinary entry.
+    pub(crate) fn check_huge_room(&self, bytes: usize) -> Result<(), Rejection> {
+        self.check_admission(false)?;
+        let appends = &self.proposer.appends;
+        if self.room.fits_huge(&self.log, appends.open_bytes() + bytes) {
+            Ok(())
+        } else if appends.is_idle() {
+            Err(Rejection::DiskFull)
+        } else {
+            Err(Rejection::Overloaded)
+        }
+    }
+
     /// The open batch has no room for `command`. It is accepted even so, whatever its size, if
     /// [`Node::has_append_room`] let it in: a rejection would stall its client's whole pipeline.
     #[cold]
@@ -198,6 +219,9 @@ impl Node {
     ) -> Result<(), Rejection> {
         if !self.proposer.appends.has_room() && !self.may_propose() {
             return Err(Rejection::Overloaded);
+        }
+        if self.proposer.appends.try_push(now, handle, command) {
+            return Ok(());
         }
         // At most twice: the open batch, and the command that has overflowed it.
         while self.may_propose() && !self.proposer.appends.is_empty() {
@@ -490,6 +514,10 @@ impl Node {
     /// The recently applied slots.
     pub(crate) fn cache(&self) -> &SlotCache {
         self.applier.cache()
+    }
+
+    pub(crate) fn cache_mut(&mut self) -> &mut SlotCache {
+        self.applier.cache_mut()
     }
 
     /// The latencies of a commit's stages. The server records the stages that end outside the node.

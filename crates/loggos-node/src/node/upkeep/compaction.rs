@@ -236,8 +236,15 @@ impl Compaction {
                 let of_clients = log.appended_bytes().saturating_sub(self.appended_bytes);
                 let batch_bytes = (of_clients as usize).clamp(BATCH_BYTES, bytes_max);
                 round.fill(&mut self.builder, batch_bytes, self.value_bytes_max);
-                value = self.seal(now, next_slot, machine);
-                value.as_ref().map_or(CompactionStep::Idle, |_| CompactionStep::Proposing(round))
+                if log.has_room_for_copy(self.builder.size()) {
+                    value = self.seal(now, next_slot, machine);
+                    value
+                        .as_ref()
+                        .map_or(CompactionStep::Idle, |_| CompactionStep::Proposing(round))
+                } else {
+                    self.builder.clear();
+                    self.pause(now)
+                }
             }
         };
         self.appended_bytes =

@@ -170,11 +170,12 @@ impl ReadService {
             let bytes_max = credit_bytes.min(self.limits.read_bytes_max);
             let read = RecordRead::new(key, log, follower.next, 0, bytes_max);
             let mut read = read.for_follower().with_codecs(at.clients.codecs(conn));
-            if !at.collect_cached(&mut read) {
-                follower.is_reading = true;
-                return self.read_disk(at, read);
+            let is_complete = self.collect_cached(at, &mut read);
+            if !is_complete || read.obstacle.is_some() {
+                self.followers.all.get_mut(&key).expect("found above").is_reading = true;
+                return if is_complete { self.finish(at, read) } else { self.read_disk(at, read) };
             }
-            self.push(at, &read);
+            self.push(at, read);
         }
     }
 
@@ -194,7 +195,7 @@ impl ReadService {
     }
 
     /// A read of the log's files for a follower has completed.
-    pub(super) fn on_follower_read<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &RecordRead) {
+    pub(super) fn on_follower_read<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
         let key = (read.conn, read.request);
         if let Some(follower) = self.followers.all.get_mut(&key) {
             follower.is_reading = false;
@@ -221,7 +222,7 @@ impl ReadService {
         }
     }
 
-    fn push<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &RecordRead) {
+    fn push<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
         let follower = self.followers.all.get_mut(&(read.conn, read.request));
         let follower = follower.expect("the caller has found the follower");
         follower.next = read.next();

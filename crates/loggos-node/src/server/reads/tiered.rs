@@ -67,7 +67,7 @@ impl ReadService {
             Ok(TierOutput::Records(blocks)) => {
                 read.reuse_memory(at.clients.buffers());
                 _ = blocks.iter().all(|block| read.collect_block(block));
-                if read.is_empty() {
+                if read.is_empty() && read.obstacle.is_none() {
                     let text = "a block in the tier lacks a record that its header lists";
                     self.fail(at, &read, RequestError::new(ErrorCode::Corrupted, text));
                 } else {

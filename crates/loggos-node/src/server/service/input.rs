@@ -8,10 +8,10 @@
 //! on a connection without a backlog goes first, so light traffic does not wait behind bulk data.
 //! While the tier limits appends, the turns go by connection instead.
 
-use loggos_base::limits::{KIB, LARGE_APPEND_BYTES_MAX};
+use loggos_base::limits::KIB;
 use loggos_base::{GroupId, NodeId, Quota};
 use loggos_io::{Channel, ConnId, Io, Net, Source};
-use loggos_protocol::{FenceGuard, ProducerBatch, decode_routed_hello};
+use loggos_protocol::decode_routed_hello;
 
 use super::Server;
 use crate::server::accounts::Principal;
@@ -27,10 +27,6 @@ use crate::wire::{
 const QUANTUM_BYTES: usize = 64 * KIB;
 /// Input up to this size may pass the connections that wait, up to a quantum in all.
 const SMALL_INPUT_BYTES_MAX: usize = 8 * KIB;
-/// The largest payload of a request, in bytes.
-const CLIENT_PAYLOAD_MAX: usize =
-    LARGE_APPEND_BYTES_MAX + FenceGuard::ENCODED_SIZE + ProducerBatch::ENCODED_SIZE;
-
 /// The result of a handshake.
 enum HandshakeOutcome {
     /// The connection is a member's, which knows the feature levels up to this one.
@@ -180,6 +176,10 @@ impl Server {
             let served = match (&decoder.next(&mut rest, &self.pool), next) {
                 (Ok(None), _) => break,
                 (Ok(Some(frame)), NextFrame::Request { principal, is_metered }) => {
+                    if frame.payload().len() > PAYLOAD_SIZE_MAX {
+                        // Its next huge request must queue behind those of others.
+                        self.clients.note_upload(conn, false);
+                    }
                     if is_metered {
                         let bytes = frame.meta.len() + frame.payload().len();
                         self.clients.charge_request(principal, bytes);
@@ -191,14 +191,18 @@ impl Server {
             };
             match served {
                 Ok(None) => {}
-                Ok(Some(HandshakeOutcome::Stays)) => decoder.limit_payload(CLIENT_PAYLOAD_MAX),
+                Ok(Some(HandshakeOutcome::Stays)) => decoder.accept_huge_payloads(),
                 Ok(Some(HandshakeOutcome::OtherGroup(group))) => {
                     self.clients.migrate(conn, group);
                     self.migrating.push(conn);
                 }
                 Ok(Some(HandshakeOutcome::Peer(peer))) => {
                     self.clients.remove(conn);
-                    decoder.limit_payload(PAYLOAD_SIZE_MAX);
+                    if self.node.log().takes_huge_entries() {
+                        decoder.accept_huge_payloads();
+                    } else {
+                        decoder.limit_payload(PAYLOAD_SIZE_MAX);
+                    }
                     self.node.adopt_peer(io, conn, peer, *decoder, rest);
                     return &[];
                 }

@@ -9,18 +9,20 @@ use loggos_base::{
 };
 use loggos_io::{ConnId, Io};
 use loggos_protocol::tier::TierRequest;
-use loggos_protocol::{ClockStatus, LimitStatus, has_block_header, spanning};
+use loggos_protocol::{ClockStatus, LimitStatus, RECORD_BYTES_MAX, has_block_header, spanning};
 use loggos_state::{Command, CommandKind, CommandOutcome, LogState};
 
 use super::Server;
 use crate::node::{Reply, RequestHandle};
 use crate::server::access::{check_log, check_request};
 use crate::server::accounts::Principal;
+use crate::server::append_checks::{
+    check_append, check_append_with_header, check_huge_record, check_huge_size, check_level,
+};
 use crate::server::authorizer::Caller;
 use crate::server::backups::RestoreLimits;
 use crate::server::commands::{
-    change_response, check_append, check_append_with_header, failure_error, invalid_argument,
-    no_room_for_log, outcome_response,
+    change_response, failure_error, invalid_argument, no_room_for_log, outcome_response,
 };
 use crate::server::error::RequestError;
 use crate::server::internal_logs::{locks_gateway_out, protect_internal_logs};
@@ -296,7 +298,8 @@ impl Server {
             }
             check_append_with_header(&self.node, &self.limits, &append)?;
         } else {
-            check_append(&append, self.node.options().large_append_bytes_max())?;
+            check_append(&append, self.node.options().large_append_bytes_max())
+                .or_else(|error| check_huge_record(&self.node, &self.limits, &append, error))?;
         }
         Ok(self.node.submit(caller.now, caller.handle, &append)?)
     }
@@ -344,6 +347,13 @@ impl Server {
             Request::CreateLog { name, record_bytes_max, retention, .. } => {
                 let config = LogConfig { name: name.to_owned(), record_bytes_max, retention };
                 config.validate().map_err(invalid_argument)?;
+                if record_bytes_max as usize > RECORD_BYTES_MAX {
+                    check_level(
+                        &self.node,
+                        "a record limit above 1 MiB",
+                        self.limits.batches_feature_level,
+                    )?;
+                }
                 let create = config.encode();
                 let create = command(token, CommandKind::CreateLog, LogId(0), &create);
                 self.node.submit(now, handle, &create)
@@ -379,8 +389,11 @@ impl Server {
                     time_of_day_ms: io.time_of_day_ms(),
                     feature_level: self.node.feature_level(),
                     backdating_feature_level: self.limits.backdating_feature_level,
+                    has_batches: self.node.feature_level() >= self.limits.batches_feature_level,
                 };
-                self.node.restore(now, handle, &limits.check(values)?)
+                let values = limits.check(values)?;
+                values.iter().try_for_each(|value| check_huge_size(&self.node, value.len()))?;
+                self.node.restore(now, handle, &values)
             }
             Request::TransferLeadership { node, .. } => {
                 let role = self.node.identity().role_of(node);
@@ -645,6 +658,7 @@ impl Server {
     pub(super) fn on_reply<I: Io>(&mut self, io: &mut I, reply: Reply) {
         let (handle, response) = match reply {
             Reply::Read { handle, result } => {
+                self.limit_caches();
                 let (reads, mut at) = self.reads(io);
                 return reads.on_disk_read(&mut at, handle, result);
             }

@@ -6,10 +6,9 @@ use loggos_state::{Command, CommandOutcome};
 
 use super::Server;
 use crate::node::RequestHandle;
+use crate::server::append_checks::{check_append, check_level, check_size};
 use crate::server::authorizer::Caller;
-use crate::server::commands::{
-    append_error, check_append, check_level, check_size, invalid_argument,
-};
+use crate::server::commands::{append_error, invalid_argument};
 use crate::server::error::RequestError;
 use crate::server::log_numbers::NO_LOG;
 use crate::wire::{ErrorCode, RequestId, Response};

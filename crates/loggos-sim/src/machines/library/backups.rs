@@ -9,6 +9,7 @@ use loggos_base::{LogId, Position};
 use loggos_client::copy::{Copied, CopyError, LogCopier, Run};
 use loggos_client::{Client, LogStatus};
 use loggos_protocol::Records;
+use loggos_protocol::kafka::StoredBatch;
 use tokio::time::sleep;
 
 use super::ClientSetup;
@@ -34,7 +35,12 @@ pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports
                 return;
             }
             match copier.step().await {
-                Ok(Copied::Run(group, run)) => {
+                Ok(Copied::Run(group, mut run)) => {
+                    if let Some(batch) = StoredBatch::parse(&run.block) {
+                        let mut plain = Vec::new();
+                        batch.expand(&mut plain);
+                        run.block = plain.into();
+                    }
                     records.extend(records_of(&run).filter(|_| group == setup.group));
                     sleep(rng.between(Duration::ZERO, THROTTLE_MAX)).await;
                 }

@@ -17,12 +17,13 @@ use loggos_client::{
 };
 use tokio::time::sleep;
 
-use super::ClientSetup;
 use super::workload::{Ended, Report, Reports, connect};
+use super::{ClientSetup, batches};
 use crate::parts::history::Kind;
-use crate::parts::record::ValueId;
+use crate::parts::record::{ENVELOPED_SIZE_MIN, ValueId};
 
 const IN_FLIGHT_MAX: usize = 5;
+const LARGE_BATCH_ODDS: u64 = 24;
 /// Keeps the producer's records and operations apart from those of its host's workers.
 const ID_OFFSET: u16 = 500;
 
@@ -48,8 +49,13 @@ struct Producer {
 
 /// Produces to the log of `client` until the checklists begin.
 pub(super) async fn run(client: Client, mut setup: ClientSetup, reports: Arc<Reports>) {
-    setup.id += ID_OFFSET;
     let mut rng = Rng::new(setup.seed ^ 1 << 51);
+    if rng.below(4) == 0 {
+        setup.id += ID_OFFSET;
+    } else {
+        setup.id += ValueId::KAFKA_CLIENTS.start;
+        tokio::spawn(batches::consume(client.clone(), Rng::new(rng.next_u64()), reports.clone()));
+    }
     let gateways = [connect(&mut setup, &reports).await.of_log(client.log()), client];
     let first_sequence = [0, ProducerBatch::SEQUENCE_MAX - 5][rng.below(2) as usize];
     let mut producer = Producer {
@@ -99,12 +105,22 @@ impl Producer {
     }
 
     fn add_batch(&mut self) {
-        let records = 1 + self.rng.below(self.setup.records_max) as u32;
-        let size = 1 + self.rng.below(self.setup.record_bytes_max.min(1000) as u64) as usize;
+        let mut records = 1 + self.rng.below(self.setup.records_max) as u32;
+        let mut size = 1 + self.rng.below(self.setup.record_bytes_max.min(1000) as u64) as usize;
+        let stores_batches = ValueId::KAFKA_CLIENTS.contains(&self.setup.id);
+        if stores_batches {
+            let is_large = self.rng.below(LARGE_BATCH_ODDS) == 0;
+            size = if is_large { 1000 } else { size.max(ENVELOPED_SIZE_MIN) };
+            let records_max = (self.setup.batch_bytes_max / size) as u32;
+            records = if is_large { records_max } else { records_max.min(records + 2) };
+        }
         let (first, header, mut block) = (self.next_value, self.next_header, Vec::new());
         for _ in 0..records {
             push_record_parts(&mut block, &self.next_value.sized(size).to_append().as_record());
             self.next_value.number += 1;
+        }
+        if stores_batches {
+            block = batches::store(&block, &mut self.rng);
         }
         self.next_header.first_sequence = (header.first_sequence + records) % (1 << 31);
         let (if_tail, fence, position, moved_to) = (None, None, None, None);

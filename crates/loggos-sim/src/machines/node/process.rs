@@ -541,6 +541,7 @@ pub(super) fn serve(
     }
     let tier_worker = TierWorker::connect(&mut node, &plan.tier);
     let limits = mutants::options::server(plan.environment.limits.server);
-    let server = Server::new(node, pool, clock.read(now), ResourceStatus::default);
+    let mut server = Server::new(node, pool, clock.read(now), ResourceStatus::default);
+    server.set_read_cache_bytes([0, 4, 16][(plan.seed % 3) as usize] * plan.log.entry_bytes_max);
     GroupServer::new(server.with_limits(limits), tier_worker, now)
 }

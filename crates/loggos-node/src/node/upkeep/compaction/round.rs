@@ -9,12 +9,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use loggos_base::records::{
-    HeaderList, LOST_HEADER, Piece, RecordParts, Timestamps, push_header, push_record_parts,
-    push_timestamp,
-};
+use loggos_base::records::{Piece, Timestamps, push_timestamp};
 use loggos_base::{LogId, Position, Slot, SlotLayout, Span};
 use loggos_log::{LayoutLookup, Log};
+use loggos_protocol::push_lost_record;
 use loggos_state::{
     BatchBuilder, Command, CommandKind, KeptRun, Logs, Relocation, StateMachine, StoredRecords,
     command_size_max, visit_records,
@@ -297,10 +295,8 @@ impl Round {
 
     /// Takes a marked record without a body for each position of the span.
     fn add_lost(&mut self, Span { log, first, records }: Span, logs: &Logs) {
-        let (mut header, mut record) = (Vec::new(), Vec::new());
-        push_header(&mut header, LOST_HEADER, &[]);
-        let headers = HeaderList::new(&header);
-        push_record_parts(&mut record, &RecordParts { headers, ..RecordParts::plain(&[]) });
+        let mut record = Vec::new();
+        push_lost_record(&mut record);
         let before_ms = self.logs[&log].last_ms.unwrap_or_default();
         let timestamp_ms = before_ms.max(logs.timestamp_ms_min(log, first));
         let block = &record.repeat(records as usize);
@@ -362,7 +358,7 @@ impl Round {
             let fits = |bytes: usize, pieces: u32| {
                 let size = builder.size() + command_size_max(bytes);
                 let is_alone = builder.is_empty() && pieces <= 1;
-                builder.fits(bytes) && size <= value_bytes_max && (is_alone || size <= batch_bytes)
+                is_alone || (builder.fits(bytes) && size <= value_bytes_max.min(batch_bytes))
             };
             let Some((records, block)) = next.get_mut().take(fits) else { return };
             let append = Command::append(*next.key(), records, &block);

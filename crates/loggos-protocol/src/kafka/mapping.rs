@@ -1,9 +1,10 @@
-//! How a Kafka record is stored. Reserved headers express what the envelope cannot: nulls, negative
-//! timestamps, and headers whose own names are reserved. `docs/kafka.md` lists them.
+//! A Kafka record as a native one. Reserved headers express what the envelope cannot: nulls,
+//! negative timestamps, and headers whose own names are reserved. `docs/kafka.md` lists them.
 
-use loggos_protocol::{
-    HeaderList, KEY_HEADER, LOST_HEADER, OVERSIZE_HEADER, RECORD_BYTES_MAX, RecordParts,
-    push_header,
+use super::fields::{take_bytes, take_varint};
+use crate::{
+    HUGE_RECORD_BYTES_MAX, HeaderList, KEY_HEADER, LOST_HEADER, OVERSIZE_HEADER, RECORD_BYTES_MAX,
+    RecordParts, push_header,
 };
 
 const RESERVED_PREFIX: &str = "loggos-";
@@ -28,6 +29,39 @@ pub struct KafkaRecord<'a> {
 }
 
 impl<'a> KafkaRecord<'a> {
+    /// Decodes the fields that follow a record's length. Also returns its offset delta.
+    #[inline(always)]
+    pub fn decode(mut fields: &'a [u8], base_ms: i64) -> Option<(KafkaRecord<'a>, i64)> {
+        /// No record with more headers fits into a log, where each takes at least 8 bytes.
+        const HEADERS_MAX: i64 = HUGE_RECORD_BYTES_MAX as i64 / 8;
+        let fields = &mut fields;
+        let _attributes = fields.split_off_first()?;
+        let timestamp_ms = base_ms.wrapping_add(take_varint(fields)?);
+        let offset_delta = take_varint(fields)?;
+        let (key, value, mut headers) = (take_bytes(fields)?, take_bytes(fields)?, Vec::new());
+        for _ in 0..take_varint(fields).filter(|count| (0..=HEADERS_MAX).contains(count))? {
+            let name = str::from_utf8(take_bytes(fields)??).ok()?;
+            headers.push((name, take_bytes(fields)?));
+        }
+        fields
+            .is_empty()
+            .then_some((KafkaRecord { timestamp_ms, key, value, headers }, offset_delta))
+    }
+
+    /// The size of what [`KafkaRecord::store`] returns. The usual record is not encoded for this.
+    #[inline(always)]
+    pub fn stored_size(&self, scratch: &mut Vec<u8>) -> usize {
+        if let (Some(body), [], 0..) = (self.value, &self.headers[..], self.timestamp_ms) {
+            let key = self.key.map_or(0, |key| 2 * size_of::<u32>() + KEY_HEADER.len() + key.len());
+            let size = key
+                + RecordParts { client_timestamp_ms: Some(0), ..RecordParts::plain(body) }.size();
+            if size <= RECORD_BYTES_MAX {
+                return size;
+            }
+        }
+        self.store(scratch).size()
+    }
+
     /// Returns the stored form, whose headers are encoded in `scratch`.
     #[inline]
     pub fn store<'b>(&'b self, scratch: &'b mut Vec<u8>) -> RecordParts<'b> {

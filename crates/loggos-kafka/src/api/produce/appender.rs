@@ -1,0 +1,233 @@
+//! Admits the batches of a Produce, and queues each as an append.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::future::Either;
+use loggos_client::{Action, AppendError, ClientError, GroupId, ProduceError};
+use loggos_protocol::kafka::StoredBatch;
+use loggos_protocol::kafka::fields::Codec;
+use loggos_protocol::{LARGE_APPEND_BYTES_MAX, LogId};
+use tokio::time::{Instant, timeout_at};
+
+use super::throttle::Throttle;
+use super::{Appended, Appending};
+use crate::accounts::Account;
+use crate::api::first_batches::Verdict;
+use crate::budget::SHARE_BYTES;
+use crate::caller::{Caller, partition_failure};
+use crate::error::{Code, Failure};
+use crate::leadership::Permit;
+use crate::metrics::METRICS;
+use crate::pacer::Turn;
+use crate::records::{Batch, Block, Intake, Rules};
+use crate::topics::Topic;
+
+/// How long a request waits for its broker to start, or to begin an epoch.
+const TAKE_OVER_TIME_MAX: Duration = Duration::from_secs(5);
+/// At least what a node counts against a quota for an append, besides its records.
+const APPEND_OVERHEAD_BYTES: usize = 128;
+
+/// Checks and queues the batches of one request.
+pub(super) struct Appender<'a> {
+    pub caller: &'a Caller,
+    pub began_at: Instant,
+    pub received_at: Option<Instant>,
+    /// Batches that still wait for their quota by then are refused, before the client times out.
+    pub quota_deadline: Option<Instant>,
+    pub throttle: Throttle,
+    pub is_stale: bool,
+    /// The request has `acks=all`.
+    pub wants_replicas: bool,
+    pub inflated_bytes: usize,
+    pub inflated_bytes_max: usize,
+    /// Whether the feature level permits producers, once a batch has needed it.
+    pub has_producers: Option<Result<(), Failure>>,
+}
+
+impl Appender<'_> {
+    /// Fails unless this broker leads the group. Returns `None` if the batch needs no epoch.
+    async fn admit(
+        &mut self,
+        group: GroupId,
+        is_idempotent: bool,
+    ) -> Result<Option<Permit>, Failure> {
+        let brokers = &self.caller.app.brokers;
+        // With `acks=0`, a refused batch would be lost, and there is no retry to overtake it.
+        if self.received_at.is_none() {
+            if !brokers.stores_batches(group) && !brokers.lacks_epochs(group) {
+                brokers.on_demand().await;
+            }
+            return Ok(None);
+        }
+        _ = timeout_at(self.began_at + TAKE_OVER_TIME_MAX, brokers.settle(group)).await;
+        let leadership = brokers.leadership(group);
+        let received_at = self.received_at.filter(|_| !is_idempotent);
+        let permit = leadership.and_then(|leadership| leadership.admit(received_at));
+        if permit.is_some() || brokers.lacks_epochs(group) {
+            return Ok(permit);
+        }
+        self.is_stale |= leadership.is_some_and(|leadership| leadership.is_held());
+        Err(Code::NotLeaderOrFollower.because("the request did not reach the partition's leader"))
+    }
+
+    /// Waits for the batch's turn in the quotas of requests and of bytes.
+    async fn pace<'a>(
+        &mut self,
+        account: &'a Account,
+        group: GroupId,
+    ) -> Result<[Option<Turn<'a>>; 2], Failure> {
+        let turns = async {
+            [account.written_batches.turn(group).await, account.written_bytes.turn(group).await]
+        };
+        let Some(deadline) = self.quota_deadline else { return Ok(turns.await) };
+        let began_at = Instant::now();
+        let turns = timeout_at(deadline, turns).await;
+        if !matches!(turns, Ok([None, None])) {
+            self.throttle.waited += began_at.elapsed();
+        }
+        // Every client retries after this code, and knows that the batch was not appended.
+        let why = "the quota does not cover this batch within the request's timeout";
+        turns.map_err(|_| Code::NotLeaderOrFollower.because(why))
+    }
+
+    /// Returns the batch as it is to be stored, and the timestamp that the topic has assigned.
+    fn encode(
+        &mut self,
+        topic: &Topic,
+        log: LogId,
+        batch: &Batch<'_>,
+    ) -> Result<(Block, Option<i64>), Failure> {
+        let app = &self.caller.app;
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+        let append_time_ms = topic.uses_append_time().then_some(now_ms);
+        let mut intake = Intake {
+            rules: Rules { append_time_ms, requires_keys: topic.is_compacted() },
+            valid_ms: topic.valid_timestamps(now_ms),
+            encoding: topic.encoding(),
+            time_bound: app.time_bounds.of(log),
+            inflated_bytes: 0,
+        };
+        let is_plain = batch.codec() == Codec::None && intake.encoding.is_none();
+        let block = if !app.brokers.stores_batches(log.group()) {
+            batch.translate_with(&mut intake)
+        } else if is_plain && !app.options.compression.is_none() {
+            // The gateway's own compression must stay hidden from consumers, which may lack it.
+            batch.translate_with(&mut intake).or_else(|_| batch.store(&mut intake))
+        } else {
+            batch.store(&mut intake)
+        };
+        self.inflated_bytes += intake.inflated_bytes;
+        let block = block?;
+        if intake.encoding.is_some()
+            && let Some(stored) = StoredBatch::parse(&block.bytes)
+        {
+            check_size(stored.bytes().len(), topic.batch_bytes_max())?;
+        }
+        Ok((block, append_time_ms))
+    }
+
+    pub(super) async fn queue(
+        &mut self,
+        name: &str,
+        index: i32,
+        bytes: &[u8],
+        verdict: Option<Verdict>,
+    ) -> Result<Appending, Failure> {
+        let Caller { app, account, client, .. } = self.caller;
+        let (topic, log) = self.caller.partition(Some(Action::Append), name, index).await?;
+        let (size, limit) = (bytes.len(), topic.batch_bytes_max());
+        check_size(size, limit)?;
+        if self.inflated_bytes >= self.inflated_bytes_max {
+            let why =
+                format!("the request inflates to more than {} bytes", self.inflated_bytes_max);
+            return Err(Code::MessageTooLarge.because(why));
+        }
+        let (batch, producer) = (Batch::parse(bytes)?, Batch::producer_of(bytes));
+        if producer.is_some() {
+            if self.has_producers.is_none() {
+                let enabled = app.enable_producers().await;
+                self.has_producers =
+                    Some(enabled.map_err(|why| Code::NotLeaderOrFollower.because(why)));
+            }
+            self.has_producers.clone().transpose()?;
+        }
+        if app.may_compress.load(Ordering::Relaxed) {
+            account.compress(app.options.compression).await;
+        }
+        let permit = self.admit(log.group(), producer.is_some()).await?;
+        if self.wants_replicas && app.brokers.lacks_replicas(log.group(), topic.replicas_min()) {
+            return Err(
+                Code::NotEnoughReplicas.because("fewer replicas than min.insync.replicas are up")
+            );
+        }
+        let turns = self.pace(account, log.group()).await?;
+        let may_grow = topic.encoding().is_some_and(|of| of.codec != batch.codec());
+        let expected_bytes = if may_grow { limit } else { size };
+        let mut memory = account
+            .budgets
+            .appends
+            .reserve(expected_bytes.clamp(LARGE_APPEND_BYTES_MAX, SHARE_BYTES))
+            .await;
+        let (block, append_time_ms) = self.encode(&topic, log, &batch)?;
+        memory.shrink_to(block.bytes.capacity());
+        for (turn, amount) in turns.into_iter().zip([1, block.bytes.len() + APPEND_OVERHEAD_BYTES])
+        {
+            let paid_at = turn.and_then(|mut turn| turn.charge(amount));
+            self.throttle.paid_at = self.throttle.paid_at.max(paid_at);
+        }
+        let (client, records) = (client.of_log(log), block.records);
+        let (bytes, options) = (block.bytes.into(), block.conditions);
+        let queued = match permit {
+            Some(permit) => {
+                Either::Left(permit.queue(client, (bytes, records), options, producer).await)
+            }
+            None => Either::Right(client.queue_block(bytes, records, options, producer).await),
+        };
+        let (app, highest_ms) = (app.clone(), block.highest_ms);
+        Ok(tokio::spawn(async move {
+            let outcome = queued.await;
+            drop(memory);
+            // These outcomes show that the log knows the producer.
+            if let Some(verdict) = verdict {
+                use ProduceError::{AlreadyAppended, SequenceGap, StaleEpoch};
+                verdict.send_replace(matches!(
+                    outcome,
+                    Ok(_) | Err(AlreadyAppended | SequenceGap | StaleEpoch)
+                ));
+            }
+            let offset = outcome.map_err(failure)?.0 as i64;
+            app.time_bounds.note(log, offset as u64, records, highest_ms);
+            METRICS.produced_records.inc_by(records.into());
+            Ok(Appended { offset, append_time_ms })
+        }))
+    }
+}
+
+fn check_size(size: usize, limit: usize) -> Result<(), Failure> {
+    if size > limit {
+        let why = format!("a batch of {size} bytes is over max.message.bytes, which is {limit}");
+        return Err(Code::MessageTooLarge.because(why));
+    }
+    Ok(())
+}
+
+fn failure(error: ProduceError) -> Failure {
+    let code = match error {
+        ProduceError::GuardFailed | ProduceError::UnknownProducer => Code::NotLeaderOrFollower,
+        ProduceError::StaleEpoch => Code::InvalidProducerEpoch,
+        ProduceError::SequenceGap => Code::OutOfOrderSequenceNumber,
+        ProduceError::AlreadyAppended => Code::DuplicateSequenceNumber,
+        ProduceError::Append(AppendError::Invalid(_)) => Code::MessageTooLarge,
+        ProduceError::Append(AppendError::TailMoved { .. } | AppendError::Fenced { .. }) => {
+            Code::InvalidRecord
+        }
+        ProduceError::Append(AppendError::Rejected { code, text }) => {
+            return partition_failure(ClientError::Server { code, text });
+        }
+        ProduceError::Append(AppendError::Unavailable(error)) => return partition_failure(error),
+        // Only this code tells a client that the batch may have been appended.
+        _ => Code::RequestTimedOut,
+    };
+    code.because(error)
+}

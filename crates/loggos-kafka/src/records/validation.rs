@@ -1,0 +1,171 @@
+//! Checks the records of a produced batch, in one pass that holds one record at a time.
+
+use std::ops::RangeInclusive;
+
+use loggos_client::AppendOptions;
+use loggos_protocol::kafka::{
+    INFLATED_BYTES_MAX, InflateError, KafkaRecord, RecordStream, TimeBound,
+};
+use loggos_protocol::{FenceToken, Position};
+
+use super::codecs::Encoding;
+use super::fields::{Codec, Header};
+use crate::error::{Code, Failure};
+
+/// The record with this header must get this offset.
+const IF_OFFSET_HEADER: &str = "loggos-if-offset";
+/// The partition must not have accepted a higher fencing token than this one.
+const FENCE_HEADER: &str = "loggos-fence";
+/// The most records of one batch that a response names as invalid.
+const INVALID_RECORDS_MAX: usize = 64;
+const NO_TIMESTAMP: i64 = -1;
+
+/// The settings of a topic that affect its records.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Rules {
+    /// Replaces the producer's timestamps.
+    pub append_time_ms: Option<i64>,
+    /// Rejects records without a key, as a compacted topic does.
+    pub requires_keys: bool,
+}
+
+/// Everything that decides how one batch is checked and stored.
+#[derive(Clone, Debug)]
+pub struct Intake {
+    /// The topic's rules for keys and timestamps.
+    pub rules: Rules,
+    /// The timestamps that records may have.
+    pub valid_ms: RangeInclusive<i64>,
+    /// The topic's own compression, if it has one.
+    pub encoding: Option<Encoding>,
+    /// What is known about the partition's earlier records.
+    pub time_bound: TimeBound,
+    /// Counts what was decompressed, even if the batch is rejected.
+    pub inflated_bytes: usize,
+}
+
+impl From<Rules> for Intake {
+    fn from(rules: Rules) -> Intake {
+        Intake {
+            rules,
+            valid_ms: i64::MIN..=i64::MAX,
+            encoding: None,
+            time_bound: TimeBound::default(),
+            inflated_bytes: 0,
+        }
+    }
+}
+
+/// What a valid batch has turned out to hold.
+pub(super) struct Findings {
+    pub conditions: AppendOptions,
+    pub highest_ms: i64,
+    /// The offset deltas count up from 0.
+    pub has_regular_offsets: bool,
+    pub inflated_bytes: usize,
+}
+
+pub(super) fn invalid(why: &str) -> Failure {
+    Code::InvalidRecord.because(why)
+}
+
+fn untimely(index: u32, timestamp_ms: i64, valid_ms: RangeInclusive<i64>) -> Failure {
+    let (first, last) = valid_ms.into_inner();
+    let why = format!("the topic accepts timestamps from {first} to {last}, not {timestamp_ms}");
+    Failure { records: vec![index], ..Code::InvalidTimestamp.because(why) }
+}
+
+impl From<InflateError> for Failure {
+    fn from(error: InflateError) -> Failure {
+        match error {
+            InflateError::TooLarge => Code::MessageTooLarge
+                .because(format!("the batch inflates to more than {INFLATED_BYTES_MAX} bytes")),
+            error => Code::InvalidRecord.because(error),
+        }
+    }
+}
+
+impl Intake {
+    /// Checks each record, and passes it to `visit` as it is to be stored.
+    pub(super) fn check(
+        &mut self,
+        header: &Header,
+        (codec, records): (Codec, &[u8]),
+        visit: impl FnMut(&KafkaRecord<'_>) -> Result<(), Failure>,
+    ) -> Result<Findings, Failure> {
+        let mut stream = RecordStream::new(codec, records.into(), INFLATED_BYTES_MAX)?;
+        let findings = self.check_stream(header, &mut stream, visit);
+        self.inflated_bytes = self.inflated_bytes.max(stream.inflated_bytes());
+        findings
+    }
+
+    fn check_stream(
+        &self,
+        header: &Header,
+        stream: &mut RecordStream<'_>,
+        mut visit: impl FnMut(&KafkaRecord<'_>) -> Result<(), Failure>,
+    ) -> Result<Findings, Failure> {
+        let (mut conditions, mut keyless) = (AppendOptions::default(), Vec::new());
+        let (base_ms, mut highest_ms, mut has_regular_offsets) = (header.base_ms(), i64::MIN, true);
+        for index in 0..header.count() {
+            let Some((mut record, offset_delta)) =
+                KafkaRecord::decode(stream.next_record()?.unwrap_or_default(), base_ms)
+            else {
+                return Err(invalid(&format!("record {index} of the batch is malformed")));
+            };
+            if self.rules.requires_keys
+                && record.key.is_none()
+                && keyless.len() < INVALID_RECORDS_MAX
+            {
+                keyless.push(index);
+            }
+            record.timestamp_ms = self.rules.append_time_ms.unwrap_or(record.timestamp_ms);
+            if !self.valid_ms.contains(&record.timestamp_ms) && record.timestamp_ms != NO_TIMESTAMP
+            {
+                return Err(untimely(index, record.timestamp_ms, self.valid_ms.clone()));
+            }
+            if !record.headers.is_empty() {
+                take_conditions(&mut record, index, &mut conditions)?;
+            }
+            highest_ms = highest_ms.max(record.timestamp_ms);
+            has_regular_offsets &= offset_delta == i64::from(index);
+            visit(&record)?;
+        }
+        if stream.next_record()?.is_some() {
+            return Err(invalid("the batch has more records than it declares"));
+        }
+        if !keyless.is_empty() {
+            let failure = invalid("a compacted topic requires a key in every record");
+            return Err(Failure { records: keyless, ..failure });
+        }
+        Ok(Findings {
+            conditions,
+            highest_ms,
+            has_regular_offsets,
+            inflated_bytes: stream.inflated_bytes(),
+        })
+    }
+}
+
+/// Moves the conditions of the batch's record at `index` from its headers into `conditions`.
+fn take_conditions(
+    record: &mut KafkaRecord<'_>,
+    index: u32,
+    conditions: &mut AppendOptions,
+) -> Result<(), Failure> {
+    let is_condition = |header: &mut (&str, _)| matches!(header.0, IF_OFFSET_HEADER | FENCE_HEADER);
+    for (name, value) in record.headers.extract_if(.., is_condition) {
+        let number = value.and_then(|text| str::from_utf8(text).ok()?.trim().parse::<u64>().ok());
+        let number = number.ok_or_else(|| invalid(&format!("{name} must be a decimal number")))?;
+        let agrees = if name == FENCE_HEADER {
+            conditions.fence.get_or_insert(FenceToken(number)).0 == number
+        } else {
+            let tail = number.checked_sub(index.into()).map(Position);
+            tail.is_some_and(|tail| *conditions.if_tail.get_or_insert(tail) == tail)
+        };
+        if !agrees {
+            return Err(invalid(&format!("{name} of record {index} contradicts earlier records")));
+        }
+    }
+    Ok(())
+}

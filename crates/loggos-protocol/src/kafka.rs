@@ -1,0 +1,25 @@
+//! Kafka's record batches, as a log stores them and as other APIs read them.
+//!
+//! The nodes, the client library and the Kafka gateway share this module. It is not a stable
+//! interface.
+
+#![allow(missing_docs, reason = "these items are public only for the other crates of Loggos")]
+
+#[cfg(feature = "kafka")]
+mod expansion;
+
+#[cfg(feature = "kafka")]
+mod inflate;
+mod mapping;
+
+pub use crate::compressed_block::kafka_batch::{ExpandedSize, StoredBatch, TimeBound};
+pub use crate::kafka_fields as fields;
+pub use crate::kafka_fields::INFLATED_BYTES_MAX;
+#[cfg(feature = "kafka")]
+pub use expansion::Expansion;
+#[cfg(feature = "kafka")]
+pub use inflate::{InflateError, RecordStream, XERIAL_HEADER};
+pub use mapping::{KafkaRecord, timestamp_of};
+
+/// As the record limit of a read, this asks for whole batches, whatever they expand to.
+pub const READ_AS_STORED: u32 = u32::MAX;

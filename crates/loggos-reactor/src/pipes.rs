@@ -1,0 +1,87 @@
+//! Connects the gateways of a process to its own node without sockets.
+
+mod served;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use loggos_base::GroupId;
+use loggos_client::pipe::{ClientEnd, NodeEnd, pipe};
+use loggos_client::{Dialing, Transport};
+use loggos_io::ConnId;
+use loggos_sys::shared::Waker;
+
+pub(crate) use self::served::{Piped, ServedPipes};
+
+/// Sockets never have ids this high.
+const FIRST_CONN: u64 = u64::MAX << 40;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// What has happened since a group's last turn.
+#[derive(Default)]
+struct News {
+    opened: Vec<(ConnId, NodeEnd)>,
+    changed: Vec<ConnId>,
+    opened_count: u64,
+}
+
+/// Where the pipes to one group begin. It lives for as long as the group serves.
+struct Port {
+    news: Mutex<News>,
+    has_news: AtomicBool,
+    waker: Waker,
+}
+
+impl Port {
+    fn open(self: &Arc<Port>) -> ClientEnd {
+        let mut news = lock(&self.news);
+        news.opened_count += 1;
+        let (conn, port) = (ConnId(FIRST_CONN + news.opened_count), Arc::downgrade(self));
+        let (client, node) = pipe(move || port.upgrade().iter().for_each(|port| port.signal(conn)));
+        news.opened.push((conn, node));
+        client
+    }
+
+    fn signal(&self, conn: ConnId) {
+        lock(&self.news).changed.push(conn);
+        self.has_news.store(true, Ordering::SeqCst);
+        self.waker.nudge();
+    }
+}
+
+/// The groups of a node that are serving.
+#[derive(Clone, Debug, Default)]
+pub struct Pipes(Arc<Mutex<BTreeMap<GroupId, Weak<Port>>>>);
+
+impl Pipes {
+    /// A transport that uses pipes for the node's `own` addresses, and `sockets` for all others.
+    pub fn transport(&self, own: Vec<String>, sockets: Arc<dyn Transport>) -> Arc<dyn Transport> {
+        Arc::new(PipeTransport { pipes: self.clone(), own, sockets })
+    }
+}
+
+#[derive(Debug)]
+struct PipeTransport {
+    pipes: Pipes,
+    own: Vec<String>,
+    sockets: Arc<dyn Transport>,
+}
+
+impl Transport for PipeTransport {
+    fn dial(&self, target: String) -> Dialing {
+        self.sockets.dial(target)
+    }
+
+    fn dial_group(&self, target: String, group: GroupId) -> Dialing {
+        self.sockets.dial_group(target, group)
+    }
+
+    fn open_pipe(&self, target: &str, group: GroupId) -> Option<ClientEnd> {
+        self.own.iter().find(|own| *own == target)?;
+        Some(lock(&self.pipes.0).get(&group)?.upgrade()?.open())
+    }
+}

@@ -1,0 +1,170 @@
+//! Records of up to 16 MiB, wherever records are copied or recovered.
+
+use loggos_client::{AppendError, ClientOptions, ErrorCode, LogConfig, LogId, Position, ReadLevel};
+use loggos_protocol::HUGE_RECORD_BYTES_MAX;
+
+use crate::harness::disk::{Disk, Mains, available};
+use crate::harness::segments::{append, read_own};
+use crate::harness::{self, Cluster, LARGE_SEGMENTS, old_client, wait_for};
+
+/// One for each number of checksum levels and for each kind of frame.
+const SIZES: [usize; 4] = [1_500_000, 3 << 20, 10, HUGE_RECORD_BYTES_MAX];
+
+fn record(position: u64, size: usize) -> Vec<u8> {
+    let mut bytes = format!("record {position} of many. ").repeat(size / 16 + 1).into_bytes();
+    bytes.truncate(size);
+    bytes
+}
+
+fn config() -> LogConfig {
+    LogConfig { record_bytes_max: HUGE_RECORD_BYTES_MAX as u32, ..LogConfig::named("huge") }
+}
+
+fn start() -> Cluster {
+    let mut cluster = Cluster::formatted_with(1, &LARGE_SEGMENTS);
+    cluster.start_node(0);
+    cluster
+}
+
+fn fill(cluster: &Cluster) -> LogId {
+    let client = cluster.client();
+    let client = client.of_log(client.create_log(&config()).unwrap());
+    (0..)
+        .zip(SIZES)
+        .for_each(|(position, size)| _ = client.append(&[record(position, size)]).unwrap());
+    client.log()
+}
+
+fn check(cluster: &Cluster, node: usize, sizes: &[usize]) {
+    let log = LogId(cluster.client().find_log("huge", ReadLevel::ReadIndex).unwrap().unwrap().log);
+    for (position, size) in (0..).zip(sizes) {
+        let found = wait_for("the node has the record", || {
+            read_own(cluster, node, log, position).ok()?.iter().next()
+        });
+        assert!(found.bytes == record(position, *size), "position {position}");
+    }
+}
+
+#[test]
+fn they_reach_a_member_that_was_away_and_survive_a_relocation() {
+    let (mut cluster, flags) =
+        (Cluster::formatted_with(3, &LARGE_SEGMENTS), ["--compaction-slack-bytes", "0"]);
+    (0..3).for_each(|node| cluster.start_node_with(node, &flags));
+    cluster.client().allow_huge_records().unwrap();
+    cluster.kill_node(2);
+    fill(&cluster);
+    cluster.start_node_with(2, &flags);
+    check(&cluster, 2, &SIZES);
+    let (pinned, mut next) = (wait_for("it answers", || cluster.nodes[2].status()).applied, 0);
+    while wait_for("it answers", || cluster.nodes[2].status()).trimmed <= pinned {
+        assert!(next < 2000, "the original slots are never freed");
+        append(&cluster, next..next + 10);
+        next += 10;
+        cluster.client().trim(Position(next), None).unwrap();
+    }
+    cluster.kill_node(2);
+    cluster.start_node(2);
+    check(&cluster, 2, &SIZES);
+}
+
+#[test]
+fn they_survive_backups_and_the_tier() {
+    let cluster = start();
+    let [early, late, tier] =
+        ["early", "late", "tier"].map(|name| cluster.dir.path().join(name).display().to_string());
+    fill(&cluster);
+    cluster.command(&format!("backup --to {early}")).unwrap();
+    cluster.set_quick_tier(&tier).unwrap();
+    cluster.wait_until_all_tiered("huge");
+    cluster.command(&format!("backup --to {late}")).unwrap();
+    check(&cluster, 0, &SIZES);
+    for source in
+        [format!("--from {early}"), format!("--from {late}"), format!("--from-tier {tier}")]
+    {
+        let target = start();
+        target.command(&format!("restore {source}")).unwrap();
+        check(&target, 0, &SIZES);
+    }
+}
+
+#[test]
+fn they_survive_power_cuts() {
+    if !available() {
+        return;
+    }
+    let (mains, size) = (Mains::new(), 7 << 20);
+    let disk = Disk::new(&mains, 1);
+    let mut cluster = Cluster::formatted_on(vec![disk.path().join("data")], &LARGE_SEGMENTS);
+    cluster.start_node(0);
+    let log = cluster.client().create_log(&config()).unwrap();
+    let mut tail = 0;
+    for changes in [3, 20, 45, 90] {
+        let options = ClientOptions {
+            operation_timeout: std::time::Duration::from_secs(3),
+            ..harness::secure::options()
+        };
+        let client = loggos_client::blocking::Client::connect(cluster.addresses(), options)
+            .unwrap()
+            .of_log(log);
+        client.allow_huge_records().unwrap();
+        disk.cut_at_change(changes);
+        while client.append(&[record(tail, size)]).is_ok() {
+            tail += 1;
+        }
+        mains.cut();
+        cluster.kill_node(0);
+        disk.power_on();
+        cluster.start_node(0);
+        let recovered = cluster.client().of_log(log);
+        let found = recovered.tail(ReadLevel::ReadIndex).unwrap().0;
+        assert!(
+            found == tail || found == tail + 1,
+            "{found} records after {tail} were acknowledged"
+        );
+        recovered.allow_huge_records().unwrap();
+        tail = recovered.append(&[record(found, size)]).unwrap().first.0 + 1;
+    }
+    check(&cluster, 0, &vec![size; tail as usize]);
+}
+
+#[test]
+fn they_need_a_log_segments_and_a_reader_that_take_them() {
+    harness::secure::choose(None);
+    let cluster = start();
+    let (log, client) = (fill(&cluster), cluster.client());
+    assert_eq!(old_client::read(&cluster, log, 1), Err(ErrorCode::TooLarge));
+    assert!(old_client::read(&cluster, log, 2).unwrap().ends_with(&record(2, 10)));
+    let limited = client
+        .create_log(&LogConfig { record_bytes_max: 2 << 20, ..LogConfig::named("limited") })
+        .unwrap();
+    for log in [LogId(0), limited] {
+        let refused = client.of_log(log).append(&[record(0, 3 << 20)]);
+        assert!(
+            matches!(refused, Err(AppendError::Rejected { code: ErrorCode::TooLarge, .. })),
+            "{refused:?}"
+        );
+    }
+
+    let mut small = Cluster::formatted_with(1, &["--segment-bytes", "4194304"]);
+    small.start_node(0);
+    small.command("log create huge --record-bytes-max 16MiB").unwrap();
+    let file = small.dir.path().join("record");
+    std::fs::write(&file, record(0, 3 << 20)).unwrap();
+    let line = format!("append --log huge --file {}", file.display());
+    assert!(small.command(&line).unwrap_err().contains("segments of at least 64 MiB"));
+    cluster.command(&line).unwrap();
+}
+
+#[test]
+fn more_clients_than_may_upload_at_once_all_get_through() {
+    let cluster = start();
+    std::thread::scope(|scope| {
+        for client in [(); 12].map(|()| cluster.client()) {
+            let client = client.of_log(client.create_log(&config()).unwrap());
+            scope.spawn(move || {
+                (0..2).for_each(|_| _ = client.append(&[record(0, 3 << 20)]).unwrap())
+            });
+        }
+    });
+    assert_eq!(cluster.client().find_log("huge", ReadLevel::ReadIndex).unwrap().unwrap().tail, 24);
+}
