@@ -116,6 +116,8 @@ class Benchmark:
                 return raw | {"passes": 1}
 
             if load.is_consumed and "memory" in self.args.reads:
+                # Loggos reads past the page cache, and keeps records once they are read a second time.
+                consume()
                 consume()
                 total = Counter(consume())
                 while total["seconds"] < self.args.read_seconds:
