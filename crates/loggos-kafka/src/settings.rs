@@ -98,10 +98,10 @@ impl Settings {
 
     /// The values among these settings of all brokers that topics inherit, under the topics' names.
     pub(crate) fn for_topics(&self) -> Settings {
-        let inherited = |(name, setting): &(&str, Setting)| {
-            Some((setting.name.to_owned(), self.0.get(*name)?.clone()))
+        let inherited = |setting: &Setting| {
+            Some((setting.name.to_owned(), self.0.get(default_of(setting)?)?.clone()))
         };
-        Settings(TOPIC_DEFAULTS.iter().filter_map(inherited).collect())
+        Settings(OF_TOPICS.iter().filter_map(inherited).collect())
     }
 
     /// Applies edits of the `known` settings. Applying them twice gives the same result.

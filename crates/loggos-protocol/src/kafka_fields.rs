@@ -102,25 +102,36 @@ impl Header {
     }
 }
 
-/// Most fields of a record have one or two bytes.
+/// Java's client cannot read a batch in which one of these has more than 32 bits.
 #[inline(always)]
 pub fn take_varint(rest: &mut &[u8]) -> Option<i64> {
+    take_zigzag(rest, u32::BITS)
+}
+
+#[inline(always)]
+pub fn take_varlong(rest: &mut &[u8]) -> Option<i64> {
+    take_zigzag(rest, u64::BITS)
+}
+
+/// Most fields of a record have one or two bytes.
+#[inline(always)]
+fn take_zigzag(rest: &mut &[u8], bits: u32) -> Option<i64> {
     let zigzag;
     (zigzag, *rest) = match **rest {
         [low @ ..0x80, ref rest @ ..] => (low.into(), rest),
         [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
-        _ => split_long_varint(rest)?,
+        _ => split_long_varint(rest, bits)?,
     };
     Some((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
 }
 
-fn split_long_varint(mut rest: &[u8]) -> Option<(u64, &[u8])> {
+fn split_long_varint(mut rest: &[u8], bits: u32) -> Option<(u64, &[u8])> {
     let (mut zigzag, mut shift) = (0, 0);
-    while shift < u64::BITS {
+    while shift < bits {
         let byte = *rest.split_off_first()?;
         zigzag |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return Some((zigzag, rest));
+            return (zigzag >> (bits - 1) <= 1).then_some((zigzag, rest));
         }
         shift += 7;
     }

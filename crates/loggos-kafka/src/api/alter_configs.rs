@@ -73,8 +73,12 @@ impl<const IS_INCREMENTAL: bool> Alter<IS_INCREMENTAL> {
     async fn alter_broker(&self, caller: &Caller, id: &str, edits: &[Edit]) -> Result<(), Failure> {
         require_admin(caller)?;
         let table = &caller.app.topics.broker_settings;
-        let is_default =
-            |edit: &&Edit| settings::TOPIC_DEFAULTS.iter().any(|(name, _)| *name == edit.name);
+        let is_default = |edit: &&Edit| {
+            settings::OF_TOPICS
+                .iter()
+                .filter_map(settings::default_of)
+                .any(|name| name == edit.name)
+        };
         if let Some(Edit { name, .. }) = edits.iter().find(is_default).filter(|_| !id.is_empty()) {
             let why = format!("{name} can only be set for all brokers: use --entity-default");
             return Err(Code::InvalidConfig.because(why));

@@ -102,6 +102,7 @@ impl Call for CreateTopics {
         let changes = Changes { caller, is_dry_run: self.is_dry_run };
         let results =
             change_each(&self.topics, |name, topic| topic.create(name, changes, &cluster)).await;
+        let has_tier = out.version >= 5 && caller.app.topics.has_tier().await == Ok(true);
         out.since(2, Writer::throttle_time);
         out.structs(results, |out, (name, result)| {
             out.string(name);
@@ -111,7 +112,7 @@ impl Call for CreateTopics {
                 let topic = result.as_ref().ok();
                 out.i32(topic.map_or(-1, |topic| topic.partitions));
                 out.i16(topic.map_or(-1, |_| cluster.replication_factor() as i16));
-                let entries = topic.map(topic_entries).unwrap_or_default();
+                let entries = topic.map(|topic| topic_entries(topic, has_tier)).unwrap_or_default();
                 out.structs(entries, |out, entry| entry.write_summary(out));
             });
         });

@@ -90,9 +90,20 @@ impl Entry {
     }
 }
 
-pub(super) fn topic_entries(topic: &Topic) -> Vec<Entry> {
+pub(super) fn topic_entries(topic: &Topic, has_tier: bool) -> Vec<Entry> {
     let layers = [(&topic.settings, Source::Topic), (&topic.inherited, Source::AllBrokers)];
-    settings::OF_TOPICS.iter().map(|setting| Entry::of(setting, &layers)).collect()
+    // Tools write back what they have read, which must not turn tiering off.
+    let default = |setting: &Setting| {
+        if has_tier && setting.name == settings::REMOTE_STORAGE.name {
+            "true"
+        } else {
+            setting.default
+        }
+    };
+    settings::OF_TOPICS
+        .iter()
+        .map(|setting| Entry::of(&Setting { default: default(setting), ..*setting }, &layers))
+        .collect()
 }
 
 fn broker_entries(caller: &Caller, cluster: &Cluster, id: &str) -> Vec<Entry> {
@@ -114,12 +125,20 @@ fn broker_entries(caller: &Caller, cluster: &Cluster, id: &str) -> Vec<Entry> {
     fixed.into_iter().chain(stored).collect()
 }
 
-fn describe(caller: &Caller, cluster: &Cluster, of: &Resource) -> Result<Vec<Entry>, Failure> {
+fn describe(
+    caller: &Caller,
+    cluster: &Cluster,
+    of: &Resource,
+    has_tier: bool,
+) -> Result<Vec<Entry>, Failure> {
     match of.target(cluster)? {
         Target::Broker(id) => Ok(broker_entries(caller, cluster, id)),
-        Target::Topic(name) if caller.sees_topic(name) => {
-            caller.app.topics.cached(name).as_deref().map(topic_entries).ok_or_else(unknown_topic)
-        }
+        Target::Topic(name) if caller.sees_topic(name) => caller
+            .app
+            .topics
+            .cached(name)
+            .map(|topic| topic_entries(&topic, has_tier))
+            .ok_or_else(unknown_topic),
         Target::Topic(_) => {
             Err(Code::TopicAuthorizationFailed.because("the token does not cover this topic"))
         }
@@ -141,12 +160,14 @@ impl Call for DescribeConfigs {
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         let cluster = caller.app.brokers.cluster().await;
+        let topics = &caller.app.topics;
         let read =
-            tokio::try_join!(caller.app.topics.refresh(), caller.app.topics.broker_settings.read());
-        let read = read.map(drop).map_err(admin_failure);
+            tokio::try_join!(topics.has_tier(), topics.refresh(), topics.broker_settings.read());
+        let read = read.map(|(has_tier, ..)| has_tier).map_err(admin_failure);
         out.throttle_time();
         out.structs(&self.resources, |out, (resource, names)| {
-            let result = read.clone().and_then(|()| describe(caller, &cluster, resource));
+            let result =
+                read.clone().and_then(|has_tier| describe(caller, &cluster, resource, has_tier));
             resource.write_result(out, &result);
             let mut entries = result.unwrap_or_default();
             entries.retain(|entry| names.is_empty() || names.iter().any(|name| name == entry.name));

@@ -7,7 +7,7 @@ use loggos_protocol::{
     RECORD_PREFIX_SIZE, push_record_parts,
 };
 
-use super::codecs::{Encoding, is_portable_lz4};
+use super::codecs::{Encoding, is_portable};
 use super::fields::{APPEND_TIME_FLAG, Codec, Header, MAGIC, TRANSACTION_FLAGS, at};
 use super::validation::{Intake, Rules, invalid};
 use super::writer::BatchWriter;
@@ -101,7 +101,7 @@ impl<'a> Batch<'a> {
         let is_kept = found.has_regular_offsets
             && found.conditions == AppendOptions::default()
             && encoding.codec == self.codec
-            && (self.codec != Codec::Lz4 || is_portable_lz4(self.records));
+            && is_portable(self.codec, self.records);
         let (mut header, rebuilt) =
             (self.header, (!is_kept).then(|| self.rebuild(intake)).transpose()?);
         let compressed;

@@ -53,9 +53,19 @@ impl Encoding {
     }
 }
 
-/// Whether `bytes` are exactly one LZ4 frame with independent blocks. Our decoder accepts other
-/// input too, but Java's does not.
-pub(super) fn is_portable_lz4(bytes: &[u8]) -> bool {
+/// Whether Java's client can read these compressed records, given that we can.
+pub(super) fn is_portable(codec: Codec, bytes: &[u8]) -> bool {
+    match codec {
+        Codec::Lz4 => is_portable_lz4(bytes),
+        Codec::Snappy => {
+            bytes.starts_with(XERIAL_HEADER) || !bytes.starts_with(&XERIAL_HEADER[..8])
+        }
+        _ => true,
+    }
+}
+
+/// Whether `bytes` are exactly one LZ4 frame with independent blocks.
+fn is_portable_lz4(bytes: &[u8]) -> bool {
     const INDEPENDENT: u8 = 0x20;
     const BLOCK_CHECKSUMS: u8 = 0x10;
     const CONTENT_SIZE: u8 = 0x08;

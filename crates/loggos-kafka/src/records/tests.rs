@@ -174,12 +174,12 @@ fn a_batch_is_stored_as_it_was_sent_unless_its_topic_has_a_codec() {
 }
 
 #[test]
-fn irregular_offsets_and_unfinished_frames_are_rebuilt() {
+fn irregular_offsets_and_frames_are_rebuilt() {
     let (one, two) = (encode(&[with_value(b"a")]), encode(&[with_value(b"a"), with_value(b"a")]));
     let block = store(&wrap(0, 2, &one[at::RECORDS..].repeat(2))).unwrap();
     assert_eq!(StoredBatch::parse(&block.bytes).unwrap().bytes(), two);
     let (codec, lz4) = &compress(&one[at::RECORDS..])[3];
-    let block = store(&wrap(*codec, 1, &lz4[..lz4.len() - 4])).unwrap();
+    let block = store(&wrap(*codec, 1, &[lz4, &b"rest"[..]].concat())).unwrap();
     assert!(block.bytes.ends_with(lz4));
 }
 
@@ -197,4 +197,14 @@ fn a_bomb_is_refused_and_harms_no_reader_if_it_is_stored_anyway() {
     let is_readable = Records::new(&plain)
         .map(|record| KafkaRecord::default().load(&record.unwrap().parts().unwrap(), 0));
     assert!(is_readable.eq((0..60_000).map(|index| index < 3)));
+}
+
+#[test]
+fn a_batch_is_accepted_if_java_can_read_it() {
+    let long_key_length = b"\x16\0\0\0\x81\x80\x80\x80\x80\0\x01\0";
+    assert_eq!(store(&wrap(0, 1, long_key_length)).err(), Some(Code::InvalidRecord));
+    let binary_header_name = b"\x12\0\0\0\x01\x01\x02\x02\xff\0";
+    let block = store(&wrap(0, 1, binary_header_name)).unwrap();
+    assert!(block.bytes.ends_with(binary_header_name));
+    assert_eq!(load(&expand(block))[0].headers, [("\u{fffd}", Some(&[][..]))]);
 }

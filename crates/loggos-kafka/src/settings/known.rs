@@ -18,11 +18,13 @@ pub(crate) const ZSTD_LEVEL: Setting = setting("compression.zstd.level", Int(-13
 pub(crate) const LOCAL_RETENTION_BYTES: Setting = setting("local.retention.bytes", Long(-2), "-2");
 pub(crate) const LOCAL_RETENTION_MS: Setting = setting("local.retention.ms", Long(-2), "-2");
 pub(crate) const MIN_INSYNC_REPLICAS: Setting = setting("min.insync.replicas", Int(1), "1");
+pub(crate) const REMOTE_COPY_DISABLE: Setting =
+    setting("remote.log.copy.disable", Boolean, "false");
 pub(crate) const REMOTE_STORAGE: Setting = setting("remote.storage.enable", Boolean, "false");
 pub(crate) const CLEANUP_POLICY: Setting =
     setting("cleanup.policy", Choices(&["compact", "delete"]), "delete");
 pub(crate) const MAX_MESSAGE_BYTES: Setting = setting("max.message.bytes", Int(0), "1048588");
-pub(crate) const RETENTION_BYTES: Setting = setting("retention.bytes", Long(-1), "-1");
+pub(crate) const RETENTION_BYTES: Setting = setting("retention.bytes", Long(i64::MIN), "-1");
 pub(crate) const RETENTION_MS: Setting = setting("retention.ms", Long(-1), "-1");
 pub(crate) const TIMESTAMP_AFTER_MAX_MS: Setting =
     setting("message.timestamp.after.max.ms", Long(0), NEVER);
@@ -44,6 +46,7 @@ pub(crate) const OF_TOPICS: &[Setting] = &[
     TIMESTAMP_DIFFERENCE_MAX_MS,
     TIMESTAMP_TYPE,
     REMOTE_STORAGE,
+    REMOTE_COPY_DISABLE,
     MIN_INSYNC_REPLICAS,
     LOCAL_RETENTION_MS,
     LOCAL_RETENTION_BYTES,
@@ -64,6 +67,7 @@ pub(crate) const OF_TOPICS: &[Setting] = &[
     setting("min.cleanable.dirty.ratio", Ratio, "0.5"),
     setting("min.compaction.lag.ms", Long(0), "0"),
     setting("preallocate", Boolean, "false"),
+    setting("remote.log.delete.on.disable", Choice(&["false"]), "false"),
     setting("segment.bytes", Int(14), "1073741824"),
     setting("segment.index.bytes", Int(4), "10485760"),
     setting("segment.jitter.ms", Long(0), "0"),
@@ -83,25 +87,42 @@ pub(crate) const OF_BROKERS: &[Setting] = &[
     setting("sasl.kerberos.min.time.before.relogin", Long(0), "60000"),
 ];
 
-/// The brokers' settings that are the defaults of topics, each with the topic's setting.
-pub(crate) const TOPIC_DEFAULTS: &[(&str, Setting)] = &[
-    ("compression.gzip.level", GZIP_LEVEL),
-    ("compression.type", COMPRESSION_TYPE),
-    ("compression.zstd.level", ZSTD_LEVEL),
-    ("log.cleanup.policy", CLEANUP_POLICY),
-    ("log.local.retention.bytes", LOCAL_RETENTION_BYTES),
-    ("log.local.retention.ms", LOCAL_RETENTION_MS),
-    ("log.message.timestamp.after.max.ms", TIMESTAMP_AFTER_MAX_MS),
-    ("log.message.timestamp.before.max.ms", TIMESTAMP_BEFORE_MAX_MS),
-    ("log.message.timestamp.type", TIMESTAMP_TYPE),
-    ("log.retention.bytes", RETENTION_BYTES),
-    ("log.retention.ms", RETENTION_MS),
-    ("message.max.bytes", MAX_MESSAGE_BYTES),
-    ("min.insync.replicas", MIN_INSYNC_REPLICAS),
-];
+/// The name of the brokers' setting that is the default of a topic's setting.
+pub(crate) fn default_of(setting: &Setting) -> Option<&'static str> {
+    Some(match setting.name {
+        "cleanup.policy" => "log.cleanup.policy",
+        "delete.retention.ms" => "log.cleaner.delete.retention.ms",
+        "file.delete.delay.ms" => "log.segment.delete.delay.ms",
+        "flush.messages" => "log.flush.interval.messages",
+        "flush.ms" => "log.flush.interval.ms",
+        "index.interval.bytes" => "log.index.interval.bytes",
+        "local.retention.bytes" => "log.local.retention.bytes",
+        "local.retention.ms" => "log.local.retention.ms",
+        "max.compaction.lag.ms" => "log.cleaner.max.compaction.lag.ms",
+        "max.message.bytes" => "message.max.bytes",
+        "message.timestamp.after.max.ms" => "log.message.timestamp.after.max.ms",
+        "message.timestamp.before.max.ms" => "log.message.timestamp.before.max.ms",
+        "message.timestamp.difference.max.ms" => "log.message.timestamp.difference.max.ms",
+        "message.timestamp.type" => "log.message.timestamp.type",
+        "min.cleanable.dirty.ratio" => "log.cleaner.min.cleanable.ratio",
+        "min.compaction.lag.ms" => "log.cleaner.min.compaction.lag.ms",
+        "preallocate" => "log.preallocate",
+        "retention.bytes" => "log.retention.bytes",
+        "retention.ms" => "log.retention.ms",
+        "segment.bytes" => "log.segment.bytes",
+        "segment.index.bytes" => "log.index.size.max.bytes",
+        "segment.jitter.ms" => "log.roll.jitter.ms",
+        "segment.ms" => "log.roll.ms",
+        name @ ("min.insync.replicas" | "unclean.leader.election.enable") => name,
+        name if name.starts_with("compression.") => name,
+        _ => return None,
+    })
+}
 
 /// What may be set for all brokers together. The defaults of topics cannot differ between them.
 pub(crate) fn of_all_brokers() -> Vec<Setting> {
-    let defaults = TOPIC_DEFAULTS.iter().map(|&(name, setting)| Setting { name, ..setting });
+    let defaults = OF_TOPICS
+        .iter()
+        .filter_map(|setting| Some(Setting { name: default_of(setting)?, ..*setting }));
     defaults.chain(OF_BROKERS.iter().copied()).collect()
 }

@@ -132,7 +132,8 @@ impl Topic {
 
     /// Which records stay on the nodes' disks. With `None`, the cluster's tier decides.
     pub(super) fn local_retention(&self) -> Option<LocalRetention> {
-        if self.settings.is_set(&settings::REMOTE_STORAGE) && !self.requires_tier() {
+        let is_off = self.settings.is_set(&settings::REMOTE_STORAGE) && !self.requires_tier();
+        if is_off || self.setting(&settings::REMOTE_COPY_DISABLE) == "true" {
             return Some(LocalRetention::default());
         }
         let both = [&settings::LOCAL_RETENTION_MS, &settings::LOCAL_RETENTION_BYTES];

@@ -1,12 +1,14 @@
 //! A Kafka record as a native one. Reserved headers express what the envelope cannot: nulls,
 //! negative timestamps, and headers whose own names are reserved. `docs/kafka.md` lists them.
 
-use super::fields::{take_bytes, take_varint};
+use super::fields::{take_bytes, take_varint, take_varlong};
 use crate::{
     HUGE_RECORD_BYTES_MAX, HeaderList, KEY_HEADER, LOST_HEADER, OVERSIZE_HEADER, RECORD_BYTES_MAX,
     RecordParts, push_header,
 };
 
+/// Stands for a header's name that is not UTF-8, wherever its batch is not read as it was sent.
+const INVALID_NAME: &str = "\u{fffd}";
 const RESERVED_PREFIX: &str = "loggos-";
 const NULL_VALUE_HEADER: &str = "loggos-null";
 const TIMESTAMP_HEADER: &str = "loggos-timestamp";
@@ -36,11 +38,11 @@ impl<'a> KafkaRecord<'a> {
         const HEADERS_MAX: i64 = HUGE_RECORD_BYTES_MAX as i64 / 8;
         let fields = &mut fields;
         let _attributes = fields.split_off_first()?;
-        let timestamp_ms = base_ms.wrapping_add(take_varint(fields)?);
+        let timestamp_ms = base_ms.wrapping_add(take_varlong(fields)?);
         let offset_delta = take_varint(fields)?;
         let (key, value, mut headers) = (take_bytes(fields)?, take_bytes(fields)?, Vec::new());
         for _ in 0..take_varint(fields).filter(|count| (0..=HEADERS_MAX).contains(count))? {
-            let name = str::from_utf8(take_bytes(fields)??).ok()?;
+            let name = str::from_utf8(take_bytes(fields)??).unwrap_or(INVALID_NAME);
             headers.push((name, take_bytes(fields)?));
         }
         fields

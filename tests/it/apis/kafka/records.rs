@@ -66,6 +66,11 @@ fn retries_and_waiting_fetches_survive_a_failover() {
         produce_at_leader(&brokers, &numbered(0, 6)),
         Err(Code::InvalidProducerEpoch.into())
     );
+    let reused = batch(
+        Some(ProducerBatch { producer: 9, epoch: 1, first_sequence: 3 }),
+        &[record(b"y"), record(b"z")],
+    );
+    assert_eq!(produce_at_leader(&brokers, &reused), Err(Code::OutOfOrderSequenceNumber.into()));
     let (end, records) = consumer.fetched().remove(0).unwrap();
     assert_eq!((end, &records[8..]), (6, &numbered(1, 5)[8..]));
 }

@@ -56,6 +56,7 @@ fn a_topic_decides_whether_it_is_tiered() {
     }
     cluster.set_quick_tier(cluster.dir.path().join("tier").display()).unwrap();
     cluster.wait_until_all_tiered("kafka/unset/0");
+    assert_eq!(kafka.setting("unset", "remote.storage.enable").unwrap(), "true");
     for (topic, name, value) in
         [("off", "remote.storage.enable", "true"), ("late", "local.retention.ms", "1")]
     {

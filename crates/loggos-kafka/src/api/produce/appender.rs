@@ -216,8 +216,9 @@ fn failure(error: ProduceError) -> Failure {
     let code = match error {
         ProduceError::GuardFailed | ProduceError::UnknownProducer => Code::NotLeaderOrFollower,
         ProduceError::StaleEpoch => Code::InvalidProducerEpoch,
-        ProduceError::SequenceGap => Code::OutOfOrderSequenceNumber,
-        ProduceError::AlreadyAppended => Code::DuplicateSequenceNumber,
+        // Clients take DUPLICATE_SEQUENCE_NUMBER for success, but these may be new records under an
+        // old sequence.
+        ProduceError::SequenceGap | ProduceError::AlreadyAppended => Code::OutOfOrderSequenceNumber,
         ProduceError::Append(AppendError::Invalid(_)) => Code::MessageTooLarge,
         ProduceError::Append(AppendError::TailMoved { .. } | AppendError::Fenced { .. }) => {
             Code::InvalidRecord
