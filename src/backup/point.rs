@@ -17,6 +17,7 @@ use bytes::Bytes;
 use loggos_base::Checksum;
 use loggos_client::LogStatus;
 use loggos_protocol::internal_logs::RESTORE_MARKER;
+use loggos_protocol::tier::LocalRetention;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -56,6 +57,9 @@ pub(crate) struct Point {
     /// versions did not write this.
     #[serde(default)]
     pub(super) last_records: BTreeMap<u32, (u64, u64)>,
+    /// By each log's number, the local retention that its Kafka topic asks for.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) local_retentions: BTreeMap<u32, LocalRetention>,
     pub(super) objects: Vec<Object>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) tiered: Vec<TieredObject>,

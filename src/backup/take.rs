@@ -51,6 +51,7 @@ pub(crate) fn take_point(
         ended_ms,
         logs: Vec::new(),
         last_records: last.as_ref().map(|last| last.last_records.clone()).unwrap_or_default(),
+        local_retentions: Default::default(),
         objects: Vec::new(),
         tiered: Vec::new(),
         key_spaces: Vec::new(),
@@ -87,6 +88,15 @@ pub(crate) fn take_point(
     let numbers = BTreeSet::from_iter(logs.iter().map(|log| log.log));
     point.last_records.retain(|log, _| numbers.contains(log));
     (point.logs, point.tiered) = (logs, tier_copy.objects);
+    if point.logs.iter().any(|log| log.name == KAFKA_TOPICS) {
+        // A catalog that cannot be read must not prevent the backup of the records.
+        match client.block_on(loggos_kafka::local_retentions) {
+            Ok(logs) => {
+                point.local_retentions.extend(logs.iter().map(|(log, local)| (log.0, *local)))
+            }
+            Err(error) => tracing::warn!(%error, "cannot read the local retention of topics"),
+        }
+    }
     // Keys come after logs: a lock's fencing token is a revision, so no fence that came from a lock
     // is above the saved revision of its key space.
     let (names, is_complete) = client.block_on(list_spaces)?;

@@ -11,7 +11,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use loggos_protocol::kafka::{READ_AS_STORED, StoredBatch};
+use loggos_protocol::kafka::{READ_FOR_COPY, StoredBatch};
 #[cfg(feature = "tokio")]
 use loggos_protocol::tier::TierRequest;
 use loggos_protocol::{
@@ -491,11 +491,11 @@ impl<T> ClientConnection<T> {
     pub fn read(&mut self, tag: T, wanted: &ReadRequest) -> Result<RequestId, (T, SubmitError)> {
         self.submit_read(
             tag,
-            &ReadRequest { records_max: wanted.records_max.min(READ_AS_STORED - 1), ..*wanted },
+            &ReadRequest { records_max: wanted.records_max.min(READ_FOR_COPY - 1), ..*wanted },
         )
     }
 
-    /// Like [`ClientConnection::read`], but also accepts [`READ_AS_STORED`].
+    /// Like [`ClientConnection::read`], but also accepts the limits that ask for whole batches.
     pub(crate) fn submit_read(
         &mut self,
         tag: T,
@@ -503,7 +503,7 @@ impl<T> ClientConnection<T> {
     ) -> Result<RequestId, (T, SubmitError)> {
         let ReadRequest { log, from, records_max, bytes_max, level, wait_ms } = *wanted;
         let expected =
-            if records_max == READ_AS_STORED { Expected::StoredRead } else { Expected::Read };
+            if records_max >= READ_FOR_COPY { Expected::StoredRead } else { Expected::Read };
         self.submit(tag, expected, |request| Request::Read {
             request,
             log,

@@ -27,12 +27,20 @@ pub(crate) struct Budgets {
     pub(crate) appends: Budget,
     /// Fetched records and other large responses that are not yet sent.
     pub(crate) fetches: Budget,
+    /// Responses with a batch above 1 MiB. They too wait apart from ordinary ones.
+    pub(crate) huge_fetches: Budget,
 }
 
 impl Default for Budgets {
     fn default() -> Budgets {
-        let [requests, appends, fetches] = [GATEWAY_BYTES; 3].map(Budget::new);
-        Budgets { huge_requests: Budget::new(2 * PRODUCE_BYTES_MAX), requests, appends, fetches }
+        let [requests, appends, fetches, huge_fetches] = [GATEWAY_BYTES; 4].map(Budget::new);
+        Budgets {
+            huge_requests: Budget::new(2 * PRODUCE_BYTES_MAX),
+            requests,
+            appends,
+            fetches,
+            huge_fetches,
+        }
     }
 }
 
@@ -44,6 +52,7 @@ impl Budgets {
             requests: self.requests.share(SHARE_BYTES),
             appends: self.appends.share(SHARE_BYTES),
             fetches: self.fetches.share(SHARE_BYTES),
+            huge_fetches: self.huge_fetches.share(SHARE_BYTES),
         }
     }
 }

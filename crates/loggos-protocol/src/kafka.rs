@@ -23,3 +23,7 @@ pub use mapping::{KafkaRecord, timestamp_of};
 
 /// As the record limit of a read, this asks for whole batches, whatever they expand to.
 pub const READ_AS_STORED: u32 = u32::MAX;
+
+/// Like [`READ_AS_STORED`], but a batch stays whole even if its first records were trimmed. A
+/// backup needs that, because the expanded records could exceed the retention after a restore.
+pub const READ_FOR_COPY: u32 = u32::MAX - 1;

@@ -8,6 +8,7 @@ use loggos_client::{LogConfig, LogStatus};
 use loggos_protocol::internal_logs::{
     KAFKA_BROKERS_PREFIX, RESTORE_MARKER, fence_max, is_internal,
 };
+use loggos_protocol::tier::LocalRetention;
 use serde::Serialize;
 
 use crate::backup::error::BackupError;
@@ -82,6 +83,8 @@ pub(crate) struct RestorePlan<'a> {
     /// When the plan was made. Records from the future are restored with this timestamp.
     pub(super) now_ms: u64,
     pub(super) until_ms: Option<u64>,
+    /// By the logs' numbers in the source.
+    pub(super) local_retentions: BTreeMap<u32, LocalRetention>,
 }
 
 impl<'a> RestorePlan<'a> {
@@ -97,6 +100,7 @@ impl<'a> RestorePlan<'a> {
             source,
             logs: logs.map(|log| (log.log, without_harmful_settings(log))).collect(),
             key_spaces: Vec::new(),
+            local_retentions: BTreeMap::new(),
             revision_min: now_ms() * 1000,
             access_tokens: &[],
             now_ms: now_ms(),

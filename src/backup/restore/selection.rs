@@ -102,6 +102,7 @@ impl<'a> Selection<'a> {
             key_spaces: self.key_spaces.values().map(|space| (space, self.store)).collect(),
             access_tokens: self.access_tokens,
             revision_min: if self.has_revision_bump { 0 } else { plan.revision_min },
+            local_retentions: self.last_point().local_retentions.clone(),
             until_ms: self.until_ms,
             ..plan
         }

@@ -119,6 +119,15 @@ impl RestoreTarget {
         for log in logs.iter().filter(|log| log.first > 0) {
             self.push_plain(CommandKind::StartAt, id_of(log.log), &log.first.to_le_bytes())?;
         }
+        if !plan.local_retentions.is_empty() && self.groups[0].tiered_bytes()?.is_some() {
+            for (log, local) in
+                plan.local_retentions.iter().filter(|(log, _)| made.contains_key(log))
+            {
+                self.client.block_on(async |to| {
+                    to.tier().set_local_retention(id_of(*log), Some(*local)).await
+                })?;
+            }
+        }
         let written = self.write_records(plan, contents, &made, on_read)?;
         self.groups.iter().try_for_each(GroupWriter::check_timestamps)?;
         for (space, store) in &plan.key_spaces {

@@ -136,7 +136,7 @@ impl GroupWriter {
     }
 
     /// `None` if the group has no tier.
-    fn tiered_bytes(&self) -> Result<Option<u64>, ClientError> {
+    pub(super) fn tiered_bytes(&self) -> Result<Option<u64>, ClientError> {
         if self.client.status()?.feature_level < tier::FEATURE_LEVEL {
             return Ok(None);
         }

@@ -62,7 +62,8 @@ async fn protect_kafka_topics(
 pub(crate) fn configure(args: &TierSettingsArgs, change: &ChangeArgs) -> Result<(), CliError> {
     let client = connect(&change.target)?;
     let current = current_settings(&client)?;
-    let is_first = current.is_none();
+    // An interrupted first attempt leaves a tier without limits.
+    let is_first = current.as_ref().is_none_or(|tier| tier.local == LocalRetention::default());
     let mut settings = match current {
         Some(current) => current,
         None => {

@@ -94,7 +94,7 @@ pub(crate) struct AppendArgs {
     /// token without appending
     #[arg(long, value_name = "TOKEN", value_parser = clap::value_parser!(u64).range(1..))]
     pub fence: Option<u64>,
-    /// Append the whole of FILE as one record (at most 1048576 bytes) [default: standard input, one
+    /// Append the whole of FILE as one record [default: standard input, one
     /// record per line]
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,

@@ -1,7 +1,9 @@
 //! Records of up to 16 MiB, wherever records are copied or recovered.
 
+use std::io::Write;
+
 use loggos_client::{AppendError, ClientOptions, ErrorCode, LogConfig, LogId, Position, ReadLevel};
-use loggos_protocol::HUGE_RECORD_BYTES_MAX;
+use loggos_protocol::{FrameEncoder, FrameKind, GroupId, HUGE_RECORD_BYTES_MAX, PayloadStamp};
 
 use crate::harness::disk::{Disk, Mains, available};
 use crate::harness::segments::{append, read_own};
@@ -157,7 +159,22 @@ fn they_need_a_log_segments_and_a_reader_that_take_them() {
 
 #[test]
 fn more_clients_than_may_upload_at_once_all_get_through() {
+    harness::secure::choose(None);
     let cluster = start();
+    let _stalled = [(); 10].map(|()| {
+        let (mut stream, mut encoder, mut head) =
+            (harness::handshake(&cluster.nodes[0].address, 0).0, FrameEncoder::new(), Vec::new());
+        encoder.encode(FrameKind::Hello, GroupId(0), &[], &[], &mut Vec::new());
+        encoder.encode_head(
+            FrameKind::Append,
+            GroupId(0),
+            &[],
+            PayloadStamp { size: 3 << 20, ..PayloadStamp::NONE },
+            &mut head,
+        );
+        stream.write_all(&head).unwrap();
+        stream
+    });
     std::thread::scope(|scope| {
         for client in [(); 12].map(|()| cluster.client()) {
             let client = client.of_log(client.create_log(&config()).unwrap());
@@ -167,4 +184,18 @@ fn more_clients_than_may_upload_at_once_all_get_through() {
         }
     });
     assert_eq!(cluster.client().find_log("huge", ReadLevel::ReadIndex).unwrap().unwrap().tail, 24);
+}
+
+#[test]
+fn their_segments_are_recycled() {
+    let cluster = start();
+    let (client, record) = (cluster.client(), record(0, 12 << 20));
+    let client = client.of_log(client.create_log(&config()).unwrap());
+    for position in 0..40 {
+        assert_eq!(client.append(&[&record]).unwrap().first, Position(position));
+        client.trim(Position(position), None).unwrap();
+    }
+    wait_for("segments are reclaimed", || {
+        (cluster.nodes[0].status()?.activity.reclaimed_segments > 0).then_some(())
+    });
 }

@@ -1,6 +1,6 @@
 //! The client's reads of records.
 
-use loggos_protocol::kafka::READ_AS_STORED;
+use loggos_protocol::kafka::{READ_AS_STORED, READ_FOR_COPY};
 use loggos_protocol::{ErrorCode, Position};
 use tokio::time::{Instant, sleep};
 
@@ -22,7 +22,7 @@ trait ReadResult: Sized {
 
 impl ReadResult for RecordBatch {
     fn records_max(wanted: u32) -> u32 {
-        wanted.min(READ_AS_STORED - 1)
+        wanted.min(READ_FOR_COPY - 1)
     }
 
     fn of(reply: Reply) -> Result<(Option<Position>, Self), Reply> {
@@ -32,8 +32,8 @@ impl ReadResult for RecordBatch {
 }
 
 impl ReadResult for StoredRead {
-    fn records_max(_: u32) -> u32 {
-        READ_AS_STORED
+    fn records_max(wanted: u32) -> u32 {
+        if wanted == READ_FOR_COPY { wanted } else { READ_AS_STORED }
     }
 
     fn of(reply: Reply) -> Result<(Option<Position>, Self), Reply> {

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use loggos_protocol::kafka::READ_FOR_COPY;
 use loggos_protocol::{APPEND_RECORDS_MAX, push_record_parts};
 
 use super::{CopyError, Run};
@@ -42,7 +43,11 @@ impl LogReader {
     /// Reads the next records, and returns how much memory they take. After a trim it goes on with
     /// the records that are left, since the next attempt needs those.
     pub(super) async fn read(&mut self, bytes_max: usize) -> Result<usize, CopyError> {
-        let options = ReadOptions { bytes_max: bytes_max as u32, ..ReadOptions::default() };
+        let options = ReadOptions {
+            records_max: READ_FOR_COPY,
+            bytes_max: bytes_max as u32,
+            ..ReadOptions::default()
+        };
         let mut bytes = 0;
         match self.client.read_stored(Position(self.next), options).await {
             Ok(read) if read.parts.is_empty() => {

@@ -85,7 +85,13 @@ impl Reconciler<'_> {
         self.broker_settings.read().await?;
         let inherited = self.defaults();
         if topic.inherited != inherited {
-            let changing = Topic { inherited, phase: Phase::Changing, ..topic.clone() };
+            let mut changing = Topic { inherited, ..topic.clone() };
+            // Any other default must leave a retention alone that was set on the logs directly.
+            if (changing.retention(), changing.local_retention())
+                != (wanted, topic.local_retention())
+            {
+                changing.phase = Phase::Changing;
+            }
             return self.catalog.swap(&topic.name, Some(row), Some(changing)).await.map(drop);
         } else if self.is_settled(topic) {
             return Ok(());

@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use loggos_base::Instant;
-use loggos_base::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, KIB, MIB};
+use loggos_base::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, KIB, MIB, block_align};
 use loggos_base::sectors::value_checksums;
 use loggos_io::{Disk, DiskEvent, FileId, Sync, WritePart};
 
@@ -196,7 +196,7 @@ impl Recycling {
         self.recorded
     }
 
-    /// Starts the next step, which reads about `chunk` bytes. The checksums of any value must fit.
+    /// Starts the next step, which reads about `chunk` bytes, or all checksums of a huge value.
     pub(crate) fn start<D: Disk>(
         &mut self,
         file: FileId,
@@ -227,7 +227,10 @@ impl Recycling {
             let value = if skips { values.pop_front() } else { None };
             let start = value.as_ref().map_or(self.recorded, |value| value.blocks().end);
             let end = values.front().map_or(segment_bytes, |value| value.blocks().start);
-            let size = chunk.min(end - start);
+            let needed = value.as_ref().map_or(0, |LargeValue { checksums, .. }| {
+                block_align(checksums.start % BLOCK_SIZE + checksums.len())
+            });
+            let size = chunk.max(needed as u64).min(end - start);
             self.in_flight.insert(start, (size as usize, Transfer::Read(value)));
             (self.recorded, bytes) = (start + size, bytes + size);
         }

@@ -51,8 +51,8 @@ use loggos_base::{Ballot, Batch, Epoch, Instant, NodeId, Slot};
 use loggos_io::{Clock, CloseReason, ConnId, DiskEvent, Io, LookupId, Net, SendPart, Storage};
 use loggos_log::{COMMAND_BYTES_MIN, Entry, Log, LogError, LogEvent, layout_bytes_max};
 use loggos_paxos::{
-    Core, Effect, Effects, Input, Message, Outgoing, PersistId, Role, SnapshotMessage, Write,
-    membership_of,
+    ConfigError, Core, Effect, Effects, Input, Message, Outgoing, PersistId, Role, SnapshotMessage,
+    Write, membership_of,
 };
 use loggos_state::{COMMAND_HEADER_SIZE, SlotStateHash, stated_counts};
 
@@ -77,6 +77,8 @@ pub struct Node {
     durable_epoch: Epoch,
     proposer: Proposer,
     room: QuorumRoom,
+    /// The group has sent an entry that this replica's segments cannot hold.
+    has_outgrown_segments: bool,
     read_index: ReadIndexQueue,
     log_reader: LogReader,
     snapshots: Snapshots,
@@ -142,6 +144,7 @@ impl Node {
             founding: ClusterFounding::new(options.fresh_cluster, founding),
             proposer: Proposer::new(&options, io.now(), io.time_of_day_ms(), newest_ms),
             room: QuorumRoom::default(),
+            has_outgrown_segments: false,
             read_index: ReadIndexQueue::default(),
             log_reader: LogReader::new(options.limits),
             snapshots: Snapshots::new(
@@ -286,6 +289,13 @@ impl Node {
             PeerEvent::Removed => return self.applier.halt_removed(),
             PeerEvent::Reported => return self.room.note_report(),
             PeerEvent::Lost(peer) => Input::PeerLost(peer),
+            PeerEvent::HugeMessage(from, origin, message) => {
+                self.has_outgrown_segments |= !self.log.takes_huge_entries();
+                if !self.has_outgrown_segments {
+                    self.on_peer_event(now, PeerEvent::Message(from, origin, message));
+                }
+                return;
+            }
             PeerEvent::Message(from, origin, message) => {
                 if !may_accept(&self.options.identity, from, &origin, &message) {
                     return;
@@ -415,6 +425,11 @@ impl Node {
     /// process must end without replying to anything more.
     #[inline]
     pub fn check(&self) -> Result<(), NodeFailure> {
+        if self.has_outgrown_segments {
+            let why = "the cluster has an append above 2 MB, which needs segments of at least \
+                       64 MiB; replace this node with one that is formatted with larger segments";
+            return Err(ConfigError::Range(why).into());
+        }
         if self.applier.is_halted() { self.applier.check() } else { Ok(()) }
     }
 

@@ -9,6 +9,8 @@
 //! Guarantee: unless a member fails or another program takes its space meanwhile, admitted appends
 //! fit an accept quorum without its reserves.
 
+use std::collections::BTreeSet;
+
 use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_base::{Batch, Instant, NodeId, Slot};
 use loggos_log::{GroupRoom, Log, RESERVED_ENTRY_BYTES, RoomLevel, entry_cost, layout_bytes_max};
@@ -33,6 +35,8 @@ pub(super) struct QuorumRoom {
     lacks_key_memory: bool,
     lacks_store: bool,
     has_no_clients: bool,
+    /// The members that have reported small segments, even if they are down now.
+    pub(super) with_small_segments: BTreeSet<NodeId>,
 }
 
 impl QuorumRoom {
@@ -95,6 +99,8 @@ impl QuorumRoom {
         };
         peers.set_own_resources(now, own);
         self.collect(now, own, core, peers);
+        let is_small = |id: &&NodeId| peers.resources(**id).is_some_and(|of| of.has_small_segments);
+        self.with_small_segments.extend(config.members.iter().filter(is_small));
 
         // Without a quorum of members that answer, the lack of room is not the problem.
         let quorum = self.of_quorum(core, |of| of.level).unwrap_or_default();

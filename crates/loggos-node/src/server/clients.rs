@@ -36,6 +36,8 @@ const BULK_TIME: Duration = Duration::from_millis(200);
 
 /// The most huge requests that are received at a time. The others wait in their sockets.
 const HUGE_UPLOADS_MAX: usize = 8;
+/// An upload that receives nothing for this long gives its place to a waiting one.
+const UPLOAD_STALL_MAX: Duration = Duration::from_millis(500);
 
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +112,8 @@ struct Client {
     is_paused: bool,
     /// It has begun a huge request, and is not among the first of [`Clients::huge_uploads`].
     awaits_upload: bool,
+    /// Its huge request has grown since the uploads were last checked.
+    has_uploaded: bool,
     /// When it last sent bulk data. At first this is when it connected, since nothing is known yet.
     bulk_at: Instant,
     /// The connection is listed in [`Clients::dirty`].
@@ -138,6 +142,7 @@ impl Client {
             backlog_decoded: 0,
             is_paused: false,
             awaits_upload: false,
+            has_uploaded: false,
             bulk_at: now,
             is_dirty: false,
         }
@@ -178,6 +183,7 @@ pub(super) struct Clients {
     buffers: ReplyBuffers,
     /// The connections that are inside a huge frame, in the order in which they began.
     huge_uploads: Vec<ConnId>,
+    uploads_checked_at: Instant,
     /// The most bytes that have waited for a client while its input was decoded.
     bytes_at_request_max: usize,
     /// Until then, some client counts as a sender of bulk data.
@@ -194,6 +200,7 @@ impl Clients {
             accounts: Accounts::default(),
             buffers: ReplyBuffers::default(),
             huge_uploads: Vec::new(),
+            uploads_checked_at: Instant::default(),
             delayed: VecDeque::new(),
             authentication_failures: 0,
             tls_failures: 0,
@@ -219,6 +226,9 @@ impl Clients {
 
     /// Returns the connections whose quota lets them go on.
     pub(super) fn begin_turn(&mut self, now: Instant) -> Vec<ConnId> {
+        if self.huge_uploads.len() > HUGE_UPLOADS_MAX {
+            self.pass_stalled_uploads(now);
+        }
         self.accounts.begin_turn(now)
     }
 
@@ -499,7 +509,22 @@ impl Clients {
         if let Some(client) = self.conns.get_mut(&conn) {
             let is_uploading = client.decoder.insert(decoder).is_inside_huge_frame();
             if is_uploading || !self.huge_uploads.is_empty() {
+                client.has_uploaded = true;
                 self.note_upload(conn, is_uploading);
+            }
+        }
+    }
+
+    #[cold]
+    fn pass_stalled_uploads(&mut self, now: Instant) {
+        if now < self.uploads_checked_at + UPLOAD_STALL_MAX {
+            return;
+        }
+        self.uploads_checked_at = now;
+        let receiving: [ConnId; HUGE_UPLOADS_MAX] = std::array::from_fn(|at| self.huge_uploads[at]);
+        for conn in receiving {
+            if !std::mem::take(&mut self.client_mut(conn).has_uploaded) {
+                self.note_upload(conn, false);
             }
         }
     }

@@ -7,7 +7,7 @@ use loggos_base::records::{Codecs, Records};
 use loggos_base::{Instant, LogId, Position, SlotLayout, Span};
 use loggos_io::ConnId;
 use loggos_io::tier::{Arrival, RecordBlock};
-use loggos_protocol::kafka::{READ_AS_STORED, StoredBatch};
+use loggos_protocol::kafka::{READ_FOR_COPY, StoredBatch};
 use loggos_protocol::{
     CompressedBlock, FrameEncoder, GroupId, RECORD_BYTES_MAX, RecordsHead, is_huge_record,
 };
@@ -61,7 +61,7 @@ pub(super) struct RecordRead {
     codecs: Codecs,
     /// The client wants Kafka batches whole, and does not expand them.
     wants_batches: bool,
-    /// The log's first position. No batch is sent that has records below it.
+    /// The log's first position. Only a backup gets a batch with records below it.
     kept_from: Position,
     /// The node's own limit on a reply. A batch that expands to more is an [`Obstacle`].
     reply_bytes_max: usize,
@@ -91,7 +91,7 @@ impl RecordRead {
             log,
             from,
             frame: Vec::new(),
-            wants_batches: records_max == READ_AS_STORED,
+            wants_batches: records_max >= READ_FOR_COPY,
             kept_from: from,
             reply_bytes_max: bytes_max,
             obstacle: None,
@@ -271,7 +271,8 @@ impl RecordRead {
         let Some(seen) = self.next().0.checked_sub(first.0) else { return true };
         let (seen, plain_bytes) = (seen as u32, batch.block.plain_bytes);
         let has_room = self.block().len() + block.len() <= self.reply_bytes_max;
-        let is_kept = first >= self.kept_from.plus(batch.skipped.into()) && batch.has_end();
+        let is_kept = self.records_max == READ_FOR_COPY
+            || (first >= self.kept_from.plus(batch.skipped.into()) && batch.has_end());
         let takes_batches = self.wants_batches
             && self.codecs.contains(batch.block.codec)
             && self.codecs.has_huge_records();

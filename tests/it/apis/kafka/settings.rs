@@ -5,7 +5,7 @@ use loggos_kafka::Code;
 use loggos_protocol::kafka::fields::{Codec, Header};
 
 use super::client::{Kafka, batch, produce_at_leader, record, start};
-use crate::harness::wait_for;
+use crate::harness::{Cluster, wait_for};
 
 #[test]
 fn topics_inherit_the_defaults_of_all_brokers() {
@@ -31,6 +31,9 @@ fn topics_inherit_the_defaults_of_all_brokers() {
     };
     assert_eq!(["old", "own", "new"].map(age_s), [Some(600), None, Some(600)]);
     assert_eq!(kafka.setting("old", "retention.ms").unwrap(), "600000");
+    cluster.command("log set kafka/new/0 --retention-age none").unwrap();
+    assert_eq!(kafka.configure_broker("", "message.max.bytes", "4000000"), 0);
+    assert_eq!(age_s("new"), None);
     assert_eq!(kafka.produce("old", 0, &batch(None, &[record(b"a")])), Ok(0));
     assert_eq!(
         Header::split(&kafka.fetch("old", 0).unwrap().1).unwrap().0.codec(),
@@ -57,15 +60,23 @@ fn a_topic_decides_whether_it_is_tiered() {
     cluster.set_quick_tier(cluster.dir.path().join("tier").display()).unwrap();
     cluster.wait_until_all_tiered("kafka/unset/0");
     assert_eq!(kafka.setting("unset", "remote.storage.enable").unwrap(), "true");
+    let (set, target) = (cluster.dir.path().join("set"), Cluster::start(1));
+    cluster.command(&format!("backup --to {}", set.display())).unwrap();
+    target.set_quick_tier(target.dir.path().join("tier").display()).unwrap();
+    target.command(&format!("restore --from {}", set.display())).unwrap();
+    target.wait_until_all_tiered("kafka/unset/0");
     for (topic, name, value) in
         [("off", "remote.storage.enable", "true"), ("late", "local.retention.ms", "1")]
     {
         let log = format!("kafka/{topic}/0");
-        let id = LogId(client.find_log(&log, ReadLevel::ReadIndex).unwrap().unwrap().log);
-        assert_eq!(
-            client.block_on(async |client| client.tier().logs(&[id]).await).unwrap()[0].first_local,
-            0
-        );
+        for client in [&client, &target.client()] {
+            let id = LogId(client.find_log(&log, ReadLevel::ReadIndex).unwrap().unwrap().log);
+            assert_eq!(
+                client.block_on(async |client| client.tier().logs(&[id]).await).unwrap()[0]
+                    .first_local,
+                0
+            );
+        }
         assert_eq!(kafka.configure(topic, name, value), 0);
         cluster.wait_until_all_tiered(&log);
     }

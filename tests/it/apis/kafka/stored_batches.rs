@@ -87,6 +87,9 @@ fn all_apis_agree_after_a_trim_an_upload_and_a_restore() {
     {
         let (target, brokers) = start(1, &[]);
         target.command(&format!("restore {source}")).unwrap();
+        let restored =
+            target.client().find_log("kafka/t/0", ReadLevel::ReadIndex).unwrap().unwrap();
+        assert!(restored.bytes < large.len() as u64 + 5000, "retention counts it compressed");
         check_all_apis(&target, &mut Kafka::connect(&brokers[0]), 30_000..50_050);
     }
 }

@@ -127,6 +127,10 @@ impl Partition {
         backlog.min(self.bytes_max).max(record_bytes)
     }
 
+    pub(super) fn batch_bytes_max(&self) -> usize {
+        self.source.as_ref().map_or(0, |(topic, _)| topic.batch_bytes_max())
+    }
+
     pub(super) fn has_records(&self) -> bool {
         self.source.is_ok() && !self.is_paused && self.records.next < self.bounds.tail
     }

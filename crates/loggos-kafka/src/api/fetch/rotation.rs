@@ -15,6 +15,8 @@ use crate::caller::Caller;
 
 /// The most concurrent reads or lookups of one fetch.
 pub(super) const CONCURRENCY: usize = 32;
+/// The most that concurrent reads return if each meets its topic's largest batch.
+const WAVE_BYTES_MAX: usize = 64 << 20;
 /// Each read gets at least this much room. A smaller backlog is not read ahead.
 const READ_BYTES_MIN: usize = 64 * 1024;
 
@@ -66,13 +68,15 @@ impl Rotation {
         if limit == 0 {
             return (0, Some(Reservation::default()));
         }
-        let budget = &caller.account.budgets.fetches;
+        let (budgets, is_huge) =
+            (&caller.account.budgets, self.oversize_bytes > OVERSIZE_RECORD_BYTES_MAX);
+        let budget = if is_huge { &budgets.huge_fetches } else { &budgets.fetches };
         let reserved = limit.max(OVERSIZE_RECORD_BYTES_MAX).max(self.oversize_bytes);
         let mut memory = budget.reserve(reserved).await;
         let (mut rest, mut bytes) = (&mut ready[..], 0);
         while !rest.is_empty() && bytes <= bytes_max / 2 && bytes < limit {
             let mut shares = divide(rest, limit - bytes);
-            if self.oversize_bytes > OVERSIZE_RECORD_BYTES_MAX {
+            if is_huge {
                 shares.truncate(1);
             }
             let wave = rest.split_off_mut(..shares.len()).expect("one share for each at most");
@@ -127,10 +131,11 @@ impl Rotation {
 
 /// Returns the limits for as many of the first partitions as fit into `room`, but at least one.
 fn divide(partitions: &[&mut Partition], mut room: usize) -> Vec<usize> {
-    let mut shares = Vec::new();
+    let (mut shares, mut worst_bytes) = (Vec::new(), 0);
     for partition in partitions.iter().take(CONCURRENCY) {
         let wanted = partition.expected_bytes().max(READ_BYTES_MIN.min(partition.bytes_max));
-        if wanted > room && !shares.is_empty() {
+        worst_bytes += partition.batch_bytes_max().min(SHARE_BYTES);
+        if (wanted > room || worst_bytes > WAVE_BYTES_MAX) && !shares.is_empty() {
             break;
         }
         shares.push(wanted.min(room));

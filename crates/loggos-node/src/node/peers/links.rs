@@ -26,8 +26,8 @@ use super::peer_events::{PeerEvent, PeerOrigin, PeerState};
 use crate::node::NodeOptions;
 use crate::node::membership::identity::NodeIdentity;
 use crate::wire::{
-    Alive, FrameDecoder, FrameKind, HelloRole, Resources, Standing, WireError, decode_alive,
-    decode_message,
+    Alive, FrameDecoder, FrameKind, HelloRole, PAYLOAD_SIZE_MAX, Resources, Standing, WireError,
+    decode_alive, decode_message,
 };
 
 /// More than the heartbeats between two keepalives take.
@@ -344,7 +344,7 @@ impl Peers {
         let resources = (feature_level_max >= Resources::FEATURE_LEVEL).then(Resources::default);
         let inbound = Inbound { node, standing, decoder, received, resources };
         self.inbound.insert(conn, inbound);
-        if self.own_resources.are_short() {
+        if self.own_resources.are_short() || self.own_resources.has_small_segments {
             self.peer_mut(node).report_now(now);
         }
         self.peer_mut(node).on_inbound(now);
@@ -511,10 +511,15 @@ impl Inbound {
                 *alive = Some(reported);
                 continue;
             }
+            let is_huge = frame.payload().len() > PAYLOAD_SIZE_MAX;
             let message = decode_message(frame, pool)?;
             let Standing { cluster, incarnation, .. } = self.standing;
             let origin = PeerOrigin { incarnation, is_founded: cluster.is_some() };
-            events.push(PeerEvent::Message(self.node, origin, message));
+            events.push(if is_huge {
+                PeerEvent::HugeMessage(self.node, origin, message)
+            } else {
+                PeerEvent::Message(self.node, origin, message)
+            });
         }
         if bytes.len() as u64 >= VALUE_PART_BYTES_MIN && self.decoder.is_inside_frame() {
             events.push(PeerEvent::Receiving(self.node));

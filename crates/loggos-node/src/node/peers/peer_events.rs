@@ -25,6 +25,8 @@ pub(crate) enum PeerEvent {
     Removed,
     /// A message has arrived.
     Message(NodeId, PeerOrigin, Message<Batch>),
+    /// A message with a value that small segments cannot hold.
+    HugeMessage(NodeId, PeerOrigin, Message<Batch>),
 }
 
 /// The data directory from which a member runs, as it said in the handshake.

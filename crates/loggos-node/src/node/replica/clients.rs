@@ -10,7 +10,7 @@ use loggos_io::Io;
 use loggos_log::{Log, LogError};
 use loggos_paxos::{Core, Input, Role};
 use loggos_protocol::kv;
-use loggos_state::{Command, CommandKind, StateMachine};
+use loggos_state::{BatchView, Command, CommandKind, StateMachine};
 
 use super::Node;
 use super::kept_slots::KeptSlots;
@@ -190,8 +190,7 @@ impl Node {
     /// A member that is known not to take huge entries.
     pub(crate) fn member_with_small_segments(&self) -> Option<NodeId> {
         let own = self.options.log.huge_value_bytes_max().is_none().then_some(self.core.id());
-        let is_small =
-            |id: &NodeId| self.peers.resources(*id).is_some_and(|of| of.has_small_segments);
+        let is_small = |id: &NodeId| self.room.with_small_segments.contains(id);
         own.or_else(|| self.core.config().members.iter().copied().find(is_small))
     }
 
@@ -254,15 +253,20 @@ impl Node {
         let pool = self.options.pool.clone();
         let is_proposed = self.proposer.appends.is_empty()
             && values.iter().all(|value| self.propose_value(now, Batch::copy_of(&pool, value)));
-        if !is_proposed || !self.may_propose() {
+        // A huge value fills the window. After backdated values, the reply can wait for any batch.
+        let is_backdated =
+            |value: &&[u8]| BatchView::parse(value).is_ok_and(|batch| batch.is_backdated());
+        if !is_proposed || !(self.may_propose() || values.last().is_some_and(is_backdated)) {
             return Err(Rejection::Overloaded);
         }
         // It changes nothing, and carries the reply. With the time of day in it, no later record
         // could keep an older timestamp.
         let last = Command { kind: CommandKind::StartAt, ..Command::append(LogId(0), 0, &[0; 8]) };
         self.proposer.appends.push(now, handle, &last);
-        let last = self.proposer.appends.seal(self.core.next_slot(), 0, 0);
-        self.step(now, Input::Propose(last));
+        if self.may_propose() {
+            let last = self.proposer.appends.seal(self.core.next_slot(), 0, 0);
+            self.step(now, Input::Propose(last));
+        }
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use crate::server::record_read::{LargeBatch, RecordRead};
 /// The most reads that wait, and the most bytes of their batches.
 const WAITING_MAX: usize = 1024;
 const WAITING_BYTES_MAX: usize = 64 << 20;
-const UNFINISHED_MAX: usize = 4;
+const UNFINISHED_MAX: usize = 16;
 
 /// A place in a batch.
 #[derive(Debug)]

@@ -198,11 +198,7 @@ impl Server {
                 }
                 Ok(Some(HandshakeOutcome::Peer(peer))) => {
                     self.clients.remove(conn);
-                    if self.node.log().takes_huge_entries() {
-                        decoder.accept_huge_payloads();
-                    } else {
-                        decoder.limit_payload(PAYLOAD_SIZE_MAX);
-                    }
+                    decoder.accept_huge_payloads();
                     self.node.adopt_peer(io, conn, peer, *decoder, rest);
                     return &[];
                 }
