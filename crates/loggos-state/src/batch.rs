@@ -628,18 +628,35 @@ impl<'a> BatchView<'a> {
 
     /// The commands, in order.
     pub fn commands(&self) -> impl Iterator<Item = Command<'a>> + use<'a> {
-        let mut rest = self.body;
-        std::iter::from_fn(
-            #[inline(always)]
-            move || {
-                if rest.is_empty() {
-                    return None;
-                }
-                let (command, tail) = split_command(rest).expect("checked by `parse`");
-                rest = tail;
+        Commands(self.body)
+    }
+}
+
+/// The rest of a batch that has been parsed.
+struct Commands<'a>(&'a [u8]);
+
+impl<'a> Commands<'a> {
+    /// Out of line, so that the path of the usual command is small enough to be inlined.
+    #[inline(never)]
+    fn next_unusual(&mut self) -> Command<'a> {
+        let command;
+        (command, self.0) = split_command(self.0).expect("checked by `parse`");
+        command
+    }
+}
+
+impl<'a> Iterator for Commands<'a> {
+    type Item = Command<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Command<'a>> {
+        match split_plain_append(self.0) {
+            Some((command, rest)) => {
+                self.0 = rest;
                 Some(command)
-            },
-        )
+            }
+            None => (!self.0.is_empty()).then(|| self.next_unusual()),
+        }
     }
 }
 

@@ -379,6 +379,21 @@ mod tests {
     }
 
     #[test]
+    fn all_checksums_of_a_huge_value_are_read_at_once() {
+        let options = &LogOptions::new(Incarnation(7), NodeId(1), GroupId(0), BlockPool::new(0));
+        let (mut recycling, checksums) =
+            (Recycling::new(1, false, options), value_checksums(16 * MIB).unwrap());
+        recycling.large_values =
+            Some([LargeValue { entry: BLOCK, checksums: checksums.clone() }].into());
+        recycling.plan_reads(16 * BLOCK, options.segment_bytes);
+        let (offset, (size, _)) = recycling.in_flight.pop_last().unwrap();
+        assert!(
+            offset as usize <= BLOCK_SIZE + checksums.start
+                && offset as usize + size >= BLOCK_SIZE + checksums.end
+        );
+    }
+
+    #[test]
     fn large_values_are_skipped_with_an_intact_footer_of_any_size() {
         let options = LogOptions::new(Incarnation(7), NodeId(1), GroupId(0), BlockPool::new(0));
         let options = &LogOptions { segment_bytes: 12 * MIB as u64, ..options };

@@ -16,7 +16,7 @@ use super::limits::ServerLimits;
 use crate::node::Node;
 
 /// Checks an append; its record block may have at most `bytes_max` bytes.
-#[inline]
+#[inline(always)]
 pub(super) fn check_append(append: &Command<'_>, bytes_max: usize) -> Result<(), RequestError> {
     // An append without records takes its place in its session, or sets a fence.
     let may_be_empty =
