@@ -161,6 +161,7 @@ fn they_need_a_log_segments_and_a_reader_that_take_them() {
 fn more_clients_than_may_upload_at_once_all_get_through() {
     harness::secure::choose(None);
     let cluster = start();
+    cluster.wait_for_leader();
     let _stalled = [(); 10].map(|()| {
         let (mut stream, mut encoder, mut head) =
             (harness::handshake(&cluster.nodes[0].address, 0).0, FrameEncoder::new(), Vec::new());
@@ -188,7 +189,9 @@ fn more_clients_than_may_upload_at_once_all_get_through() {
 
 #[test]
 fn their_segments_are_recycled() {
-    let cluster = start();
+    // With tokens, the audit log holds on to the first segment until its records are compacted.
+    let mut cluster = Cluster::formatted_with(1, &LARGE_SEGMENTS);
+    cluster.start_node_with(0, &["--compaction-slack-bytes", "0"]);
     let (client, record) = (cluster.client(), record(0, 12 << 20));
     let client = client.of_log(client.create_log(&config()).unwrap());
     for position in 0..40 {

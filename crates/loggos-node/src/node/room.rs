@@ -9,6 +9,7 @@
 //! Guarantee: unless a member fails or another program takes its space meanwhile, admitted appends
 //! fit an accept quorum without its reserves.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use loggos_base::memory::BUFFER_BYTES_MAX;
@@ -31,6 +32,8 @@ pub(super) struct QuorumRoom {
     /// The quorum has room until [`Log::appended_bytes`] reaches this. `None`: requests need not
     /// wait, because there is plenty of room, or none at all.
     append_limit: Option<u64>,
+    /// The size of the last huge append, for as long as it does not fit.
+    refused_bytes: Cell<Option<usize>>,
     lacks_own_key_memory: bool,
     lacks_key_memory: bool,
     lacks_store: bool,
@@ -106,7 +109,9 @@ impl QuorumRoom {
         let quorum = self.of_quorum(core, |of| of.level).unwrap_or_default();
         self.lacks_key_memory = self.of_quorum(core, |of| !of.lacks_key_memory) == Some(false);
         let has_full_member = self.members.iter().any(|(_, of)| of.level < RoomLevel::Appends);
-        log.set_group_room(GroupRoom { quorum, has_full_member });
+        // Space is reclaimed as urgently as on a full disk, or the refused append would never fit.
+        let is_refusing = self.refused_bytes.get().is_some();
+        log.set_group_room(GroupRoom { quorum, has_full_member: has_full_member || is_refusing });
 
         let bytes = self.of_quorum(core, |of| {
             (of.level == RoomLevel::Appends).then(|| of.append_bytes.unwrap_or(u64::MAX))
@@ -115,6 +120,8 @@ impl QuorumRoom {
         let bytes = bytes.into_iter().chain(left.map(|left| left.append_bytes)).min();
         self.append_limit =
             bytes.filter(|_| log.admits_appends()).map(|bytes| log.appended_bytes() + bytes);
+        self.refused_bytes
+            .set(self.refused_bytes.get().filter(|bytes| !self.fits_huge(log, *bytes)));
 
         let is_full = |id| peers.resources(id).is_some_and(|of| of.level < RoomLevel::Appends);
         let has_room = |id| self.find(id).is_some_and(|of| of.level == RoomLevel::Appends);
@@ -131,7 +138,8 @@ impl QuorumRoom {
             learn_bytes: left.learn_bytes,
         }));
         let is_short = |(_, of): &(NodeId, Resources)| of.are_short();
-        self.needs_update = left.is_some() || has_any_full || self.members.iter().any(is_short);
+        self.needs_update =
+            left.is_some() || is_refusing || has_any_full || self.members.iter().any(is_short);
     }
 
     /// Collects the reports, less the proposals that are still on their way to each member.
@@ -184,6 +192,10 @@ impl QuorumRoom {
     /// Whether a huge entry fits, together with the end of a segment that it may leave unused.
     pub(super) fn fits_huge(&self, log: &Log, bytes: usize) -> bool {
         self.append_limit.is_none_or(|limit| log.appended_bytes() + 2 * bytes as u64 <= limit)
+    }
+
+    pub(super) fn note_refused(&self, bytes: usize) {
+        self.refused_bytes.set(Some(bytes));
     }
 
     /// Whether an accept quorum without this member has room for appends.

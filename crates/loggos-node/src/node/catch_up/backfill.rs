@@ -195,6 +195,11 @@ impl Backfill {
             self.asked = None;
             return;
         }
+        if !log.has_room_for_copy(value.value_size()) {
+            // The source has the slot, so it is not unavailable. It is requested after the timeout.
+            self.attempts = 0;
+            return;
+        }
         let (commands, logs) = stated_counts(value.value());
         let layout_bytes_max = layout_bytes_max(commands, logs);
         let entry = Entry { slot, ballot, chosen: applied, batch: value, layout_bytes_max };

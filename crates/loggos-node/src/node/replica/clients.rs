@@ -201,6 +201,7 @@ impl Node {
         if self.room.fits_huge(&self.log, appends.open_bytes() + bytes) {
             Ok(())
         } else if appends.is_idle() {
+            self.room.note_refused(bytes);
             Err(Rejection::DiskFull)
         } else {
             Err(Rejection::Overloaded)

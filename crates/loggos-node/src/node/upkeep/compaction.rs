@@ -412,7 +412,10 @@ impl Compaction {
         self.counters.records += u64::from(self.builder.records());
         let value = self.builder.seal(machine.time_ms());
         let bytes = value.entry_size();
-        self.pass.as_mut().expect("a round belongs to a pass").written_bytes += bytes as u64;
+        // A huge entry may leave the end of a segment unused, which another pass would not regain.
+        let waste = if value.value_size() > self.value_bytes_max { bytes / 2 } else { 0 };
+        self.pass.as_mut().expect("a round belongs to a pass").written_bytes +=
+            (bytes + waste) as u64;
         self.counters.bytes += bytes as u64;
         self.proposed = slot;
         self.throttle(now, bytes);
