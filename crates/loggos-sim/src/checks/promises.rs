@@ -17,6 +17,7 @@ use loggos_io::ConnId;
 use loggos_node::node::RecoveredState;
 use loggos_node::wire::{FrameDecoder, FrameKind, decode_alive, decode_message};
 use loggos_paxos::Message;
+use loggos_protocol::decode_routed_hello;
 
 use super::elections::Elections;
 use super::epochs::Epochs;
@@ -57,6 +58,8 @@ struct Stream {
     node: NodeId,
     decoder: FrameDecoder,
     promised: Ballot,
+    /// The node copies a client's bytes, including those that were damaged on their way to it.
+    is_relayed: bool,
 }
 
 /// Reads everything that nodes send on the connections that they dialled.
@@ -209,7 +212,12 @@ impl Promises {
         coverage: &mut Coverage,
     ) -> Result<SentMessages, Violation> {
         let mut found = SentMessages::default();
-        let fresh = || Stream { node, decoder: FrameDecoder::new(), promised: Ballot::default() };
+        let fresh = || Stream {
+            node,
+            decoder: FrameDecoder::new(),
+            promised: Ballot::default(),
+            is_relayed: false,
+        };
         let stream = self.streams.entry(conn).or_insert_with(fresh);
         let mut rest = bytes;
         loop {
@@ -217,11 +225,16 @@ impl Promises {
             let frame = match stream.decoder.next(&mut rest, &self.pool) {
                 Ok(None) => return Ok(found),
                 Ok(Some(frame)) => frame,
+                Err(_) if stream.is_relayed => return Ok(found),
                 Err(error) => {
                     let text = format!("node {node} sends what is no frame: {error}");
                     return Err(Violation::new(NAME, text));
                 }
             };
+            if frame.kind == FrameKind::Hello {
+                stream.is_relayed =
+                    decode_routed_hello(&frame).is_ok_and(|(.., routing)| routing.origin.is_some());
+            }
             if self.epochs.all().len() > 1
                 && let Ok(alive) = decode_alive(&frame)
             {
