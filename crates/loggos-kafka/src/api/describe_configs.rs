@@ -77,7 +77,7 @@ impl Entry {
         });
         out.since(3, |out| {
             out.i8(match self.kind {
-                Kind::Boolean => 1,
+                Kind::Boolean | Kind::Choice(["false"]) => 1,
                 Kind::Text | Kind::Choice(_) => 2,
                 Kind::Int(_) => 3,
                 Kind::Long(_) => 5,
