@@ -1,11 +1,14 @@
 //! Records of up to 16 MiB, wherever records are copied or recovered.
 
 use std::io::Write;
+use std::time::Duration;
 
+use loggos_client::blocking::Client;
 use loggos_client::{AppendError, ClientOptions, ErrorCode, LogConfig, LogId, Position, ReadLevel};
 use loggos_protocol::{FrameEncoder, FrameKind, GroupId, HUGE_RECORD_BYTES_MAX, PayloadStamp};
 
 use crate::harness::disk::{Disk, Mains, available};
+use crate::harness::loop_disk::LoopDisk;
 use crate::harness::segments::{append, read_own};
 use crate::harness::{self, Cluster, LARGE_SEGMENTS, old_client, wait_for};
 
@@ -26,6 +29,14 @@ fn start() -> Cluster {
     let mut cluster = Cluster::formatted_with(1, &LARGE_SEGMENTS);
     cluster.start_node(0);
     cluster
+}
+
+fn impatient_client(cluster: &Cluster, log: LogId) -> Client {
+    let options =
+        ClientOptions { operation_timeout: Duration::from_secs(3), ..harness::secure::options() };
+    let client = Client::connect(cluster.addresses(), options).unwrap().of_log(log);
+    wait_for("the cluster takes huge records", || client.allow_huge_records().ok());
+    client
 }
 
 fn fill(cluster: &Cluster) -> LogId {
@@ -101,14 +112,7 @@ fn they_survive_power_cuts() {
     let log = cluster.client().create_log(&config()).unwrap();
     let mut tail = 0;
     for changes in [3, 20, 45, 90] {
-        let options = ClientOptions {
-            operation_timeout: std::time::Duration::from_secs(3),
-            ..harness::secure::options()
-        };
-        let client = loggos_client::blocking::Client::connect(cluster.addresses(), options)
-            .unwrap()
-            .of_log(log);
-        client.allow_huge_records().unwrap();
+        let client = impatient_client(&cluster, log);
         disk.cut_at_change(changes);
         while client.append(&[record(tail, size)]).is_ok() {
             tail += 1;
@@ -201,4 +205,24 @@ fn their_segments_are_recycled() {
     wait_for("segments are reclaimed", || {
         (cluster.nodes[0].status()?.activity.reclaimed_segments > 0).then_some(())
     });
+}
+
+#[test]
+fn a_trim_makes_room_for_one_that_was_refused() {
+    let disk = match LoopDisk::new(660 << 20) {
+        Ok(disk) => disk,
+        Err(why) => return harness::skip(&why),
+    };
+    let mut cluster = Cluster::formatted_on(vec![disk.mount().join("node")], &LARGE_SEGMENTS);
+    cluster.start_node(0);
+    let (client, record) = (cluster.client(), record(0, HUGE_RECORD_BYTES_MAX));
+    client.append(&["only a compaction frees the segments from here on"]).unwrap();
+    let client = client.of_log(client.create_log(&config()).unwrap());
+    // A client retries on a full disk until its timeout.
+    let hasty = impatient_client(&cluster, client.log());
+    wait_for("the disk is full", || {
+        hasty.append(&[&record]).err().filter(|error| error.to_string().contains("disk is full"))
+    });
+    client.trim(client.tail(ReadLevel::ReadIndex).unwrap(), None).unwrap();
+    client.append(&[&record]).unwrap();
 }
