@@ -56,9 +56,9 @@ pub struct Member {
 pub struct Reachability {
     /// Where the others reach this node, `host:port`.
     pub address: String,
-    /// Whether there are other members, which can repair damage.
+    /// Whether there are or were other members, which can repair damage or may have done so.
     pub has_peers: bool,
-    /// Whether those members are all learners.
+    /// Whether none of those members votes now.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_only_learners: bool,
 }

@@ -132,3 +132,31 @@ fn record_that_nobody_has_is_abandoned() {
     assert_eq!(is_reported(), None);
     assert!(abandon(&["--slots", slot]).status.success(), "repeating it is safe");
 }
+
+#[test]
+fn a_repaired_member_keeps_running_when_it_is_left_alone() {
+    let mut cluster = Cluster::formatted_with(2, &["--segment-bytes", &SEGMENT_BYTES.to_string()]);
+    (0..2).for_each(|index| cluster.start_node(index));
+    append(&cluster, 0..15);
+    cluster.wait_until_equal();
+    for round in 0..3 {
+        cluster.nodes[0].terminate();
+        assert!(cluster.nodes[0].wait().success());
+        if round == 0 {
+            // The second segment is sealed, and the fourth is still open.
+            [2, 4]
+                .into_iter()
+                .for_each(|segment| flip(&cluster.nodes[0].data, segment, ENTRY_BYTES / 2));
+        }
+        cluster.start_node(0);
+        wait_for("it has passed over both entries", || {
+            let damage = cluster.nodes[0].status()?.damage;
+            let is_repaired = round > 0 || damage.repaired_slots == 2;
+            (damage.found >= 2 && damage.unrepaired_slots == 0 && is_repaired).then_some(())
+        });
+        if round == 0 {
+            cluster.command("member remove 2").unwrap();
+        }
+        check_records(&cluster, 0, 0..15);
+    }
+}

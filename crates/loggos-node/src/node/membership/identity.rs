@@ -48,6 +48,13 @@ pub struct NodeIdentity {
 }
 
 impl NodeIdentity {
+    /// Whether the node has or had peers. A repair leaves the damaged entry in the log, so a node
+    /// must go on passing over damage once it is alone.
+    pub(crate) fn has_had_peers(&self) -> bool {
+        self.members.len() > 1
+            || self.configuration.as_ref().is_some_and(|known| !known.removed.is_empty())
+    }
+
     /// The identity with which a start begins.
     pub fn of_disk(disk: &Identity) -> NodeIdentity {
         NodeIdentity {

@@ -23,7 +23,7 @@ pub(crate) struct MemberFile {
 fn reachability(identity: &NodeIdentity) -> Reachability {
     let own = identity.members.iter().find(|(id, _)| *id == identity.node);
     let address = own.map(|(_, address)| address.clone()).unwrap_or_default();
-    let has_peers = identity.members.len() > 1;
+    let has_peers = identity.has_had_peers();
     let votes_alone = |known: &Configuration| known.voters().all(|of| of.node == identity.node);
     let has_only_learners = has_peers && identity.configuration.as_ref().is_some_and(votes_alone);
     Reachability { address, has_peers, has_only_learners }

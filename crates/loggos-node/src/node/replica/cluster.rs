@@ -341,7 +341,7 @@ impl Node {
         self.inputs.extend(disconnected.into_iter().map(Input::PeerDisconnected));
         self.applier.set_members(&members);
         self.checkpoints.set_members(identity.node, &members);
-        self.log.set_has_peers(members.len() > 1);
+        self.log.set_has_peers(identity.has_had_peers());
         self.member_file.on_members_changed(identity);
         self.update_priority();
     }
