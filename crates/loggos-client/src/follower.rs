@@ -52,6 +52,7 @@ pub struct Follower {
     stream: Option<Stream>,
     backoff: Backoff,
     skips_trimmed: bool,
+    window_bytes: u32,
     /// The current limit on `Stream::withheld`. It is reset when the subscriber has caught up.
     withheld_limit: u32,
 }
@@ -100,6 +101,7 @@ impl Follower {
             stream,
             backoff,
             skips_trimmed,
+            window_bytes: CREDIT_BYTES,
             withheld_limit,
         }
     }
@@ -109,6 +111,14 @@ impl Follower {
     #[must_use]
     pub fn skip_trimmed(mut self) -> Follower {
         self.skips_trimmed = true;
+        self
+    }
+
+    /// Lets the node send up to `bytes` ahead of the records that have been taken. The default and
+    /// minimum is 1 MiB. A few mebibytes speed up a subscriber that is far behind.
+    #[must_use]
+    pub fn with_window(mut self, bytes: u32) -> Follower {
+        self.window_bytes = bytes.max(CREDIT_BYTES);
         self
     }
 
@@ -147,8 +157,10 @@ impl Follower {
         Ok(records)
     }
 
-    /// The next push. State changes only once it has come.
-    async fn fetch(&mut self) -> Result<RecordBatch, ClientError> {
+    /// Returns the next push, and changes the state only once it has come. It bypasses the records
+    /// that [`Follower::next`] has buffered.
+    #[doc(hidden)]
+    pub async fn fetch(&mut self) -> Result<RecordBatch, ClientError> {
         // As long as some node is in touch with the cluster, silence is no failure.
         let mut deadline = self.deadline();
         let mut store_deadline = None;
@@ -249,7 +261,8 @@ impl Follower {
         let (to, pushes) = mpsc::unbounded_channel();
         let flow = Flow::default();
         let log = self.log;
-        let follow = Operation::Follow { log, from: self.fetch_from, credit_bytes: CREDIT_BYTES };
+        let follow =
+            Operation::Follow { log, from: self.fetch_from, credit_bytes: self.window_bytes };
         let reply = ReplyTo::Follow { flow: flow.clone(), to };
         // One that has just died is noticed where the first push is waited for.
         let submitted = timeout_at(deadline, session.submit(follow, reply)).await;

@@ -22,6 +22,10 @@ use crate::cli::output::Output;
 /// How long a node may hold an answer while nothing is appended.
 const FOLLOW_WAIT: Duration = Duration::from_secs(1);
 
+/// A backlog of at least this many batches is streamed, with this many bytes in flight.
+const STREAMED_BATCHES_MIN: u64 = 8;
+const STREAM_WINDOW_BYTES: u32 = 3 * MIB as u32;
+
 /// Runs `loggos read`. Following ends quietly soon after the reader of standard output has gone,
 /// also while nothing is appended.
 pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
@@ -83,6 +87,7 @@ impl Scan {
         client: &Client,
         batches: &SyncSender<RecordBatch>,
     ) -> Result<(), ClientError> {
+        let mut may_stream = true;
         while self.to.is_none_or(|to| self.next < to) {
             let wanted = self.to.map_or(u64::MAX, |to| to.0 - self.next.0);
             let options = ReadOptions {
@@ -102,11 +107,36 @@ impl Scan {
             self.begins_at_oldest = false;
             self.next = batch.next().max(self.next);
             let is_last = !self.follows && (batch.is_empty() || self.next >= batch.tail());
+            let end = self.to.map_or(batch.tail(), |to| to.min(batch.tail()));
+            let is_far = !batch.is_empty()
+                && self.next.plus(STREAMED_BATCHES_MIN * batch.count() as u64) < end;
             if batches.send(batch).is_err() || is_last {
                 break;
             }
+            if is_far && may_stream {
+                may_stream = client
+                    .block_on(async |client| self.stream(client, end, batches).await)
+                    .is_some();
+            }
         }
         Ok(())
+    }
+
+    /// Subscribes up to `end`, so that the node does not wait for a request before each batch.
+    /// Returns `None` after any failure. Ordinary reads then go on, or report the cause.
+    async fn stream(
+        &mut self,
+        client: &loggos_client::Client,
+        end: Position,
+        batches: &SyncSender<RecordBatch>,
+    ) -> Option<()> {
+        let mut subscriber = client.follow(self.next).with_window(STREAM_WINDOW_BYTES);
+        while self.next < end {
+            let batch = subscriber.fetch().await.ok()?;
+            self.next = batch.next();
+            batches.send(batch).ok()?;
+        }
+        Some(())
     }
 }
 
@@ -116,14 +146,16 @@ fn print(
     to: Option<Position>,
     as_json: bool,
 ) -> Result<(), CliError> {
-    let in_range = |record: &Record| to.is_none_or(|to| record.position < to);
-    for record in batch.iter().take_while(in_range) {
-        if as_json {
-            output.json(&PrintedRecord::new(&record))?;
-        } else {
-            output.write(&record.bytes)?;
-            output.write(b"\n")?;
-        }
+    let count = to.map_or(usize::MAX, |to| to.0.saturating_sub(batch.first().0) as usize);
+    if as_json {
+        return batch
+            .iter()
+            .take(count)
+            .try_for_each(|record| output.json(&PrintedRecord::new(&record)));
+    }
+    for (record, _) in batch.parts().take(count) {
+        output.write(record.body)?;
+        output.write(b"\n")?;
     }
     Ok(())
 }

@@ -310,3 +310,16 @@ fn idle_node_preallocates_in_each_group() {
     let report: Value = serde_json::from_str(&report).expect("one JSON object");
     assert_eq!(report["sound"], true, "{report}");
 }
+
+#[test]
+fn a_long_read_prints_exactly_its_range() {
+    let (cluster, line) = (Cluster::start(1), |number: usize| format!("{number:<50000}"));
+    let client = cluster.client();
+    for lines in Vec::from_iter((0..400).map(line)).chunks(16) {
+        client.append(lines).unwrap();
+    }
+    for (flags, range) in [("--from 0", 0..400), ("--from 3 --to 333", 3..333)] {
+        let printed = cluster.command(&format!("read {flags}")).unwrap();
+        assert!(printed.lines().map(|line| line.trim().parse::<usize>().unwrap()).eq(range));
+    }
+}

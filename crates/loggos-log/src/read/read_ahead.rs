@@ -74,6 +74,8 @@ struct Scan {
     /// Grows by what it is served. The scan with the lowest one comes next, so that a scan of
     /// large entries does not starve one of small entries.
     share_bytes: u64,
+    /// Where it began. It reads about as far ahead as it has come, so a short one wastes little.
+    start: u64,
     is_used: bool,
     /// A chunk could not be read.
     has_failed: bool,
@@ -222,6 +224,7 @@ impl ReadAhead {
         let (last, chunks, waiting) = (read.clone(), VecDeque::new(), VecDeque::new());
         self.scans.push(Scan {
             large: Vec::new(),
+            start: read.bytes.start,
             last,
             chunks,
             waiting,
@@ -246,7 +249,7 @@ impl ReadAhead {
         scan.chunks.retain(|chunk| from < chunk.bytes.end);
         let mut start = scan.chunks.back().map_or(from, |chunk| chunk.bytes.end);
         let near = scan.last.bytes.end + shared.options.reads.chunk_bytes as u64;
-        let until = if self.is_yielding { tail.min(near) } else { tail };
+        let until = tail.min(if self.is_yielding { near } else { near + (from - scan.start) });
         while scan.chunks.len() < CHUNKS_MAX && start < until && !scan.has_failed {
             let size = (scan.chunk_end(start, shared.options.reads.chunk_bytes).min(tail) - start)
                 as usize;

@@ -6,7 +6,7 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from measurements import appends, backlog, first_record, growth, replacement, scan
+from measurements import appends, backlog, cold, first_record, growth, replacement, scan
 from processes import PROGRAM, run, wait_for
 from tiered_cluster import CURL, RECORD_BYTES, TieredCluster, finished
 
@@ -147,7 +147,8 @@ def outage(args):
 
 
 def main():
-    cases = {case.__name__: case for case in (failures, kills, requests, outage, appends, backlog, scan, growth, replacement)}
+    cases = {case.__name__: case for case in (failures, kills, requests, outage, appends, backlog, scan, cold, growth,
+                                              replacement)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("case", choices=cases, help="; ".join(f"{name}: {of.__doc__}" for name, of in cases.items()))
     parser.add_argument("--seconds", type=int, help="the length of the load or the outage; each case has a default")

@@ -2,6 +2,8 @@
 
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from statistics import median
 
 from delay import delayed
@@ -86,6 +88,32 @@ def scan(args):
                 read=lambda: {"MB/s": 1000 * gigabytes / seconds_of(PROGRAM, "read", cluster.target)},
                 download=lambda: {"MB/s": 1000 * gigabytes / seconds_of(*CURL, *objects)})
         first_record(cluster, cluster.logs() * args.rounds)
+
+
+def cold(args):
+    """`loggos read` of a local log after a restart, against dd on its segments with O_DIRECT"""
+    def read(sink):
+        cluster.restart(1)
+        return {"MB/s": 1000 * gigabytes / seconds_of("bash", "-o", "pipefail", "-c", f'"$@" {sink}', "bash",
+                                                      PROGRAM, "read", cluster.target)}
+
+    def disk(readers):
+        files, size = [], 0
+        for segment in sorted(cluster.folder.glob("1/*/segment-*.log")):
+            if size + segment.stat().st_size <= 1e9 * gigabytes:
+                files.append(segment)
+                size += segment.stat().st_size
+        began = time.monotonic()
+        with ThreadPoolExecutor(readers) as pool:
+            list(pool.map(lambda file: seconds_of("dd", f"if={file}", "iflag=direct", "bs=1M", "status=none"), files))
+        return {"MB/s": size / 1e6 / (time.monotonic() - began)}
+
+    with TieredCluster(1) as cluster:
+        cluster.fill(gigabytes := args.gigabytes or 2, logs=1)
+        cluster.wait_for_idle_disks()
+        for sink, readers in [("| wc -c", 1), ("| wc -c", 4), (">/dev/null", 4)]:
+            print(f"{gigabytes} GB {sink}, against {readers} dd at a time")
+            compare(args.rounds, read=partial(read, sink), disk=partial(disk, readers))
 
 
 def replacement(args):

@@ -96,11 +96,11 @@ impl ReadCache {
         }
     }
 
-    /// Grows towards the size that would have saved this read.
+    /// Grows if a larger cache would have saved this read. It gains room for one more slot, because
+    /// evicting the oldest would make a repeated scan miss that one next.
     fn note_read(&mut self, slot: Slot, cost: usize) {
-        if let Some(before) = self.history.insert(slot, self.read_bytes) {
-            let needed = (self.read_bytes - before + cost).min(self.bytes_max);
-            self.limit = needed.clamp(self.limit, self.limit + 2 * cost);
+        if self.history.insert(slot, self.read_bytes).is_some() {
+            self.limit = (self.limit + 2 * cost).min(self.bytes_max);
         }
         self.history_order.push_back((slot, self.read_bytes));
         self.read_bytes += cost;
