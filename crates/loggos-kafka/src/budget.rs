@@ -92,7 +92,11 @@ impl Budget {
     pub(crate) fn reserve_spare(&self, bytes: usize) -> Option<Reservation> {
         let is_plenty =
             self.pools().all(|pool| pool.free.available_permits() >= bytes + pool.size / 2);
-        is_plenty.then(|| unconstrained(self.reserve(bytes)).now_or_never()).flatten()
+        is_plenty.then(|| self.try_reserve(bytes)).flatten()
+    }
+
+    pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+        unconstrained(self.reserve(bytes)).now_or_never()
     }
 
     /// How much of `bytes` a holder should take if it can do with less. Once half of the budget is

@@ -47,13 +47,13 @@ impl Caller {
         self.app.client.audit(&self.account.token.name, action, subject).await
     }
 
-    /// Finds a partition that the caller may see, and may perform `action` on.
-    pub(crate) async fn partition(
+    /// Fails unless the caller may see the partition, and may perform `action` on it.
+    pub(crate) fn authorize(
         &self,
         action: Option<Action>,
         topic: &str,
         index: i32,
-    ) -> Result<(Arc<Topic>, LogId), Failure> {
+    ) -> Result<(), Failure> {
         let token = &self.account.token;
         if !token.has(Action::Admin) {
             let log = log_name(topic, index);
@@ -63,6 +63,17 @@ impl Caller {
                 return Err(Code::TopicAuthorizationFailed.because(why));
             }
         }
+        Ok(())
+    }
+
+    /// Finds a partition that the caller may see, and may perform `action` on.
+    pub(crate) async fn partition(
+        &self,
+        action: Option<Action>,
+        topic: &str,
+        index: i32,
+    ) -> Result<(Arc<Topic>, LogId), Failure> {
+        self.authorize(action, topic, index)?;
         let found = self
             .app
             .topics

@@ -15,6 +15,8 @@ const VALUE_BYTES_MAX: usize = 1024;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
     Boolean,
+    /// A boolean for a feature that cannot be turned on.
+    False,
     Int(i32),
     Long(i64),
     Ratio,
@@ -38,6 +40,7 @@ impl Kind {
         match self {
             _ if text.len() > VALUE_BYTES_MAX => Err(format!("at most {VALUE_BYTES_MAX} bytes")),
             Kind::Boolean => Kind::Choice(&["true", "false"]).parse(&text.to_ascii_lowercase()),
+            Kind::False => Kind::Choice(&["false"]).parse(&text.to_ascii_lowercase()),
             Kind::Int(min) => integer(min.into(), i32::MAX.into()),
             Kind::Long(min) => integer(min, i64::MAX),
             Kind::Ratio if !text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)) => {
@@ -112,7 +115,10 @@ impl Settings {
                 return Err(Code::InvalidRequest.because(format!("{name} is given twice")));
             }
             let setting = known.iter().find(|setting| setting.name == name);
-            let setting = setting.ok_or_else(|| "is not a setting that can be changed".to_owned());
+            let setting = setting.ok_or_else(|| match name.rsplit_once('.') {
+                Some((stem, "hours" | "minutes")) => format!("cannot be changed: use {stem}.ms"),
+                _ => "is not a setting that can be changed".to_owned(),
+            });
             match setting.and_then(|setting| self.value_after(setting, edit)) {
                 Ok(Some(value)) => self.0.insert(name.clone(), value),
                 Ok(None) => self.0.remove(name),

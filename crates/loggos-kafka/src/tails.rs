@@ -3,7 +3,6 @@
 //! A log has at most one long poll at the nodes, however many fetches wait for it. A cached tail
 //! counts as current only while that poll is pending. Otherwise it is merely a lower bound.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use loggos_client::stored::StoredRead;
 use loggos_client::{
     Client, ClientError, ClientOptions, ErrorCode, LogId, Position, ReadLevel, ReadOptions,
 };
+use rustc_hash::FxHashMap;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
@@ -145,7 +145,7 @@ impl Tail {
 pub(crate) struct Tails {
     /// Has its own connection, because its requests stay pending for a long time.
     client: Client,
-    entries: Mutex<HashMap<LogId, watch::Sender<Entry>>>,
+    entries: Mutex<FxHashMap<LogId, watch::Sender<Entry>>>,
     polls: Arc<Semaphore>,
 }
 

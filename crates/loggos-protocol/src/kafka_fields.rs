@@ -141,9 +141,9 @@ fn split_long_varint(mut rest: &[u8], bits: u32) -> Option<(u64, &[u8])> {
 /// The outer `None` means malformed, and the inner one null.
 #[inline(always)]
 pub fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
-    match usize::try_from(take_varint(rest)?) {
-        Ok(size) => rest.split_off(..size).map(Some),
-        Err(_) => Some(None),
+    match take_varint(rest)? {
+        -1 => Some(None),
+        size => rest.split_off(..usize::try_from(size).ok()?).map(Some),
     }
 }
 

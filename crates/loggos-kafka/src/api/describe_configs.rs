@@ -33,34 +33,46 @@ enum Source {
 pub(super) struct Entry {
     name: &'static str,
     kind: Kind,
-    value: String,
-    source: Source,
+    /// The value that applies, followed by those that it overrides.
+    values: Vec<(String, Source)>,
+    /// The name that the brokers have for it.
+    inherited_name: &'static str,
 }
 
 impl Entry {
     /// Takes the value from the first of the `layers` that sets it.
     fn of(setting: &Setting, layers: &[(&Settings, Source)]) -> Entry {
-        let (value, source) = match layers.iter().find(|(layer, _)| layer.is_set(setting)) {
-            Some((layer, source)) => (layer.get(setting), *source),
-            None => (setting.default, Source::Default),
-        };
-        Entry { name: setting.name, kind: setting.kind, value: value.to_owned(), source }
+        let set = layers.iter().filter(|(layer, _)| layer.is_set(setting));
+        let mut values =
+            Vec::from_iter(set.map(|(layer, source)| (layer.get(setting).to_owned(), *source)));
+        values.push((setting.default.to_owned(), Source::Default));
+        let inherited_name = settings::default_of(setting).unwrap_or(setting.name);
+        Entry { name: setting.name, kind: setting.kind, values, inherited_name }
     }
 
     fn fixed(name: &'static str, kind: Kind, value: impl ToString) -> Entry {
-        Entry { name, kind, value: value.to_string(), source: Source::Static }
+        Entry {
+            name,
+            kind,
+            values: vec![(value.to_string(), Source::Static)],
+            inherited_name: name,
+        }
+    }
+
+    fn source(&self) -> Source {
+        self.values[0].1
     }
 
     /// Writes the fields that CreateTopics returns too.
     pub(super) fn write_summary(&self, out: &mut Writer) {
-        let (is_read_only, is_sensitive) = (self.source == Source::Static, false);
+        let (is_read_only, is_sensitive) = (self.source() == Source::Static, false);
         out.string(self.name);
-        out.string(&self.value);
+        out.string(&self.values[0].0);
         out.bool(is_read_only);
         if out.version == 0 {
-            out.bool(self.source == Source::Default);
+            out.bool(self.source() == Source::Default);
         } else {
-            out.i8(self.source as i8);
+            out.i8(self.source() as i8);
         }
         out.bool(is_sensitive);
     }
@@ -70,14 +82,15 @@ impl Entry {
         if out.version == 0 {
             return;
         }
-        out.structs(wants_synonyms.then_some(self), |out, synonym| {
-            out.string(synonym.name);
-            out.string(&synonym.value);
-            out.i8(synonym.source as i8);
+        let synonyms = if wants_synonyms { &self.values[..] } else { &[] };
+        out.structs(synonyms, |out, (value, source)| {
+            out.string(if *source == Source::Topic { self.name } else { self.inherited_name });
+            out.string(value);
+            out.i8(*source as i8);
         });
         out.since(3, |out| {
             out.i8(match self.kind {
-                Kind::Boolean | Kind::Choice(["false"]) => 1,
+                Kind::Boolean | Kind::False => 1,
                 Kind::Text | Kind::Choice(_) => 2,
                 Kind::Int(_) => 3,
                 Kind::Long(_) => 5,
@@ -113,7 +126,7 @@ fn broker_entries(caller: &Caller, cluster: &Cluster, id: &str) -> Vec<Entry> {
     let layers = Vec::from_iter(layers.filter_map(|(key, of)| Some((&*rows.get(key)?.value, of))));
     let stored = settings::of_all_brokers().into_iter().map(|setting| Entry::of(&setting, &layers));
     if id.is_empty() {
-        return stored.filter(|entry| entry.source != Source::Default).collect();
+        return stored.filter(|entry| entry.source() != Source::Default).collect();
     }
     let fixed = [
         Entry::fixed("auto.create.topics.enable", Kind::Boolean, options.creates_topics),

@@ -19,7 +19,6 @@ use crate::error::Code;
 use crate::metrics::METRICS;
 use crate::wire::{Decoded, Reader, Writer};
 use partition::Partition;
-use rotation::CONCURRENCY;
 pub(crate) use rotation::Rotation;
 
 /// The most bytes of records in a response. A single batch is sent whatever the limits are.
@@ -27,6 +26,8 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The limit falls to this while other responses wait for their clients. A socket takes this much
 /// even if its client is not reading.
 const RESPONSE_BYTES_MIN: usize = 16 << 10;
+/// The most concurrent lookups of one fetch. They share their rounds with the quorum.
+const LOOKUPS_MAX: usize = 256;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// A fetch that has records, but fewer than its minimum, reads them again after this pause,
 /// which doubles each time.
@@ -82,9 +83,14 @@ impl Fetch {
         let deadline = now + self.wait;
         let mut partitions = self.partitions.iter_mut();
         for (key, count) in &self.topics {
+            let mut previous = None;
             for partition in partitions.by_ref().take(*count) {
-                partition.resolve(caller, key).await;
+                if previous.and_then(|previous| partition.resolve_like(caller, previous)).is_none()
+                {
+                    partition.resolve(caller, key).await;
+                }
                 partition.apply_pause(&rotation.pauses, now);
+                previous = Some(&*partition);
             }
         }
         // An empty response keeps a throttled consumer from timing out.
@@ -135,7 +141,7 @@ impl Fetch {
             if partition.use_cached_bounds() {
                 continue;
             }
-            if lookups.len() == CONCURRENCY {
+            if lookups.len() == LOOKUPS_MAX {
                 is_available &= lookups.next().await == Some(true);
             }
             // Otherwise each further lookup would wait for its own timeout.

@@ -101,6 +101,7 @@ impl<'a> Batch<'a> {
         let is_kept = found.has_regular_offsets
             && found.conditions == AppendOptions::default()
             && encoding.codec == self.codec
+            && found.is_single_stream
             && is_portable(self.codec, self.records);
         let (mut header, rebuilt) =
             (self.header, (!is_kept).then(|| self.rebuild(intake)).transpose()?);

@@ -8,6 +8,9 @@ use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 use super::fields::Codec;
 
 const SNAPPY_BLOCK_BYTES: usize = 32 << 10;
+/// At a higher level, a large batch could take longer than its producer waits.
+const LARGE_ZSTD_LEVEL_MAX: i32 = 9;
+const LARGE_BYTES: usize = 2 << 20;
 
 /// A codec with its level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +26,10 @@ impl Encoding {
         match self.codec {
             Codec::None => Ok(records.to_vec()),
             Codec::Gzip => {
-                let level = self.level.and_then(|level| u32::try_from(level.min(9)).ok());
+                let level = self
+                    .level
+                    .and_then(|level| u32::try_from(level).ok())
+                    .map(|level| level.clamp(1, 9));
                 let mut encoder = flate2::write::GzEncoder::new(
                     Vec::new(),
                     level.map(flate2::Compression::new).unwrap_or_default(),
@@ -48,7 +54,11 @@ impl Encoding {
                 encoder.write_all(records)?;
                 Ok(encoder.finish()?)
             }
-            Codec::Zstd => zstd::bulk::compress(records, self.level.unwrap_or(0)),
+            Codec::Zstd => {
+                let level_max =
+                    if records.len() > LARGE_BYTES { LARGE_ZSTD_LEVEL_MAX } else { i32::MAX };
+                zstd::bulk::compress(records, self.level.unwrap_or(0).min(level_max))
+            }
         }
     }
 }

@@ -208,3 +208,24 @@ fn a_batch_is_accepted_if_java_can_read_it() {
     assert!(block.bytes.ends_with(binary_header_name));
     assert_eq!(load(&expand(block))[0].headers, [("\u{fffd}", Some(&[][..]))]);
 }
+
+#[test]
+fn a_batch_that_some_consumers_would_misread_is_rebuilt_or_refused() {
+    let two = encode(&[with_value(b"a"), with_value(b"b")]);
+    let plain = &two[at::RECORDS..];
+    let compress = |codec, bytes| Encoding { codec, level: None }.compress(bytes).unwrap();
+    let halves = |codec| {
+        Vec::from_iter(plain.chunks(plain.len() / 2).flat_map(|half| compress(codec, half)))
+    };
+    let mut lz4 = compress(Codec::Lz4, plain);
+    let (end_mark, empty_block_and_junk) = (lz4.len() - 4, b"\x01\0\0\0\0\x03\0\0\0\xff\xff\xff");
+    lz4.splice(end_mark..end_mark, *empty_block_and_junk);
+    for (codec, sent) in
+        [(Codec::Gzip, halves(Codec::Gzip)), (Codec::Zstd, halves(Codec::Zstd)), (Codec::Lz4, lz4)]
+    {
+        let block = store(&wrap(codec as u16, 2, &sent)).unwrap();
+        assert!(block.bytes.ends_with(&compress(codec, plain)), "{codec:?}");
+    }
+    let key_length_minus_two = b"\x0c\0\0\0\x03\x01\0";
+    assert_eq!(store(&wrap(0, 1, key_length_minus_two)).err(), Some(Code::InvalidRecord));
+}

@@ -62,6 +62,7 @@ pub(super) struct Findings {
     pub highest_ms: i64,
     /// The offset deltas count up from 0.
     pub has_regular_offsets: bool,
+    pub is_single_stream: bool,
     pub inflated_bytes: usize,
 }
 
@@ -142,6 +143,7 @@ impl Intake {
             conditions,
             highest_ms,
             has_regular_offsets,
+            is_single_stream: stream.is_single_stream(),
             inflated_bytes: stream.inflated_bytes(),
         })
     }

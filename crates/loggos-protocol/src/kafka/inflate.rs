@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::io::{self, Cursor, Read};
 
+use flate2::bufread::GzDecoder;
+
 use super::fields::{Codec, take_varint};
 
 /// Java's client frames Snappy with a magic number of eight bytes, followed by two versions.
@@ -35,7 +37,8 @@ pub struct RecordStream<'a> {
     buffer: Cow<'a, [u8]>,
     taken: usize,
     /// `None` once the buffer has everything that is left.
-    decoder: Option<Box<dyn Read + 'a>>,
+    decoder: Option<Box<dyn Decoder + 'a>>,
+    is_single_stream: bool,
     inflated_bytes: usize,
     bytes_max: usize,
 }
@@ -51,22 +54,37 @@ impl<'a> RecordStream<'a> {
         bytes_max: usize,
     ) -> Result<Self, InflateError> {
         let (input, mut buffer) = (Cursor::new(records), Cow::default());
-        let decoder: Option<Box<dyn Read>> = match codec {
+        let decoder: Option<Box<dyn Decoder>> = match codec {
             Codec::None => {
                 buffer = input.into_inner();
                 None
             }
-            Codec::Gzip => Some(Box::new(flate2::bufread::MultiGzDecoder::new(input))),
+            Codec::Gzip => {
+                Some(Box::new(GzipDecoder { member: GzDecoder::new(input), is_first: true }))
+            }
             Codec::Snappy => Some(Box::new(SnappyDecoder::new(input.into_inner(), bytes_max))),
             Codec::Lz4 => Some(Box::new(lz4_flex::frame::FrameDecoder::new(input))),
             Codec::Zstd => Some(Box::new(zstd::Decoder::with_buffer(input)?)),
         };
-        Ok(RecordStream { buffer, taken: 0, decoder, inflated_bytes: 0, bytes_max })
+        Ok(RecordStream {
+            buffer,
+            taken: 0,
+            decoder,
+            is_single_stream: true,
+            inflated_bytes: 0,
+            bytes_max,
+        })
     }
 
     /// How much has been decompressed so far.
     pub fn inflated_bytes(&self) -> usize {
         self.inflated_bytes
+    }
+
+    /// At the end of the batch: whether one compressed stream took up all of its bytes. Clients
+    /// disagree about anything that follows the first stream, and some silently skip it.
+    pub fn is_single_stream(&self) -> bool {
+        self.is_single_stream
     }
 
     /// Returns the fields of the next record, or `None` at the end of the batch.
@@ -111,9 +129,66 @@ impl<'a> RecordStream<'a> {
         let read = decoder.take(step as u64).read_to_end(buffer);
         self.inflated_bytes += buffer.len() - before;
         if read? < step {
+            self.is_single_stream = decoder.was_single_stream();
             self.decoder = None;
         }
         if self.inflated_bytes > self.bytes_max { Err(InflateError::TooLarge) } else { Ok(()) }
+    }
+}
+
+type Input<'a> = Cursor<Cow<'a, [u8]>>;
+
+fn is_consumed(input: &Input<'_>) -> bool {
+    input.position() == input.get_ref().len() as u64
+}
+
+trait Decoder: Read {
+    /// See [`RecordStream::is_single_stream`].
+    fn was_single_stream(&self) -> bool;
+}
+
+impl Decoder for lz4_flex::frame::FrameDecoder<Input<'_>> {
+    fn was_single_stream(&self) -> bool {
+        is_consumed(self.get_ref())
+    }
+}
+
+impl Decoder for zstd::Decoder<'_, Input<'_>> {
+    fn was_single_stream(&self) -> bool {
+        let bytes = self.get_ref().get_ref();
+        zstd::zstd_safe::find_frame_compressed_size(bytes) == Ok(bytes.len())
+    }
+}
+
+impl Decoder for GzipDecoder<'_> {
+    fn was_single_stream(&self) -> bool {
+        self.is_first
+    }
+}
+
+impl Decoder for SnappyDecoder<'_> {
+    fn was_single_stream(&self) -> bool {
+        true
+    }
+}
+
+/// Reads consecutive gzip members.
+struct GzipDecoder<'a> {
+    member: GzDecoder<Input<'a>>,
+    is_first: bool,
+}
+
+impl Read for GzipDecoder<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let size = self.member.read(out)?;
+            if size > 0 || out.is_empty() || is_consumed(self.member.get_ref()) {
+                return Ok(size);
+            }
+            let rest = std::mem::take(self.member.get_mut());
+            self.member.reset(rest);
+            self.is_first = false;
+        }
     }
 }
 

@@ -91,7 +91,10 @@ def create_topic(call, topic):
         resource = {"resourceType": 2, "resourceName": topic, "configurationKeys": ["retention.ms"],
                     "configs": [{"name": "retention.ms", "value": value}]}
         call(api, resources=[resource])
-        assert find(call("DescribeConfigs", resources=[resource], includeSynonyms=True), "value")[0] == value
+        described = call("DescribeConfigs", resources=[resource], includeSynonyms=True)
+        assert find(described, "value")[0] == value
+        for synonyms in find(described, "synonyms"):
+            assert [synonym["name"] for synonym in synonyms] == ["retention.ms", "log.retention.ms"]
         for failing in (api, "DescribeConfigs"):
             call(failing, Error.UNKNOWN_TOPIC_OR_PART, resources=[resource | {"resourceName": "missing"}])
 

@@ -73,6 +73,15 @@ impl Partition {
         };
     }
 
+    /// Takes the topic from another of its partitions, which saves a search of the catalog. Returns
+    /// `None` if [`Partition::resolve`] is needed.
+    pub(super) fn resolve_like(&mut self, caller: &Caller, sibling: &Partition) -> Option<()> {
+        let (topic, _) = sibling.source.as_ref().ok()?;
+        caller.authorize(Some(Action::Read), &topic.name, self.index).ok()?;
+        self.source = Ok((topic.clone(), caller.app.tails.of(topic.log(self.index)?)));
+        Some(())
+    }
+
     pub(super) fn log(&self) -> Option<LogId> {
         self.source.as_ref().ok().map(|(_, tail)| tail.log)
     }

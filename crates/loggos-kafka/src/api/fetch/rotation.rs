@@ -13,8 +13,8 @@ use super::read_ahead::ReadAhead;
 use crate::budget::{Reservation, SHARE_BYTES};
 use crate::caller::Caller;
 
-/// The most concurrent reads or lookups of one fetch.
-pub(super) const CONCURRENCY: usize = 32;
+/// The most concurrent reads of one fetch.
+const CONCURRENCY: usize = 32;
 /// The most that concurrent reads return if each meets its topic's largest batch.
 const WAVE_BYTES_MAX: usize = 64 << 20;
 /// Each read gets at least this much room. A smaller backlog is not read ahead.
@@ -55,7 +55,7 @@ impl Rotation {
         }
     }
 
-    /// Returns no memory if a huge batch needs more than was reserved. The next call reserves that.
+    /// Returns no memory if a huge batch needs more than is free. The next call waits for that.
     async fn try_read(
         &mut self,
         caller: &Caller,
@@ -97,10 +97,16 @@ impl Rotation {
                 bytes += partition.size();
             }
         }
-        self.oversize_bytes =
-            if bytes > limit { bytes.next_power_of_two().min(SHARE_BYTES) } else { 0 };
+        // A read that has failed says nothing about the size of the next batch.
+        if bytes > 0 {
+            self.oversize_bytes =
+                if bytes > limit { bytes.next_power_of_two().min(SHARE_BYTES) } else { 0 };
+        }
         if bytes.min(SHARE_BYTES) > reserved {
-            return (0, None);
+            let Some(larger) = budgets.huge_fetches.try_reserve(bytes.min(SHARE_BYTES)) else {
+                return (0, None);
+            };
+            memory = larger;
         }
         let mut skipped = ready.iter().skip(1).filter(|partition| partition.size() == 0);
         self.start = skipped.find_map(|partition| partition.log());

@@ -8,6 +8,7 @@ use loggos_client::{Action, AppendError, ClientError, GroupId, ProduceError};
 use loggos_protocol::kafka::StoredBatch;
 use loggos_protocol::kafka::fields::Codec;
 use loggos_protocol::{LARGE_APPEND_BYTES_MAX, LogId};
+use tokio::task::{block_in_place, yield_now};
 use tokio::time::{Instant, timeout_at};
 
 use super::throttle::Throttle;
@@ -27,6 +28,8 @@ use crate::topics::Topic;
 const TAKE_OVER_TIME_MAX: Duration = Duration::from_secs(5);
 /// At least what a node counts against a quota for an append, besides its records.
 const APPEND_OVERHEAD_BYTES: usize = 128;
+/// While more than this is compressed, another thread serves the other connections.
+const INLINE_COMPRESSION_BYTES_MAX: usize = 16 << 10;
 
 /// Checks and queues the batches of one request.
 pub(super) struct Appender<'a> {
@@ -169,7 +172,17 @@ impl Appender<'_> {
             .appends
             .reserve(expected_bytes.clamp(LARGE_APPEND_BYTES_MAX, SHARE_BYTES))
             .await;
-        let (block, append_time_ms) = self.encode(&topic, log, &batch)?;
+        let is_compressed = batch.codec() != Codec::None;
+        let is_slow = size > LARGE_APPEND_BYTES_MAX
+            || (may_grow && (is_compressed || size > INLINE_COMPRESSION_BYTES_MAX));
+        let (block, append_time_ms) = if is_slow {
+            let encoded = block_in_place(|| self.encode(&topic, log, &batch));
+            // This lets the connection notice that its client has left meanwhile.
+            yield_now().await;
+            encoded?
+        } else {
+            self.encode(&topic, log, &batch)?
+        };
         memory.shrink_to(block.bytes.capacity());
         for (turn, amount) in turns.into_iter().zip([1, block.bytes.len() + APPEND_OVERHEAD_BYTES])
         {
