@@ -28,7 +28,8 @@ pub struct ClientOptions {
     /// the cluster's election timeout.
     pub probe_after: Duration,
     /// If requests are pending and the connection has been silent for this long, the client
-    /// disconnects. A long poll waits at most half of this time.
+    /// disconnects. A long poll waits at most half of this time, and a huge append gets this
+    /// much for every 2 MiB.
     pub stall_timeout: Duration,
     /// The maximum number of requests in flight on the connection. Further requests wait.
     pub inflight_max: usize,

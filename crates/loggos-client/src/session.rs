@@ -322,7 +322,8 @@ impl Session {
             is_open: true,
             outgoing: Vec::new(),
             written: 0,
-            has_huge_output: false,
+            huge_output_bytes: 0,
+            replicated_by: Instant::now(),
             stall_timeout: options.stall_timeout,
             last_progress: Instant::now(),
             received_bytes: received_bytes.clone(),
@@ -469,8 +470,10 @@ struct Task {
     is_open: bool,
     outgoing: Vec<u8>,
     written: usize,
-    /// A huge append has been encoded since the output was last empty.
-    has_huge_output: bool,
+    /// The largest huge request that has been encoded since the output was last empty.
+    huge_output_bytes: usize,
+    /// Until then, the node may be silent because it is sending such a request to its peers.
+    replicated_by: Instant,
     stall_timeout: Duration,
     /// When something last came in, or went out after silence.
     last_progress: Instant,
@@ -501,7 +504,9 @@ impl Task {
         loop {
             self.refill();
             let has_output = self.written < self.outgoing.len() || !is_flushed;
-            self.has_huge_output &= has_output;
+            if !has_output {
+                self.huge_output_bytes = 0;
+            }
             let inflight = self.connection.inflight_count();
             // Followers may be silent for as long as there is nothing to tell.
             let waiting = inflight - self.connection.followers_count();
@@ -509,6 +514,7 @@ impl Task {
                 return End::because("no longer used");
             }
             let probe_at = self.probe_at();
+            let stalled_at = self.replicated_by.max(self.last_progress + self.stall_timeout);
             let may_probe = waiting > 0 && probe.is_none() && self.prober.is_some();
             let takes_commands = self.is_open
                 && self.connection.can_submit()
@@ -533,7 +539,10 @@ impl Task {
                         Ok((size, flushed)) => {
                             (self.written, is_flushed) = (self.written + size, flushed);
                             // The node cannot answer a huge append before all of it has arrived.
-                            if self.has_huge_output {
+                            if self.huge_output_bytes > 0 {
+                                let parts = self.huge_output_bytes.div_ceil(PAYLOAD_SIZE_MAX);
+                                let time = self.stall_timeout * parts as u32;
+                                self.replicated_by = self.replicated_by.max(Instant::now() + time);
                                 self.last_progress = Instant::now();
                             }
                         }
@@ -553,7 +562,7 @@ impl Task {
                         return End { why, deposed_by: Some(leader) };
                     }
                 }
-                () = sleep_until(self.last_progress + self.stall_timeout), if waiting > 0 => {
+                () = sleep_until(stalled_at), if waiting > 0 => {
                     let silence = self.stall_timeout.as_millis();
                     return End::because(format!("silent for {silence} ms"));
                 }
@@ -591,6 +600,7 @@ impl Task {
     fn take(&mut self, command: Command) {
         if self.connection.inflight_count() == self.connection.followers_count() {
             self.last_progress = Instant::now();
+            self.replicated_by = self.last_progress;
         }
         self.submit(command);
         while self.connection.can_submit() && self.connection.output_size() < OUTPUT_BYTES_MAX {
@@ -605,6 +615,11 @@ impl Task {
         if !command.handle.move_to(SENT) {
             return;
         }
+        if let Operation::Append { block, .. } | Operation::Restore(block) = &command.operation
+            && block.len() > PAYLOAD_SIZE_MAX
+        {
+            self.huge_output_bytes = self.huge_output_bytes.max(block.len());
+        }
         let (connection, reply) = (&mut self.connection, command.reply);
         let submitted = match command.operation {
             Operation::ProbeSpanning => connection.probe_spanning(reply),
@@ -614,7 +629,6 @@ impl Task {
                 connection.append_spanning(reply, conditions, records, &block)
             }
             Operation::Append { log, conditions, headers, records, block } => {
-                self.has_huge_output |= block.len() > PAYLOAD_SIZE_MAX;
                 connection.set_compression(*self.compression.borrow());
                 connection.append_with_headers(reply, log, (conditions, &headers), records, &block)
             }

@@ -20,6 +20,7 @@ use crate::limits::{
     REQUESTS_MAX, STATUS_AGE_MAX,
 };
 use crate::options::GatewayOptions;
+use crate::records::huge::HugeResponses;
 use crate::request_metrics::RequestMetrics;
 
 /// The name and the number of the log that every cluster has.
@@ -45,6 +46,7 @@ pub(crate) struct App {
     /// Turns true when the gateway is to end.
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) accounts: Accounts,
+    pub(crate) huge_responses: HugeResponses,
     /// With the gateway's own token.
     clients: Clients,
     /// Also takes nodes whose cluster is not founded, which have nothing but a status.
@@ -74,6 +76,7 @@ impl App {
         let observer = ClientOptions { allow_blank: true, ..options.client.clone() };
         App {
             accounts: Accounts::new(options.quota),
+            huge_responses: HugeResponses::new(),
             clients: Clients::new(&options.targets, options.client.clone(), codec),
             observer: Connecting::start(options.targets.clone(), observer, Compression::None),
             codec,

@@ -61,6 +61,8 @@ pub(crate) const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(crate) const READ_RECORDS_DEFAULT: u32 = 1000;
 /// Bytes of records that one read brings; one record comes even if larger.
 pub(crate) const READ_BYTES_MAX: u32 = 1024 * 1024;
+/// The most responses that hold a record of more than twice that size. Others wait.
+pub(crate) const HUGE_RESPONSES_MAX: usize = 4;
 /// Logs on one page of the list, unless it asks for fewer.
 pub(crate) const LOGS_DEFAULT: usize = 100;
 /// Logs on one page of the list.

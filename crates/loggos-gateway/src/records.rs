@@ -1,5 +1,6 @@
 //! The records of a log: append and read.
 
+pub(crate) mod huge;
 mod lines;
 
 use std::iter::from_fn;
@@ -356,14 +357,19 @@ pub(crate) async fn read(
         (None, Some(timestamp_ms)) => Start::Time(timestamp_ms),
         (None, None) => Start::Oldest,
     };
-    let (log, timeline, mut batch) =
-        read_now(&caller, &name, from, options, query.if_timeline).await?;
-    if batch.is_empty() && query.wait_ms > 0 {
-        // The wait stays with this log and position, even if the log is replaced or trimmed.
-        batch = read_until(&caller.app, log, Start::Position(batch.next()), options, until).await?;
-    }
+    let read = || async {
+        let (log, timeline, mut batch) =
+            read_now(&caller, &name, from, options, query.if_timeline).await?;
+        if batch.is_empty() && query.wait_ms > 0 {
+            // The wait stays with this log and position, even if the log is replaced or trimmed.
+            batch =
+                read_until(&caller.app, log, Start::Position(batch.next()), options, until).await?;
+        }
+        Ok((timeline, batch))
+    };
+    let (timeline, batch, place) = caller.app.huge_responses.admit(read).await?;
     let accepted = if accepts(&headers, NDJSON) { Format::Ndjson } else { Format::Json };
-    let page = render(&batch, query.format.unwrap_or(accepted), query.encoding);
+    let page = render(&batch, query.format.unwrap_or(accepted), query.encoding, place);
     Ok((timeline, page).into_response())
 }
 
@@ -433,7 +439,7 @@ async fn read_until(
 }
 
 /// A [`RecordPage`], or one record per line. It is rendered while the client reads it.
-fn render(batch: &RecordBatch, format: Format, encoding: Encoding) -> Response {
+fn render(batch: &RecordBatch, format: Format, encoding: Encoding, place: huge::Place) -> Response {
     let (next, tail) = (batch.next().0, batch.tail().0);
     let (content_type, mut piece, between, end) = match format {
         Format::Json => {
@@ -466,7 +472,7 @@ fn render(batch: &RecordBatch, format: Format, encoding: Encoding) -> Response {
                 }
             }
         }
-        Some(Bytes::from(std::mem::take(&mut piece)))
+        Some(place.hold(std::mem::take(&mut piece).into()))
     });
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static(content_type)),
@@ -496,8 +502,9 @@ pub(crate) async fn show(
 ) -> Result<Response, ApiError> {
     let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
     let position = Position(position);
-    let batch =
-        caller.with_log(&name, |log| async move { log.try_read(position, options).await }).await?;
+    let read = |log: Client| async move { log.try_read(position, options).await };
+    let read = || async { Ok(((), caller.with_log(&name, read).await?)) };
+    let ((), batch, place) = caller.app.huge_responses.admit(read).await?;
     let record = batch.iter().next().ok_or_else(|| {
         let why = format!("there is no record at position {position} yet");
         ApiError::new(StatusCode::NOT_FOUND, ApiCode::NoSuchRecord, why)
@@ -506,7 +513,7 @@ pub(crate) async fn show(
         (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
         (TIMESTAMP_HEADER, HeaderValue::from(record.timestamp_ms)),
     ];
-    Ok((headers, record.bytes).into_response())
+    Ok((headers, place.hold(record.bytes)).into_response())
 }
 
 #[derive(Deserialize)]
@@ -560,7 +567,7 @@ struct Entry {
 pub(crate) async fn entries(
     caller: Caller,
     InQuery(query): InQuery<EntriesQuery>,
-) -> Result<(Timeline, SortedJson<EntryPage>), ApiError> {
+) -> Result<Response, ApiError> {
     let EntriesQuery { start_index, end_index, log, if_timeline } = query;
     let name = log.as_deref().unwrap_or("default");
     let start = start_index.unwrap_or(0);
@@ -573,14 +580,20 @@ pub(crate) async fn entries(
     };
     let options = ReadOptions { records_max: wanted, ..ReadOptions::default() };
     let from = start_index.map_or(Start::Oldest, |index| Start::Position(Position(index)));
-    let (log, timeline, batch) = read_now(&caller, name, from, options, if_timeline).await?;
+    let read = || async {
+        let (log, timeline, batch) = read_now(&caller, name, from, options, if_timeline).await?;
+        Ok(((log, timeline), batch))
+    };
+    let ((log, timeline), batch, place) = caller.app.huge_responses.admit(read).await?;
     // A record stores no ballot, because each new leader may choose it again in a higher one.
     let term = log.status().await?.ballot.round;
     let in_range = |record: &Record| end_index.is_none_or(|end| record.position.0 <= end);
     let entries: Vec<Entry> =
         batch.iter().take_while(in_range).map(|record| entry(&record, term)).collect();
     let next_index = batch.first().0 + entries.len() as u64;
-    Ok((timeline, SortedJson(EntryPage { entries, next_index })))
+    let page = serde_json::json!(EntryPage { entries, next_index }).to_string();
+    Ok((timeline, [(header::CONTENT_TYPE, "application/json")], place.hold(page.into()))
+        .into_response())
 }
 
 fn entry(record: &Record, term: u64) -> Entry {

@@ -56,7 +56,7 @@ pub(crate) struct FormatArgs {
     /// Create a node that will join the cluster at these addresses, and print N=HOST:PORT for
     /// `member add`
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', requires = "address",
-          conflicts_with_all = ["cluster", "members", "groups", "segment_bytes"],
+          conflicts_with_all = ["cluster", "members", "groups"],
           value_parser = TargetParser)]
     pub join: Vec<HostPort>,
     /// With --join: the address that other members use to reach this node

@@ -95,7 +95,7 @@ fn ask_cluster(
         node: NodeId(node),
         members: MemberList(members),
         groups: client.group_count().map_err(CliError::failed)?,
-        segment_bytes: status.segment_bytes,
+        segment_bytes: args.segment_bytes.unwrap_or(status.segment_bytes),
         preallocate_bytes: args.preallocate_bytes,
     };
     let founding = founding_of(&status)

@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use loggos_client::blocking::Client;
 use loggos_client::{AppendError, ClientOptions, ErrorCode, LogConfig, LogId, Position, ReadLevel};
-use loggos_protocol::{FrameEncoder, FrameKind, GroupId, HUGE_RECORD_BYTES_MAX, PayloadStamp};
+use loggos_protocol::{
+    FrameEncoder, FrameKind, GroupId, HUGE_RECORD_BYTES_MAX, LARGE_APPEND_BYTES_MAX, PayloadStamp,
+};
 
 use crate::harness::disk::{Disk, Mains, available};
 use crate::harness::loop_disk::LoopDisk;
+use crate::harness::proxy::Proxies;
 use crate::harness::segments::{append, read_own};
-use crate::harness::{self, Cluster, LARGE_SEGMENTS, old_client, wait_for};
+use crate::harness::{self, Cluster, LARGE_SEGMENTS, http, old_client, wait_for};
 
 /// One for each number of checksum levels and for each kind of frame.
 const SIZES: [usize; 4] = [1_500_000, 3 << 20, 10, HUGE_RECORD_BYTES_MAX];
@@ -159,6 +162,15 @@ fn they_need_a_log_segments_and_a_reader_that_take_them() {
     let line = format!("append --log huge --file {}", file.display());
     assert!(small.command(&line).unwrap_err().contains("segments of at least 64 MiB"));
     cluster.command(&line).unwrap();
+
+    // The largest record that fits small segments can be restored to them.
+    std::fs::write(&file, record(0, LARGE_APPEND_BYTES_MAX - 20)).unwrap();
+    small.command(&line).unwrap();
+    let (set, mut target) =
+        (small.dir.path().join("set"), Cluster::formatted_with(1, &["--segment-bytes", "4194304"]));
+    small.command(&format!("backup --to {}", set.display())).unwrap();
+    target.start_node(0);
+    target.command(&format!("restore --from {}", set.display())).unwrap();
 }
 
 #[test]
@@ -223,6 +235,50 @@ fn a_trim_makes_room_for_one_that_was_refused() {
     wait_for("the disk is full", || {
         hasty.append(&[&record]).err().filter(|error| error.to_string().contains("disk is full"))
     });
+    let (huge, small) = ([&record], ["this still fits"]);
+    let (huge, small) = hasty
+        .block_on(async |client| tokio::join!(biased; client.append(&huge), client.append(&small)));
+    assert!(huge.is_err() && small.is_ok(), "{huge:?}, {small:?}");
     client.trim(client.tail(ReadLevel::ReadIndex).unwrap(), None).unwrap();
     client.append(&[&record]).unwrap();
+}
+
+#[test]
+fn only_a_few_http_responses_hold_one_at_a_time() {
+    harness::secure::choose(None);
+    let (mut cluster, address) = (
+        Cluster::formatted_with(1, &LARGE_SEGMENTS),
+        format!("127.0.0.1:{}", harness::free_ports(1)[0]),
+    );
+    cluster.start_node_with(0, &["--http", &address]);
+    fill(&cluster);
+    let path = "/api/v1/logs/huge/records/3";
+    let unread = [(); 4].map(|()| http::open(&address, &format!("GET {path}"), &[], b"").unwrap());
+    assert_eq!(http::get(&address, "/api/v1/logs/huge/records/2").body, record(2, 10));
+    std::thread::scope(|scope| {
+        let fifth = scope.spawn(|| http::get(&address, path).body);
+        std::thread::sleep(Duration::from_secs(2));
+        assert!(!fifth.is_finished());
+        drop(unread);
+        assert!(fifth.join().unwrap() == record(3, HUGE_RECORD_BYTES_MAX));
+    });
+}
+
+#[test]
+fn one_that_replicates_slowly_is_sent_once() {
+    harness::secure::choose(None);
+    let (cluster, proxies) =
+        Proxies::start_formatted(2, &LARGE_SEGMENTS, &["--election-timeout", "1000"]);
+    let log = cluster.client().create_log(&config()).unwrap();
+    // Without a session, a connection that is given up leaves the outcome unknown.
+    let options = ClientOptions {
+        exactly_once: false,
+        stall_timeout: Duration::from_secs(2),
+        operation_timeout: harness::TEST_TIMEOUT,
+        ..ClientOptions::default()
+    };
+    let client = Client::connect(cluster.addresses(), options).unwrap().of_log(log);
+    client.allow_huge_records().unwrap();
+    proxies.limit_peers(6_000_000);
+    client.append(&[record(0, HUGE_RECORD_BYTES_MAX)]).unwrap();
 }

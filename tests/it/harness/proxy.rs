@@ -38,6 +38,14 @@ pub(crate) struct Proxies {
 impl Proxies {
     /// A cluster of `count` nodes behind proxies, started with these flags besides.
     pub(crate) fn start_cluster(count: usize, flags: &[&str]) -> (Cluster, Proxies) {
+        Proxies::start_formatted(count, &[], flags)
+    }
+
+    pub(crate) fn start_formatted(
+        count: usize,
+        format_flags: &[&str],
+        flags: &[&str],
+    ) -> (Cluster, Proxies) {
         let ports = free_ports(count);
         let listen = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let proxies = Proxies { listen, ..Proxies::default() };
@@ -47,7 +55,8 @@ impl Proxies {
         let place = |listener: &TcpListener| {
             (listener.local_addr().expect("a bound socket has one").to_string(), None)
         };
-        let mut cluster = Cluster::blank_at(listeners.iter().map(place).collect());
+        let mut cluster =
+            Cluster::blank_at_with(listeners.iter().map(place).collect(), format_flags);
         for (index, (listener, port)) in listeners.into_iter().zip(ports).enumerate() {
             proxies.serve(listener, index as u16 + 1, port);
             proxies.start_node(&mut cluster, index, flags);

@@ -46,6 +46,8 @@ pub struct GroupRoom {
     /// The highest level that an accept quorum has.
     pub quorum: RoomLevel,
     pub has_full_member: bool,
+    /// A huge append does not fit, although ordinary ones may.
+    pub refuses_huge: bool,
 }
 
 /// What still fits a log whose disk is full or nearly full.
@@ -144,7 +146,12 @@ impl Log {
 
     /// Whether any member's disk is full, so that work which frees space should not wait.
     pub fn is_space_short(&self) -> bool {
-        self.group_room.has_full_member || !self.has_room()
+        self.group_room.has_full_member || self.group_room.refuses_huge || !self.has_room()
+    }
+
+    /// Whether any appends are being refused for lack of space.
+    pub fn refuses_appends(&self) -> bool {
+        self.group_room.refuses_huge || !self.admits_appends()
     }
 
     /// Reports the room of the group's members.

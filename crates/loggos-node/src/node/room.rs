@@ -111,7 +111,7 @@ impl QuorumRoom {
         let has_full_member = self.members.iter().any(|(_, of)| of.level < RoomLevel::Appends);
         // Space is reclaimed as urgently as on a full disk, or the refused append would never fit.
         let is_refusing = self.refused_bytes.get().is_some();
-        log.set_group_room(GroupRoom { quorum, has_full_member: has_full_member || is_refusing });
+        log.set_group_room(GroupRoom { quorum, has_full_member, refuses_huge: is_refusing });
 
         let bytes = self.of_quorum(core, |of| {
             (of.level == RoomLevel::Appends).then(|| of.append_bytes.unwrap_or(u64::MAX))

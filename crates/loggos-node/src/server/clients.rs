@@ -36,6 +36,7 @@ const BULK_TIME: Duration = Duration::from_millis(200);
 
 /// The most huge requests that are received at a time. The others wait in their sockets.
 const HUGE_UPLOADS_MAX: usize = 8;
+const HUGE_QUEUE_BYTES_MAX: usize = 32 << 20;
 /// An upload that receives nothing for this long gives its place to a waiting one.
 const UPLOAD_STALL_MAX: Duration = Duration::from_millis(500);
 
@@ -588,6 +589,13 @@ impl Clients {
     /// Whether the client may be sent more: few enough bytes wait for it, and it is not throttled.
     pub(super) fn takes_replies(&self, conn: ConnId, limits: &ServerLimits) -> bool {
         self.conns.get(&conn).is_some_and(|client| client.takes_replies(&self.accounts, limits))
+    }
+
+    /// Whether a huge reply may be queued. Many waiting reads may all be due at once.
+    pub(super) fn takes_huge_reply(&self, conn: ConnId) -> bool {
+        self.conns
+            .get(&conn)
+            .is_some_and(|client| client.queue.queued_bytes() < HUGE_QUEUE_BYTES_MAX)
     }
 
     /// How many requests were answered with each error, without those that none was.

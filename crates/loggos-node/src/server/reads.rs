@@ -12,6 +12,7 @@ mod tiered;
 
 use std::time::Duration;
 
+use loggos_protocol::PAYLOAD_SIZE_MAX;
 use tracing::warn;
 
 use self::cache::ReadCache;
@@ -94,7 +95,7 @@ impl ReadService {
     /// Whether [`ReadService::work`] needs another turn.
     #[inline]
     pub(super) fn has_work(&self, now: Instant) -> bool {
-        self.expansions.has_work() || self.cache.is_idle(now)
+        self.expansions.has_work(now) || self.cache.is_idle(now)
     }
 
     /// Does one step of the work that is spread over several turns.
@@ -103,7 +104,7 @@ impl ReadService {
         if self.cache.is_idle(at.io.now()) {
             self.cache.shrink();
         }
-        if let Some(read) = self.expansions.step(self.limits.read_bytes_max / 8) {
+        if let Some(read) = self.expansions.step(at.io.now(), self.limits.read_bytes_max / 8) {
             self.finish(at, read);
         }
     }
@@ -371,6 +372,10 @@ impl ReadService {
     pub(super) fn reply<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
         if let Some(error) = at.check_trimmed(read.log, read.from) {
             return at.clients.fail(read.conn, read.request, error);
+        }
+        if read.block().len() > PAYLOAD_SIZE_MAX && !at.clients.takes_huge_reply(read.conn) {
+            let text = "too many huge records wait on this connection";
+            return self.fail(at, &read, RequestError::new(ErrorCode::Overloaded, text));
         }
         self.counters.reads += 1;
         match at.tail(read.log) {

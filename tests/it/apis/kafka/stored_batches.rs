@@ -2,9 +2,9 @@
 
 use loggos_client::{LogId, Position, ReadLevel};
 use loggos_kafka::records::{Batch, Encoding, Intake, KafkaRecord, Rules};
-use loggos_protocol::Records;
 use loggos_protocol::kafka::StoredBatch;
 use loggos_protocol::kafka::fields::{Codec, Header, at};
+use loggos_protocol::{ErrorCode, Records, Request, RequestId};
 
 use super::client::{Kafka, batch, record, start, start_formatted};
 use crate::harness::{Cluster, LARGE_SEGMENTS, old_client};
@@ -138,4 +138,40 @@ fn a_search_by_time_is_exact_across_brokers_and_trims() {
         }
         assert_eq!(kafka.offset_at("t", -3), Ok(highest));
     }
+}
+
+#[test]
+fn an_older_backup_is_refused_if_its_restore_would_exceed_a_retention() {
+    let (cluster, brokers) = start(1, &[]);
+    let mut kafka = Kafka::connect(&brokers[0]);
+    let list = |logs_max| {
+        old_client::ask(
+            &cluster,
+            Request::ListLogs {
+                request: RequestId(1),
+                after: "",
+                logs_max,
+                level: ReadLevel::ReadIndex,
+            },
+        )
+        .err()
+    };
+    kafka.create_topic("t", 1);
+    assert_eq!(kafka.produce("t", 0, &compressed(Codec::Zstd, 0..10)), Ok(0));
+    assert_eq!(list(u32::MAX), None);
+    assert_eq!(kafka.create_topics(&["limited"], 1, &[["retention.bytes", "1000000"]]), [0]);
+    assert_eq!([list(100), list(u32::MAX)], [None, Some(ErrorCode::Unsupported)]);
+    cluster.client().list_logs_at_one_slot().unwrap();
+}
+
+#[test]
+fn a_huge_batch_is_charged_to_a_read_quota_once() {
+    let (_cluster, brokers) =
+        start_formatted(1, &LARGE_SEGMENTS, &["--limit-read-bytes-per-s", "100000"]);
+    let (mut kafka, huge) =
+        (Kafka::connect(&brokers[0]), batch(None, &[record(&vec![7; 8_000_000])]));
+    assert_eq!(kafka.create_topics(&["t"], 1, &[["max.message.bytes", "16777216"]]), [0]);
+    assert_eq!(kafka.produce("t", 0, &huge), Ok(0));
+    kafka.send_fetch("t", &[0], 0, 1000);
+    assert!(kafka.fetched() == [Ok((1, huge.into()))]);
 }

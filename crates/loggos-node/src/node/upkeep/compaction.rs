@@ -260,7 +260,7 @@ impl Compaction {
         let has_overhead = live_bytes >= self.overhead_live_bytes_min;
         let needed = live_bytes + if has_overhead { self.overhead_bytes } else { 0 };
         // While appends are refused, even a small gain is worth copying everything.
-        let share = if log.admits_appends() { needed / 4 } else { needed / 16 };
+        let share = if log.refuses_appends() { needed / 16 } else { needed / 4 };
         let allowed = ((share + slack / 2).saturating_mul(excess) / 4).saturating_add(needed);
         log.last_slot_beyond(allowed).max(self.abandoned.last().copied().unwrap_or_default())
     }

@@ -4,8 +4,9 @@
 //! for its reader's next request, which would otherwise decompress the batch from its start again.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
-use loggos_base::{LogId, Position};
+use loggos_base::{Instant, LogId, Position};
 use loggos_io::ConnId;
 use loggos_protocol::kafka::{Expansion, StoredBatch};
 use loggos_state::StoredRecords;
@@ -16,6 +17,7 @@ use crate::server::record_read::{LargeBatch, RecordRead};
 const WAITING_MAX: usize = 1024;
 const WAITING_BYTES_MAX: usize = 64 << 20;
 const UNFINISHED_MAX: usize = 16;
+const UNFINISHED_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// A place in a batch.
 #[derive(Debug)]
@@ -27,6 +29,7 @@ struct Cursor {
     expansion: Expansion<'static>,
     /// The next record, once it has been expanded.
     record: Vec<u8>,
+    expires_at: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -38,8 +41,9 @@ pub(super) struct Expansions {
 
 impl Expansions {
     #[inline]
-    pub(super) fn has_work(&self) -> bool {
+    pub(super) fn has_work(&self, now: Instant) -> bool {
         !self.waiting.is_empty()
+            || self.unfinished.back().is_some_and(|oldest| oldest.expires_at < now)
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -56,7 +60,8 @@ impl Expansions {
     }
 
     /// Expands about `bytes_max` bytes for the oldest read, and returns it if it is complete.
-    pub(super) fn step(&mut self, bytes_max: usize) -> Option<RecordRead> {
+    pub(super) fn step(&mut self, now: Instant, bytes_max: usize) -> Option<RecordRead> {
+        self.unfinished.retain(|cursor| cursor.expires_at >= now);
         let (read, large) = self.waiting.front_mut()?;
         let batch = StoredBatch::parse(&large.block).expect("the read has parsed it");
         let (log, end) = (read.log, large.first.plus(batch.block.records.into()));
@@ -71,6 +76,7 @@ impl Expansions {
                 left: (batch.skipped + batch.block.records).into(),
                 expansion: Expansion::owned(&batch),
                 record: Vec::new(),
+                expires_at: now,
             });
         let (mut bytes, mut wants_more) = (0, true);
         while wants_more && cursor.left > 0 && bytes <= bytes_max {
@@ -95,7 +101,7 @@ impl Expansions {
         }
         if cursor.left > 0 {
             self.unfinished.truncate(UNFINISHED_MAX - 1);
-            self.unfinished.push_front(cursor);
+            self.unfinished.push_front(Cursor { expires_at: now + UNFINISHED_TIME_MAX, ..cursor });
             if wants_more {
                 return None;
             }

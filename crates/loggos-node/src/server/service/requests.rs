@@ -20,7 +20,7 @@ use crate::server::append_checks::{
     check_append, check_append_with_header, check_huge_record, check_huge_size, check_level,
 };
 use crate::server::authorizer::Caller;
-use crate::server::backups::RestoreLimits;
+use crate::server::backups::{RestoreLimits, check_older_backup, largest_block};
 use crate::server::commands::{
     change_response, failure_error, invalid_argument, no_room_for_log, outcome_response,
 };
@@ -392,7 +392,9 @@ impl Server {
                     has_batches: self.node.feature_level() >= self.limits.batches_feature_level,
                 };
                 let values = limits.check(values)?;
-                values.iter().try_for_each(|value| check_huge_size(&self.node, value.len()))?;
+                values
+                    .iter()
+                    .try_for_each(|value| check_huge_size(&self.node, largest_block(value)))?;
                 self.node.restore(now, handle, &values)
             }
             Request::TransferLeadership { node, .. } => {
@@ -553,7 +555,12 @@ impl Server {
             u32::MAX => {
                 if after.is_empty() {
                     let slot = Some(self.node.watermarks().applied.0);
-                    let all = logs().map(|log| LogStatus { slot, ..log }).collect();
+                    let all = Vec::from_iter(logs().map(|log| LogStatus { slot, ..log }));
+                    if self.node.feature_level() >= self.limits.batches_feature_level
+                        && !self.clients.codecs(conn).has_huge_records()
+                    {
+                        check_older_backup(&all)?;
+                    }
                     self.listing.begin(conn, all);
                 }
                 self.listing.page(conn, after, LOGS_LISTED_MAX)
