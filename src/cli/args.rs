@@ -5,9 +5,11 @@
 
 mod backup;
 mod bench;
+mod bench_hosts;
 mod bootstrap;
 mod client;
 mod dev;
+mod headings;
 mod invocation;
 mod kafka_groups;
 mod key_space;
@@ -17,6 +19,7 @@ mod local_retention;
 mod member;
 mod migrate;
 mod node;
+mod profile;
 mod security;
 #[cfg(feature = "sim")]
 mod sim;
@@ -28,6 +31,7 @@ mod units;
 pub(super) use super::kafka_port::KafkaPortArgs;
 pub(super) use backup::{BackupArgs, RestoreArgs};
 pub(super) use bench::{AgentArgs, BenchArgs, BenchRole, JanitorArgs, ListenArgs, ReportArgs};
+pub(super) use bench_hosts::{HostName, HostsArgs};
 pub(super) use client::{
     AbandonArgs, AppendArgs, CredentialArgs, FenceArgs, InitArgs, LogArgs, LogCommand, LogNameArgs,
     ReadArgs, RetentionArgs, StatusArgs, StatusCheck, TARGET_DEFAULT, TailArgs, TargetArgs,
@@ -44,11 +48,13 @@ pub(super) use member::{ChangeArgs, ClusterCommand, MemberCommand, RecoverArgs};
 use member::{ClusterArgs, MemberArgs};
 pub(super) use migrate::MigrateArgs;
 pub(super) use node::{DoctorArgs, FormatArgs, InspectArgs, ServeArgs};
+pub(super) use profile::{ProfileCommand, SetProfileArgs};
 pub(super) use security::{
     AuditArgs, CertCommand, CreateTokenArgs, GatewayArgs, IssueArgs, NodeSecurityArgs, TokenCommand,
 };
 #[cfg(feature = "sim")]
 pub(super) use sim::SimArgs;
+pub(super) use target::listener;
 pub(super) use tier::{TierArgs, TierCommand, TierSettingsArgs};
 pub(super) use time_of_day::{TimeOfDay, now_ms};
 
@@ -137,6 +143,9 @@ pub(super) enum Command {
     Member(MemberArgs),
     /// Changes the quorums of a running cluster, or finishes its upgrade
     Cluster(ClusterArgs),
+    /// Saves a cluster's target and credentials under a name
+    #[command(subcommand, after_help = profile::PROFILE_EXAMPLES)]
+    Profile(ProfileCommand),
     /// Creates, lists and revokes access tokens
     #[command(subcommand, after_help = security::TOKEN_EXAMPLES)]
     Token(TokenCommand),

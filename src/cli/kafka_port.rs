@@ -8,8 +8,8 @@ use crate::cli::error::CliError;
 /// Where and how Kafka's clients are served.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct KafkaPortArgs {
-    /// Serve Kafka's protocol on these addresses, separated by commas [default: none]
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    /// Serve Kafka's protocol on these addresses, separated by commas
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = super::args::listener)]
     pub kafka: Vec<HostPort>,
     /// The address that Kafka's clients are told to connect to, for each of --kafka [default: that
     /// of --kafka, with the member's host or the machine's name in place of 0.0.0.0]

@@ -15,7 +15,7 @@ use crate::cli::node::settings::variable_of;
 
 const CREDENTIALS: [&str; 4] = ["tls_ca", "tls_cert", "tls_key", "token_file"];
 /// Variables that have a meaning of their own.
-const VARIABLES: [&str; 3] = ["LOGGOS_LOG", "LOGGOS_TARGET", "LOGGOS_TOKEN"];
+const VARIABLES: [&str; 4] = ["LOGGOS_LOG", "LOGGOS_PROFILE", "LOGGOS_TARGET", "LOGGOS_TOKEN"];
 /// From 1973 to 5138. A present time in seconds or microseconds is outside this range.
 const PLAUSIBLE_MS: Range<u64> = 100_000_000_000..100_000_000_000_000;
 
@@ -74,6 +74,9 @@ fn surprising(line: &Invocation, arg: &Arg) -> Option<String> {
     let is_time = id == "timestamp" || line.matches.try_get_one::<TimeOfDay>(id).is_ok();
     let is_path = arg.get_value_names()?.iter().any(|of| of.contains("DIR") || of.contains("FILE"));
     match (line.name.as_str(), id) {
+        (_, "until") if text.contains('-') && !text.contains(':') => {
+            Some(format!("{text} is read as the start of that day in UTC"))
+        }
         _ if is_time => {
             let ms = text.parse().ok().filter(|ms| *ms > 0 && !PLAUSIBLE_MS.contains(ms))?;
             Some(format!("{text} is read as milliseconds since 1970, which is {}", utc(ms)))

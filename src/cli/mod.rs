@@ -17,6 +17,8 @@ pub(crate) mod node;
 pub(crate) mod options;
 mod output;
 mod process;
+mod profiles;
+mod text_file;
 mod tools;
 
 use std::io::{self, IsTerminal};
@@ -45,6 +47,10 @@ fn run_command_line() -> ExitCode {
     let of_serve = line.get(1..).filter(|rest| rest.starts_with(&["serve".into()]));
     let settings = match of_serve.map(|line| node::settings::load(line, variable)).transpose() {
         Ok(settings) => settings.unwrap_or_default(),
+        Err(error) => return exit_code(Err(error)),
+    };
+    let line = match profiles::expand(line, variable("LOGGOS_PROFILE")) {
+        Ok(line) => line,
         Err(error) => return exit_code(Err(error)),
     };
     let (command, invocation) = match Invocation::parse(line.into_iter().chain(settings.flags)) {
@@ -117,6 +123,7 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
         Command::Init(args) => admin::init::run(&args),
         Command::Serve(args) => run_serve(*args, settings),
         Command::Token(command) => admin::tokens::run(&command),
+        Command::Profile(command) => profiles::run(&command),
         Command::Audit(args) => admin::tokens::audit(&args),
         Command::Cert(command) => admin::cert::run(&command),
         Command::Gateway(args) => {

@@ -39,6 +39,21 @@ pub fn bytes_in(
     }
 }
 
+/// A count or a rate: `2500`, `2_500`, `2.5k`, `1M`. These units are decimal.
+///
+/// # Errors
+/// If the text is no such number, or does not fit the type.
+pub fn number<T: FromStr>(text: &str) -> Result<T, &'static str> {
+    let text = text.trim().replace('_', "");
+    let scaled = |suffix: [char; 2], exponent: u8| {
+        let value: f64 = format!("{}e{exponent}", text.strip_suffix(suffix)?).parse().ok()?;
+        value.to_string().parse().ok()
+    };
+    let found =
+        text.parse().ok().or_else(|| scaled(['k', 'K'], 3)).or_else(|| scaled(['m', 'M'], 6));
+    found.ok_or("expected a number such as 500, 10k or 1.5M")
+}
+
 /// A size as a multiple of `unit_bytes`.
 pub fn size_as(text: &str, unit_bytes: u64) -> Option<f64> {
     item(text).ok().or_else(|| Some(bytes(text)? as f64 / unit_bytes as f64))

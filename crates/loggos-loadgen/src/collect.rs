@@ -44,13 +44,18 @@ impl Total {
     /// As a report has it, of a measured phase of `duration`.
     pub(super) fn report(&self, duration: Duration) -> OperationsReport {
         let seconds = duration.as_secs_f64().max(f64::MIN_POSITIVE);
+        let Counts { ok, failed, unknown, answered_in_window: answered, .. } = self.counts;
+        let backlog = answered.saturating_sub(ok + failed + unknown);
+        let rate =
+            |sum: u64| sum as f64 / answered.max(1) as f64 * (answered - backlog) as f64 / seconds;
         OperationsReport {
-            ok: self.counts.ok,
-            failed: self.counts.failed,
-            unknown: self.counts.unknown,
-            per_s: self.counts.answered_in_window as f64 / seconds,
-            records_per_s: self.counts.records_in_window as f64 / seconds,
-            bytes_per_s: self.counts.bytes_in_window as f64 / seconds,
+            ok,
+            failed,
+            unknown,
+            backlog,
+            per_s: rate(answered),
+            records_per_s: rate(self.counts.records_in_window),
+            bytes_per_s: rate(self.counts.bytes_in_window),
             latency_us: self.latencies.report(),
         }
     }

@@ -62,10 +62,13 @@ fn check_reach(logs: &[LogId], connections: usize) -> Result<(), LogsError> {
 
 fn make_logs(options: &RunOptions) -> Result<Arc<[LogId]>, LogsError> {
     let count = options.workload.logs;
-    if count == 1 {
+    if count == 1 && options.workload.log.is_none() {
         return Ok(Arc::new([LogId(0)]));
     }
     let client = Client::connect(options.addresses.clone(), options.credentials.client_options())?;
+    if let Some(name) = &options.workload.log {
+        return Ok(Arc::new([client.create_log(&LogConfig::named(name))?]));
+    }
     let group_count = client.group_count()?;
     let create = |creator: usize| -> Result<Vec<(usize, LogId)>, ClientError> {
         let mine = (creator..count).step_by(CREATORS);

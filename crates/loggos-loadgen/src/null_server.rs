@@ -23,6 +23,8 @@ use loggos_protocol::{
 pub(super) struct Behaviour {
     /// Wait this long before each batch of answers.
     pub delay: Mutex<Duration>,
+    /// Once this many requests have come, wait this long before the next answers.
+    pub stall: Mutex<Option<(u64, Duration)>>,
     /// Answer every n-th request with an error (0: none).
     pub fail_every: AtomicU64,
     /// The error that those requests get, if any.
@@ -154,7 +156,9 @@ fn serve(
             let response = answer(&request, behaviour);
             encode_response(&response, GroupId(0), &mut encoder, &mut out);
         }
-        let delay = *behaviour.delay.lock().unwrap();
+        let seen = behaviour.requests.load(Ordering::SeqCst);
+        let stall = behaviour.stall.lock().unwrap().take_if(|(after, _)| seen >= *after);
+        let delay = *behaviour.delay.lock().unwrap() + stall.unwrap_or_default().1;
         if !delay.is_zero() {
             std::thread::sleep(delay);
         }

@@ -53,6 +53,12 @@ pub struct Report {
     pub interrupted: bool,
     /// The operations that were acknowledged in each whole second of the measured phase.
     pub timeline: Vec<Second>,
+    /// When the measured phase began, in milliseconds since 1970.
+    pub began_ms: u64,
+    /// The command line of the benchmark.
+    pub command: String,
+    /// Reasons to doubt the figures.
+    pub warnings: Vec<String>,
 }
 
 /// The host of the load generator.
@@ -90,6 +96,14 @@ pub struct ClusterReport {
     pub preallocate_bytes: Option<u64>,
     /// How the leader of the first group works with disk and network; null when it does not tell.
     pub io: Option<IoBackend>,
+    /// Whether the load used TLS.
+    pub tls: bool,
+    /// Whether the load presented an access token.
+    pub tokens: bool,
+    /// How many members store an append before it is acknowledged; null when it is unknown.
+    pub accept_quorum: Option<usize>,
+    /// The addresses of a cluster that is not embedded.
+    pub target: Vec<String>,
 }
 
 /// An acknowledged append is flushed to the disks of a majority.
@@ -160,7 +174,8 @@ impl From<&Workload> for WorkloadReport {
 /// An operation belongs to the measured phase when it was (or, in an open loop, was due to be)
 /// started in it; `ok`, `failed`, `unknown` and the latencies count these, whenever their answer
 /// came. The rates count the answers that came within the measured phase, over its length: what
-/// trickles in after a stall does not raise them.
+/// trickles in after a stall does not raise them. Nor does a backlog from the warm-up: they count
+/// no more operations than belong to the phase.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct OperationsReport {
     /// Operations that were acknowledged.
@@ -169,6 +184,9 @@ pub struct OperationsReport {
     pub failed: u64,
     /// The connection ended, or time ran out, before the answer came.
     pub unknown: u64,
+    /// Answers within the measured phase that the rates leave out. They have still cost CPU time.
+    #[serde(skip)]
+    pub backlog: u64,
     /// Operations acknowledged a second.
     pub per_s: f64,
     /// Records of these a second.
@@ -373,7 +391,8 @@ impl ResourcesReport {
     ) -> ResourcesReport {
         // What was answered in the measured phase, as the CPU time was spent in it.
         let operations_per_s = appends.per_s + reads.map_or(0.0, |reads| reads.per_s);
-        let operations = operations_per_s * duration_s;
+        let operations = operations_per_s * duration_s
+            + (appends.backlog + reads.map_or(0, |reads| reads.backlog)) as f64;
         let each_us = |cpu_s: f64| cpu_us_per_operation(cpu_s, operations);
         ResourcesReport {
             server_cpu_s,

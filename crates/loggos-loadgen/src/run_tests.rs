@@ -106,6 +106,36 @@ fn an_open_loop_keeps_its_rate_and_charges_a_stall_to_what_was_due() {
     assert!(appends.latency_us.p50 > 150_000.0, "{appends:?}");
 }
 
+/// A busy machine only adds delays, so each figure is checked against the best that is possible.
+#[test]
+fn a_stall_across_the_warm_up_flatters_no_figure() {
+    let server = NullServer::start(1);
+    // It lasts from 1 s before the measured phase until 1.5 s into it.
+    *server.behaviour.stall.lock().unwrap() = Some((1, Duration::from_millis(2500)));
+    let open = Workload {
+        pacing: Pacing::Open { rate_per_s: 2000.0 },
+        records_per_append: 2,
+        connections: 1,
+        inflight: 4096,
+        warmup: Duration::from_secs(1),
+        ..workload(4000)
+    };
+    let (result, _) = run_on(&server, open);
+    let (appends, us) = (&result.appends, &result.appends.latency_us);
+    assert_eq!((appends.ok, appends.failed, appends.unknown), (4000, 0, 0));
+    assert_eq!(
+        (appends.per_s, appends.records_per_s, appends.bytes_per_s),
+        (1000.0, 2000.0, 512_000.0)
+    );
+    assert!((1..=1000).contains(&appends.backlog), "{appends:?}");
+    for (found, least_s) in
+        [(us.mean, 0.28), (us.p90, 1.09), (us.p99, 1.45), (us.p999, 1.49), (us.max, 1.49)]
+    {
+        assert!((least_s..least_s + 0.9).contains(&(found / 1e6)), "{us:?}");
+    }
+    assert_eq!(crate::report::timeline(&result.intervals, result.measured)[0], Default::default());
+}
+
 #[test]
 fn no_effect_is_tried_again_and_other_errors_count() {
     let server = NullServer::start(1);

@@ -123,6 +123,9 @@ pub struct Workload {
     pub compression: Compression,
     /// Logs that operations go to, in turn; 1: the log `default`.
     pub logs: usize,
+    /// Replaces `default`. Agents get only the log's number.
+    #[serde(skip)]
+    pub log: Option<String>,
     /// Followers, each over a connection of its own.
     pub follow: usize,
 }
@@ -146,6 +149,7 @@ impl Default for Workload {
             payload: Payload::Random,
             compression: Compression::None,
             logs: 1,
+            log: None,
             follow: 0,
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use loggos_base::limits::{GROUPS_MAX, MEMBERS_MAX};
-use loggos_flags::{MILLISECOND, Trimmed, item, time_as};
+use loggos_flags::{MILLISECOND, Trimmed, number, time_as};
 use loggos_loadgen::gateway::{Protocol, STAMP_BYTES};
 use loggos_loadgen::payload::Payload;
 use loggos_loadgen::workload::{Pacing, ReadFrom, ReadLevel, Workload};
@@ -14,7 +14,7 @@ use loggos_protocol::Compression;
 
 use super::super::error::CliError;
 use super::PREALLOCATE_BYTES_MAX;
-use super::target::TargetParser;
+use super::target::{EVERY_INTERFACE, TargetParser, with_default_host};
 use super::units::{bytes_in, seconds};
 use crate::cli::admin::members::HostPort;
 use crate::cli::node::backend::IoFlag;
@@ -31,6 +31,7 @@ const RAMP_WARMUP: Duration = Duration::from_secs(1);
 const BENCH_EXAMPLES: &str = "Examples:
   loggos bench                                3 local nodes, 4 connections x 64 in flight, 10 s
   loggos bench --local 1,3,5 --report out.html    compare cluster sizes, with plots
+  loggos bench --hosts a,b,c,d,e --load-hosts f,g --report out.html    the same over ssh
   loggos bench --local 1 --inflight 1 --connections 1 --floor    the latency of a single commit
   loggos bench --rate 50000 --duration 60     open loop: latency counts from the intended time
   loggos bench --target 10.0.0.1:7400 --json  a running cluster, one JSON object on stdout
@@ -41,6 +42,7 @@ const BENCH_EXAMPLES: &str = "Examples:
 /// The flags of `loggos bench`.
 #[derive(Debug, Args)]
 #[command(after_help = BENCH_EXAMPLES, args_conflicts_with_subcommands = true)]
+#[command(group(clap::ArgGroup::new("searches").args(["ramp", "hosts"]).multiple(true)))]
 pub(crate) struct BenchArgs {
     /// A subcommand to run instead of a benchmark.
     #[command(subcommand)]
@@ -103,16 +105,16 @@ pub(crate) struct BenchArgs {
     /// The number of connections; a comma-separated list runs a sweep (see --record-bytes)
     /// [default: 4, or as many as the groups, agents or gateway logs need]
     #[arg(long, value_name = "N,…", value_delimiter = ',',
-          value_parser = item::<usize>)]
+          value_parser = number::<usize>)]
     pub connections: Vec<usize>,
     /// Operations in flight on each connection; an upper limit in an open loop [default: 64; 1024
     /// with --ramp]
     #[arg(long, value_name = "N,…", value_delimiter = ',',
-          value_parser = item::<usize>)]
+          value_parser = number::<usize>)]
     pub inflight: Vec<usize>,
     /// Records in each append
     #[arg(long, value_name = "N,…", default_value = "1", value_delimiter = ',',
-          value_parser = item::<usize>)]
+          value_parser = number::<usize>)]
     pub records_per_append: Vec<usize>,
     /// Size of each record in bytes, up to 1048576. Lists of sizes, depths and rates run a sweep:
     /// up to 256 combinations, in turn on the same cluster. With --json, each prints one line
@@ -136,7 +138,7 @@ pub(crate) struct BenchArgs {
     /// Run an open loop: send this many records per second on a fixed schedule, and measure latency
     /// from the scheduled times [default: a closed loop, as fast as replies arrive]
     #[arg(long, value_name = "RECORDS/S,…", value_delimiter = ',',
-          value_parser = item::<f64>)]
+          value_parser = rate)]
     pub rate: Vec<f64>,
     /// Find the highest sustainable rate (the knee). Starts at --rate, or at an eighth of the
     /// closed-loop throughput, doubles the rate until the cluster falls behind, then narrows it
@@ -144,9 +146,9 @@ pub(crate) struct BenchArgs {
     /// object with --json
     #[arg(long, conflicts_with_all = ["history", "histogram", "follow"])]
     pub ramp: bool,
-    /// With --ramp: the p99 in ms above which a rate is too high
-    /// [default: 10 times the lowest p99 of any step]
-    #[arg(long, value_name = "MS", requires = "ramp", value_parser = latency_ms)]
+    /// With --ramp or --hosts: the p99 in ms above which a rate is too high
+    /// [default: 10 times the lowest p99 of any step; 10 ms with --hosts]
+    #[arg(long, value_name = "MS", requires = "searches", value_parser = latency_ms)]
     pub ramp_p99_ms: Option<f64>,
     /// The percentage of operations that are appends; the rest are reads
     #[arg(long, value_name = "PERCENT", default_value_t = 100)]
@@ -172,12 +174,15 @@ pub(crate) struct BenchArgs {
     pub no_runs: bool,
     /// Spread the operations evenly over this many logs, up to 10000. They are named bench-0000,
     /// bench-0001 and so on, and are created if necessary. 1 uses the log `default`
-    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = number::<usize>)]
     pub logs: usize,
+    /// Use this log instead of `default`, and create it if necessary
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["logs", "groups"])]
+    pub log: Option<String>,
     /// Run this many subscribers, up to 4096, and report how long records take to reach them. They
     /// use separate connections, spread over the nodes and logs. Records must then be at least 8
     /// bytes long (24 with --history)
-    #[arg(long, value_name = "N", default_value_t = 0)]
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = number::<usize>)]
     pub follow: usize,
     /// Measure the host's hardware baseline first, on the same disk (about 8 s; longer while other
     /// programs keep the host busy)
@@ -196,7 +201,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, conflicts_with = "target")]
     pub keep_data: bool,
     /// A directory on a real disk, for the embedded cluster's data and for --floor [default: the
-    /// system's temporary directory, or the current directory if that is in memory]
+    /// system's temporary directory, or the current directory if that is in memory; with --hosts,
+    /// /var/tmp on each host]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Require TLS in the embedded cluster, for both members and clients
@@ -205,6 +211,9 @@ pub(crate) struct BenchArgs {
     /// Require access tokens in the embedded cluster; the load uses a scoped token
     #[arg(long, conflicts_with_all = ["target", "null"])]
     pub local_tokens: bool,
+    /// Where to run the nodes and the load instead of this host.
+    #[command(flatten)]
+    pub hosts: super::HostsArgs,
     /// The credentials for the cluster at --target.
     #[command(flatten)]
     pub credentials: super::CredentialArgs,
@@ -224,6 +233,9 @@ pub(crate) enum BenchRole {
     /// Removes the data of a benchmark that was killed; started by `loggos bench` itself
     #[command(hide = true)]
     Janitor(JanitorArgs),
+    /// Runs the processes of a benchmark on this host; started by `loggos bench --hosts`
+    #[command(hide = true)]
+    Host,
 }
 
 /// The flags of `loggos bench report`.
@@ -267,6 +279,10 @@ pub(crate) struct ListenArgs {
     pub exit_with_parent: Option<u32>,
 }
 
+fn rate(text: &str) -> Result<f64, &'static str> {
+    number(text.trim().trim_end_matches("/s"))
+}
+
 fn latency_ms(text: &str) -> Result<f64, &'static str> {
     time_as(text, MILLISECOND).filter(|ms| *ms > 0.0 && ms.is_finite()).ok_or("not a time above 0")
 }
@@ -282,6 +298,7 @@ fn payload(text: &str) -> Result<Payload, String> {
 
 /// `HOST:PORT` where the port may be 0.
 fn listen_address(text: &str) -> Result<String, String> {
+    let text = &with_default_host(text, EVERY_INTERFACE);
     let fine = match text.rsplit_once(':') {
         Some((_, "0")) => true,
         _ => text.parse::<HostPort>().is_ok(),
@@ -308,6 +325,9 @@ impl BenchArgs {
     /// Exit 2 when one cannot be generated.
     pub(crate) fn workloads(&self) -> Result<Vec<Workload>, CliError> {
         self.check_protocol()?;
+        if matches!(self.payload, Payload::File(_)) && !self.hosts.hosts.is_empty() {
+            return Err(CliError::usage("files are not sent to --hosts; use --payload json"));
+        }
         if matches!(self.payload, Payload::File(_)) && !self.agents.is_empty() {
             return Err(CliError::usage("files are not sent to --agents; use --payload json"));
         }
@@ -381,6 +401,8 @@ impl BenchArgs {
         let is_short = self.record_bytes.iter().any(|bytes| *bytes < STAMP_BYTES);
         let native_only = [
             (self.null, "--null"),
+            (self.log.is_some(), "--log"),
+            (!self.hosts.hosts.is_empty(), "--hosts"),
             (!self.agents.is_empty(), "--agents"),
             (self.history.is_some(), "--history"),
             (self.sessions, "--sessions"),
@@ -420,6 +442,7 @@ impl BenchArgs {
             compression: self.compression,
             logs: self.logs.max(usize::from(self.groups)),
             follow: self.follow,
+            log: self.log.clone(),
             ..Workload::default()
         }
     }

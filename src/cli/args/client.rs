@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use loggos_base::records::KEY_HEADER;
 use loggos_base::{DEFAULT_LOG_NAME, Position};
 use loggos_client::{Headers, NewRecord, Retention};
-use loggos_flags::item;
+use loggos_flags::{item, number};
 use loggos_loadgen::workload::ReadLevel;
 use loggos_protocol::Compression;
 
@@ -58,14 +58,27 @@ pub(crate) struct CredentialArgs {
     /// LOGGOS_TOKEN]
     #[arg(long, help_heading = TLS_HEADING, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
+    /// Take the target and these flags from a profile; see `loggos profile` [default:
+    /// LOGGOS_PROFILE, wherever LOGGOS_TARGET applies]
+    #[arg(long, help_heading = TLS_HEADING, value_name = "NAME")]
+    pub profile: Option<String>,
 }
 
 /// Which log of the cluster.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LogNameArgs {
     /// The name of the log
+    #[arg(value_name = "LOG", conflicts_with = "name")]
+    positional: Option<String>,
+    /// The same as LOG
     #[arg(long = "log", value_name = "NAME", default_value = DEFAULT_LOG_NAME)]
-    pub name: String,
+    name: String,
+}
+
+impl LogNameArgs {
+    pub(crate) fn name(&self) -> &str {
+        self.positional.as_ref().unwrap_or(&self.name)
+    }
 }
 const APPEND_EXAMPLES: &str = "Examples:
   printf 'one\\ntwo\\n' | loggos append
@@ -98,6 +111,10 @@ pub(crate) struct AppendArgs {
     /// record per line]
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
+    /// Read the lines as text: drop a byte order mark, carriage returns at their ends, and blank
+    /// lines [default: keep every byte except the line feeds]
+    #[arg(long, conflicts_with = "file")]
+    pub text: bool,
     /// Give each record this key. It is stored in the header `key`, which every protocol treats as
     /// the record's key
     #[arg(long, value_name = "K")]
@@ -137,6 +154,7 @@ fn header(text: &str) -> Result<(String, String), String> {
 }
 
 const READ_EXAMPLES: &str = "Examples:
+  loggos read orders -n 10 -f
   loggos read --from 0 --to 100
   loggos read --since 2h --follow --json
 
@@ -160,14 +178,21 @@ pub(crate) struct ReadArgs {
     #[arg(long, value_name = "P")]
     pub from: Option<u64>,
     /// Start at the first record that arrived at or after this time: an age (90s, 30m, 2h, 7d), a
-    /// date such as 2026-01-31T12:00:00Z, or milliseconds since 1970
+    /// date such as 2026-01-31 (in UTC) or 2026-01-31T12:00:00Z, or milliseconds since 1970
     #[arg(long, value_name = "TIME", conflicts_with = "from")]
     pub since: Option<TimeOfDay>,
+    /// Start with the last N records, as `tail -n` does
+    #[arg(long, short = 'n', value_name = "N", conflicts_with_all = ["from", "since"],
+          value_parser = number::<u64>)]
+    pub last: Option<u64>,
+    /// Stop after N records
+    #[arg(long, value_name = "N", value_parser = number::<u64>)]
+    pub count: Option<u64>,
     /// The position to stop before [default: the end of the log]
     #[arg(long, value_name = "Q")]
     pub to: Option<u64>,
     /// Keep printing new records as they are appended, up to --to if it is set
-    #[arg(long)]
+    #[arg(long, short)]
     pub follow: bool,
     /// If the next record was trimmed, skip to the oldest remaining one [default: exit with 3]
     #[arg(long)]

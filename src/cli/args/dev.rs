@@ -10,7 +10,7 @@ const FIRST_PORT_MAX: i64 = u16::MAX as i64 - MEMBERS_MAX as i64;
 
 const DEV_EXAMPLES: &str = "Examples:
   loggos dev
-  loggos dev --kafka localhost:9092
+  loggos dev --kafka localhost:19092
   loggos dev --nodes 1 --data other --port 7600 --http-port 7680 --etcd-port 7700
 
 Each further node takes the next port. There is no TLS, and no access token is needed.";
@@ -37,4 +37,7 @@ pub(crate) struct DevArgs {
     /// The port for Kafka's clients.
     #[command(flatten)]
     pub kafka: super::KafkaPortArgs,
+    /// Do not serve Kafka's protocol [default: serve it from 127.0.0.1:9092, if the ports are free]
+    #[arg(long, conflicts_with = "kafka")]
+    pub no_kafka: bool,
 }

@@ -21,24 +21,31 @@ impl Invocation {
     pub(crate) fn parse(
         line: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<(Command, Invocation), clap::Error> {
-        let mut root = Cli::command();
-        let mut matches = root.try_get_matches_from_mut(line)?;
+        let mut root = super::headings::with_headings(Cli::command());
+        let matches = root.try_get_matches_from_mut(line)?;
         let mut command = Cli::from_arg_matches(&matches)?.command;
-        let (mut words, mut definition) = (Vec::new(), &root);
+        let typed = Invocation::innermost(&root, matches);
+        typed.apply_dependent_defaults(&mut command);
+        Ok((command, typed))
+    }
+
+    pub(crate) fn innermost(root: &clap::Command, mut matches: ArgMatches) -> Invocation {
+        let (mut words, mut definition) = (Vec::new(), root);
         while let Some((word, inner)) = matches.remove_subcommand() {
             definition = definition.find_subcommand(&word).expect("it was just parsed");
             matches = inner;
             words.push(word);
         }
-        let typed = Invocation { name: words.join(" "), definition: definition.clone(), matches };
-        typed.apply_dependent_defaults(&mut command);
-        Ok((command, typed))
+        Invocation { name: words.join(" "), definition: definition.clone(), matches }
     }
 
     fn apply_dependent_defaults(&self, command: &mut Command) {
         match command {
             Command::Lock(LockArgs { lease, .. }) => {
                 lease.wait = self.has("timeout").then_some(lease.at.target.timeout);
+            }
+            Command::Bench(args) if !args.hosts.hosts.is_empty() => {
+                args.hosts.load_flags = super::bench_hosts::load_flags(self)
             }
             Command::Bench(args) if args.protocol != Protocol::Native => {
                 let port = if args.protocol == Protocol::Kafka { KAFKA_PORT } else { HTTP_PORT };

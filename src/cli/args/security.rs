@@ -107,9 +107,10 @@ pub(crate) struct GatewayArgs {
     pub target: Vec<HostPort>,
     /// Where to listen for HTTP/1.1 and HTTP/2
     #[arg(long, value_name = "HOST:PORT", required_unless_present_any = ["etcd", "kafka"])]
+    #[arg(value_parser = super::listener)]
     pub http: Option<HostPort>,
     /// Where to listen for etcd v3 clients (gRPC and JSON)
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = super::listener)]
     pub etcd: Option<HostPort>,
     /// The port for Kafka's clients.
     #[command(flatten)]

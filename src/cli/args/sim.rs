@@ -17,7 +17,7 @@ pub(crate) struct SimArgs {
     #[arg(long, value_name = "SEED")]
     pub seed: Option<u64>,
     /// The number of consecutive seeds to run [default: 100; 1 with --seed]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = loggos_flags::number::<u64>)]
     pub runs: Option<u64>,
     /// The number of simulations to run in parallel [default: one per core]
     #[arg(long, value_name = "N")]

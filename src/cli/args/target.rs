@@ -13,9 +13,24 @@ const NATIVE_PORT: u16 = 7400;
 pub(super) const HTTP_PORT: u16 = 7480;
 pub(super) const KAFKA_PORT: u16 = 9092;
 
-/// Parses `HOST:PORT`, or a host alone.
+pub(super) const EVERY_INTERFACE: &str = "0.0.0.0";
+
+/// Completes `:PORT` with this host.
+pub(super) fn with_default_host(text: &str, host: &str) -> String {
+    match text.trim().strip_prefix(':').map(str::parse::<u16>) {
+        Some(Ok(port)) => format!("{host}:{port}"),
+        _ => text.trim().to_owned(),
+    }
+}
+
+/// Parses an address to listen on. `:PORT` stands for every interface.
+pub(crate) fn listener(text: &str) -> Result<HostPort, String> {
+    with_default_host(text, EVERY_INTERFACE).parse::<HostPort>().map_err(|error| error.to_string())
+}
+
+/// Parses `HOST:PORT`, a host alone, or `:PORT` for this host.
 pub(super) fn with_default_port(text: &str, port: u16) -> Result<HostPort, &'static str> {
-    let text = text.trim();
+    let text = with_default_host(text, "127.0.0.1");
     if text.is_empty() {
         Err("an address is empty")
     } else if text.contains("://") {
@@ -63,10 +78,12 @@ mod tests {
 
     #[test]
     fn a_target_may_omit_its_port() {
-        for (text, full) in [(" a", "a:7400"), ("a:1", "a:1"), ("[::1]", "[::1]:7400")] {
+        for (text, full) in
+            [(" a", "a:7400"), ("a:1", "a:1"), (":1", "127.0.0.1:1"), ("[::1]", "[::1]:7400")]
+        {
             assert_eq!(with_default_port(text, NATIVE_PORT).unwrap().to_string(), full);
         }
-        for wrong in ["", "7400", ":7400", "a:", "a:0", "a b", "::1:7400", "http://a"] {
+        for wrong in ["", "7400", ":0", "a:", "a:0", "a b", "::1:7400", "http://a"] {
             assert!(with_default_port(wrong, NATIVE_PORT).is_err(), "{wrong}");
         }
     }

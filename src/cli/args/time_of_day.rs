@@ -6,8 +6,8 @@ use loggos_flags::duration;
 use toml::value::{Date, Datetime, Offset, Time};
 
 /// What is said of any other text.
-const FORMS: &str = "expected an age (90s, 30m, 2h, 7d), a time like 2026-01-31T12:00:00Z, or \
-    milliseconds since 1970";
+const FORMS: &str = "expected an age (90s, 30m, 2h, 7d), a date, a time like \
+                     2026-01-31T12:00:00Z, or milliseconds since 1970";
 
 /// A time of day that a user has given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +49,10 @@ fn ago(text: &str) -> Option<u64> {
     duration(text)?.as_millis().try_into().ok()
 }
 
-/// A date and a time with its offset, as RFC 3339 has them; TOML has the same.
+/// A date and a time with its offset, as in RFC 3339 and TOML. A date alone begins at midnight UTC.
 fn date(text: &str) -> Option<u64> {
-    let Datetime { date, time, offset } = text.parse::<Datetime>().ok()?;
+    let Datetime { date, time, offset } =
+        format!("{text}T00:00:00Z").parse().or_else(|_| text.parse()).ok()?;
     let Time { hour, minute, second, nanosecond } = time?;
     let offset_minutes = match offset? {
         Offset::Z => 0,
@@ -80,6 +81,7 @@ mod tests {
             ("1970-01-01T00:00:00Z", 0),
             ("2000-02-29T23:59:59Z", 951_868_799),
             ("2000-03-01T00:00:00Z", 951_868_800),
+            ("2000-03-01", 951_868_800),
             ("2023-11-14T22:13:20Z", 1_700_000_000),
             ("2023-11-15 00:13:20+02:00", 1_700_000_000),
             ("2100-03-01T00:00:00Z", 4_107_542_400),
@@ -88,7 +90,7 @@ mod tests {
         }
         assert_eq!(at("2023-11-14T22:13:20.25Z"), Ok(1_700_000_000_250));
         let too_old = "1969-12-31T00:00:00Z";
-        for wrong in ["", "soon", "-2h", "2M", "2026-01-31", "12:00:00", too_old] {
+        for wrong in ["", "soon", "-2h", "2M", "2026-02-30", "12:00:00", too_old] {
             assert_eq!(at(wrong), Err(FORMS), "{wrong}");
         }
     }

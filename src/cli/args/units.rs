@@ -60,7 +60,7 @@ pub(super) fn size(text: &str) -> Result<Limit, String> {
 
 /// A limit without a unit.
 pub(super) fn count(text: &str) -> Result<Limit, String> {
-    limit(text, item(text).ok(), "a whole number above 0")
+    limit(text, loggos_flags::number(text).ok(), "a whole number above 0")
 }
 
 #[cfg(test)]
@@ -106,6 +106,15 @@ mod tests {
         }
         assert_eq!(bytes_in(0..=1024)("2K"), Err("2048 is not in 0..=1024".to_owned()));
         assert!(count("5G").is_err());
+    }
+
+    #[test]
+    fn counts_take_decimal_units() {
+        for (text, number) in [("10k", 10_000), ("1.1K", 1100), ("2M", 2_000_000), ("1_000", 1000)]
+        {
+            assert_eq!(count(text), Ok(Limit(Some(number))), "{text}");
+        }
+        assert!(["k", "1.5", "0.0001k", "-1k", "1kk"].iter().all(|text| count(text).is_err()));
     }
 
     #[test]

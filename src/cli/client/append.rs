@@ -4,11 +4,11 @@
 //! the meantime is batched into the next append, so slower commits produce larger appends.
 //! Positions are printed in record order, each once its record is durable.
 
-use std::io::{BufRead, BufReader, Read};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+mod lines;
 
-use loggos_base::limits::{APPEND_BYTES_MAX, APPEND_RECORDS_MAX, RECORD_BYTES_MAX};
-use loggos_base::records::RECORD_PREFIX_SIZE;
+use std::io::Read;
+
+use loggos_base::limits::RECORD_BYTES_MAX;
 use loggos_base::{FenceToken, LogId, Position};
 use loggos_client::blocking::Client;
 use loggos_client::{
@@ -23,14 +23,9 @@ use crate::cli::args::AppendArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
 
-/// Lines read ahead of the append in flight.
-const LINES_QUEUED_MAX: usize = 4 * APPEND_RECORDS_MAX;
-/// Bytes of standard input read at once.
-const INPUT_BYTES: usize = 256 * 1024;
-
 /// Appends what the flags or standard input give.
 pub(crate) fn run(args: &AppendArgs) -> Result<(), CliError> {
-    require_ordinary(&args.log.name, "appended to").map_err(CliError::failed)?;
+    require_ordinary(args.log.name(), "appended to").map_err(CliError::failed)?;
     let client = select_log(connect(&args.target)?, &args.log)?;
     client.set_compression(args.compression).map_err(CliError::failed)?;
     let result = append(args, &client);
@@ -52,7 +47,7 @@ fn allow_huge_records(client: &Client, log: &str) -> Result<(), ClientError> {
 fn append(args: &AppendArgs, client: &Client) -> Result<(), CliError> {
     let mut conditions =
         AppendOptions { if_tail: args.if_tail.map(Position), fence: args.fence.map(FenceToken) };
-    let (json, log, name) = (args.json, client.log(), &args.log.name);
+    let (json, log, name) = (args.json, client.log(), args.log.name());
     let mut printer = Printer { output: Output::stdout(), json, log, name };
     let template = args.record();
     match &args.file {
@@ -61,6 +56,12 @@ fn append(args: &AppendArgs, client: &Client) -> Result<(), CliError> {
             let file = std::fs::File::open(path).map_err(cannot)?;
             let mut record = Vec::new();
             file.take(HUGE_RECORD_BYTES_MAX as u64 + 1).read_to_end(&mut record).map_err(cannot)?;
+            if record.len() > HUGE_RECORD_BYTES_MAX {
+                return Err(CliError::file(
+                    path,
+                    "the file is over 16 MiB, the limit for any record; nothing was appended",
+                ));
+            }
             let record = NewRecord { bytes: record.into(), ..template };
             if !record.as_record().has_valid_size() {
                 allow_huge_records(client, name).map_err(CliError::failed)?;
@@ -69,7 +70,7 @@ fn append(args: &AppendArgs, client: &Client) -> Result<(), CliError> {
             let appended = appended.map_err(|error| after(0, describe(&error)))?;
             printer.print(appended, "the record was appended".to_owned())
         }
-        None => append_lines(client, &mut conditions, &template, &mut printer),
+        None => append_lines(client, &mut conditions, &template, args.text, &mut printer),
     }
 }
 
@@ -105,21 +106,10 @@ fn append_lines(
     client: &Client,
     conditions: &mut AppendOptions,
     template: &NewRecord,
+    is_text: bool,
     printer: &mut Printer<'_>,
 ) -> Result<(), CliError> {
-    let envelope_size = template.as_record().size();
-    let line_bytes_max = RECORD_BYTES_MAX.saturating_sub(envelope_size);
-    let (sender, receiver) = sync_channel(LINES_QUEUED_MAX);
-    // Never joined: it may sit in a read of standard input for ever. It ends with the process.
-    std::thread::Builder::new()
-        .name("stdin".to_owned())
-        .spawn(move || {
-            let input = BufReader::with_capacity(INPUT_BYTES, std::io::stdin());
-            read_lines(input, line_bytes_max, &sender);
-        })
-        .map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))?;
-    let prefix_size = RECORD_PREFIX_SIZE + envelope_size;
-    let mut batches = Batches { lines: receiver, prefix_size, next: None, failed: None };
+    let mut batches = lines::Batches::read(std::io::stdin(), template.as_record().size(), is_text)?;
     let mut lines_appended = 0u64;
     while let Some(batch) = batches.next() {
         let record = |line: Vec<u8>| NewRecord { bytes: line.into(), ..template.clone() };
@@ -166,138 +156,5 @@ pub(crate) fn describe(error: &AppendError) -> CliError {
         AppendError::OutcomeUnknown { .. } => CliError::unknown(error),
         AppendError::Invalid(_) => CliError::usage(error),
         _ => CliError::failed(error),
-    }
-}
-
-type Line = Result<Vec<u8>, CliError>;
-
-/// Sends the lines of `input` until it ends, fails, or nobody listens any more.
-fn read_lines(mut input: impl BufRead, bytes_max: usize, sender: &SyncSender<Line>) {
-    for number in 1u64.. {
-        let mut line = Vec::new();
-        // A line break more than the longest record.
-        let read = input.by_ref().take(bytes_max as u64 + 1).read_until(b'\n', &mut line);
-        let item = match read {
-            Ok(0) => return,
-            Ok(_) => {
-                if line.last() == Some(&b'\n') {
-                    line.pop();
-                }
-                if line.len() <= bytes_max {
-                    Ok(line)
-                } else {
-                    Err(CliError::usage(format!(
-                        "line {number} is longer than {bytes_max} bytes, the size limit for a \
-                         record"
-                    )))
-                }
-            }
-            Err(error) => Err(CliError::failed(format!("standard input, line {number}: {error}"))),
-        };
-        let is_last = item.is_err();
-        if sender.send(item).is_err() || is_last {
-            return;
-        }
-    }
-}
-
-/// Groups lines into appends: the first one is waited for, then whatever has been read is taken
-/// along, within the limits of one append.
-struct Batches {
-    lines: Receiver<Line>,
-    /// What stands before each line in an append, in bytes.
-    prefix_size: usize,
-    /// Read already, for the next batch.
-    next: Option<Vec<u8>>,
-    failed: Option<CliError>,
-}
-
-impl Batches {
-    fn next(&mut self) -> Option<Vec<Vec<u8>>> {
-        let first = match self.next.take() {
-            Some(line) => line,
-            None if self.failed.is_some() => return None,
-            None => self.lines.recv().ok().and_then(|line| self.keep(line))?,
-        };
-        let mut bytes = self.prefix_size + first.len();
-        let mut batch = vec![first];
-        while batch.len() < APPEND_RECORDS_MAX
-            && self.failed.is_none()
-            && let Ok(line) = self.lines.try_recv()
-            && let Some(line) = self.keep(line)
-        {
-            bytes += self.prefix_size + line.len();
-            if bytes > APPEND_BYTES_MAX {
-                self.next = Some(line);
-                break;
-            }
-            batch.push(line);
-        }
-        Some(batch)
-    }
-
-    fn keep(&mut self, line: Line) -> Option<Vec<u8>> {
-        line.map_err(|error| self.failed = Some(error)).ok()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const UNKNOWN: Exit = Exit::Unknown;
-
-    fn batches(input: &[u8]) -> (Vec<Vec<Vec<u8>>>, Option<CliError>) {
-        let (sender, lines) = sync_channel(LINES_QUEUED_MAX);
-        read_lines(input, RECORD_BYTES_MAX, &sender);
-        drop(sender);
-        let prefix_size = RECORD_PREFIX_SIZE;
-        let mut batches = Batches { lines, prefix_size, next: None, failed: None };
-        let all = std::iter::from_fn(|| batches.next()).collect();
-        (all, batches.failed)
-    }
-
-    #[test]
-    fn lines_are_records_with_or_without_a_last_line_break() {
-        let (found, failed) = batches(b"one\n\nthree");
-        assert_eq!(found, [[&b"one"[..], b"", b"three"]]);
-        assert_eq!(failed, None);
-        assert_eq!(batches(b"").0.len(), 0);
-    }
-
-    #[test]
-    fn batches_keep_the_limits_of_an_append_and_the_order() {
-        let line = vec![b'x'; 400 * 1024];
-        let input: Vec<u8> = (0..5).flat_map(|_| line.iter().copied().chain([b'\n'])).collect();
-        let (found, _) = batches(&input);
-        assert_eq!(found.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 1]);
-
-        let input: Vec<u8> = (0..APPEND_RECORDS_MAX + 1).flat_map(|_| *b"a\n").collect();
-        let (found, _) = batches(&input);
-        assert_eq!(found.iter().map(Vec::len).collect::<Vec<_>>(), [APPEND_RECORDS_MAX, 1]);
-    }
-
-    #[test]
-    fn the_longest_line_passes_and_a_longer_one_ends_it_after_those_before() {
-        let mut input = b"first\n".to_vec();
-        input.extend(vec![b'y'; RECORD_BYTES_MAX]);
-        input.extend(b"\nlast");
-        let (found, failed) = batches(&input);
-        assert_eq!(found.iter().map(Vec::len).sum::<usize>(), 3);
-        assert_eq!(failed, None);
-
-        let mut input = b"first\n".to_vec();
-        input.extend(vec![b'y'; RECORD_BYTES_MAX + 1]);
-        input.extend(b"\nlast");
-        let (found, failed) = batches(&input);
-        assert_eq!(found, [[b"first".to_vec()]]);
-        let failed = failed.unwrap();
-        let told = |count| after(count, failed.clone());
-        assert_eq!([0, 1, 9].map(|count| told(count).exit), [Exit::Usage, UNKNOWN, UNKNOWN]);
-        let text = |count| told(count).message;
-        assert!(text(0).ends_with("record; nothing was appended"), "{}", text(0));
-        assert!(text(1).starts_with("line 2 is longer than 1048576 bytes"), "{}", text(1));
-        assert!(text(1).ends_with("the line before it was appended"));
-        assert!(text(9).ends_with("the 9 lines before it were appended"));
     }
 }

@@ -20,7 +20,7 @@ use crate::cli::output::Output;
 
 /// Trims a log, and prints from which position on it is kept.
 pub(crate) fn trim(args: &TrimArgs) -> Result<(), CliError> {
-    require_ordinary(&args.log.name, "trimmed").map_err(CliError::failed)?;
+    require_ordinary(args.log.name(), "trimmed").map_err(CliError::failed)?;
     let mut output = Output::stdout();
     let client = select_log(connect(&args.target)?, &args.log)?;
     let fence = args.fence.map(FenceToken);
@@ -30,7 +30,7 @@ pub(crate) fn trim(args: &TrimArgs) -> Result<(), CliError> {
     };
     output.set_effect(format!("the log keeps its records from position {first} on"));
     if args.json {
-        let name = &args.log.name;
+        let name = args.log.name();
         output.json(&json!({ "log": client.log().0, "name": name, "first": first.0 }))?;
     } else {
         output.line(&first.to_string())?;
@@ -40,7 +40,7 @@ pub(crate) fn trim(args: &TrimArgs) -> Result<(), CliError> {
 
 /// A position beyond the tail is often a mistake, but scripts also use one to empty a log.
 fn trim_before(client: &Client, before: Position, args: &TrimArgs) -> Result<Position, CliError> {
-    let (name, fence) = (&args.log.name, args.fence.map(FenceToken));
+    let (name, fence) = (args.log.name(), args.fence.map(FenceToken));
     let trim = |before| client.trim(before, fence).map_err(|error| CliError::operation(&error));
     if !args.strict && !confirm::is_interactive() {
         let first = trim(before)?;
@@ -243,13 +243,13 @@ pub(crate) fn utc(ms: u64) -> String {
 
 /// Raises the fence of a log, and prints its tail from then on.
 fn fence(output: &mut Output, args: &FenceArgs) -> Result<(), CliError> {
-    require_ordinary(&args.log.name, "fenced").map_err(CliError::failed)?;
+    require_ordinary(args.log.name(), "fenced").map_err(CliError::failed)?;
     let client = select_log(connect(&args.target)?, &args.log)?;
     let token = FenceToken(args.token);
     let tail = client.fence(token).map_err(|error| describe(&error))?;
     output.set_effect(format!("the log was fenced with token {token}"));
     if args.json {
-        let name = &args.log.name;
+        let name = args.log.name();
         return output.json(&json!({
             "log": client.log().0, "name": name, "tail": tail.0, "fence": token.0,
         }));

@@ -31,9 +31,14 @@ const STREAM_WINDOW_BYTES: u32 = 3 * MIB as u32;
 pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let (from, to) = args.range()?;
     let client = select_log_at(connect_to_stay(&args.target)?, &args.log, args.level.into())?;
-    let next = match args.since {
-        None => from,
-        Some(time) => {
+    let next = match (args.since, args.last) {
+        (None, None) => from,
+        (None, Some(count)) => {
+            let tail =
+                client.tail(args.level.into()).map_err(|error| describe(&error, args.level))?;
+            Position(to.map_or(tail, |to| to.min(tail)).0.saturating_sub(count))
+        }
+        (Some(time), _) => {
             let found = client.find_time(time.to_ms(crate::cli::args::now_ms()), args.level.into());
             found.map_err(|error| describe(&error, args.level))?
         }
@@ -58,10 +63,14 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let fetcher = std::thread::Builder::new().spawn(move || scan.fetch(&client, &sender));
     let fetcher = fetcher.map_err(CliError::failed)?;
     let mut output = Output::bulk();
+    let mut left = args.count.unwrap_or(u64::MAX);
     for batch in batches {
-        print(&mut output, &batch, to, args.json)?;
+        let in_range = to.map_or(u64::MAX, |to| to.0.saturating_sub(batch.first().0));
+        let count = in_range.min(left).min(batch.count() as u64);
+        print(&mut output, &batch, count as usize, args.json)?;
         output.flush()?;
-        if args.follow && output.is_closed() {
+        left -= count;
+        if left == 0 || (args.follow && output.is_closed()) {
             return Ok(());
         }
     }
@@ -143,10 +152,9 @@ impl Scan {
 fn print(
     output: &mut Output,
     batch: &RecordBatch,
-    to: Option<Position>,
+    count: usize,
     as_json: bool,
 ) -> Result<(), CliError> {
-    let count = to.map_or(usize::MAX, |to| to.0.saturating_sub(batch.first().0) as usize);
     if as_json {
         return batch
             .iter()
@@ -189,7 +197,7 @@ pub(crate) fn tail(args: &TailArgs) -> Result<(), CliError> {
     let client = select_log_at(connect_to_stay(&args.target)?, &args.log, args.level.into())?;
     let mut output = Output::stdout();
     if args.json {
-        let name = &args.log.name;
+        let name = args.log.name();
         let found = client.find_log(name, args.level.into());
         let found = found.map_err(|error| describe(&error, args.level))?;
         let LogStatus { log, first, tail, .. } = found.ok_or_else(|| missing_log(name))?;

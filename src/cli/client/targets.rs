@@ -3,6 +3,8 @@
 //! Used by every client command. An error here explains what is wrong with the flag, and means that
 //! nothing was changed.
 
+use std::io::{ErrorKind, IsTerminal};
+use std::net::TcpStream;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -12,8 +14,10 @@ use loggos_client::kv::KeySpace;
 use loggos_client::{ClientError, ClientOptions, LogStatus, MemberRole, NodeStatus, ReadLevel};
 
 use crate::cli::admin::members::HostPort;
-use crate::cli::args::{LogNameArgs, SpaceArgs, TargetArgs};
+use crate::cli::args::{LogNameArgs, SpaceArgs, TARGET_DEFAULT, TargetArgs};
 use crate::cli::error::CliError;
+
+const QUIET_WAIT: Duration = Duration::from_millis(300);
 
 /// Connects to the cluster that the flags name.
 ///
@@ -51,8 +55,9 @@ fn connect_with(
     adjust: impl FnOnce(ClientOptions) -> ClientOptions,
 ) -> Result<Client, CliError> {
     let targets = args.target.iter().map(ToString::to_string);
+    let _notice = explain_wait(args);
     Client::connect(targets, adjust(options_of(args)?))
-        .map_err(|error| unreachable_targets(args, &error))
+        .map_err(|error| unreachable_targets(&args.target, &error))
 }
 
 /// What the flags say of the client, if the targets have addresses.
@@ -74,18 +79,46 @@ pub(crate) fn with_key_space<T>(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| CliError::failed(format!("no event loop: {error}")))?.block_on(async {
         let targets = args.target.target.iter().map(ToString::to_string);
+        let notice = explain_wait(&args.target);
         let client = loggos_client::Client::connect(targets, options).await;
-        let client = client.map_err(|error| unreachable_targets(&args.target, &error))?;
+        drop(notice);
+        let client = client.map_err(|error| unreachable_targets(&args.target.target, &error))?;
         work(KeySpace::open(&client, &args.space).await.map_err(CliError::usage)?).await
     })
 }
 
-fn unreachable_targets(args: &TargetArgs, error: &ClientError) -> CliError {
-    let targets: Vec<_> = args.target.iter().map(ToString::to_string).collect();
+/// The error for a cluster that has not accepted a connection.
+pub(crate) fn unreachable_targets(targets: &[impl ToString], error: &ClientError) -> CliError {
+    let targets = Vec::from_iter(targets.iter().map(ToString::to_string)).join(", ");
+    // The client has retried until its timeout, but the cause need not have been silence.
+    let why = match error {
+        ClientError::Unavailable { why } => why.clone(),
+        error => error.to_string(),
+    };
+    let hint = if targets == TARGET_DEFAULT { " `loggos dev` starts a cluster here" } else { "" };
     CliError::usage(format!(
-        "no connection to {}: {error}; are the nodes running, and is --target right?",
-        targets.join(", ")
+        "no connection to {targets}: {why}; are the nodes running, and is --target right?{hint}"
     ))
+}
+
+/// At a terminal, says why a command is waiting. Scripts start nodes and use them at once, so a
+/// closed port is no error yet. Dropping the result cancels the notice.
+fn explain_wait(args: &TargetArgs) -> mpsc::Sender<()> {
+    let ((connecting, done), TargetArgs { target, timeout, .. }) = (mpsc::channel(), args.clone());
+    let is_closed = |at: &HostPort| {
+        TcpStream::connect(at.to_string())
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
+    if std::io::stderr().is_terminal() {
+        _ = std::thread::Builder::new().spawn(move || {
+            if done.recv_timeout(QUIET_WAIT) == Err(RecvTimeoutError::Timeout)
+                && target.iter().all(is_closed)
+            {
+                note!("loggos: nothing listens on {}; retrying for {timeout:?}", target[0]);
+            }
+        });
+    }
+    connecting
 }
 
 /// A client of the log that the flags name.
@@ -93,10 +126,10 @@ fn unreachable_targets(args: &TargetArgs, error: &ClientError) -> CliError {
 /// # Errors
 /// Exit 3 when there is none.
 pub(crate) fn select_log(client: Client, log: &LogNameArgs) -> Result<Client, CliError> {
-    if log.name == DEFAULT_LOG_NAME {
+    if log.name() == DEFAULT_LOG_NAME {
         return Ok(client);
     }
-    let found = find_log(&client, &log.name)?;
+    let found = find_log(&client, log.name())?;
     Ok(client.of_log(LogId(found.log)))
 }
 
@@ -106,19 +139,19 @@ pub(crate) fn select_log_at(
     log: &LogNameArgs,
     level: ReadLevel,
 ) -> Result<Client, CliError> {
-    if level != ReadLevel::Local || log.name == DEFAULT_LOG_NAME {
+    if level != ReadLevel::Local || log.name() == DEFAULT_LOG_NAME {
         return select_log(client, log);
     }
-    if let Some(found) = client.find_log(&log.name, level).map_err(CliError::failed)? {
+    if let Some(found) = client.find_log(log.name(), level).map_err(CliError::failed)? {
         return Ok(client.of_log(LogId(found.log)));
     }
     // The log may have been created a moment ago. Only a leader can tell.
-    let group = GroupId::of_log_name(&log.name, client.group_count().map_err(CliError::failed)?);
+    let group = GroupId::of_log_name(log.name(), client.group_count().map_err(CliError::failed)?);
     let status = client.of_group(group).status().map_err(CliError::failed)?;
     if status.leader.is_some() {
         return select_log(client, log);
     }
-    let (node, name) = (status.node, &log.name);
+    let (node, name) = (status.node, log.name());
     Err(CliError::failed(format!("there is no log {name:?} on node {node}, which knows no leader")))
 }
 

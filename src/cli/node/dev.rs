@@ -13,13 +13,14 @@ use loggos_sys::shared::lock_data_dir;
 use loggos_sys::uring::host::require_real_disk;
 
 use super::{bootstrap, format};
-use crate::cli::args::{DevArgs, TARGET_DEFAULT};
+use crate::cli::args::{DevArgs, KafkaPortArgs, TARGET_DEFAULT};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use crate::cli::process::watch_signals;
 use layout::Layout;
 use nodes::{Nodes, POLL_INTERVAL};
 
+const KAFKA_DEFAULT: &str = "127.0.0.1:9092";
 /// How long the nodes may take to open their logs and elect a leader.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Short enough that Ctrl-C, or a node that cannot start, is noticed quickly.
@@ -30,11 +31,17 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), CliError> {
     let (data, stop) = (&args.data, watch_signals()?);
     // Mistakes in the flags are reported before anything is created.
     let planned = Layout::load(args)?;
-    args.kafka.check()?;
-    let kafka = (0..planned.nodes).map(|step| args.kafka.shifted(step)).collect::<Option<Vec<_>>>();
-    let kafka = kafka.ok_or_else(|| CliError::usage("--kafka needs one port for each node"))?;
-    let listeners = kafka.iter().flat_map(|of| &of.kafka);
-    planned.check_ports(&Vec::from_iter(listeners.map(ToString::to_string)))?;
+    let mut kafka = kafka_ports(&args.kafka, &planned)?;
+    if args.kafka.kafka.is_empty() && !args.no_kafka {
+        let usual = KafkaPortArgs {
+            kafka: vec![KAFKA_DEFAULT.parse().expect("it is valid")],
+            ..KafkaPortArgs::default()
+        };
+        match kafka_ports(&usual, &planned) {
+            Ok(ports) => kafka = ports,
+            Err(_) => note!("Kafka's usual ports are in use. Choose others with --kafka."),
+        }
+    }
     let brokers = Vec::from_iter(kafka.iter().filter_map(|of| Some(of.kafka.first()?.to_string())));
     format::make_folder(data).map_err(|error| CliError::file(data, error))?;
     require_real_disk(data).map_err(CliError::usage)?;
@@ -59,6 +66,17 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), CliError> {
     drop(nodes);
     note!("The cluster has stopped. Its data is in {}.", data.display());
     Ok(())
+}
+
+/// Returns each node's flags for Kafka, if those ports and all others are free.
+fn kafka_ports(first: &KafkaPortArgs, layout: &Layout) -> Result<Vec<KafkaPortArgs>, CliError> {
+    first.check()?;
+    let all = (0..layout.nodes).map(|step| first.shifted(step)).collect::<Option<Vec<_>>>();
+    let all = all.ok_or_else(|| CliError::usage("--kafka needs one port for each node"))?;
+    layout.check_ports(&Vec::from_iter(
+        all.iter().flat_map(|of| &of.kafka).map(ToString::to_string),
+    ))?;
+    Ok(all)
 }
 
 /// Returns false if a signal came first.

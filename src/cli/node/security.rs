@@ -2,8 +2,6 @@
 //!
 //! Guarantee: no message here quotes a file that holds a secret.
 
-use std::fs::File;
-use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +15,7 @@ use tracing::warn;
 
 use crate::cli::args::{CredentialArgs, NodeSecurityArgs};
 use crate::cli::error::CliError;
+use crate::cli::text_file;
 
 const TOKEN_FILE_BYTES_MAX: u64 = 4096;
 /// A root token is chosen by the operator. Only a fast hash and a short delay guard it.
@@ -25,13 +24,10 @@ const ROOT_TOKEN_BYTES_MIN: usize = 32;
 /// The tokens in a file, a line each; at least one.
 fn read_tokens(path: &Path) -> Result<Vec<Secret>, CliError> {
     let wrong = |why: String| CliError::usage(format!("{}: {why}", path.display()));
-    let mut text = String::new();
-    let file = File::open(path).map_err(|error| wrong(error.to_string()))?;
-    let read = file.take(TOKEN_FILE_BYTES_MAX).read_to_string(&mut text);
+    let text = text_file::read(path, TOKEN_FILE_BYTES_MAX)?;
     let lines = text.lines().filter(|line| !line.trim().is_empty());
     let tokens: Option<Vec<Secret>> = lines.map(Secret::new).collect();
-    let is_whole = read.map_err(|error| wrong(error.to_string()))? < TOKEN_FILE_BYTES_MAX as usize;
-    let tokens = tokens.filter(|tokens| is_whole && !tokens.is_empty());
+    let tokens = tokens.filter(|tokens| !tokens.is_empty());
     tokens.ok_or_else(|| {
         wrong(
             "it does not contain a token: expected one line of up to 256 visible characters"

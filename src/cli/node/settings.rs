@@ -13,6 +13,7 @@ use toml::{Table, Value};
 
 use crate::cli::args::ServeArgs;
 use crate::cli::error::CliError;
+use crate::cli::text_file;
 
 /// The flags that are about the settings, and no settings themselves.
 const NO_SETTINGS: [&str; 2] = ["config", "check"];
@@ -92,7 +93,7 @@ impl Settings {
 
 fn read(path: &str) -> Result<Table, CliError> {
     let wrong = |why| CliError::usage(format!("{path}: {why}"));
-    let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
+    let text = text_file::read(path.as_ref(), 1 << 20)?;
     text.parse().map_err(|error: toml::de::Error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         let line = before.filter(|byte| *byte == b'\n').count() + 1;

@@ -1,6 +1,7 @@
 //! `loggos bench`: sets up the cluster, measures the baseline, runs the load and prints the report.
 
 mod compare;
+mod hosts;
 mod ramp;
 mod roles;
 mod steal;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::cli::args::{BenchArgs, BenchRole};
+use crate::cli::client::targets::unreachable_targets;
 use crate::cli::error::CliError;
 use crate::cli::node::backend;
 use crate::cli::node::doctor::BASELINE_TIME;
@@ -63,6 +65,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), CliError> {
         Some(BenchRole::Null(role)) => return roles::null(role),
         Some(BenchRole::Agent(role)) => return roles::agent(role),
         Some(BenchRole::Janitor(role)) => return roles::janitor(role),
+        Some(BenchRole::Host) => return hosts::supervisor::run(),
         Some(BenchRole::Report(args)) => return compare::run(args),
         None => {}
     }
@@ -71,6 +74,9 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), CliError> {
     permit_files(args.follow);
     // Before anything slow: a file that cannot be written is known at once.
     args.report.as_deref().map(compare::check_page).transpose()?;
+    if !args.hosts.hosts.is_empty() {
+        return hosts::run(args, &workloads, &stop);
+    }
     let histogram = args.histogram.as_deref().map(create).transpose()?;
     let folder = folder(args)?;
     let io = backend::choose(args.io, |why| note!("{why}"));
@@ -132,6 +138,10 @@ fn measure_cluster(
             .change_members(&steps, ChangeOptions::default(), |_, _| {})
             .map_err(CliError::usage)?;
     }
+    if let Some(client) = client.as_ref().filter(|_| !args.target.is_empty() && reports.is_empty())
+    {
+        warn_of_used_log(client, &workloads[0]);
+    }
     let mut workloads = workloads.to_vec();
     if let Some(client) = client.as_ref().filter(|_| args.connections.is_empty()) {
         // The groups of a running cluster are known only now.
@@ -173,10 +183,8 @@ fn create_token(client: &Client) -> Result<Secret, CliError> {
 fn connect(addresses: &[String], credentials: &Credentials) -> Result<Client, CliError> {
     let options =
         ClientOptions { operation_timeout: STATUS_TIMEOUT, ..credentials.client_options() };
-    Client::connect(addresses.to_vec(), options).map_err(|error| {
-        let targets = addresses.join(", ");
-        CliError::usage(format!("no connection to {targets}: {error}; are the nodes running?"))
-    })
+    Client::connect(addresses.to_vec(), options)
+        .map_err(|error| unreachable_targets(addresses, &error))
 }
 
 /// What all runs of one command share.
@@ -222,7 +230,7 @@ impl Bench<'_> {
     /// Runs `workload` and reports what was found, until it was interrupted if it was.
     fn measure(&self, workload: &Workload) -> Result<Report, CliError> {
         let measured = self.run_load(workload)?;
-        warn_of_losses(&measured.run, workload);
+
         if let Some((path, file)) = &self.setup.histogram {
             write_histogram(path, file, &measured.run)?;
         }
@@ -263,15 +271,23 @@ impl Bench<'_> {
         let groups = client.map_or(Ok(0), Client::group_count).map_err(CliError::failed)?;
         let mut watch = Watch::new(client, groups, self.target.cluster(), workload);
         let run = self.generate(workload, &mut watch);
-        watch.end();
+        let steal_warning = watch.end().inspect(|text| note!("warning: {text}"));
         if !matches!(&run, Ok(run) if run.measured > Duration::ZERO) {
             interrupted(&self.setup.stop)?;
         }
         let run = run?;
+        let mut warnings = doubts(&run, workload);
+        warnings.iter().for_each(|text| note!("{text}"));
+        warnings.extend(
+            steal_warning
+                .into_iter()
+                .chain(self.setup.floor.as_ref().and_then(HardwareBaseline::warning)),
+        );
         // Of several groups the first one's leader, as an example of them.
         let leader = watch.after.as_ref().and_then(|after| after.leaders.as_ref()?.first());
         let is_null = leader.is_some_and(|status| status.cluster == null::CLUSTER_NAME);
         let stages = leader.filter(|_| !is_null).map(|status| status.stages.clone());
+        let accept_quorum = leader.filter(|_| !is_null).map(|status| status.accept_quorum);
         let io = leader.and_then(|status| status.resources.io);
         let (batching, server_cpu_s, server_rss_bytes_max) = match (watch.before, watch.after) {
             (Some(before), Some(after)) => (
@@ -284,6 +300,8 @@ impl Bench<'_> {
         let is_null = is_null || self.setup.args.null;
         Ok(Measured {
             run,
+            warnings,
+            accept_quorum,
             is_null,
             nodes,
             groups,
@@ -326,6 +344,10 @@ impl Bench<'_> {
                 durability,
                 preallocate_bytes,
                 io: measured.io,
+                tls: self.credentials.certificates.is_some(),
+                tokens: self.credentials.token.is_some(),
+                accept_quorum: measured.accept_quorum,
+                target: self.setup.args.target.iter().map(ToString::to_string).collect(),
             },
             workload: load,
             interrupted: self.setup.stop.load(Ordering::Relaxed),
@@ -357,6 +379,13 @@ impl Bench<'_> {
             pace: run.pace,
             agents: run.agents,
             timeline: timeline(&run.intervals, run.measured),
+            began_ms: run
+                .began
+                .duration_since(std::time::UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_millis() as u64,
+            command: command_line(),
+            warnings: measured.warnings,
         }
     }
 }
@@ -479,6 +508,8 @@ fn describe_agents(error: AgentError) -> CliError {
 /// What was found, before it is a report.
 struct Measured {
     run: RunResult,
+    warnings: Vec<String>,
+    accept_quorum: Option<usize>,
     /// It was a null server's.
     is_null: bool,
     /// Members, where a node told.
@@ -492,15 +523,44 @@ struct Measured {
     server_rss_bytes_max: Option<u64>,
 }
 
-fn warn_of_losses(run: &RunResult, workload: &Workload) {
-    let reads_per_s = run.reads.as_ref().map_or(0.0, |reads| reads.per_s);
-    let answered_per_s = run.appends.per_s + reads_per_s;
-    if let Some(text) = run.pace.and_then(|pace| pace.warning(answered_per_s, workload.inflight)) {
-        note!("{text}");
+/// What a reader of this run's figures must know.
+fn doubts(run: &RunResult, workload: &Workload) -> Vec<String> {
+    let reads = run.reads.clone().unwrap_or_default();
+    let backlog = run.appends.backlog + reads.backlog;
+    let behind =
+        run.pace.and_then(|pace| pace.warning(run.appends.per_s + reads.per_s, workload.inflight));
+    let stalled = (backlog * 100 > run.appends.ok + reads.ok).then(|| {
+        format!("the warm-up left a backlog of {backlog} operations, which the rates omit")
+    });
+    let error = run.first_error.as_ref().map(|error| format!("the first error met: {error}"));
+    [behind, stalled, error].into_iter().flatten().collect()
+}
+
+/// Says so if the load is about to add its records to a log that is in use.
+fn warn_of_used_log(client: &Client, workload: &Workload) {
+    let name = workload.log.as_deref().unwrap_or("default");
+    if workload.logs == 1
+        && workload.append_percent > 0
+        && let Ok(Some(log)) = client.find_log(name, loggos_client::ReadLevel::ReadIndex)
+        && log.tail > log.first
+    {
+        let (count, tail) = (log.tail - log.first, log.tail);
+        warning!(
+            "the load appends to the log {name:?}, which already holds {count} records, from \
+             position {tail} on; --log chooses another"
+        );
     }
-    if let Some(error) = &run.first_error {
-        note!("the first error met: {error}");
-    }
+}
+
+/// The command that this process was started with, as it could be typed again.
+fn command_line() -> String {
+    let quoted = |word: std::ffi::OsString| match word.to_string_lossy() {
+        word if word.chars().all(|c| c.is_alphanumeric() || "-_.,:/=@".contains(c)) => {
+            format!(" {word}")
+        }
+        word => format!(" '{}'", word.replace('\'', r"'\''")),
+    };
+    format!("loggos{}", String::from_iter(std::env::args_os().skip(1).map(quoted)))
 }
 
 fn write_histogram(path: &Path, file: &File, run: &RunResult) -> Result<(), CliError> {

@@ -64,3 +64,54 @@ fn arguments_are_honoured_or_reported() {
         assert_refused(&shell(&cluster, line), code, &[said]);
     }
 }
+
+#[test]
+fn the_habits_of_other_tools_work() {
+    let cluster = Cluster::start(1);
+    cluster.wait_for_leader();
+    let run = |line| shell(&cluster, &format!("export XDG_CONFIG_HOME=$PWD; {line}"));
+    for (line, printed) in [
+        ("loggos log create a >log; seq 20 | loggos append a >log; loggos tail a", "20\n"),
+        ("loggos read a --last 2", "19\n20\n"),
+        ("loggos read a -n 2 --to 5", "4\n5\n"),
+        ("loggos read a -fn 3 --count 2", "18\n19\n"),
+        ("loggos trim a --before 18; loggos read a -n 1k", "18\n19\n20\n"),
+        ("loggos read a --since 2020-01-31 --count 1 --target :${LOGGOS_TARGET#*:}", "19\n"),
+        (
+            r"printf '\357\273\277a\r\n\r\nb\r\n' | loggos append --text; loggos read",
+            "0\n1\na\nb\n",
+        ),
+        ("loggos profile set p --target $LOGGOS_TARGET; loggos profile set q --target :1", ""),
+        (
+            "export LOGGOS_TARGET=:1 LOGGOS_PROFILE=p; loggos lock job -- echo --profile",
+            "--profile\n",
+        ),
+        ("export LOGGOS_PROFILE=q; loggos tail a --profile p", "20\n"),
+        ("loggos tail a --profile q --target $LOGGOS_TARGET", "20\n"),
+        ("loggos profile delete p; loggos profile list", "q: --target 127.0.0.1:1\n"),
+    ] {
+        let output = run(line);
+        assert!(
+            output.status.success() && output.stdout == printed.as_bytes(),
+            "{line}: {output:?}"
+        );
+    }
+    for (line, code, said) in [
+        (r"printf 'a\nb\r\n' | loggos append", 0, "line 2 has a carriage return"),
+        (r"printf '\377\376a\0' | loggos append --text", 2, "UTF-16"),
+        ("loggos read a --log a", 2, "cannot be used with"),
+        ("loggos read --profile p", 2, "no profile"),
+        ("loggos profile delete ../q", 2, "no profile name"),
+        ("export LOGGOS_PROFILE=q; loggos restore --from set", 2, "--target"),
+        ("loggos serve --config /dev/zero", 2, "over the limit"),
+        (
+            "loggos bench --target $LOGGOS_TARGET --rate 0.1k --duration 2 --warmup 0 --log a",
+            0,
+            "\"a\", which already holds 2 records",
+        ),
+    ] {
+        assert_refused(&run(line), code, &[said]);
+    }
+    let refused = String::from_utf8(run("loggos read --profile q --timeout 1").stderr).unwrap();
+    assert!(refused.contains("Connection refused") && !refused.contains("in time"), "{refused}");
+}

@@ -89,3 +89,35 @@ fn mistakes_are_refused_and_overwrite_nothing() {
         assert_eq!(fs::read_to_string(folder.path().join(name)).unwrap(), text);
     }
 }
+
+#[test]
+fn different_setups_are_never_averaged_and_the_page_keeps_their_context() {
+    let folder = scratch_dir();
+    let changes = [
+        ("cluster", "tls", json!(true)),
+        ("cluster", "tokens", json!(true)),
+        ("cluster", "accept_quorum", json!(3)),
+        ("cluster", "target", json!(["b:1"])),
+        ("host", "disk", json!("sda")),
+        ("workload", "duration_s", json!(60)),
+    ];
+    let mut runs = changes.map(|(part, field, value)| {
+        let mut run = saved(3, 100.0);
+        run[part][field] = value;
+        run
+    });
+    runs[0]["warnings"] = json!(["<i>behind"]);
+    runs[0]["command"] = json!("loggos bench --local-tls");
+    runs[0]["began_ms"] = json!(1_700_000_000_000_u64);
+    fs::write(folder.path().join("runs"), json!(runs).to_string()).unwrap();
+    stdout(&bench(folder.path(), "report runs --report out.html"));
+    let page = fs::read_to_string(folder.path().join("out.html")).unwrap();
+    for label in ["TLS", "tokens", "quorum 3", "b:1", "on sda", "60.0 s"] {
+        assert!(page.contains(&format!("<td>3 nodes, {label}</td>")), "{label}");
+    }
+    assert!(
+        ["TLS: &lt;i&gt;behind", "2023-11-14", "--local-tls"]
+            .iter()
+            .all(|text| page.contains(text))
+    );
+}

@@ -14,10 +14,10 @@ fn help(command: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("help is text")
 }
 
-/// The names under `Commands:`.
+/// The names under the headings that begin with `Commands`.
 fn commands(help: &str) -> Vec<&str> {
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let entries = listed.take_while(|line| !line.is_empty());
+    let entries =
+        help.split("\n\n").filter(|part| part.starts_with("Commands")).flat_map(str::lines);
     let names = entries.filter(|line| line.starts_with("  ") && !line.starts_with("   "));
     names.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help").collect()
 }
@@ -25,7 +25,8 @@ fn commands(help: &str) -> Vec<&str> {
 /// The flags of a command: each begins a line of its help.
 fn flags(help: &str) -> Vec<&str> {
     let lines = help.lines().map(str::trim_start);
-    let lines = lines.map(|line| line.strip_prefix("-h, ").unwrap_or(line));
+    let lines =
+        lines.map(|line| line.get(2..).and_then(|rest| rest.strip_prefix(", ")).unwrap_or(line));
     let names =
         lines.filter(|line| line.starts_with("--")).filter_map(|line| line.split(' ').next());
     names.filter(|name| name.chars().all(|c| c.is_ascii_lowercase() || c == '-')).collect()

@@ -31,7 +31,7 @@ impl Drop for Dev {
 
 fn dev(data: &Path, nodes: u16, ports: &[u16]) -> Command {
     let mut command = loggos();
-    command.args(["dev", "--nodes", &nodes.to_string(), "--data"]).arg(data);
+    command.args(["dev", "--no-kafka", "--nodes", &nodes.to_string(), "--data"]).arg(data);
     let flags = ["--port", "--http-port", "--etcd-port"].iter().zip(ports);
     command.args(flags.map(|(flag, port)| format!("{flag}={port}")));
     command

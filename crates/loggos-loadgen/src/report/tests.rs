@@ -37,6 +37,10 @@ fn report() -> Report {
             durability: "fsync",
             preallocate_bytes: Some(0),
             io: Some(IoBackend::Posix),
+            tls: true,
+            tokens: false,
+            accept_quorum: Some(2),
+            target: Vec::new(),
         },
         workload: WorkloadReport::from(&workload),
         appends: OperationsReport { ok: 1_234_567, per_s: 123_456.7, ..Default::default() },
@@ -56,6 +60,9 @@ fn report() -> Report {
         agents: None,
         timeline: vec![Second::default()],
         interrupted: false,
+        began_ms: 7,
+        command: "loggos bench".into(),
+        warnings: Vec::new(),
     }
 }
 
@@ -64,7 +71,8 @@ const GOLDEN: &str = concat!(
     r#"{"version":"0.1.0","commit":"abc","host":{"kernel":"6.18","cpus":2,"cpu_model":"cpu","#,
     r#""memory_bytes":8000000000,"filesystem":"ext4","disk":"vda","io":"uring"},"#,
     r#""cluster":{"nodes":3,"groups":1,"local":true,"durability":"fsync","#,
-    r#""preallocate_bytes":0,"io":"posix"},"#,
+    r#""preallocate_bytes":0,"io":"posix","#,
+    r#""tls":true,"tokens":false,"accept_quorum":2,"target":[]},"#,
     r#""workload":{"connections":4,"inflight":64,"records_per_append":1,"record_bytes":256,"#,
     r#""duration_s":10.0,"warmup_s":2.0,"loop":"closed","rate_per_s":null,"#,
     r#""append_percent":100,"level":null,"read_from":null,"sessions":true,"logs":1,"follow":0,"#,
@@ -79,7 +87,8 @@ const GOLDEN: &str = concat!(
     r#""sustained_bytes_per_s":1100000000.0},"#,
     r#""resources":{"server_cpu_s":1.5,"server_rss_bytes_max":1,"loadgen_cpu_s":0.5,"#,
     r#""server_cpu_us_per_append":1.5,"loadgen_cpu_us_per_op":0.5},"follow":null,"stages":null,"#,
-    r#""pace":null,"agents":null,"interrupted":false,"timeline":[{"appends":0,"reads":0}]}"#,
+    r#""pace":null,"agents":null,"interrupted":false,"timeline":[{"appends":0,"reads":0}],"#,
+    r#""began_ms":7,"command":"loggos bench","warnings":[]}"#,
 );
 
 #[test]

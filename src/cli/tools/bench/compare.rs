@@ -3,6 +3,7 @@
 //! Fresh runs are read from their JSON too, so `bench report` shows exactly what `bench` showed.
 
 mod input;
+mod notes;
 mod page;
 mod plot;
 mod rows;
@@ -10,12 +11,11 @@ mod rows;
 use std::fs::File;
 use std::path::Path;
 
-use loggos_loadgen::report::Report;
-
 use crate::cli::args::ReportArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use input::Run;
+pub(super) use input::{FILE_BYTES_MAX, reports_in};
 pub(super) use rows::Comparison;
 
 /// `loggos bench report`: compares saved runs.
@@ -34,7 +34,7 @@ pub(super) fn run(args: &ReportArgs) -> Result<(), CliError> {
 }
 
 /// Compares the runs that have just been measured.
-pub(super) fn of_reports(reports: &[Report]) -> Result<Comparison, CliError> {
+pub(super) fn of_reports(reports: &[impl serde::Serialize]) -> Result<Comparison, CliError> {
     let runs = serde_json::to_value(reports).and_then(serde_json::from_value::<Vec<Run>>);
     runs.map(Comparison::new).map_err(CliError::failed)
 }

@@ -80,14 +80,12 @@ impl<'a> Watch<'a> {
         Watch { client, groups, cluster, display, before: None, after: None }
     }
 
-    /// The run is over: the live line stays as it is.
-    pub(super) fn end(&mut self) {
+    /// The run is over: the live line stays as it is. Returns a warning about steal time.
+    pub(super) fn end(&mut self) -> Option<String> {
         self.display.end();
         let steal = |counters: &Option<Counters>| counters.as_ref()?.steal;
         let ends = steal(&self.before).zip(steal(&self.after));
-        if let Some(warning) = ends.and_then(|(before, after)| before.warning_until(after)) {
-            note!("warning: {warning}");
-        }
+        ends.and_then(|(before, after)| before.warning_until(after))
     }
 
     fn counters(&self) -> Option<Counters> {

@@ -5,9 +5,12 @@ use std::path::Path;
 use loggos_loadgen::histogram::LatencyReport;
 use loggos_loadgen::report::DURABILITY_NULL;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cli::error::CliError;
+use crate::cli::text_file;
+
+pub(in crate::cli::tools::bench) const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// The parts of a report that comparisons use.
 #[derive(Debug, Deserialize)]
@@ -27,6 +30,24 @@ pub(super) struct Run {
     pub interrupted: bool,
     #[serde(default)]
     timeline: Vec<Second>,
+    pub began_ms: Option<u64>,
+    pub command: Option<String>,
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    agents: Option<Vec<Value>>,
+    /// Only runs with `--hosts` have these two.
+    #[serde(default)]
+    pub hosts: Vec<String>,
+    pub limited_by: Option<String>,
+    /// The outcome of the ramp that this run is a step of.
+    pub knee: Option<Knee>,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+pub(super) struct Knee {
+    pub records_per_s: Option<f64>,
+    pub bounded: Option<bool>,
+    pub p99_us_max: Option<f64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -34,6 +55,7 @@ struct Host {
     cpus: u32,
     cpu_model: String,
     kernel: String,
+    disk: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -43,11 +65,19 @@ pub(super) struct Cluster {
     local: bool,
     durability: String,
     io: Option<String>,
+    tls: Option<bool>,
+    tokens: Option<bool>,
+    accept_quorum: Option<u8>,
+    preallocate_bytes: Option<u64>,
+    #[serde(default)]
+    target: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Load {
     pub rate_per_s: Option<f64>,
+    duration_s: Option<f64>,
+    warmup_s: Option<f64>,
     connections: u32,
     inflight: u32,
     records_per_append: u32,
@@ -101,12 +131,28 @@ impl Run {
 
     /// The build and the machine of the load generator.
     pub(super) fn origin(&self) -> String {
-        let Run { version, commit, host: Host { cpus, cpu_model, kernel }, .. } = self;
+        let Run { version, commit, host: Host { cpus, cpu_model, kernel, .. }, .. } = self;
         let place = if self.cluster.local { "All nodes and the load" } else { "The load" };
         format!(
             "{place} ran on {cpus} CPUs ({cpu_model}, Linux {kernel}) with loggos \
              {version} ({commit})."
         )
+    }
+
+    /// Further differences that keep runs from being averaged. Rows show them only where needed.
+    pub(super) fn circumstances(&self) -> Vec<String> {
+        let Run { host, cluster, workload, .. } = self;
+        let phrases = [
+            Some(format!("loggos {} ({})", self.version, self.commit)),
+            Some(format!("{} x {}, Linux {}", host.cpus, host.cpu_model, host.kernel)),
+            host.disk.as_ref().map(|disk| format!("on {disk}")),
+            (!cluster.target.is_empty()).then(|| cluster.target.join(",")),
+            (cluster.preallocate_bytes == Some(0)).then(|| "no preallocation".to_owned()),
+            self.agents.as_ref().map(|agents| format!("{} agents", agents.len())),
+            workload.duration_s.map(|seconds| format!("{seconds:.1} s")),
+            workload.warmup_s.map(|seconds| format!("{seconds} s of warm-up")),
+        ];
+        phrases.into_iter().flatten().collect()
     }
 
     /// Phrases that describe the run, apart from the cluster's size and the offered rate.
@@ -130,6 +176,12 @@ impl Run {
             load.read_from.as_ref().map(|node| format!("read from {node}")),
             (load.sessions != Some(true)).then(|| "no sessions".to_owned()),
             (load.runs != Some(true)).then(|| "no runs".to_owned()),
+            (cluster.tls == Some(true)).then(|| "TLS".to_owned()),
+            (cluster.tokens == Some(true)).then(|| "tokens".to_owned()),
+            cluster
+                .accept_quorum
+                .filter(|size| *size != cluster.nodes / 2 + 1)
+                .map(|size| format!("quorum {size}")),
             cluster.io.as_ref().map(|io| format!("io {io}")),
             (cluster.durability == DURABILITY_NULL).then(|| "null server".to_owned()),
         ];
@@ -142,10 +194,9 @@ pub(super) fn read(path: &Path) -> Result<Vec<Run>, CliError> {
     let invalid = |error| {
         CliError::file(path, format!("this is not the output of `loggos bench --json`: {error}"))
     };
-    let text = std::fs::read_to_string(path).map_err(|error| CliError::file(path, error))?;
+    let text = text_file::read(path, FILE_BYTES_MAX)?;
     let mut runs = Vec::new();
-    for value in serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}')).into_iter()
-    {
+    for value in serde_json::Deserializer::from_str(&text).into_iter() {
         for report in reports_in(value.map_err(invalid)?) {
             let run: Run = serde_json::from_value(report).map_err(invalid)?;
             runs.push(Run { source: path.display().to_string(), ..run });
@@ -157,7 +208,21 @@ pub(super) fn read(path: &Path) -> Result<Vec<Run>, CliError> {
     Ok(runs)
 }
 
-fn reports_in(mut value: Value) -> Vec<Value> {
+/// Takes the single reports out of sweeps and ramps.
+pub(in crate::cli::tools::bench) fn reports_in(mut value: Value) -> Vec<Value> {
+    if let Some(criteria) = value.as_object_mut().and_then(|ramp| ramp.remove("ramp")) {
+        let found = &value["knee"];
+        let knee = json!({
+                    "records_per_s": found["records_per_s"],
+                    "bounded": found["bounded"],
+                    "p99_us_max": criteria["p99_us_max"],
+        });
+        let mut steps = reports_in(value);
+        if let Some(Value::Object(first)) = steps.first_mut() {
+            first.insert("knee".to_owned(), knee);
+        }
+        return steps;
+    }
     for wrapper in ["steps", "report"] {
         if let Some(inner) = value.get_mut(wrapper) {
             return reports_in(inner.take());

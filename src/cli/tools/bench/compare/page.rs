@@ -14,6 +14,9 @@ pub(super) fn render(comparison: &Comparison) -> Result<String, CliError> {
     let (main, others) = comparison.main_and_other_rows();
     let context: Vec<_> = comparison.context.iter().map(|line| escape(line)).collect();
     let mut page = format!("{HEAD}<p>{}</p>\n", context.join("<br>"));
+    if main.iter().flat_map(|row| &row.runs).any(|run| !run.warnings.is_empty()) {
+        page += "<p><strong>Some of these runs have warnings, which follow the plots.</strong></p>";
+    }
     page += &table(comparison, &main);
     page += &format!("<p>{LEGEND}</p>\n<div class=plots>\n");
     let plots = by_size(&main, comparison.unit()).into_iter().chain([
@@ -26,6 +29,12 @@ pub(super) fn render(comparison: &Comparison) -> Result<String, CliError> {
         page += &figure(&plot)?;
     }
     page += "</div>\n";
+    for (title, lines) in super::notes::of(comparison) {
+        page += &format!(
+            "<h2>{title}</h2>\n<p>{}</p>\n",
+            Vec::from_iter(lines.iter().map(|line| escape(line))).join("<br>")
+        );
+    }
     if !others.is_empty() {
         page += "<h2>At fixed rates</h2>\n";
         page += "<p>Latency is counted from the time at which an operation was due.</p>\n";

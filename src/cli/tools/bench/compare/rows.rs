@@ -90,6 +90,14 @@ impl Row {
         [self.throughput(), p50, p99, p999, cpu]
     }
 
+    /// The resources that limited its runs, if they were observed.
+    pub(super) fn limits(&self) -> Option<String> {
+        let limits =
+            group_by(self.runs.iter().filter_map(|run| run.limited_by.as_deref()), |limit| *limit);
+        (!limits.is_empty())
+            .then(|| Vec::from_iter(limits.into_iter().map(|(limit, _)| limit)).join("; "))
+    }
+
     /// The label, with the rate of an open loop.
     pub(super) fn name(&self) -> String {
         let rate = self.rate().map(|rate| format!(" at {}/s", count(rate))).unwrap_or_default();
@@ -110,7 +118,7 @@ impl Comparison {
         let has_sources = runs.iter().any(|run| run.source != runs[0].source);
         let groups = group_by(runs, |run| {
             let cluster = (run.source.clone(), run.origin(), run.cluster.nodes);
-            (cluster, run.settings(), run.workload.rate_per_s, run.interrupted)
+            (cluster, run.settings(), run.workload.rate_per_s, run.interrupted, run.circumstances())
         });
         let rows = groups.into_iter().map(|(((source, _, nodes), mut settings, ..), runs)| {
             settings.retain(|phrase| !shared.contains(phrase));
@@ -123,7 +131,9 @@ impl Comparison {
             let label = has_sources.then_some(source).into_iter().chain([size]).chain(settings);
             Row { runs, load, label: label.collect::<Vec<_>>().join(", ") }
         });
-        Comparison { rows: rows.collect(), context }
+        let mut rows = Vec::from_iter(rows);
+        tell_apart(&mut rows);
+        Comparison { rows, context }
     }
 
     /// The unit of throughput.
@@ -142,7 +152,7 @@ impl Comparison {
     }
 
     /// The headings, followed by the cells of each row.
-    pub(super) fn table(&self, rows: &[&Row]) -> Vec<[String; 9]> {
+    pub(super) fn table(&self, rows: &[&Row]) -> Vec<Vec<String>> {
         let unit = self.unit();
         let headings =
             ["cluster", unit, "spread", "p50 us", "p99 us", "p99.9 us", "CPU us", "errors", "runs"];
@@ -167,7 +177,16 @@ impl Comparison {
                 row.runs.len().to_string(),
             ]
         });
-        std::iter::once(headings.map(str::to_owned)).chain(cells).collect()
+        let mut table = Vec::from_iter(
+            std::iter::once(headings.map(str::to_owned)).chain(cells).map(Vec::from),
+        );
+        if rows.iter().any(|row| row.limits().is_some()) {
+            table[0].push("limited by".to_owned());
+            for (cells, row) in table[1..].iter_mut().zip(rows) {
+                cells.push(row.limits().unwrap_or_default());
+            }
+        }
+        table
     }
 
     /// The table for the terminal.
@@ -181,9 +200,26 @@ impl Comparison {
         for row in &table {
             text += &format!("{:<1$}", row[0], widths[0]);
             text.extend(row.iter().zip(widths).skip(1).map(|(cell, w)| format!("  {cell:>w$}")));
+            text.extend(row.get(widths.len()).map(|limit| format!("  {limit}")));
             text.push('\n');
         }
-        format!("{text}\n{LEGEND}\n").replace(|c: char| c.is_control() && c != '\n', "?")
+        text += &format!("\n{LEGEND}\n");
+        for (title, lines) in super::notes::of(self) {
+            text += &format!("\n{title}:\n  {}\n", lines.join("\n  "));
+        }
+        text.replace(|c: char| c.is_control() && c != '\n', "?")
+    }
+}
+
+/// Extends the labels of rows that would have the same name.
+fn tell_apart(rows: &mut [Row]) {
+    for (_, alike) in group_by(rows, |row| row.name()) {
+        let all = Vec::from_iter(alike.iter().map(|row| row.runs[0].circumstances()));
+        for (row, own) in alike.into_iter().zip(&all) {
+            let distinct =
+                own.iter().filter(|phrase| !all.iter().all(|other| other.contains(phrase)));
+            row.label.extend(distinct.map(|phrase| format!(", {phrase}")));
+        }
     }
 }
 

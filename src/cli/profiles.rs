@@ -1,0 +1,142 @@
+//! Named profiles, each a file with the target and the credentials of one cluster.
+//!
+//! A profile becomes flags before the command line is parsed. Typed flags override it, and it
+//! overrides the environment. It holds the paths of secrets, never the secrets themselves.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use clap::CommandFactory;
+
+use super::args::{Cli, Invocation, ProfileCommand, SetProfileArgs};
+use super::error::CliError;
+use super::output::Output;
+use super::text_file;
+
+const FLAGS: [&str; 5] = ["target", "tls-ca", "tls-cert", "tls-key", "token-file"];
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// The values by the names of their flags.
+type Profile = BTreeMap<String, String>;
+
+fn folder() -> Result<PathBuf, CliError> {
+    let chosen =
+        std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let base = chosen.or_else(|| Some(std::env::home_dir()?.join(".config")));
+    Ok(base
+        .ok_or_else(|| CliError::usage("profiles need HOME or XDG_CONFIG_HOME"))?
+        .join("loggos/profiles"))
+}
+
+fn path_of(name: &str) -> Result<PathBuf, CliError> {
+    if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c)) {
+        return Err(CliError::usage(format!(
+            "{name:?} is no profile name: use letters, digits, `-`, `_` and `.`"
+        )));
+    }
+    Ok(folder()?.join(format!("{name}.toml")))
+}
+
+fn existing(name: &str) -> Result<PathBuf, CliError> {
+    let missing =
+        || CliError::usage(format!("there is no profile {name:?}; see `loggos profile list`"));
+    Some(path_of(name)?).filter(|path| path.exists()).ok_or_else(missing)
+}
+
+fn read(path: &Path) -> Result<Profile, CliError> {
+    let profile = toml::from_str::<Profile>(&text_file::read(path, FILE_BYTES_MAX)?);
+    let profile = profile.map_err(|error| CliError::file(path, error.message()))?;
+    match profile.keys().find(|key| !FLAGS.contains(&key.as_str())) {
+        Some(key) => {
+            Err(CliError::file(path, format!("`{key}` is not one of {}", FLAGS.join(", "))))
+        }
+        // Otherwise the command would go to whichever cluster the environment names.
+        None if !profile.contains_key("target") => {
+            Err(CliError::file(path, "the profile has no target"))
+        }
+        None => Ok(profile),
+    }
+}
+
+/// Adds the flags of the profile that `line` names, or else of the `default` one.
+pub(super) fn expand(
+    mut line: Vec<OsString>,
+    default: Option<String>,
+) -> Result<Vec<OsString>, CliError> {
+    // The profile may supply a required flag. Other mistakes are reported by the real parse.
+    let mut root = Cli::command().ignore_errors(true);
+    let Ok(matches) = root.try_get_matches_from_mut(&line) else { return Ok(line) };
+    let typed = Invocation::innermost(&root, matches);
+    let flag =
+        |long: &str| typed.definition.get_arguments().find(|arg| arg.get_long() == Some(long));
+    let reads_variables = flag("target").is_some_and(|arg| arg.get_env().is_some());
+    let name = match flag("profile") {
+        Some(_) if typed.has("profile") => typed.values("profile").next().map(str::to_owned),
+        // A token must not be sent to another cluster just because a variable is set.
+        Some(_) if reads_variables && !typed.has("target") => default,
+        _ => None,
+    };
+    let Some(name) = name else { return Ok(line) };
+    let unset = read(&existing(&name)?)?
+        .into_iter()
+        .filter(|(long, _)| flag(long).is_some_and(|arg| !typed.has(arg.get_id().as_str())));
+    let at = 1 + typed.name.split(' ').count();
+    line.splice(at..at, unset.map(|(long, value)| format!("--{long}={value}").into()));
+    Ok(line)
+}
+
+pub(super) fn run(command: &ProfileCommand) -> Result<(), CliError> {
+    match command {
+        ProfileCommand::Set(args) => set(args),
+        ProfileCommand::List => list(),
+        ProfileCommand::Delete { name } => {
+            let path = existing(name)?;
+            fs::remove_file(&path).map_err(|error| CliError::file(&path, error))
+        }
+    }
+}
+
+fn set(args: &SetProfileArgs) -> Result<(), CliError> {
+    let path = path_of(&args.name)?;
+    let mut profile = if path.exists() { read(&path)? } else { Profile::new() };
+    if !args.target.is_empty() {
+        profile.insert(
+            "target".to_owned(),
+            Vec::from_iter(args.target.iter().map(ToString::to_string)).join(","),
+        );
+    } else if profile.is_empty() {
+        return Err(CliError::usage("a new profile needs --target"));
+    }
+    for (flag, file) in
+        FLAGS[1..].iter().zip([&args.tls_ca, &args.tls_cert, &args.tls_key, &args.token_file])
+    {
+        let Some(file) = file else { continue };
+        let absolute = fs::metadata(file).and_then(|_| std::path::absolute(file));
+        profile.insert(
+            (*flag).to_owned(),
+            absolute.map_err(|error| CliError::file(file, error))?.display().to_string(),
+        );
+    }
+    let (text, new) =
+        (toml::to_string(&profile).map_err(CliError::failed)?, path.with_extension("new"));
+    let written = fs::create_dir_all(folder()?)
+        .and_then(|()| fs::write(&new, text))
+        .and_then(|()| fs::rename(&new, &path));
+    written.map_err(|error| CliError::file(&path, error))
+}
+
+fn list() -> Result<(), CliError> {
+    let files = fs::read_dir(folder()?).into_iter().flatten().flatten().map(|file| file.path());
+    let mut paths = Vec::from_iter(files.filter(|path| path.extension() == Some("toml".as_ref())));
+    paths.sort();
+    let mut output = Output::stdout();
+    for path in paths {
+        let flags = String::from_iter(
+            read(&path)?.iter().map(|(flag, value)| format!(" --{flag} {value}")),
+        );
+        output.line(&format!("{}:{flags}", path.file_stem().unwrap_or_default().display()))?;
+    }
+    output.flush()
+}

@@ -1,0 +1,47 @@
+//! The text below a comparison's table: sustained rates, warnings, and how the runs came about.
+
+use loggos_loadgen::report::count;
+
+use super::input::Knee;
+use super::rows::{Comparison, group_by};
+use crate::cli::client::logs::utc;
+
+/// Returns each title with its lines, of which there is at least one.
+pub(super) fn of(comparison: &Comparison) -> Vec<(&'static str, Vec<String>)> {
+    let runs = || comparison.rows.iter().flat_map(|row| row.runs.iter().map(move |run| (row, run)));
+    let knees = runs()
+        .filter_map(|(row, run)| Some(format!("{}: {}", row.label, describe(run.knee.as_ref()?))));
+    let warnings = runs().flat_map(|(row, run)| {
+        run.warnings.iter().map(move |text| format!("{}: {text}", row.name()))
+    });
+    let hosts = runs().flat_map(|(_, run)| run.hosts.clone());
+    let commands = group_by(runs(), |(_, run)| run.command.clone()).into_iter().filter_map(
+        |(command, runs)| {
+            let began_ms = runs.iter().filter_map(|(_, run)| run.began_ms).min()?;
+            Some(format!("{}: {}", utc(began_ms), command?))
+        },
+    );
+    let notes = [
+        ("Highest sustained rate", distinct(knees)),
+        ("Warnings", distinct(warnings)),
+        ("Hosts", distinct(hosts)),
+        ("Measured with", distinct(commands)),
+    ];
+    notes.into_iter().filter(|(_, lines)| !lines.is_empty()).collect()
+}
+
+fn describe(knee: &Knee) -> String {
+    let rate = match (knee.records_per_s, knee.bounded) {
+        (Some(rate), Some(true)) => format!("{} records/s", count(rate)),
+        (Some(rate), _) => format!("at least {} records/s", count(rate)),
+        (None, _) => "none".to_owned(),
+    };
+    rate + &knee
+        .p99_us_max
+        .map(|us| format!(" within a p99 of {:.1} ms", us / 1e3))
+        .unwrap_or_default()
+}
+
+fn distinct(lines: impl Iterator<Item = String>) -> Vec<String> {
+    group_by(lines, String::clone).into_iter().map(|(line, _)| line).collect()
+}

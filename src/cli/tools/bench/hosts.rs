@@ -1,0 +1,228 @@
+//! `loggos bench --hosts`: compares cluster sizes on hosts that ssh can reach.
+//!
+//! Each step founds a new cluster on the first hosts that still work. A host that fails costs the
+//! step that it was in, and the sizes for which too few hosts remain.
+
+mod deployment;
+mod results;
+mod session;
+pub(super) mod supervisor;
+mod survey;
+mod usage;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use loggos_loadgen::report::count;
+use loggos_loadgen::workload::Workload;
+use serde_json::Value;
+
+use self::deployment::Deployment;
+use self::results::Results;
+use self::survey::Host;
+use super::compare;
+use crate::cli::args::{BenchArgs, HostName};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+const SIZES: [u16; 4] = [1, 3, 5, 7];
+const P99_MS: f64 = 10.0;
+
+/// One load on a new cluster.
+struct Step {
+    size: usize,
+    flags: Vec<String>,
+    title: String,
+    /// Everything that must be the same for a saved run to stand for this step.
+    key: String,
+}
+
+pub(super) fn run(
+    args: &BenchArgs,
+    workloads: &[Workload],
+    stop: &Arc<AtomicBool>,
+) -> Result<(), CliError> {
+    check(args, workloads)?;
+    let (mut steps, mut results) = (plan(args, workloads), Results::open(args)?);
+    steps.retain(|step| !results.has(&step.key));
+    let hosts = if steps.is_empty() { Vec::new() } else { prepare(args, stop) };
+    let mut output = Output::stdout();
+    for (number, step) in
+        (1..).zip(&steps).take_while(|_| !hosts.is_empty() && !stop.load(Ordering::Relaxed))
+    {
+        note!("step {number} of {}: {} …", steps.len(), step.title);
+        match measure(step, &hosts, args, workloads) {
+            Ok(reports) => {
+                results.add(&step.key, reports.clone())?;
+                reports.iter().for_each(show);
+                reports.iter().filter(|_| args.json).try_for_each(|report| output.json(report))?;
+                output.flush()?;
+            }
+            Err(error) => warning!("{error}"),
+        }
+    }
+    drop(hosts);
+    if !results.reports.is_empty() {
+        let comparison = compare::of_reports(&results.reports)?;
+        args.report.iter().try_for_each(|path| compare::write_page(path, &comparison))?;
+        if !args.json {
+            output.write(comparison.to_text().as_bytes())?;
+            output.flush()?;
+        }
+    }
+    let hint = if results.path.is_some() { "; repeat the command with --resume" } else { "" };
+    match steps.iter().filter(|step| !results.has(&step.key)).count() {
+        0 => Ok(()),
+        missing => Err(CliError::failed(format!(
+            "{missing} of {} steps were not measured{hint}",
+            steps.len()
+        ))),
+    }
+}
+
+fn sizes(args: &BenchArgs) -> Vec<usize> {
+    match &args.hosts.sizes[..] {
+        [] => SIZES
+            .into_iter()
+            .map(usize::from)
+            .filter(|size| *size <= args.hosts.hosts.len())
+            .collect(),
+        given => BTreeSet::from_iter(given.iter().copied().map(usize::from)).into_iter().collect(),
+    }
+}
+
+fn check(args: &BenchArgs, workloads: &[Workload]) -> Result<(), CliError> {
+    let (members, loaders, sizes) = (&args.hosts.hosts, &args.hosts.load_hosts, sizes(args));
+    let repeats = |hosts: &[HostName]| {
+        BTreeSet::from_iter(hosts.iter().map(|host| &host.name)).len() < hosts.len()
+    };
+    let has_few_connections = !args.connections.is_empty()
+        && workloads.iter().any(|load| load.connections < loaders.len());
+    let mistakes = [
+        (repeats(members) || repeats(loaders), "a host is listed twice"),
+        (sizes.iter().any(|size| *size > members.len()), "--sizes needs more --hosts"),
+        (
+            args.accept_quorum.is_some_and(|quorum| usize::from(quorum) > sizes[0]),
+            "--accept-quorum exceeds one of the --sizes",
+        ),
+        (has_few_connections, "each of the --load-hosts needs one of the --connections"),
+        (args.follow > 0 && loaders.len() > 1, "--follow works with only one of --load-hosts"),
+        (
+            args.data
+                .as_ref()
+                .is_some_and(|path| path.to_str().is_none_or(|path| path.contains('\n'))),
+            "--data must be one line of UTF-8",
+        ),
+    ];
+    mistakes
+        .into_iter()
+        .find(|(is_made, _)| *is_made)
+        .map_or(Ok(()), |(_, text)| Err(CliError::usage(text)))
+}
+
+/// The sizes take turns. A single closed loop is followed by a search for the highest rate.
+fn plan(args: &BenchArgs, workloads: &[Workload]) -> Vec<Step> {
+    let (load, p99_ms) = (&args.hosts.load_flags, args.ramp_p99_ms.unwrap_or(P99_MS));
+    let ramp = [&load[..], &["--ramp".to_owned(), format!("--ramp-p99-ms={p99_ms}")]].concat();
+    let mut rounds = Vec::from_iter(
+        (1..=args.repeat)
+            .map(|round| (format!("round {round}"), if args.ramp { &ramp } else { load })),
+    );
+    if !args.ramp && workloads.len() == 1 && args.rate.is_empty() && args.follow == 0 {
+        rounds.push((format!("the highest rate within a p99 of {p99_ms} ms"), &ramp));
+    }
+    let BenchArgs { groups, logs, accept_quorum, preallocate_bytes, data, .. } = args;
+    let setup =
+        serde_json::json!([super::COMMIT, groups, logs, accept_quorum, preallocate_bytes, data]);
+    let mut steps = Vec::new();
+    for (round, flags) in rounds {
+        for size in sizes(args) {
+            let title = format!("{size} {}, {round}", if size == 1 { "node" } else { "nodes" });
+            steps.push(Step {
+                size,
+                flags: flags.clone(),
+                key: format!("{title} {setup} {}", flags.join(" ")),
+                title,
+            });
+        }
+    }
+    steps
+}
+
+/// Returns the hosts that have passed their checks, and reports the others.
+fn prepare(args: &BenchArgs, stop: &Arc<AtomicBool>) -> Vec<Host> {
+    let (mut seen, members) = (BTreeSet::new(), &args.hosts.hosts);
+    let names = Vec::from_iter(
+        members.iter().chain(&args.hosts.load_hosts).filter(|host| seen.insert(&host.name)),
+    );
+    let report = |error: CliError| {
+        if !stop.load(Ordering::Relaxed) {
+            warning!("{error}")
+        }
+    };
+    note!("checking the hosts, and copying loggos to them …");
+    let mut hosts: Vec<Host> = std::thread::scope(|scope| {
+        let opening = Vec::from_iter(
+            names
+                .into_iter()
+                .map(|name| scope.spawn(|| Host::open(name, args, stop).map_err(report))),
+        );
+        opening
+            .into_iter()
+            .filter_map(|thread| thread.join().expect("it does not panic").ok())
+            .collect()
+    });
+    // One at a time, because hosts may share their storage or a switch.
+    hosts.retain_mut(|host| {
+        if stop.load(Ordering::Relaxed)
+            || members.iter().all(|member| member.name != host.session.name)
+        {
+            return true;
+        }
+        note!("measuring the disk of {} …", host.session.name);
+        host.measure_disk().map_err(report).is_ok()
+    });
+    for pair in Vec::from_iter((0..hosts.len()).map(|at| [at, (at + 1) % hosts.len()])) {
+        if let Ok([from, to]) = hosts.get_disjoint_mut(pair)
+            && !stop.load(Ordering::Relaxed)
+        {
+            note!("measuring the link from {} to {} …", from.session.name, to.session.name);
+            _ = from.measure_link(to, args.hosts.port).map_err(report);
+        }
+    }
+    hosts
+}
+
+fn measure(
+    step: &Step,
+    hosts: &[Host],
+    args: &BenchArgs,
+    workloads: &[Workload],
+) -> Result<Vec<Value>, CliError> {
+    let working = |names: &[HostName]| {
+        let found = names
+            .iter()
+            .filter_map(|name| hosts.iter().find(|host| host.session.name == name.name));
+        Vec::from_iter(found.filter(|host| !host.session.has_failed()))
+    };
+    let members = working(&args.hosts.hosts);
+    let loaders = match &args.hosts.load_hosts[..] {
+        [] => Vec::from_iter(members.last().copied()),
+        names => working(names),
+    };
+    let members = members.get(..step.size).filter(|_| !loaders.is_empty());
+    let members =
+        members.ok_or_else(|| CliError::failed("too few hosts are left for this step"))?;
+    Deployment { args, workloads, members, loaders: &loaders }.measure(&step.flags)
+}
+
+fn show(report: &Value) {
+    let done = &report[if report["workload"]["append_percent"] == 0 { "reads" } else { "appends" }];
+    let [rate, p99] = [&done["per_s"], &done["latency_us"]["p99"]]
+        .map(|figure| count(figure.as_f64().unwrap_or_default()));
+    note!(
+        "  {rate}/s with a p99 of {p99} us, limited by {}",
+        report["limited_by"].as_str().unwrap_or_default()
+    );
+}
