@@ -15,12 +15,12 @@ use crate::accounts::{Account, Accounts, Admission};
 use crate::connecting::{Clients, Connecting};
 use crate::error::ApiError;
 use crate::history::History;
+use crate::huge_responses::HugeResponses;
 use crate::limits::{
     BODIES_BYTES_MAX, FOLLOWERS_MAX, KAFKA_GROUPS_AGE_MAX, LOG_NAMES_MAX, OPERATION_TIME_MAX,
     REQUESTS_MAX, STATUS_AGE_MAX,
 };
 use crate::options::GatewayOptions;
-use crate::records::huge::HugeResponses;
 use crate::request_metrics::RequestMetrics;
 
 /// The name and the number of the log that every cluster has.

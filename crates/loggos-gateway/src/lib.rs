@@ -28,6 +28,7 @@ mod etcd_metrics;
 mod follow;
 mod history;
 mod https;
+mod huge_responses;
 mod kafka_groups;
 mod limits;
 mod logs;

@@ -1,6 +1,5 @@
 //! The records of a log: append and read.
 
-pub(crate) mod huge;
 mod lines;
 
 use std::iter::from_fn;
@@ -26,6 +25,7 @@ use crate::app::{App, stopped};
 use crate::body::{JsonReply, Pieces, SortedJson};
 use crate::caller::Caller;
 use crate::error::{ApiCode, ApiError};
+use crate::huge_responses::Admission;
 use crate::limits::{
     APPEND_JSON_BYTES_MAX, CHUNK_BYTES, READ_BYTES_MAX, READ_RECORDS_DEFAULT, READ_WAIT_MAX,
 };
@@ -171,7 +171,7 @@ struct JsonNewHeader {
 fn decode(
     value: Option<String>,
     value_base64: Option<String>,
-    place: impl Fn() -> String,
+    admission: impl Fn() -> String,
 ) -> Result<Bytes, ApiError> {
     match (value, value_base64) {
         (Some(text), None) => Ok(text.into()),
@@ -192,7 +192,7 @@ impl JsonNewRecord {
         let header = |(at, header): (usize, JsonNewHeader)| {
             let JsonNewHeader { name, value, value_base64 } = header;
             let place = || format!("records[{index}].headers[{at}]");
-            Ok((name, decode(value, value_base64, place)?))
+            Ok((name, decode(value, value_base64, admission)?))
         };
         let headers: Result<Headers, ApiError> =
             headers.into_iter().enumerate().map(header).collect();
@@ -367,9 +367,9 @@ pub(crate) async fn read(
         }
         Ok((timeline, batch))
     };
-    let (timeline, batch, place) = caller.app.huge_responses.admit(read).await?;
+    let (timeline, batch, admission) = caller.app.huge_responses.admit(read).await?;
     let accepted = if accepts(&headers, NDJSON) { Format::Ndjson } else { Format::Json };
-    let page = render(&batch, query.format.unwrap_or(accepted), query.encoding, place);
+    let page = render(&batch, query.format.unwrap_or(accepted), query.encoding, admission);
     Ok((timeline, page).into_response())
 }
 
@@ -439,7 +439,12 @@ async fn read_until(
 }
 
 /// A [`RecordPage`], or one record per line. It is rendered while the client reads it.
-fn render(batch: &RecordBatch, format: Format, encoding: Encoding, place: huge::Place) -> Response {
+fn render(
+    batch: &RecordBatch,
+    format: Format,
+    encoding: Encoding,
+    admission: Admission,
+) -> Response {
     let (next, tail) = (batch.next().0, batch.tail().0);
     let (content_type, mut piece, between, end) = match format {
         Format::Json => {
@@ -472,7 +477,7 @@ fn render(batch: &RecordBatch, format: Format, encoding: Encoding, place: huge::
                 }
             }
         }
-        Some(place.hold(std::mem::take(&mut piece).into()))
+        Some(admission.hold(std::mem::take(&mut piece).into()))
     });
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static(content_type)),
@@ -504,7 +509,7 @@ pub(crate) async fn show(
     let position = Position(position);
     let read = |log: Client| async move { log.try_read(position, options).await };
     let read = || async { Ok(((), caller.with_log(&name, read).await?)) };
-    let ((), batch, place) = caller.app.huge_responses.admit(read).await?;
+    let ((), batch, admission) = caller.app.huge_responses.admit(read).await?;
     let record = batch.iter().next().ok_or_else(|| {
         let why = format!("there is no record at position {position} yet");
         ApiError::new(StatusCode::NOT_FOUND, ApiCode::NoSuchRecord, why)
@@ -513,7 +518,7 @@ pub(crate) async fn show(
         (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
         (TIMESTAMP_HEADER, HeaderValue::from(record.timestamp_ms)),
     ];
-    Ok((headers, place.hold(record.bytes)).into_response())
+    Ok((headers, admission.hold(record.bytes)).into_response())
 }
 
 #[derive(Deserialize)]
@@ -584,7 +589,7 @@ pub(crate) async fn entries(
         let (log, timeline, batch) = read_now(&caller, name, from, options, if_timeline).await?;
         Ok(((log, timeline), batch))
     };
-    let ((log, timeline), batch, place) = caller.app.huge_responses.admit(read).await?;
+    let ((log, timeline), batch, admission) = caller.app.huge_responses.admit(read).await?;
     // A record stores no ballot, because each new leader may choose it again in a higher one.
     let term = log.status().await?.ballot.round;
     let in_range = |record: &Record| end_index.is_none_or(|end| record.position.0 <= end);
@@ -592,7 +597,7 @@ pub(crate) async fn entries(
         batch.iter().take_while(in_range).map(|record| entry(&record, term)).collect();
     let next_index = batch.first().0 + entries.len() as u64;
     let page = serde_json::json!(EntryPage { entries, next_index }).to_string();
-    Ok((timeline, [(header::CONTENT_TYPE, "application/json")], place.hold(page.into()))
+    Ok((timeline, [(header::CONTENT_TYPE, "application/json")], admission.hold(page.into()))
         .into_response())
 }
 

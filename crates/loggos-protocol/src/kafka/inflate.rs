@@ -143,7 +143,7 @@ fn is_consumed(input: &Input<'_>) -> bool {
 }
 
 trait Decoder: Read {
-    /// See [`RecordStream::is_single_stream`].
+    /// Whether the input held one compressed stream and nothing else.
     fn was_single_stream(&self) -> bool;
 }
 

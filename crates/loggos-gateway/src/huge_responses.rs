@@ -18,12 +18,12 @@ impl HugeResponses {
         HugeResponses(Arc::new(Semaphore::new(HUGE_RESPONSES_MAX)))
     }
 
-    /// Calls `read`. If that returns a huge record while no place is free, the record is dropped,
+    /// Calls `read`. If that returns a huge record while no permit is free, the record is dropped,
     /// and read again once there is one.
-    pub(super) async fn admit<T, F>(
+    pub(crate) async fn admit<T, F>(
         &self,
         read: impl Fn() -> F,
-    ) -> Result<(T, RecordBatch, Place), ApiError>
+    ) -> Result<(T, RecordBatch, Admission), ApiError>
     where
         F: Future<Output = Result<(T, RecordBatch), ApiError>>,
     {
@@ -31,10 +31,10 @@ impl HugeResponses {
         loop {
             let (context, batch) = read().await?;
             if batch.block_bytes() <= 2 * READ_BYTES_MAX as usize {
-                return Ok((context, batch, Place(None)));
+                return Ok((context, batch, Admission(None)));
             }
             if let Some(permit) = permit.or_else(|| self.0.clone().try_acquire_owned().ok()) {
-                return Ok((context, batch, Place(Some(Arc::new(permit)))));
+                return Ok((context, batch, Admission(Some(Arc::new(permit)))));
             }
             drop(batch);
             let waited = timeout(OPERATION_TIME_MAX, self.0.clone().acquire_owned()).await;
@@ -45,12 +45,12 @@ impl HugeResponses {
     }
 }
 
-/// A response's place. One with ordinary records needs none.
-pub(super) struct Place(Option<Arc<OwnedSemaphorePermit>>);
+/// The permit of a response. One with ordinary records needs none.
+pub(crate) struct Admission(Option<Arc<OwnedSemaphorePermit>>);
 
-impl Place {
-    /// Keeps the place taken until these bytes have been sent.
-    pub(super) fn hold(&self, bytes: Bytes) -> Bytes {
+impl Admission {
+    /// Keeps the permit until these bytes have been sent.
+    pub(crate) fn hold(&self, bytes: Bytes) -> Bytes {
         match self.0.clone() {
             Some(permit) => Bytes::from_owner(Held { bytes, _permit: permit }),
             None => bytes,
