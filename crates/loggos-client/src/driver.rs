@@ -16,9 +16,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use loggos_protocol::{
-    ErrorCode, LARGE_APPEND_BYTES_MAX, NodeId, Position, ProducerRejection, SessionConfig,
-};
+use loggos_protocol::{ErrorCode, NodeId, Position, ProducerRejection, SessionConfig};
 
 use crate::appends::{AppendQueue, AppendReply, ToSend, Verdict};
 use crate::callers::{self, Callers, Job, Queued};
@@ -439,28 +437,11 @@ impl Driver {
                         return None;
                     }
                     Verdict::Ignored => return None,
-                    Verdict::Again(code @ ErrorCode::DiskFull)
-                        if self.holds_up_smaller_appends() =>
-                    {
-                        self.fail_oldest(AppendError::Rejected {
-                            code,
-                            text: self.last_failure.clone(),
-                        });
-                        (code, leader)
-                    }
                     Verdict::Again(code) => (code, leader),
                 }
             }
         };
         self.again(session, again, leader).await
-    }
-
-    /// Whether the oldest append is huge, and others wait behind it. They may fit a disk that has
-    /// no room for it.
-    fn holds_up_smaller_appends(&self) -> bool {
-        let oldest = self.queue.oldest().and_then(|callers| callers.queued.as_ref());
-        oldest.is_some_and(|run| run.bytes.end - run.bytes.start > LARGE_APPEND_BYTES_MAX as u64)
-            && self.queue.count() + self.backlog.len() > 1
     }
 
     /// Sends again after a pause, or at another node.

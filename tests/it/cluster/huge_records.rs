@@ -235,12 +235,16 @@ fn a_trim_makes_room_for_one_that_was_refused() {
     wait_for("the disk is full", || {
         hasty.append(&[&record]).err().filter(|error| error.to_string().contains("disk is full"))
     });
-    let (huge, small) = ([&record], ["this still fits"]);
-    let (huge, small) = hasty
-        .block_on(async |client| tokio::join!(biased; client.append(&huge), client.append(&small)));
-    assert!(huge.is_err() && small.is_ok(), "{huge:?}, {small:?}");
-    client.trim(client.tail(ReadLevel::ReadIndex).unwrap(), None).unwrap();
-    client.append(&[&record]).unwrap();
+    // A later append would still fit, but it must not overtake.
+    let (huge, small, tail) = ([&record], ["small"], client.tail(ReadLevel::ReadIndex).unwrap());
+    let (huge, small, _) = client.block_on(async |client| {
+        let trim = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            client.trim(tail, None).await.unwrap()
+        };
+        tokio::join!(biased; client.append(&huge), client.append(&small), trim)
+    });
+    assert!(huge.unwrap().first < small.unwrap().first);
 }
 
 #[test]
