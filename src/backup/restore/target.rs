@@ -33,6 +33,8 @@ use crate::backup::tokens::SavedToken;
 /// The feature level at which a group holds more than 65,536 logs.
 const MANY_LOGS_FEATURE_LEVEL: u16 = 1;
 const REWIND_ATTEMPTS: usize = 5;
+const EXPANDED_WARNING: &str = "retention.bytes deletes records that the source still had, because \
+    an older client saved them uncompressed; restore an earlier --point to get them";
 /// How long raising the feature level may take.
 const UPGRADE_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -146,6 +148,14 @@ impl RestoreTarget {
                 client.fence(FenceToken(log.fence))?;
             }
             if log.retention != written[&log.log].retention {
+                if log
+                    .retention
+                    .bytes
+                    .is_some_and(|limit| written[&log.log].bytes > limit.max(log.bytes))
+                    && log.name.starts_with("kafka/")
+                {
+                    tracing::warn!(log = log.name, "{EXPANDED_WARNING}");
+                }
                 client.set_retention(log.retention)?;
             }
         }

@@ -121,8 +121,10 @@ impl NodeOptions {
             NodeOptions::new(NodeIdentity::of_disk(disk), pool, seed).for_group(group);
         options.log.segment_bytes = disk.segment_bytes;
         if let Some(reachability) = &disk.reachability {
-            options.log.has_peers = reachability.has_peers;
-            options.log.has_only_learners = reachability.has_only_learners;
+            // Older versions forgot the peers of a recovery's only survivor.
+            let has_lost_peers = !reachability.has_peers && !disk.abandonment.abandoned.is_empty();
+            options.log.has_peers = reachability.has_peers || has_lost_peers;
+            options.log.has_only_learners = reachability.has_only_learners || has_lost_peers;
             options.reachability = Some(reachability.clone());
         }
         options.paxos.abandonment.clone_from(&disk.abandonment);
