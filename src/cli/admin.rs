@@ -3,7 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod cert;
 pub(crate) mod init;
-pub(crate) mod kafka_groups;
+pub(crate) mod kafka;
 pub(crate) mod members;
 pub(crate) mod membership;
 pub(crate) mod migrate;

@@ -11,7 +11,7 @@ mod client;
 mod dev;
 mod headings;
 mod invocation;
-mod kafka_groups;
+mod kafka;
 mod key_space;
 mod key_transfer;
 mod keys;
@@ -39,7 +39,7 @@ pub(super) use client::{
 };
 pub(super) use dev::DevArgs;
 pub(super) use invocation::Invocation;
-pub(super) use kafka_groups::{KafkaCommand, KafkaGroupsArgs};
+pub(super) use kafka::{KafkaCommand, KafkaGroupsArgs, SeekArgs, TopicsCommand};
 pub(super) use key_space::SpaceArgs;
 pub(super) use key_transfer::{EtcdArgs, ExportArgs, ImportArgs};
 pub(super) use keys::{ElectArgs, GuardArgs, KvCommand, LockArgs};
@@ -54,7 +54,6 @@ pub(super) use security::{
 };
 #[cfg(feature = "sim")]
 pub(super) use sim::SimArgs;
-pub(super) use target::listener;
 pub(super) use tier::{TierArgs, TierCommand, TierSettingsArgs};
 pub(super) use time_of_day::{TimeOfDay, now_ms};
 
@@ -128,7 +127,7 @@ pub(super) enum Command {
     LockGuard(GuardArgs),
     /// Campaigns in an election, or shows its leader
     Elect(ElectArgs),
-    /// Shows the consumer groups of Kafka clients
+    /// Manages the topics and consumer groups of Kafka clients
     #[command(subcommand)]
     Kafka(KafkaCommand),
     /// Shows the members of a cluster and their health

@@ -8,6 +8,6 @@ pub(crate) mod locks;
 pub(crate) mod logs;
 pub(crate) mod printed;
 pub(crate) mod read;
-mod retention;
+pub(crate) mod retention;
 pub(crate) mod targets;
 mod txn_syntax;

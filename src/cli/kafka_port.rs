@@ -2,6 +2,7 @@
 
 use clap::{Args, value_parser};
 
+use crate::cli::addresses::listener;
 use crate::cli::admin::members::HostPort;
 use crate::cli::error::CliError;
 
@@ -9,7 +10,7 @@ use crate::cli::error::CliError;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct KafkaPortArgs {
     /// Serve Kafka's protocol on these addresses, separated by commas
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = super::args::listener)]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = listener)]
     pub kafka: Vec<HostPort>,
     /// The address that Kafka's clients are told to connect to, for each of --kafka [default: that
     /// of --kafka, with the member's host or the machine's name in place of 0.0.0.0]

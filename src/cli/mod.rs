@@ -6,6 +6,7 @@
 #[macro_use]
 mod stderr;
 
+mod addresses;
 mod admin;
 mod args;
 mod client;
@@ -136,7 +137,7 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
         Command::Log(args) => client::logs::run(&args),
         Command::Tier(command) => admin::tier::run(&command),
         Command::Trim(args) => client::logs::trim(&args),
-        Command::Kafka(args::KafkaCommand::Groups(args)) => admin::kafka_groups::run(&args),
+        Command::Kafka(command) => admin::kafka::run(&command),
         Command::Status(args) => admin::status::run(&args),
         Command::TransferLeader(args) => admin::transfer_leader::run(&args),
         Command::Inspect(args) => node::inspect::run(&args),

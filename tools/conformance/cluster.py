@@ -137,7 +137,7 @@ class Cluster:
 
 
 @contextmanager
-def cluster(loggos, has_tokens=True, etcd=None):
+def cluster(loggos, has_tokens=True, etcd=None, groups=1):
     """`etcd`: where the gateway of its own must serve etcd's clients."""
     WORK.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=WORK) as data:
@@ -146,7 +146,8 @@ def cluster(loggos, has_tokens=True, etcd=None):
             members = ",".join(f"{node}={at}" for node, at in zip(NODES, made.native))
             for node in NODES:
                 made.run("format", "--data", made.data / str(node), "--cluster", "orders",
-                         "--node", node, "--members", members, "--segment-bytes", 8 << 20)
+                         "--node", node, "--members", members, "--segment-bytes", 8 << 20,
+                         "--groups", groups)
             [made.start(node) for node in (0, *NODES)]
             made.run("init", "--target", made.targets, "--timeout", 60)
             [wait_until_ready(http) for http in made.http]

@@ -331,14 +331,15 @@ scenario("charts the time before the page was opened", async (_user, page) => {
   await chart.getByText(times[1]).waitFor();
 });
 
-scenario("shows consumer groups and their lag", async user => {
+scenario("shows consumer groups and their lag", async (user, page) => {
   const topic = "orders";
   const admin = kafka.admin();
   const producer = kafka.producer({ createPartitioner: Partitioners.DefaultPartitioner });
   const consumer = kafka.consumer({ groupId: STREAM, maxWaitTimeInMs: 200 });
   kafkaClients.push(admin, producer, consumer);
   await Promise.all(kafkaClients.map(client => client.connect()));
-  await admin.createTopics({ topics: [{ topic, numPartitions: 52 }] });
+  const configEntries = [{ name: "retention.ms", value: "86400000" }];
+  await admin.createTopics({ topics: [{ topic, numPartitions: 52, configEntries }] });
   await producer.send({ topic, messages: range(0, 5).map(() => ({ partition: 51, value: "x" })) });
   await consumer.subscribe({ topic });
   await consumer.run({ autoCommit: false, eachMessage: async () => {} });
@@ -352,6 +353,44 @@ scenario("shows consumer groups and their lag", async user => {
   await user.seesColumn("Committed", ["–", "2"]);
   await user.opens("consumers&group=eu");
   await user.sees("There is no such consumer group.");
+
+  await user.follows("Kafka topics");
+  await user.seesColumn("Highest lag", ["3"]);
+  await user.follows(topic);
+  await user.seesColumn("Group", [STREAM]);
+  await user.seesColumn("Value", ["86400000"]);
+  await user.clicks("Next");
+  await user.seesColumn("End", ["0", "5"]);
+  await page.locator('td[data-name="Records"] a').last().click();
+  await user.seesColumn("Position", newestFirst(0, 5));
+
+  await user.opens("logs&search=/topics&match=contains");
+  await user.sees("No logs match");
+  await user.selects("Internal logs", "Show");
+  await user.seesColumn("Log", ["loggos/kafka/topics"]);
+});
+
+scenario("searches records in scans that can be cancelled", async (user, page) => {
+  await createLog("searched");
+  await api("POST", "/api/v1/logs/searched/records", {
+    records: ["k1", "k10"].map(value => ({ headers: [{ name: "key", value }], value: "Zürich" })),
+  });
+  for (const letter of "abcdef") await append("searched", [letter.repeat(900_000)]);
+  await append("searched", numbered("order ", 0, 70));
+  await user.opens("log=searched");
+  await user.fills("Search records", "ORDER");
+  await user.clicks("Search");
+  await user.seesColumn("Position", newestFirst(28, 78));
+  await user.clicks("Search older");
+  await user.sees("Reached the oldest record. Found 20 in the 28 records");
+  await user.selects("Match", "Has key");
+  await user.fills("Search records", "k1");
+  await page.route("**/records*", () => {}, { times: 1 });
+  await Promise.all([page.waitForRequest("**/records*"), user.clicks("Search")]);
+  await user.clicks("Cancel");
+  await user.sees("Cancelled. Found 0 in the 0 records");
+  await user.clicks("Search older");
+  await user.seesColumn("Position", ["0"]);
 });
 
 scenario("fits every view into every width", async (user, page) => {
@@ -364,6 +403,8 @@ scenario("fits every view into every width", async (user, page) => {
     streams: "streams&basin=shop-events",
     stream: `streams&basin=shop-events&stream=${encodeURIComponent(STREAM)}`,
     keys: "keys",
+    topics: "topics",
+    topic: `topics&topic=${(await api("GET", "/api/v1/kafka/topics")).topics[0].name}`,
     groups: "consumers",
     group: `consumers&group=${encodeURIComponent(STREAM)}`,
   };

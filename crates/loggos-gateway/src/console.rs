@@ -39,10 +39,12 @@ const FILES: &[(&str, &str)] = embed![
     "overview.js",
     "records.js",
     "route.js",
+    "search.js",
     "sign-in.js",
     "streams.js",
     "tasks.js",
     "tier.js",
+    "topics.js",
     "value.js",
     "style.css",
 ];

@@ -29,7 +29,7 @@ mod follow;
 mod history;
 mod https;
 mod huge_responses;
-mod kafka_groups;
+mod kafka;
 mod limits;
 mod logs;
 mod metrics;

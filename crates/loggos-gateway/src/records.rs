@@ -171,7 +171,7 @@ struct JsonNewHeader {
 fn decode(
     value: Option<String>,
     value_base64: Option<String>,
-    admission: impl Fn() -> String,
+    place: impl Fn() -> String,
 ) -> Result<Bytes, ApiError> {
     match (value, value_base64) {
         (Some(text), None) => Ok(text.into()),
@@ -192,7 +192,7 @@ impl JsonNewRecord {
         let header = |(at, header): (usize, JsonNewHeader)| {
             let JsonNewHeader { name, value, value_base64 } = header;
             let place = || format!("records[{index}].headers[{at}]");
-            Ok((name, decode(value, value_base64, admission)?))
+            Ok((name, decode(value, value_base64, place)?))
         };
         let headers: Result<Headers, ApiError> =
             headers.into_iter().enumerate().map(header).collect();

@@ -18,9 +18,7 @@ use crate::console::{self, ConsoleRequest};
 use crate::error::{ApiCode, ApiError};
 use crate::request::check_origin;
 use crate::subscription::{is_event_source, keep_reconnecting};
-use crate::{
-    cluster, consensus, cors, follow, kafka_groups, logs, metrics, openapi, records, s2, tier,
-};
+use crate::{cluster, consensus, cors, follow, kafka, logs, metrics, openapi, records, s2, tier};
 
 /// What watches the process must learn of an overload, and not be stopped by it.
 const ALWAYS_ADMITTED: &str = "/metrics";
@@ -55,7 +53,8 @@ pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
         ("/api/v1/consensus/range", get(consensus::range)),
         ("/api/v1/consensus/spaces", get(consensus::spaces)),
         ("/api/v1/consensus/watch", get(consensus::watch)),
-        ("/api/v1/kafka/groups", get(kafka_groups::list)),
+        ("/api/v1/kafka/groups", get(kafka::list)),
+        ("/api/v1/kafka/topics", get(kafka::topics)),
         ("/api/v1/log/entries", get(records::entries)),
         ("/api/v1/logs", get(logs::list).post(logs::create)),
         ("/api/v1/logs/{name}", get(logs::show).patch(logs::change).delete(logs::delete)),

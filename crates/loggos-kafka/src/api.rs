@@ -51,8 +51,11 @@ use crate::wire::{Decoded, Malformed, Reader, Writer};
 pub(crate) use call::Call;
 pub(crate) use fetch::{Fetch, Rotation};
 pub(crate) use first_batches::FirstBatches;
+pub(crate) use list_offsets::search::Search;
 pub(crate) use produce::{Produce, RefusedPartitions, StartedProduce};
 pub(crate) use sasl::{SaslAuthenticate, SaslHandshake};
+pub(crate) use topic_changes::Changes;
+pub(crate) use topic_lookup::TopicKey;
 
 /// The first flexible version of a request that has none.
 const NEVER: i16 = i16::MAX;

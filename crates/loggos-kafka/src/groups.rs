@@ -15,6 +15,7 @@ mod offsets;
 mod record;
 pub mod report;
 mod rewind;
+pub(crate) mod seek;
 mod settings;
 mod shard;
 mod step;

@@ -24,6 +24,7 @@ mod error;
 pub mod groups;
 pub mod leadership;
 pub mod metrics;
+pub mod operator;
 mod options;
 mod pacer;
 mod pauses;
@@ -34,6 +35,7 @@ mod store_errors;
 mod table;
 mod tails;
 mod time_bounds;
+pub mod topic_report;
 mod topics;
 pub mod wire;
 

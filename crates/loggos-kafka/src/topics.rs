@@ -9,11 +9,11 @@ mod reconciler;
 mod tests;
 mod topic;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::try_join_all;
-use loggos_client::{Client, ClientError, LogId};
+use loggos_client::{Client, ClientError, LogId, LogStatus, ReadLevel};
 use loggos_protocol::tier::LocalRetention;
 use tokio::sync::{Notify, OnceCell};
 
@@ -23,6 +23,7 @@ pub(crate) use self::topic::{Phase, Topic};
 use crate::settings::Settings;
 use crate::table::{Row, Rows, Table};
 
+const PAGE_LOGS: usize = 4096;
 const SETTINGS_LOG: &str = "loggos/kafka/broker-settings";
 const CATALOG_LOG: &str = "loggos/kafka/topics";
 /// The most topics that one request works on at a time.
@@ -51,6 +52,36 @@ pub async fn local_retentions(
     Ok(found)
 }
 
+/// The partitions of a topic whose logs exist, by their indexes.
+pub(crate) async fn read_partitions(
+    client: &Client,
+    topic: &Topic,
+) -> Result<BTreeMap<i32, LogStatus>, ClientError> {
+    let first = log_name(&topic.name, 0);
+    let mut logs =
+        read_logs(client, first.trim_end_matches('0'), topic.partitions as usize).await?;
+    Ok((0..)
+        .zip(topic.log_names())
+        .filter_map(|(index, name)| Some((index, logs.remove(&name)?)))
+        .collect())
+}
+
+/// Reads at least the logs whose names begin with `prefix`, of which there are about `expected`.
+pub(crate) async fn read_logs(
+    client: &Client,
+    prefix: &str,
+    expected: usize,
+) -> Result<BTreeMap<String, LogStatus>, ClientError> {
+    let (mut logs, mut after) = (BTreeMap::new(), prefix.to_owned());
+    let limit = expected.saturating_add(1).min(PAGE_LOGS);
+    while after.starts_with(prefix) {
+        let page = client.list_logs_after(&after, limit, ReadLevel::ReadIndex).await?;
+        after = page.last().map(|log| log.name.clone()).unwrap_or_default();
+        logs.extend(page.into_iter().map(|log| (log.name.clone(), log)));
+    }
+    Ok(logs)
+}
+
 fn live_topics(rows: &Rows<Topic>) -> Vec<Arc<Topic>> {
     rows.values().filter(|row| row.value.is_live()).map(|row| row.value.clone()).collect()
 }
@@ -71,13 +102,17 @@ pub(crate) struct Topics {
 }
 
 impl Topics {
-    /// Nothing happens before the first lookup.
-    pub(crate) fn start(client: Client) -> Arc<Topics> {
+    /// A cache that only its own reads bring up to date.
+    pub(crate) fn new(client: Client) -> Topics {
         let catalog = Table::new(client.clone(), CATALOG_LOG);
         let (names, loaded, bound, first_use) = Default::default();
         let broker_settings = Table::new(client.clone(), SETTINGS_LOG);
-        let topics =
-            Arc::new(Topics { client, catalog, broker_settings, names, loaded, bound, first_use });
+        Topics { client, catalog, broker_settings, names, loaded, bound, first_use }
+    }
+
+    /// Follows the catalog in the background, from the first lookup on.
+    pub(crate) fn start(client: Client) -> Arc<Topics> {
+        let topics = Arc::new(Topics::new(client));
         let own = topics.clone();
         tokio::spawn(async move {
             own.first_use.notified().await;

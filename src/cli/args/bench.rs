@@ -14,8 +14,9 @@ use loggos_protocol::Compression;
 
 use super::super::error::CliError;
 use super::PREALLOCATE_BYTES_MAX;
-use super::target::{EVERY_INTERFACE, TargetParser, with_default_host};
+use super::target::TargetParser;
 use super::units::{bytes_in, seconds};
+use crate::cli::addresses::{EVERY_INTERFACE, with_default_host};
 use crate::cli::admin::members::HostPort;
 use crate::cli::node::backend::IoFlag;
 

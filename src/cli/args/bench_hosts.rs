@@ -8,11 +8,9 @@ use clap::{Args, value_parser};
 use loggos_base::limits::MEMBERS_MAX;
 use loggos_flags::Trimmed;
 
-use super::Invocation;
-
 const HEADING: &str = "On other hosts";
 /// The flags that are passed on to the load generator as they were typed.
-const OF_THE_LOAD: [&str; 17] = [
+pub(super) const OF_THE_LOAD: [&str; 17] = [
     "connections",
     "inflight",
     "records_per_append",
@@ -90,18 +88,4 @@ impl FromStr for HostName {
             address.map(str::parse).transpose().or(Err("expected an IP address after `=`"))?;
         Ok(HostName { name: name.to_owned(), address })
     }
-}
-
-pub(super) fn load_flags(line: &Invocation) -> Vec<String> {
-    let given = line.given().filter(|arg| OF_THE_LOAD.contains(&arg.get_id().as_str()));
-    let typed = given.filter_map(|arg| {
-        let (long, values) =
-            (arg.get_long()?, Vec::from_iter(line.values(arg.get_id().as_str())).join(","));
-        Some(if arg.get_action().takes_values() {
-            format!("--{long}={values}")
-        } else {
-            format!("--{long}")
-        })
-    });
-    typed.collect()
 }

@@ -6,6 +6,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches};
 use loggos_loadgen::gateway::Protocol;
 
+use super::bench_hosts::OF_THE_LOAD;
 use super::target::{HTTP_PORT, KAFKA_PORT, with_default_port};
 use super::{Cli, Command, LockArgs};
 
@@ -45,7 +46,7 @@ impl Invocation {
                 lease.wait = self.has("timeout").then_some(lease.at.target.timeout);
             }
             Command::Bench(args) if !args.hosts.hosts.is_empty() => {
-                args.hosts.load_flags = super::bench_hosts::load_flags(self)
+                args.hosts.load_flags = load_flags(self)
             }
             Command::Bench(args) if args.protocol != Protocol::Native => {
                 let port = if args.protocol == Protocol::Kafka { KAFKA_PORT } else { HTTP_PORT };
@@ -71,4 +72,19 @@ impl Invocation {
     pub(crate) fn values(&self, id: &str) -> impl Iterator<Item = &str> {
         self.matches.get_raw(id).into_iter().flatten().filter_map(|value| value.to_str())
     }
+}
+
+/// The flags that `bench --hosts` passes on to its load generators.
+fn load_flags(line: &Invocation) -> Vec<String> {
+    let given = line.given().filter(|arg| OF_THE_LOAD.contains(&arg.get_id().as_str()));
+    let typed = given.filter_map(|arg| {
+        let (long, values) =
+            (arg.get_long()?, Vec::from_iter(line.values(arg.get_id().as_str())).join(","));
+        Some(if arg.get_action().takes_values() {
+            format!("--{long}={values}")
+        } else {
+            format!("--{long}")
+        })
+    });
+    typed.collect()
 }

@@ -26,6 +26,7 @@ use super::super::options::{
 use super::PREALLOCATE_BYTES_MAX;
 use super::target::TargetParser;
 use super::units::{bytes_in, milliseconds};
+use crate::cli::addresses::listener;
 use crate::cli::admin::members::{HostPort, MemberList};
 use crate::cli::node::backend::{IoFlag, NetworkCardOptions};
 use crate::cli::options::LogSyncFlag;
@@ -143,7 +144,7 @@ pub(crate) struct ServeArgs {
     pub data: PathBuf,
     /// The address to listen on for peers and clients [default: the node's member address; if that
     /// is a name that does not resolve to this host, the same port on all interfaces]
-    #[arg(long, value_name = "HOST:PORT", value_parser = super::listener)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = listener)]
     pub listen: Option<HostPort>,
     /// Override the addresses of these members, if too many have moved for `member set-address` to
     /// work. Pass the same list to every node; each logs a message once it has recorded them
@@ -151,11 +152,11 @@ pub(crate) struct ServeArgs {
     pub addresses: Option<MemberList>,
     /// Also serve HTTP on this address: a JSON API, the S2 API, metrics and a console. Uses the
     /// node's TLS and access token settings [default: no HTTP]
-    #[arg(long, value_name = "HOST:PORT", value_parser = super::listener)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = listener)]
     pub http: Option<HostPort>,
     /// Serve the etcd v3 API (gRPC and JSON) on this address. Uses the node's TLS and access token
     /// settings [default: none]
-    #[arg(long, value_name = "HOST:PORT", value_parser = super::listener)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = listener)]
     pub etcd: Option<HostPort>,
     /// The address that etcd's member list gives for this node [default: that of --etcd, with the
     /// member's host in place of 0.0.0.0]

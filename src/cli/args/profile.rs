@@ -37,7 +37,7 @@ pub(crate) struct SetProfileArgs {
     /// Use TLS, and trust the certificate authorities in this PEM file
     #[arg(long, value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// Present this certificate
+    /// Present this certificate to the nodes
     #[arg(long, value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
     /// The private key of --tls-cert

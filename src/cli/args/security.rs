@@ -14,6 +14,7 @@ use super::TimeOfDay;
 use super::client::{CredentialArgs, TLS_HEADING, TargetArgs};
 use super::target::TargetParser;
 use super::units::{age, count, size};
+use crate::cli::addresses::listener;
 use crate::cli::admin::members::HostPort;
 
 const QUOTA_HEADING: &str = "Limits per access token, or per address without a token";
@@ -107,10 +108,10 @@ pub(crate) struct GatewayArgs {
     pub target: Vec<HostPort>,
     /// Where to listen for HTTP/1.1 and HTTP/2
     #[arg(long, value_name = "HOST:PORT", required_unless_present_any = ["etcd", "kafka"])]
-    #[arg(value_parser = super::listener)]
+    #[arg(value_parser = listener)]
     pub http: Option<HostPort>,
     /// Where to listen for etcd v3 clients (gRPC and JSON)
-    #[arg(long, value_name = "HOST:PORT", value_parser = super::listener)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = listener)]
     pub etcd: Option<HostPort>,
     /// The port for Kafka's clients.
     #[command(flatten)]

@@ -7,26 +7,12 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, Command, Error};
 
+use crate::cli::addresses::with_default_host;
 use crate::cli::admin::members::HostPort;
 
 const NATIVE_PORT: u16 = 7400;
 pub(super) const HTTP_PORT: u16 = 7480;
 pub(super) const KAFKA_PORT: u16 = 9092;
-
-pub(super) const EVERY_INTERFACE: &str = "0.0.0.0";
-
-/// Completes `:PORT` with this host.
-pub(super) fn with_default_host(text: &str, host: &str) -> String {
-    match text.trim().strip_prefix(':').map(str::parse::<u16>) {
-        Some(Ok(port)) => format!("{host}:{port}"),
-        _ => text.trim().to_owned(),
-    }
-}
-
-/// Parses an address to listen on. `:PORT` stands for every interface.
-pub(crate) fn listener(text: &str) -> Result<HostPort, String> {
-    with_default_host(text, EVERY_INTERFACE).parse::<HostPort>().map_err(|error| error.to_string())
-}
 
 /// Parses `HOST:PORT`, a host alone, or `:PORT` for this host.
 pub(super) fn with_default_port(text: &str, port: u16) -> Result<HostPort, &'static str> {

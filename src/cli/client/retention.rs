@@ -10,7 +10,7 @@ use super::confirm;
 use crate::cli::error::CliError;
 
 /// A number with its unit, such as `1 day` or `7 seconds`.
-pub(super) fn counted(count: u64, unit: &str) -> String {
+pub(crate) fn counted(count: u64, unit: &str) -> String {
     format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
 }
 

@@ -50,7 +50,7 @@ pub(crate) fn connect_to_stay(args: &TargetArgs) -> Result<Client, CliError> {
     Ok(client)
 }
 
-fn connect_with(
+pub(crate) fn connect_with(
     args: &TargetArgs,
     adjust: impl FnOnce(ClientOptions) -> ClientOptions,
 ) -> Result<Client, CliError> {

@@ -61,8 +61,8 @@ function groupDetails(name, signal) {
       return { items: partitions.slice(start, end), next: end < partitions.length && end };
     },
     row: of => [
-      of.topic, of.partition, integer(of.offset), integer(of.end_offset), integer(of.lag),
-      of.member ?? MISSING,
+      link(of.topic, "topics", { topic: of.topic }), of.partition, integer(of.offset),
+      integer(of.end_offset), integer(of.lag), of.member ?? MISSING,
     ],
   }, signal);
   return [heading(link(TITLE, "consumers"), name), facts, list.element, members];

@@ -9,9 +9,9 @@ import { link, remember } from "./route.js";
 import { currentTier } from "./tier.js";
 import { bytesOf, toBase64 } from "./value.js";
 
-/** The logs that store S2's streams have this prefix, and all sort before `S2_END`. */
 const S2_PREFIX = "s2/";
-const S2_END = "s2/~";
+/** Logs with these prefixes store the data of the other views, or of Loggos itself. */
+const INTERNAL_PREFIXES = ["kafka/", "kv/", "loggos/", S2_PREFIX];
 
 const columnsOf = hasTier => ({
   Log: "text", Records: "", First: "", Next: "", Size: "",
@@ -33,15 +33,17 @@ function retention({ retention: { age_s, bytes: size, records } }) {
 }
 
 /** Fills a page, which can take many requests: each one examines a bounded number of names. */
-async function findLogs({ search, match, tier }, after, signal, report) {
-  const isHidden = name => name.startsWith(S2_PREFIX) && !search.startsWith(S2_PREFIX);
+async function findLogs({ search, match, internal, tier }, after, signal, report) {
+  const hidden = INTERNAL_PREFIXES.filter(prefix => !internal && !search.startsWith(prefix));
+  const hiddenBy = name => hidden.find(prefix => name?.startsWith(prefix));
   const found = [];
   do {
     // The additional log shows whether there is a next page.
     const query = { [match]: search, after, limit: PAGE_ROWS + 1, level: "local", tier };
     const page = await request("api/v1/logs", { query, signal });
-    found.push(...page.logs.filter(log => !isHidden(log.name)));
-    after = page.next_after && isHidden(page.next_after) ? S2_END : page.next_after;
+    found.push(...page.logs.filter(log => !hiddenBy(log.name)));
+    // No character of a name sorts after the tilde.
+    after = hiddenBy(page.next_after)?.concat("~") ?? page.next_after;
     if (after) report(`Searching… ${found.length} found up to ${after}`);
   } while (after && found.length <= PAGE_ROWS);
   const items = found.slice(0, PAGE_ROWS);
@@ -51,13 +53,14 @@ async function findLogs({ search, match, tier }, after, signal, report) {
 function logList(route, signal) {
   const search = searchInput(route.search);
   const match = select({ prefix: "Starts with", contains: "Contains" }, route.match);
+  const internal = select({ "": "Hide", show: "Show" }, route.internal);
   let tier;
   const list = pagedList({
-    filters: [field("Log name", search), field("Match", match)],
+    filters: [field("Log name", search), field("Match", match), field("Internal logs", internal)],
     empty: "No logs match.",
     async load(after, signal, report) {
-      const filter = { search: search.value.trim(), match: match.value };
-      remember("logs", filter.search ? filter : {});
+      const filter = { search: search.value.trim(), match: match.value, internal: internal.value };
+      remember("logs", filter.search ? filter : { internal: filter.internal });
       tier = await tierParameter(signal);
       const page = await findLogs({ ...filter, tier }, after, signal, report);
       return { ...page, columns: columnsOf(tier) };

@@ -11,12 +11,13 @@ import { signInForm } from "./sign-in.js";
 import { streamsView } from "./streams.js";
 import { poll } from "./tasks.js";
 import { currentTier } from "./tier.js";
+import { topicsView } from "./topics.js";
 
 const STATUS_INTERVAL_MS = 2000;
 /** A view takes the route and a signal that aborts when the user leaves, and returns elements. */
 const VIEWS = {
   overview: overviewView, logs: logsView, streams: streamsView, keys: keysView,
-  consumers: consumersView,
+  topics: topicsView, consumers: consumersView,
 };
 const STATES = { good: "● healthy", warn: "▲ degraded", bad: "■ failing" };
 

@@ -1,4 +1,4 @@
-// The records of a log or a stream, newest first: paging, seeking and the live tail.
+// The records of a log or a stream, newest first: paging, seeking, searching and the live tail.
 //
 // Positions are BigInts. A source has these members:
 //   describe(signal)                        returns {first, tail, timeline, facts}
@@ -9,9 +9,10 @@
 
 import { appendForm } from "./append.js";
 import {
-  alertBox, button, div, element, field, figures, form, hint, table, tableRow,
+  alertBox, button, div, element, field, figures, form, hint, select, table, tableRow,
 } from "./dom.js";
 import { dateTime, integer } from "./format.js";
+import { matcher, scan } from "./search.js";
 import { latestOnly, poll } from "./tasks.js";
 import { formatSelect, readable, valueView } from "./value.js";
 
@@ -71,9 +72,22 @@ function seekForm(label, properties, seek) {
   return form("row", () => seek(input.value), field(label, input), go);
 }
 
+function searchForm(search, ...buttons) {
+  const text = element("input", { type: "search", required: true });
+  const kind = select({ text: "Contains text", key: "Has key" });
+  return form("row grow", () => search(matcher(kind.value, text.value)),
+    field("Search records", text), field("Match", kind),
+    div("row", element("button", {}, "Search"), ...buttons));
+}
+
 export function recordBrowser(source, initialPosition, viewSignal) {
   const [alert, facts, message, records] = [alertBox(), div(""), hint(), new RecordTable()];
-  const run = latestOnly(viewSignal, alert);
+  const [cancel, searchOlder] = [button("Cancel"), button("Search older")];
+  const runLatest = latestOnly(viewSignal, alert);
+  const run = task => {
+    cancel.hidden = searchOlder.hidden = true;
+    return runLatest(task);
+  };
   const [older, newer] = [button("Older"), button("Newer")];
   const isLive = () => live.ariaPressed === "true";
   const live = button("Live tail", () => (isLive() ? stopFollowing() : follow()));
@@ -110,6 +124,34 @@ export function recordBrowser(source, initialPosition, viewSignal) {
     const sinceMs = Math.max(0, new Date(text).getTime());
     const [found] = await source.read({ sinceMs, limit: 1 }, signal);
     return found?.position ?? tail;
+  });
+
+  const search = (matches, before) => run(async signal => {
+    live.ariaPressed = "false";
+    older.disabled = newer.disabled = true;
+    const { first, tail } = await describe(signal);
+    before ??= tail;
+    let [from, count] = [before, 0];
+    const report = state => (message.textContent = `${state} Found ${count} in the `
+      + `${integer(before - from)} records before position ${before}.`);
+    const finish = state => {
+      report(state);
+      [cancel.hidden, searchOlder.hidden] = [true, from <= first];
+    };
+    searchOlder.onclick = () => search(matches, from);
+    cancel.onclick = () => run(() => finish("Cancelled."));
+    cancel.hidden = false;
+    records.replace([]);
+    report("Searching…");
+    try {
+      for await (const step of scan(source, matches, first, before, signal)) {
+        if (step.found.length > count) records.replace(step.found);
+        [from, count] = [step.from, step.found.length];
+        report("Searching…");
+      }
+    } finally {
+      if (!signal.aborted) finish(from > first ? "Paused." : "Reached the oldest record.");
+    }
   });
 
   // Polling bounds the traffic. A subscription would send every record of a busy log, which is far
@@ -157,5 +199,6 @@ export function recordBrowser(source, initialPosition, viewSignal) {
         button("Oldest", () => showPage(({ first }) => first)), older,
         newer, button("Newest", () => showPage())),
       div("row", field("Show as", records.format), live)),
+    searchForm(search, cancel, searchOlder),
     alert, message, records.element);
 }

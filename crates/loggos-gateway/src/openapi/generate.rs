@@ -10,7 +10,7 @@ use utoipa::openapi::schema::{Object, OneOf, Schema, Type};
 use utoipa::{IntoParams, OpenApi, PartialSchema, ToSchema};
 
 use crate::error::ErrorBody;
-use crate::{cluster, consensus, follow, kafka_groups, logs, metrics, records, tier};
+use crate::{cluster, consensus, follow, kafka, logs, metrics, records, tier};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -22,7 +22,7 @@ use crate::{cluster, consensus, follow, kafka_groups, logs, metrics, records, ti
         cluster::health, cluster::ready, cluster::version, metrics::scrape, super::document,
         consensus::propose, consensus::compare_and_set, consensus::delete,
         consensus::query, consensus::range, consensus::spaces, consensus::watch,
-        kafka_groups::list, tier::show,
+        kafka::list, kafka::topics, tier::show,
     ),
     components(schemas(ErrorBody)),
     servers((url = "/")),

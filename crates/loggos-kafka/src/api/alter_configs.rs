@@ -60,7 +60,7 @@ impl<const IS_INCREMENTAL: bool> Alter<IS_INCREMENTAL> {
         match resource.target(cluster)? {
             Target::Broker(id) => self.alter_broker(caller, id, edits).await,
             Target::Topic(name) => {
-                let changes = Changes { caller, is_dry_run: self.is_dry_run };
+                let changes = Changes::of(caller, self.is_dry_run);
                 let altered = changes.alter("alter-topic", name, |topic| {
                     topic.settings = Self::apply(&topic.settings, settings::OF_TOPICS, edits)?;
                     Ok(())

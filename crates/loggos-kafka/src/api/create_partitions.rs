@@ -55,7 +55,7 @@ impl Call for CreatePartitions {
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         let cluster = &caller.app.brokers.cluster().await;
-        let changes = Changes { caller, is_dry_run: self.is_dry_run };
+        let changes = Changes::of(caller, self.is_dry_run);
         let results = change_each(&self.topics, |name, growth| {
             let mut is_retry = false;
             changes.alter("create-partitions", name, move |topic| {

@@ -59,11 +59,12 @@ impl NewTopic {
     async fn create(
         &self,
         name: &str,
+        caller: &Caller,
         changes: Changes<'_>,
         cluster: &Cluster,
     ) -> Result<Topic, Failure> {
         self.check_replicas(cluster)?;
-        let default = changes.caller.app.options.partitions.try_into().unwrap_or(i32::MAX);
+        let default = caller.app.options.partitions.try_into().unwrap_or(i32::MAX);
         let mut topic = Topic::new(name, self.partitions.unwrap_or(default));
         if !self.assignments.is_empty() {
             topic.partitions = self.assignments.len() as i32;
@@ -74,7 +75,7 @@ impl NewTopic {
             }
         }
         topic.settings = topic.settings.edited(settings::OF_TOPICS, &self.settings)?;
-        topic.inherited = changes.caller.app.topics.defaults().await.map_err(admin_failure)?;
+        topic.inherited = caller.app.topics.defaults().await.map_err(admin_failure)?;
         changes.create(&topic).await?;
         Ok(topic)
     }
@@ -99,9 +100,10 @@ impl Call for CreateTopics {
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         let cluster = caller.app.brokers.cluster().await;
-        let changes = Changes { caller, is_dry_run: self.is_dry_run };
+        let changes = Changes::of(caller, self.is_dry_run);
         let results =
-            change_each(&self.topics, |name, topic| topic.create(name, changes, &cluster)).await;
+            change_each(&self.topics, |name, topic| topic.create(name, caller, changes, &cluster))
+                .await;
         let has_tier = out.version >= 5 && caller.app.topics.has_tier().await == Ok(true);
         out.since(2, Writer::throttle_time);
         out.structs(results, |out, (name, result)| {

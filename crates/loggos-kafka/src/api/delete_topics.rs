@@ -28,7 +28,7 @@ impl Call for DeleteTopics {
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
-        let changes = Changes { caller, is_dry_run: false };
+        let changes = Changes::of(caller, false);
         let results = change_each(&self.topics, |reference, ()| async move {
             match reference {
                 (Some(name), 0) => changes.delete(&TopicKey::Name(name.clone())).await,

@@ -1,6 +1,6 @@
 //! ListOffsets: finds the start or end of a partition, or a record by its timestamp.
 
-mod search;
+pub(super) mod search;
 
 use std::time::Duration;
 

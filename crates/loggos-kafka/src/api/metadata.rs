@@ -108,7 +108,7 @@ async fn create_missing(caller: &Caller, found: &mut Found) {
     let partitions = caller.app.options.partitions.try_into().unwrap_or(i32::MAX);
     let new = missing.iter().take(CREATIONS_MAX);
     let new = Vec::from_iter(new.map(|&(name, _)| (name.clone(), Topic::new(name, partitions))));
-    let changes = Changes { caller, is_dry_run: false };
+    let changes = Changes::of(caller, false);
     let results =
         timeout(CREATION_TIME_MAX, change_each(&new, |_, topic| changes.create(topic))).await;
     let results: HashMap<_, _> = results.into_iter().flatten().collect();

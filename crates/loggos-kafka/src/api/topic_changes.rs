@@ -8,7 +8,7 @@ use super::topic_lookup::TopicKey;
 use crate::caller::{Caller, unknown_topic_id};
 use crate::error::{Code, Failure};
 use crate::table::{ATTEMPTS_MAX, Row, Rows, contended};
-use crate::topics::{Phase, Topic, check_name, log_name};
+use crate::topics::{Phase, Topic, Topics, check_name, log_name};
 
 /// The most partitions of a topic. Its entry must fit into one record.
 const PARTITIONS_MAX: i32 = 20_000;
@@ -39,15 +39,29 @@ pub(super) fn unknown_topic() -> Failure {
 
 /// The changes that one caller makes.
 #[derive(Clone, Copy)]
-pub(super) struct Changes<'a> {
-    pub caller: &'a Caller,
+pub(crate) struct Changes<'a> {
+    topics: &'a Topics,
+    /// `None` stands for an operator, who may change every topic.
+    caller: Option<&'a Caller>,
     /// Whether changes are only checked.
-    pub is_dry_run: bool,
+    is_dry_run: bool,
 }
 
-impl Changes<'_> {
+impl<'a> Changes<'a> {
+    pub(super) fn of(caller: &'a Caller, is_dry_run: bool) -> Changes<'a> {
+        Changes { topics: &caller.app.topics, caller: Some(caller), is_dry_run }
+    }
+
+    pub(crate) fn of_operator(topics: &'a Topics) -> Changes<'a> {
+        Changes { topics, caller: None, is_dry_run: false }
+    }
+
+    fn allows(self, check: impl FnOnce(&Caller) -> bool) -> bool {
+        self.caller.is_none_or(check)
+    }
+
     /// Creates a topic. Existing logs with the names of its partitions keep their records.
-    pub(super) async fn create(self, topic: &Topic) -> Result<(), Failure> {
+    pub(crate) async fn create(self, topic: &Topic) -> Result<(), Failure> {
         let name = &topic.name;
         check_name(name)?;
         for _ in 0..ATTEMPTS_MAX {
@@ -68,7 +82,7 @@ impl Changes<'_> {
     }
 
     /// Applies `edit` to the current entry. It is called again after a concurrent change.
-    pub(super) async fn alter(
+    pub(crate) async fn alter(
         self,
         action: &str,
         name: &str,
@@ -88,16 +102,18 @@ impl Changes<'_> {
     }
 
     /// Deletes a topic with its logs, and returns it.
-    pub(super) async fn delete(self, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
+    pub(crate) async fn delete(self, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
         let topic = match key {
             TopicKey::Name(name) => {
                 self.read(name).await?.get(name).ok_or_else(unknown_topic)?.value.clone()
             }
             TopicKey::Id(id) => {
-                let topics = &self.caller.app.topics;
+                let topics = self.topics;
                 topics.refresh().await.map_err(admin_failure)?;
                 let topic = topics.cached_by_id(*id);
-                topic.filter(|of| self.caller.sees_topic(&of.name)).ok_or_else(unknown_topic_id)?
+                topic
+                    .filter(|of| self.allows(|caller| caller.sees_topic(&of.name)))
+                    .ok_or_else(unknown_topic_id)?
             }
         };
         let (name, id) = (&topic.name, topic.id);
@@ -115,26 +131,27 @@ impl Changes<'_> {
     /// Reads the catalog, unless the caller may not learn whether the topic exists.
     async fn read(self, name: &str) -> Result<Rows<Topic>, Failure> {
         let first = log_name(name, 0);
-        if !self.caller.sees(&first) {
+        if !self.allows(|caller| caller.sees(&first)) {
             return Err(denied(&first));
         }
-        self.caller.app.topics.read().await.map_err(admin_failure)
+        self.topics.read().await.map_err(admin_failure)
     }
 
     async fn settle(self, name: &str) -> Result<(), Failure> {
-        self.caller.app.topics.settle(name).await.map_err(admin_failure)
+        self.topics.settle(name).await.map_err(admin_failure)
     }
 
     /// Returns `false` if another request has changed the entry since `rows` were read.
     async fn commit(self, action: &str, rows: &Rows<Topic>, topic: Topic) -> Result<bool, Failure> {
         check_partitions(rows, &topic)?;
-        if let Some(log) = topic.log_names().find(|log| !self.caller.permits(Action::Manage, log)) {
+        let manages = |log: &str| self.allows(|caller| caller.permits(Action::Manage, log));
+        if let Some(log) = topic.log_names().find(|log| !manages(log)) {
             return Err(denied(&log));
         }
         let is_new = rows.get(&topic.name).is_none_or(|old| !old.value.requires_tier());
         if topic.requires_tier()
             && is_new
-            && !self.caller.app.topics.has_tier().await.map_err(admin_failure)?
+            && !self.topics.has_tier().await.map_err(admin_failure)?
         {
             let why = "remote.storage.enable needs a tier: run `loggos cluster set --tier URL`";
             return Err(Code::InvalidConfig.because(why));
@@ -142,8 +159,10 @@ impl Changes<'_> {
         if self.is_dry_run {
             return Ok(true);
         }
-        self.caller.audit(action, &topic.name).await.map_err(admin_failure)?;
-        self.caller.app.topics.write(rows, topic).await.map_err(admin_failure)
+        if let Some(caller) = self.caller {
+            caller.audit(action, &topic.name).await.map_err(admin_failure)?;
+        }
+        self.topics.write(rows, topic).await.map_err(admin_failure)
     }
 }
 

@@ -19,7 +19,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// How a request refers to a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum TopicKey {
+pub(crate) enum TopicKey {
     Name(String),
     Id(u128),
 }

@@ -22,7 +22,7 @@ const NAME_BYTES_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct Stored {
     pub groups: BTreeMap<String, Group>,
-    time: Duration,
+    pub time: Duration,
 }
 
 impl Stored {

@@ -130,7 +130,7 @@ fn offset_bytes(offset: &Offset) -> usize {
 }
 
 /// Splits offsets into changes that each fit a record.
-fn changes(topic: &str, offsets: &TopicOffsets) -> impl Iterator<Item = Change> {
+pub(super) fn changes(topic: &str, offsets: &TopicOffsets) -> impl Iterator<Item = Change> {
     let mut rest = offsets.partitions.iter().map(|(index, offset)| (*index, offset.clone()));
     (0..rest.len().div_ceil(RECORD_OFFSETS_MAX)).map(move |_| {
         let partitions = rest.by_ref().take(RECORD_OFFSETS_MAX).collect();

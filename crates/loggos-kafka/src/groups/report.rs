@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use loggos_client::{Client, ClientError, ErrorCode, LogStatus, ReadLevel, Token};
+use loggos_client::{Client, ClientError, ErrorCode, ReadLevel, Token};
 use serde::Serialize;
 
 use super::coordinator::Stored;
@@ -22,7 +22,6 @@ const LEVEL: ReadLevel = ReadLevel::ReadIndex;
 const RETRIES_MAX: usize = 8;
 /// A row is many times larger than the assignment that it comes from.
 const PARTITION_ROWS_BYTES_MAX: usize = 128 << 20;
-const PAGE_LOGS: usize = 4096;
 const PARTITION_PREFIX: &str = "kafka/";
 
 /// A consumer group with its members and its lag.
@@ -153,16 +152,11 @@ pub(super) struct TopicEnds {
 }
 
 pub(super) async fn read_ends(client: &Client) -> Result<BTreeMap<String, TopicEnds>, ClientError> {
-    let (mut tails, mut after) = (BTreeMap::new(), PARTITION_PREFIX.to_owned());
-    while after.starts_with(PARTITION_PREFIX) {
-        let page = client.list_logs_after(&after, PAGE_LOGS, LEVEL).await?;
-        after = page.last().map(|log| log.name.clone()).unwrap_or_default();
-        tails.extend(page.into_iter().map(|LogStatus { name, tail, .. }| (name, tail)));
-    }
+    let logs = topics::read_logs(client, PARTITION_PREFIX, usize::MAX).await?;
     let topics = topics::read_all(client).await?.into_iter().map(|topic| {
         let ends = (0..)
             .zip(topic.log_names())
-            .filter_map(|(index, log)| Some((index, *tails.get(&log)?)));
+            .filter_map(|(index, log)| Some((index, logs.get(&log)?.tail)));
         (topic.name.clone(), TopicEnds { id: topic.id, partitions: ends.collect() })
     });
     Ok(topics.collect())

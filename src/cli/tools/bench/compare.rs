@@ -7,6 +7,7 @@ mod notes;
 mod page;
 mod plot;
 mod rows;
+mod text;
 
 use std::fs::File;
 use std::path::Path;

@@ -4,6 +4,7 @@ use loggos_client::blocking::Client;
 use loggos_client::{Action, ClientOptions, ReadLevel, Secret, Token};
 use loggos_kafka::Code;
 use loggos_kafka::wire::{Reader, Writer};
+use loggos_protocol::kafka::KafkaRecord;
 use serde_json::{Value, json};
 
 use super::client::{Kafka, batch, record, start};
@@ -225,6 +226,12 @@ fn a_token_uses_and_sees_only_its_groups_and_topics() {
     assert_eq!(get(&root, "/api/v1/kafka/groups?after=hidden%1B").ok()["groups"][0]["lag"], 5);
     let page = get(&secret, "/api/v1/kafka/groups").ok();
     assert!(page["groups"][0]["lag"] == 2 && !page.to_string().contains("hidden"), "{page}");
+    let page = get(&secret, "/api/v1/kafka/topics").ok();
+    assert!(
+        page["topics"][0]["lag_by_group"]["own"] == 2 && !page.to_string().contains("hidden"),
+        "{page}"
+    );
+    assert_eq!(get(&root, "/api/v1/kafka/topics?limit=1").ok()["next_after"], "hidden");
     let metrics = String::from_utf8(get(&secret, "/metrics").body).unwrap();
     assert!(metrics.contains("loggos_kafka_group_lag{consumer_group=\"own\",topic=\"t\"} 2\n"));
     assert!(
@@ -246,4 +253,60 @@ fn a_transaction_finds_no_coordinator() {
         response.i32().and(response.i16()),
         Ok(Code::TransactionalIdAuthorizationFailed.into())
     );
+}
+
+#[test]
+fn the_command_line_manages_topics() {
+    let (cluster, brokers) = start(1, &[]);
+    let topics = |line: &str| cluster.command(&format!("kafka topics {line}"));
+    let describe = || serde_json::from_str::<Value>(&topics("describe t --json").unwrap()).unwrap();
+    topics("create t retention.ms=600000 -p 2").unwrap();
+    for (line, cause) in [
+        ("create t", "already exists"),
+        ("create a/b", "may contain only"),
+        ("set t -p 1", "none can be removed"),
+        ("set t -p 3 retention.ms=soon", "must be an integer"),
+        ("describe u", "no topic"),
+    ] {
+        assert!(topics(line).unwrap_err().contains(cause), "{line}");
+    }
+    assert_eq!(describe()["settings"], json!({"retention.ms": "600000"}));
+    topics("set t -p 11 --unset retention.ms").unwrap();
+    let mut kafka = Kafka::connect(&brokers[0]);
+    wait_for("the broker leads", || kafka.produce("t", 10, &batch(None, &[record(b"x")])).ok());
+    assert_eq!(describe()["partitions"][10]["end_offset"], 1);
+    assert_eq!(describe()["settings"], json!({}));
+    topics("delete t").unwrap();
+    assert_eq!(topics("list --json").unwrap(), "");
+}
+
+#[test]
+fn the_command_line_moves_a_group_without_members() {
+    let (cluster, brokers) = start(1, &[]);
+    let (mut consumer, _) = Consumer::at_coordinator(&brokers, "g");
+    consumer.kafka.create_topic("t", 1);
+    let records =
+        [1000, 3000, 2000].map(|timestamp_ms| KafkaRecord { timestamp_ms, ..record(b"x") });
+    consumer.kafka.produce("t", 0, &batch(None, &records)).unwrap();
+    let seek = |flags: &str| cluster.command(&format!("kafka seek g {flags}"));
+    assert!(seek("--to end").unwrap_err().contains("has no offsets"));
+    for (flags, offset) in [
+        ("--to end --topic t", 3),
+        ("--to start --dry-run", 3),
+        ("--to start", 0),
+        ("--to-time 2000", 1),
+        ("--to-time 4000", 3),
+        ("--to 2", 2),
+    ] {
+        seek(flags).unwrap();
+        assert_eq!(
+            wait_for("the coordinator is back", || consumer.fetch("t").ok()).0,
+            offset,
+            "{flags}"
+        );
+    }
+    assert!(seek("--to 4").unwrap_err().contains("outside"));
+    consumer.join().unwrap();
+    assert!(seek("--to end").unwrap_err().contains("stop its consumers"));
+    assert_eq!(consumer.fetch("t").unwrap().0, 2);
 }

@@ -37,9 +37,10 @@ struct Stretch {
     highest_ms: Option<i64>,
 }
 
-pub(super) struct Search<'a> {
+pub(crate) struct Search<'a> {
     client: Client,
-    account: &'a Account,
+    /// The account whose quota and memory the reads use.
+    account: Option<&'a Account>,
     kept: Range<u64>,
     /// How many records of average size fill the window.
     window: u64,
@@ -47,17 +48,21 @@ pub(super) struct Search<'a> {
 
 impl<'a> Search<'a> {
     pub(super) fn new(caller: &'a Caller, log: &LogStatus) -> Search<'a> {
+        Search { account: Some(&caller.account), ..Search::without_quota(&caller.client, log) }
+    }
+
+    pub(crate) fn without_quota(client: &Client, log: &LogStatus) -> Search<'a> {
         let average_bytes = log.bytes / (log.tail - log.first).max(1);
         Search {
-            client: caller.client.of_log(LogId(log.log)),
-            account: &caller.account,
+            client: client.of_log(LogId(log.log)),
+            account: None,
             kept: log.first..log.tail,
             window: WINDOW_BYTES.div_ceil(average_bytes.max(1)),
         }
     }
 
     /// Finds the first record with this timestamp or a later one.
-    pub(super) async fn first_since(self, time_ms: i64) -> Result<Option<Found>, ClientError> {
+    pub(crate) async fn first_since(self, time_ms: i64) -> Result<Option<Found>, ClientError> {
         for stretch in self.stretches().await?.iter().rev() {
             if let Some(found) = self.first_within(stretch, time_ms).await? {
                 return Ok(Some(found));
@@ -196,16 +201,21 @@ impl<'a> Search<'a> {
 
     /// Reads from `offset`, or from the first record if that has been trimmed.
     async fn read(&self, offset: u64, bytes_max: u32) -> Result<StoredRead, ClientError> {
-        self.account.charge(Usage::ReadBytes, 0).await;
-        let _memory = self.account.budgets.fetches.reserve(READ_BYTES as usize).await;
+        let mut _memory = None;
+        if let Some(account) = self.account {
+            account.charge(Usage::ReadBytes, 0).await;
+            _memory = Some(account.budgets.fetches.reserve(READ_BYTES as usize).await);
+        }
         let (mut from, options) =
             (Position(offset), ReadOptions { bytes_max, ..ReadOptions::default() });
         loop {
             match self.client.try_read_stored(from, options).await.map_err(store_errors::report) {
                 Err(ClientError::Trimmed { first }) => from = first,
                 read => {
-                    return read
-                        .inspect(|read| _ = self.account.count(Usage::ReadBytes, read.bytes));
+                    if let (Some(account), Ok(read)) = (self.account, &read) {
+                        account.count(Usage::ReadBytes, read.bytes);
+                    }
+                    return read;
                 }
             }
         }

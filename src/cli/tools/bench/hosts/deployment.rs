@@ -5,9 +5,9 @@ use std::time::Duration;
 use loggos_loadgen::workload::Workload;
 use serde_json::{Value, json};
 
-use super::supervisor::{Job, NODE_DATA, Outcome, Request};
+use super::supervisor::{NODE_DATA, Outcome, Request};
 use super::survey::Host;
-use super::usage::{self, Sample};
+use super::usage::{self, Job, Sample};
 use crate::cli::args::BenchArgs;
 use crate::cli::error::CliError;
 use crate::cli::tools::bench::{command_line, compare};

@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
-use super::supervisor::{Job, Outcome, Request, SILENCE_MAX};
+use super::supervisor::{Outcome, Request, SILENCE_MAX};
+use super::usage::Job;
 use crate::cli::args::HostName;
 use crate::cli::error::CliError;
 

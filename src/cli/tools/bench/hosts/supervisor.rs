@@ -15,7 +15,7 @@ use loggos_loadgen::local::command_without_settings;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::usage::Sample;
+use super::usage::{Job, Sample};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
@@ -23,15 +23,6 @@ use crate::cli::output::Output;
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The node's data directory, within the working directory.
 pub(super) const NODE_DATA: &str = "node";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Job {
-    /// A node or a null server.
-    Server,
-    Agent,
-    /// A command that ends by itself.
-    Command,
-}
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {

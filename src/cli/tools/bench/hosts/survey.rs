@@ -8,22 +8,12 @@ use loggos_loadgen::report::bytes;
 use serde_json::Value;
 
 use super::session::Session;
-use super::supervisor::{Job, Request};
-use super::usage::Sample;
+use super::supervisor::Request;
+use super::usage::{Floor, Job, Sample};
 use crate::cli::args::{BenchArgs, HostName};
 use crate::cli::error::CliError;
 
 const FREE_BYTES_MIN: u64 = 2 << 30;
-
-/// A figure is 0 if it was not measured.
-#[derive(Debug, Default)]
-pub(super) struct Floor {
-    pub free_bytes: u64,
-    pub write_us: f64,
-    pub disk_bytes_per_s: f64,
-    pub round_trip_us: f64,
-    pub link_bytes_per_s: f64,
-}
 
 pub(super) struct Host {
     pub session: Session,

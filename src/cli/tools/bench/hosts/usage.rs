@@ -6,12 +6,29 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::supervisor::Job;
-use super::survey::Floor;
 use crate::cli::args::now_ms;
 
 /// A resource that is used to this share counts as exhausted.
 const SATURATION: f64 = 0.8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Job {
+    /// A node or a null server.
+    Server,
+    Agent,
+    /// A command that ends by itself.
+    Command,
+}
+
+/// A figure is 0 if it was not measured.
+#[derive(Debug, Default)]
+pub(super) struct Floor {
+    pub free_bytes: u64,
+    pub write_us: f64,
+    pub disk_bytes_per_s: f64,
+    pub round_trip_us: f64,
+    pub link_bytes_per_s: f64,
+}
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sample {

@@ -1,17 +1,15 @@
-//! `loggos kafka groups`: Kafka's consumer groups and their lag.
+//! `loggos kafka groups` and `loggos kafka seek`: shows and moves consumer groups.
 
 use loggos_kafka::groups::report::{GroupReport, read_all};
 
-use super::status::write_rows;
-use crate::cli::args::KafkaGroupsArgs;
+use super::cells::{cell, optional, table};
+use super::operator::as_operator;
+use crate::cli::args::{KafkaGroupsArgs, SeekArgs};
 use crate::cli::client::targets::connect;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
-/// Clients choose their own names, of almost any length. `--json` prints them in full.
-const CELL_CHARS_MAX: usize = 1024;
-
-pub(crate) fn run(args: &KafkaGroupsArgs) -> Result<(), CliError> {
+pub(super) fn show(args: &KafkaGroupsArgs) -> Result<(), CliError> {
     let groups = connect(&args.target)?.block_on(async |client| read_all(client).await);
     let mut groups = groups.map_err(CliError::failed)?;
     if let Some(name) = &args.group {
@@ -60,17 +58,28 @@ fn details(group: &GroupReport) -> String {
     format!("\n{partitions}\n{}", table(["member", "instance", "client", "host"], members))
 }
 
-/// Clients choose the names, so control characters must not reach the terminal.
-fn cell(value: impl ToString) -> String {
-    value.to_string().escape_debug().take(CELL_CHARS_MAX).collect()
-}
-
-fn optional(value: Option<impl ToString>) -> String {
-    value.map_or("-".to_owned(), cell)
-}
-
-fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    let mut text = String::new();
-    write_rows(&Vec::from_iter([head.map(str::to_owned)].into_iter().chain(rows)), &mut text);
-    text
+pub(super) fn seek(args: &SeekArgs) -> Result<(), CliError> {
+    let SeekArgs { group, topic, partition, .. } = args;
+    let moves = as_operator(&args.target, async |operator| {
+        let moves = operator.plan_seek(group, topic, partition, args.destination()).await?;
+        if moves.is_empty() {
+            return Err(
+                format!("the group {group:?} has no offsets; use --topic to give it some").into()
+            );
+        }
+        if !args.dry_run {
+            operator.seek(group, &moves).await?;
+        }
+        Ok(moves)
+    })?;
+    let mut output = Output::stdout();
+    if args.json {
+        moves.iter().try_for_each(|moved| output.json(moved))?;
+    } else {
+        let rows = moves
+            .iter()
+            .map(|it| [cell(&it.topic), cell(it.partition), optional(it.from), cell(it.to)]);
+        output.write(table(["topic", "partition", "from", "to"], rows).as_bytes())?;
+    }
+    output.flush()
 }

@@ -1,0 +1,85 @@
+// Kafka's topics: the list, and the partitions, settings and consumers of one topic.
+
+import { request } from "./api.js";
+import { div, element, field, figures, heading, hint, table } from "./dom.js";
+import { MISSING, bytes, integer } from "./format.js";
+import { PAGE_ROWS, pagedList, searchInput } from "./list.js";
+import { link, remember } from "./route.js";
+
+const TITLE = "Kafka topics";
+const PATH = "api/v1/kafka/topics";
+const TOPIC_COLUMNS = { Topic: "text", Partitions: "", Records: "", Size: "", "Highest lag": "" };
+const PARTITION_COLUMNS = { Partition: "left", Records: "text", Start: "", End: "", Size: "" };
+const SETTING_COLUMNS = { Setting: "text", Value: "text", "Set for": "" };
+
+function highestLag(topic) {
+  const lags = Object.values(topic.lag_by_group).map(BigInt);
+  return lags.length ? integer(lags.reduce((a, b) => (a > b ? a : b))) : MISSING;
+}
+
+function topicList(route, signal) {
+  const prefix = searchInput(route.prefix);
+  const list = pagedList({
+    filters: [field("Topic prefix", prefix)],
+    columns: TOPIC_COLUMNS,
+    empty: "No topics match.",
+    async load(after, signal) {
+      const filter = { prefix: prefix.value.trim() };
+      remember("topics", filter);
+      const page = await request(PATH, { query: { ...filter, after, limit: PAGE_ROWS }, signal });
+      return { items: page.topics, next: page.next_after };
+    },
+    row: topic => [
+      link(topic.name, "topics", { topic: topic.name }), integer(topic.partitions.length),
+      integer(topic.records), bytes(topic.bytes), highestLag(topic),
+    ],
+  }, signal);
+  return [heading(TITLE), list.element];
+}
+
+function section(title, columns, rows, empty) {
+  return div("", element("h2", {}, title), rows.length ? table(columns, rows) : hint(empty));
+}
+
+function summaryOf(topic) {
+  const rows = (settings, scope) => Object.entries(settings).map(setting => [...setting, scope]);
+  const settings =
+    [...rows(topic.settings, "this topic"), ...rows(topic.inherited_settings, "all topics")];
+  const groups = Object.entries(topic.lag_by_group)
+    .map(([group, lag]) => [link(group, "consumers", { group }), integer(lag)]);
+  return [
+    figures({
+      Partitions: integer(topic.partitions.length), Records: integer(topic.records),
+      Size: bytes(topic.bytes), "Highest lag": highestLag(topic),
+    }),
+    section("Consumer groups", { Group: "text", Lag: "" }, groups, "No group reads this topic."),
+    section("Settings", SETTING_COLUMNS, settings, "All settings have their default values."),
+    element("h2", {}, "Partitions"),
+  ];
+}
+
+function topicDetails(name, signal) {
+  const summary = div("");
+  const list = pagedList({
+    filters: [],
+    columns: PARTITION_COLUMNS,
+    empty: "The topic has no partitions.",
+    async load(start = 0, signal) {
+      // A name sorts before all others that start with it.
+      const [topic] = (await request(PATH, { query: { prefix: name, limit: 1 }, signal })).topics;
+      if (topic?.name !== name) throw new Error("There is no such topic.");
+      summary.replaceChildren(...summaryOf(topic));
+      const [{ partitions }, end] = [topic, start + PAGE_ROWS];
+      return { items: partitions.slice(start, end), next: end < partitions.length && end };
+    },
+    row: of => [
+      of.partition, link(of.log, "logs", { log: of.log }), integer(of.start_offset),
+      integer(of.end_offset), bytes(of.bytes),
+    ],
+  }, signal);
+  return [heading(link(TITLE, "topics"), name), summary, list.element];
+}
+
+export function topicsView(route, signal) {
+  return route.topic ? topicDetails(route.topic, signal) : topicList(route, signal);
+}

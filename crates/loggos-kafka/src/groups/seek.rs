@@ -1,0 +1,70 @@
+//! Sets the offsets of a group that has no members, without asking its coordinator.
+//!
+//! This takes over the shard's log, so nobody can join between the check and the commit. The
+//! coordinator finds itself deposed before its next reply, and reads the log again.
+
+use std::error::Error;
+
+use loggos_client::Client;
+
+use super::coordinator::Stored;
+use super::messages::OffsetsByTopic;
+use super::names::{log_name, shard_of};
+use super::offsets::changes;
+use super::record::Record;
+use super::report::read_shard;
+use super::settings::Settings;
+use super::store::{Store, StoreError};
+use crate::table::require_no_restore;
+
+/// The coordinator may take the log back before the offsets are written.
+const ATTEMPTS_MAX: usize = 5;
+
+/// The offsets that the group has committed.
+pub(crate) async fn committed(
+    client: &Client,
+    group: &str,
+) -> Result<OffsetsByTopic, Box<dyn Error>> {
+    let stored = read_shard(client, shard_of(group)).await?;
+    Ok(stored.groups.get(group).map(|group| group.offsets.all()).unwrap_or_default())
+}
+
+/// Commits the offsets, unless the group has members.
+pub(crate) async fn commit(
+    client: &Client,
+    group: &str,
+    offsets: &OffsetsByTopic,
+) -> Result<(), Box<dyn Error>> {
+    require_no_restore(client).await?;
+    let mut attempts = 0;
+    // The first check spares the coordinator a takeover that would be in vain.
+    while is_idle(&read_shard(client, shard_of(group)).await?, group) {
+        attempts += 1;
+        match commit_if_idle(client, group, offsets).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => break,
+            Err(error) if attempts == ATTEMPTS_MAX => return Err(error.into()),
+            Err(_) => {}
+        }
+    }
+    Err(format!("the group {group:?} has members; stop its consumers first").into())
+}
+
+fn is_idle(stored: &Stored, group: &str) -> bool {
+    stored.groups.get(group).is_none_or(|group| !group.membership.is_active())
+}
+
+async fn commit_if_idle(
+    client: &Client,
+    group: &str,
+    offsets: &OffsetsByTopic,
+) -> Result<bool, StoreError> {
+    let log = log_name(shard_of(group));
+    let (mut store, stored) = Store::take_over(client, &log, Settings::default()).await?;
+    if !is_idle(&stored, group) {
+        return Ok(false);
+    }
+    let changes = offsets.iter().flat_map(|(topic, offsets)| changes(topic, offsets));
+    let record = |change| Record { time: stored.time, group: group.to_owned(), change };
+    store.append(&Vec::from_iter(changes.map(record))).await.map(|()| true)
+}

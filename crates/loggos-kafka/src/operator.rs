@@ -1,0 +1,199 @@
+//! Changes topics and offsets through the native protocol, so that the command line needs no
+//! Kafka port. The rules are those of the corresponding requests.
+
+use std::error::Error;
+
+use loggos_client::{Client, LogStatus, Secret};
+use serde::Serialize;
+
+use crate::api::{Changes, Search, TopicKey};
+use crate::error::Code;
+use crate::groups::{Offset, OffsetsByTopic, seek};
+use crate::settings::{Edit, OF_TOPICS, Operation};
+use crate::topics::{self, Topic, Topics};
+
+/// The errors are messages for the operator.
+pub type Outcome<T> = Result<T, Box<dyn Error>>;
+
+/// The name of a setting and its new value. `None` restores the default.
+pub type NewSetting = (String, Option<String>);
+
+/// Where a group is to continue in each partition.
+#[derive(Clone, Copy, Debug)]
+pub enum Destination {
+    /// At the oldest record that is retained.
+    Start,
+    /// At the next record to be produced.
+    End,
+    /// At this offset, which must be between the two.
+    Offset(u64),
+    /// At the first record with at least this timestamp, or else at the end.
+    TimeMs(u64),
+}
+
+/// The change of one committed offset.
+#[derive(Clone, Debug, Serialize)]
+pub struct Move {
+    /// The topic that the partition belongs to.
+    pub topic: String,
+    /// The partition's number within its topic.
+    pub partition: i32,
+    /// The offset that was committed before, if any.
+    pub from: Option<i64>,
+    /// The offset at which the group continues.
+    pub to: u64,
+    #[serde(skip)]
+    topic_id: u128,
+}
+
+/// Makes changes with the rights of an administrator.
+#[derive(Debug)]
+pub struct Operator {
+    client: Client,
+    topics: Topics,
+    /// The token's name, for the audit log.
+    name: Option<String>,
+}
+
+fn edits(settings: &[NewSetting]) -> Vec<Edit> {
+    let edit = |(name, value): NewSetting| {
+        let operation = if value.is_some() { Operation::Set } else { Operation::Delete };
+        Edit { name, operation, value }
+    };
+    settings.iter().cloned().map(edit).collect()
+}
+
+#[allow(clippy::missing_errors_doc, reason = "every error is a message for the operator")]
+impl Operator {
+    /// `secret` is the token that the client presents.
+    pub async fn new(client: &Client, secret: Option<&Secret>) -> Outcome<Operator> {
+        let mut name = None;
+        if let Some(secret) = secret {
+            name = client.check_token(secret, true).await?.map(|token| token.name);
+        }
+        Ok(Operator { client: client.clone(), topics: Topics::new(client.clone()), name })
+    }
+
+    async fn audit(&self, action: &str, subject: &str) -> Outcome<()> {
+        let Some(name) = &self.name else { return Ok(()) };
+        Ok(self.client.audit(name, action, subject).await?)
+    }
+
+    /// Creates a topic, which must not exist yet.
+    pub async fn create(
+        &self,
+        name: &str,
+        partitions: i32,
+        settings: &[NewSetting],
+    ) -> Outcome<()> {
+        topics::check_name(name)?;
+        let mut topic = Topic::new(name, partitions);
+        topic.settings = topic.settings.edited(OF_TOPICS, &edits(settings))?;
+        topic.inherited = self.topics.defaults().await?;
+        self.audit("create-topic", name).await?;
+        Ok(Changes::of_operator(&self.topics).create(&topic).await?)
+    }
+
+    /// Changes a topic's settings and raises its number of partitions, in one step.
+    pub async fn alter(
+        &self,
+        name: &str,
+        partitions: Option<i32>,
+        settings: &[NewSetting],
+    ) -> Outcome<()> {
+        let edit = |topic: &mut Topic| {
+            if partitions.is_some_and(|count| count < topic.partitions) {
+                let why = format!(
+                    "the topic has {} partitions, and none can be removed",
+                    topic.partitions
+                );
+                return Err(Code::InvalidPartitions.because(why));
+            }
+            topic.partitions = partitions.unwrap_or(topic.partitions);
+            topic.settings = topic.settings.clone().edited(OF_TOPICS, &edits(settings))?;
+            Ok(())
+        };
+        self.audit("alter-topic", name).await?;
+        Ok(Changes::of_operator(&self.topics).alter("alter-topic", name, edit).await?)
+    }
+
+    /// Deletes a topic with all its records.
+    pub async fn delete(&self, name: &str) -> Outcome<()> {
+        self.audit("delete-topic", name).await?;
+        Changes::of_operator(&self.topics).delete(&TopicKey::Name(name.to_owned())).await?;
+        Ok(())
+    }
+
+    /// Works out a group's new offsets. No `names` means the topics in which it has offsets, and no
+    /// `indexes` means all partitions.
+    pub async fn plan_seek(
+        &self,
+        group: &str,
+        names: &[String],
+        indexes: &[i32],
+        destination: Destination,
+    ) -> Outcome<Vec<Move>> {
+        let committed = seek::committed(&self.client, group).await?;
+        let offsets_in =
+            |topic: &Topic| committed.get(&topic.name).filter(|it| it.topic_id == topic.id);
+        let mut topics = topics::read_all(&self.client).await?;
+        topics.retain(|it| {
+            if names.is_empty() { offsets_in(it).is_some() } else { names.contains(&it.name) }
+        });
+        if let Some(name) = names.iter().find(|name| topics.iter().all(|it| it.name != **name)) {
+            return Err(format!("there is no topic {name:?}").into());
+        }
+        let mut moves = Vec::new();
+        for topic in topics {
+            let mut logs = topics::read_partitions(&self.client, &topic).await?;
+            if let Some(index) = indexes.iter().find(|index| !logs.contains_key(index)) {
+                return Err(format!("the topic {:?} has no partition {index}", topic.name).into());
+            }
+            logs.retain(|index, _| indexes.is_empty() || indexes.contains(index));
+            for (partition, log) in logs {
+                let old = offsets_in(&topic).and_then(|it| it.partitions.get(&partition));
+                let (from, to) = (old.map(|it| it.offset), self.locate(&log, destination).await?);
+                moves.push(Move {
+                    topic: topic.name.clone(),
+                    partition,
+                    from,
+                    to,
+                    topic_id: topic.id,
+                });
+            }
+        }
+        Ok(moves)
+    }
+
+    async fn locate(&self, log: &LogStatus, destination: Destination) -> Outcome<u64> {
+        let LogStatus { name, first, tail, .. } = log;
+        match destination {
+            Destination::Start => Ok(*first),
+            Destination::End => Ok(*tail),
+            Destination::Offset(offset) if (*first..=*tail).contains(&offset) => Ok(offset),
+            Destination::Offset(offset) => {
+                Err(format!("offset {offset} is outside {name}, which has {first} to {tail}")
+                    .into())
+            }
+            Destination::TimeMs(time_ms) => {
+                let search = Search::without_quota(&self.client, log);
+                let found = search.first_since(time_ms.try_into().unwrap_or(i64::MAX)).await?;
+                Ok(found.map_or(*tail, |found| found.offset))
+            }
+        }
+    }
+
+    /// Commits the planned offsets, unless the group has members.
+    pub async fn seek(&self, group: &str, moves: &[Move]) -> Outcome<()> {
+        let mut offsets = OffsetsByTopic::new();
+        for planned in moves {
+            let topic = offsets.entry(planned.topic.clone()).or_default();
+            topic.topic_id = planned.topic_id;
+            let offset =
+                Offset { offset: planned.to as i64, leader_epoch: -1, ..Offset::default() };
+            topic.partitions.insert(planned.partition, offset);
+        }
+        self.audit("seek-group", group).await?;
+        seek::commit(&self.client, group, &offsets).await
+    }
+}
