@@ -3,12 +3,14 @@
 //! A log has at most one long poll at the nodes, however many fetches wait for it. A cached tail
 //! counts as current only while that poll is pending. Otherwise it is merely a lower bound.
 
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use loggos_client::stored::StoredRead;
 use loggos_client::{
-    Client, ClientError, ClientOptions, ErrorCode, LogId, Position, ReadLevel, ReadOptions,
+    Client, ClientError, ClientOptions, ErrorCode, LogId, LogStatus, Position, ReadLevel,
+    ReadOptions,
 };
 use rustc_hash::FxHashMap;
 use tokio::sync::{Semaphore, watch};
@@ -46,24 +48,39 @@ struct Entry {
     looked_up_at: Option<Instant>,
     /// The records that the last poll has returned.
     polled: Option<Arc<StoredRead>>,
+}
+
+/// An entry, with a copy of what a fetch needs from an idle log. A fetch may name thousands of
+/// those, and reads the copy without taking the entry's lock.
+#[derive(Debug, Default)]
+struct Shared {
+    entry: watch::Sender<Entry>,
+    first: AtomicU64,
+    /// One more than the tail while that is current, and otherwise 0.
+    after_current_tail: AtomicU64,
     /// Whether a fetch has asked for the entry since the last poll began.
-    is_wanted: bool,
+    is_wanted: AtomicBool,
 }
 
 /// What the gateway knows about one log.
 #[derive(Clone, Debug)]
 pub(crate) struct Tail {
     pub(crate) log: LogId,
-    entry: watch::Sender<Entry>,
+    shared: Arc<Shared>,
 }
 
 impl Tail {
     /// Changes the entry, and wakes the waiting fetches if its tail has moved or is in doubt.
     fn update<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> T {
         let mut result = None;
-        self.entry.send_if_modified(|entry| {
+        self.shared.entry.send_if_modified(|entry| {
             let before = entry.bounds;
             result = Some(change(entry));
+            let Bounds { first, tail, is_current, .. } = entry.bounds;
+            self.shared.first.store(first, Ordering::Relaxed);
+            self.shared
+                .after_current_tail
+                .store(if is_current { tail + 1 } else { 0 }, Ordering::Release);
             entry.bounds.tail != before.tail || (before.is_current && !entry.bounds.is_current)
         });
         result.expect("the closure has run")
@@ -71,14 +88,15 @@ impl Tail {
 
     /// Returns the cached bounds, if they suffice for a fetch from `offset`.
     pub(crate) fn cached(&self, offset: u64) -> Option<Bounds> {
-        self.update(|entry| {
-            entry.is_wanted = true;
-            let Bounds { first, tail, is_current, .. } = entry.bounds;
-            let is_recent = || entry.looked_up_at.is_some_and(|at| at.elapsed() < FIRST_AGE_MAX);
-            let suffices =
-                (offset == tail && is_current) || ((first..tail).contains(&offset) && is_recent());
-            suffices.then_some(entry.bounds)
-        })
+        let Shared { entry, first, after_current_tail, is_wanted } = &*self.shared;
+        is_wanted.store(true, Ordering::Relaxed);
+        if after_current_tail.load(Ordering::Acquire).checked_sub(1) == Some(offset) {
+            let first = first.load(Ordering::Relaxed);
+            return Some(Bounds { first, tail: offset, record_bytes: 0, is_current: true });
+        }
+        let Entry { bounds, looked_up_at, .. } = *entry.borrow();
+        let is_recent = looked_up_at.is_some_and(|at| at.elapsed() < FIRST_AGE_MAX);
+        ((bounds.first..bounds.tail).contains(&offset) && is_recent).then_some(bounds)
     }
 
     /// Looks the bounds up linearizably.
@@ -88,14 +106,19 @@ impl Tail {
             let text = format!("the log {name} was deleted");
             return Err(ClientError::Server { code: ErrorCode::NoSuchLog, text });
         };
+        Ok(self.learn(&status))
+    }
+
+    /// Takes the bounds from a status that was just read linearizably.
+    pub(crate) fn learn(&self, status: &LogStatus) -> Bounds {
         self.advance_to(status.tail);
-        Ok(self.update(|entry| {
+        self.update(|entry| {
             let records = (status.tail - status.first).max(1);
             entry.bounds.record_bytes = (status.bytes / records) as usize;
             entry.bounds.first = entry.bounds.first.max(status.first);
             entry.looked_up_at = Some(Instant::now());
             Bounds { is_current: true, ..entry.bounds }
-        }))
+        })
     }
 
     /// Records a tail that a node has reported, and returns the highest known one.
@@ -108,7 +131,7 @@ impl Tail {
 
     /// The records from `offset` to the tail, if the last poll has returned exactly those.
     pub(crate) fn polled_from(&self, offset: u64) -> Option<Arc<StoredRead>> {
-        let entry = self.entry.borrow();
+        let entry = self.shared.entry.borrow();
         entry
             .polled
             .clone()
@@ -122,7 +145,8 @@ impl Tail {
             wait: POLL_TIME,
             ..ReadOptions::default()
         };
-        while self.update(|entry| std::mem::take(&mut entry.is_wanted)) || !self.entry.is_closed() {
+        while self.shared.is_wanted.swap(false, Ordering::Relaxed) || !self.shared.entry.is_closed()
+        {
             let read = client.read_stored(from, options).await?;
             let (has_records, goes_on) =
                 (read.next > from, read.next >= read.tail && read.bytes <= POLLED_BYTES_MAX);
@@ -145,7 +169,7 @@ impl Tail {
 pub(crate) struct Tails {
     /// Has its own connection, because its requests stay pending for a long time.
     client: Client,
-    entries: Mutex<FxHashMap<LogId, watch::Sender<Entry>>>,
+    entries: Mutex<FxHashMap<LogId, Arc<Shared>>>,
     polls: Arc<Semaphore>,
 }
 
@@ -164,14 +188,14 @@ impl Tails {
     pub(crate) fn of(&self, log: LogId) -> Tail {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         if entries.len().is_multiple_of(ENTRIES_KEPT_MAX) && !entries.contains_key(&log) {
-            entries.retain(|_, entry| entry.sender_count() > 1);
+            entries.retain(|_, shared| Arc::strong_count(shared) > 1);
         }
-        Tail { log, entry: entries.entry(log).or_default().clone() }
+        Tail { log, shared: entries.entry(log).or_default().clone() }
     }
 
     /// Waits until the log has grown beyond `seen`, or has to be looked up again.
     pub(crate) async fn changed(&self, tail: &Tail, seen: u64) {
-        let mut changes = tail.entry.subscribe();
+        let mut changes = tail.shared.entry.subscribe();
         if !self.watch(tail, seen) {
             return Box::pin(sleep(LOOKUP_INTERVAL)).await;
         }
@@ -182,11 +206,11 @@ impl Tails {
     /// too many polls for that.
     pub(crate) fn watch(&self, tail: &Tail, seen: u64) -> bool {
         let permit = self.polls.clone().try_acquire_owned();
-        let (before, starts) = tail.update(|Entry { bounds, is_wanted, .. }| {
+        tail.shared.is_wanted.store(true, Ordering::Relaxed);
+        let (before, starts) = tail.update(|Entry { bounds, .. }| {
             let before = *bounds;
             let starts = !bounds.is_current && bounds.tail == seen && permit.is_ok();
             bounds.is_current |= starts;
-            *is_wanted = true;
             (before, starts)
         });
         if let Some(permit) = permit.ok().filter(|_| starts) {

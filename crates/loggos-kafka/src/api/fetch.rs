@@ -98,6 +98,7 @@ impl Fetch {
         if paid.await.is_err() {
             self.bytes_max = 0;
         }
+        let is_starting = rotation.has_grown_to(self.partitions.len()) && self.bytes_min <= 1;
         let mut pause = REREAD_INTERVAL;
         loop {
             self.find_bounds(caller).await;
@@ -107,12 +108,12 @@ impl Fetch {
                 .iter_mut()
                 .for_each(|partition| partition.is_rationed = ration < RESPONSE_BYTES_MAX / 4);
             let (bytes, memory) = rotation.read(caller, &mut self.partitions, bytes_max).await;
-            let is_due = bytes >= self.bytes_min || Instant::now() >= deadline;
+            let is_due = is_starting || bytes >= self.bytes_min || Instant::now() >= deadline;
             if is_due || !self.partitions.iter().all(Partition::may_wait) {
                 if caller.account.count(Usage::ReadBytes, bytes).is_none() {
                     rotation.read_ahead(caller, &mut self.partitions, bytes_max);
                 }
-                if bytes > 0 && !self.wait.is_zero() {
+                if (bytes > 0 || is_starting) && !self.wait.is_zero() {
                     self.partitions.iter().for_each(|partition| partition.watch_if_idle(caller));
                 }
                 METRICS.fetched_bytes.inc_by(bytes as u64);
@@ -135,12 +136,18 @@ impl Fetch {
     }
 
     async fn find_bounds(&mut self, caller: &Caller) {
+        let (mut unknown, mut partitions) = (Vec::new(), self.partitions.iter_mut());
+        for (_, count) in &self.topics {
+            let of_topic = partitions
+                .by_ref()
+                .take(*count)
+                .filter_map(|it| (!it.use_cached_bounds()).then_some(it));
+            let of_topic = Vec::from_iter(of_topic);
+            unknown.extend(Partition::look_up_together(caller, of_topic).await);
+        }
         let mut lookups = FuturesUnordered::new();
         let mut is_available = true;
-        for partition in &mut self.partitions {
-            if partition.use_cached_bounds() {
-                continue;
-            }
+        for partition in unknown {
             if lookups.len() == LOOKUPS_MAX {
                 is_available &= lookups.next().await == Some(true);
             }

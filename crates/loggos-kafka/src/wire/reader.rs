@@ -177,6 +177,7 @@ impl Reader {
     }
 
     /// Skips the tagged fields that end a structure in a flexible message.
+    #[inline]
     pub fn tags(&mut self) -> Decoded<()> {
         if self.is_flexible {
             for _ in 0..self.varint()? {

@@ -183,6 +183,7 @@ impl Writer {
     }
 
     /// Writes the list of tagged fields that ends a structure in a flexible message.
+    #[inline]
     pub fn tags(&mut self) {
         if !self.is_flexible {
             return;

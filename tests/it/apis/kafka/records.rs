@@ -166,3 +166,19 @@ fn offsets_are_found_by_the_producers_timestamps() {
     }
     assert_eq!(kafka.offset_at("t", -3), Ok(23));
 }
+
+#[test]
+fn a_large_assignment_starts_at_once_and_then_waits() {
+    let (_cluster, brokers) = start(1, &[]);
+    let [mut producer, mut consumer] = [(); 2].map(|()| Kafka::connect(&brokers[0]));
+    producer.create_topic("t", 100);
+    let one = batch(None, &[record(b"x")]);
+    assert_eq!(producer.produce("t", 70, &one), Ok(0));
+    let mut offsets = [0; 100];
+    offsets[70] = 1;
+    consumer.send_fetch("t", &offsets, 60_000, i32::MAX);
+    assert!(consumer.fetched().into_iter().map(|it| it.unwrap().0).eq(offsets));
+    consumer.send_fetch("t", &offsets, 60_000, i32::MAX);
+    assert_eq!(producer.produce("t", 9, &one), Ok(0));
+    assert_eq!(consumer.fetched()[9], Ok((1, one.into())));
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use loggos_client::tier::ReadError;
 use loggos_client::{Action, ClientError, LogId, ReadLevel};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::pauses::Pauses;
 use super::read_ahead::{Chunk, Read, ReadAhead};
@@ -16,11 +16,15 @@ use crate::metrics::METRICS;
 use crate::records::Fetched;
 use crate::store_errors;
 use crate::tails::{Bounds, Tail};
-use crate::topics::{Topic, log_name};
+use crate::topics::{Topic, log_name, read_partitions};
 use crate::wire::{Decoded, Reader, Writer};
 
 /// A node returns no more than this at a time.
 const READ_BYTES_MAX: i32 = 1 << 20;
+/// Fewer partitions are cheaper to look up one by one.
+const LISTED_MIN: usize = 64;
+/// A listing needs every group, while a lookup needs only that of its log.
+const LISTING_TIME_MAX: Duration = Duration::from_millis(200);
 
 pub(super) struct Partition {
     index: i32,
@@ -118,14 +122,43 @@ impl Partition {
     pub(super) async fn look_up_bounds(&mut self, caller: &Caller) -> bool {
         let Ok((topic, tail)) = &self.source else { return true };
         match tail.look_up(&caller.app.client, &log_name(&topic.name, self.index)).await {
-            Ok(bounds) if (bounds.first..=bounds.tail).contains(&self.offset) => {
-                (self.bounds, self.was_looked_up) = (bounds, true);
-            }
-            // This makes a consumer jump, so it must never rest on a stale tail.
-            Ok(_) => self.fail(Code::OffsetOutOfRange),
+            Ok(bounds) => self.take_bounds(bounds),
             Err(error) => return self.fail_with(error),
         }
         true
+    }
+
+    /// Looks up partitions of one topic with a single listing, if they are at least half of it.
+    /// Returns those whose bounds are still unknown.
+    pub(super) async fn look_up_together<'a>(
+        caller: &Caller,
+        mut partitions: Vec<&'a mut Partition>,
+    ) -> Vec<&'a mut Partition> {
+        if let Some(Partition { source: Ok((topic, _)), .. }) = partitions.first()
+            && partitions.len() >= LISTED_MIN.max(topic.logs.len() / 2)
+            && let Ok(Ok(logs)) =
+                timeout(LISTING_TIME_MAX, Box::pin(read_partitions(&caller.app.client, topic)))
+                    .await
+        {
+            partitions.retain_mut(|partition| {
+                let Ok((_, tail)) = &partition.source else { return false };
+                let status = logs.get(&partition.index).filter(|status| status.log == tail.log.0);
+                status
+                    .map(|status| tail.learn(status))
+                    .map(|it| partition.take_bounds(it))
+                    .is_none()
+            });
+        }
+        partitions
+    }
+
+    fn take_bounds(&mut self, bounds: Bounds) {
+        if (bounds.first..=bounds.tail).contains(&self.offset) {
+            (self.bounds, self.was_looked_up) = (bounds, true);
+        } else {
+            // This makes a consumer jump, so it must never rest on a stale tail.
+            self.fail(Code::OffsetOutOfRange);
+        }
     }
 
     /// About how many bytes the next read would return.

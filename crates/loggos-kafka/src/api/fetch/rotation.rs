@@ -19,6 +19,8 @@ const CONCURRENCY: usize = 32;
 const WAVE_BYTES_MAX: usize = 64 << 20;
 /// Each read gets at least this much room. A smaller backlog is not read ahead.
 const READ_BYTES_MIN: usize = 64 * 1024;
+/// Clients start up to this many partitions at once.
+const SMALL_ASSIGNMENT: usize = 32;
 
 /// What one fetch leaves for the next one on its connection.
 #[derive(Default)]
@@ -28,10 +30,20 @@ pub(crate) struct Rotation {
     ahead: Vec<ReadAhead>,
     /// The size of the last response, if its first batch exceeded the limits.
     oversize_bytes: usize,
+    /// The most partitions that a fetch has named.
+    partitions_max: usize,
     pub(super) pauses: Pauses,
 }
 
 impl Rotation {
+    /// Whether a large assignment is still growing. librdkafka begins to fetch before it has
+    /// started all its partitions, and a fetch that waited would hold up the remaining ones.
+    pub(super) fn has_grown_to(&mut self, partitions: usize) -> bool {
+        let before = self.partitions_max.max(SMALL_ASSIGNMENT);
+        self.partitions_max = before.max(partitions);
+        partitions > before
+    }
+
     /// Clients reorder their partitions, so the rotation follows the ids of the logs.
     fn ready<'a>(&self, partitions: &'a mut [Partition]) -> Vec<&'a mut Partition> {
         let mut ready = Vec::from_iter(partitions.iter_mut().filter(|of| of.has_records()));
