@@ -125,10 +125,12 @@ fn survivor_names_the_records_that_it_had_not_fetched_and_grows_again() {
     // On a busy machine, the node may have fetched everything before it is killed.
     let (mut cluster, report) = (0..4)
         .map(|_| recover_during_backfill())
-        .find(|(_, report)| !report["lost"][0].is_null())
+        .find(|(_, report)| report["lost"][0]["name"] == "default")
         .expect("a survivor lacks records");
     let position = |range: &Value, name| range[name].as_u64().expect("a position");
-    let lost = report["lost"].as_array().expect("a list").iter();
+    // With access tokens, the audit log may lack a record too.
+    let lost =
+        report["lost"].as_array().expect("a list").iter().filter(|of| of["name"] == "default");
     let lost = Vec::from_iter(lost.flat_map(|of| position(of, "first")..=position(of, "last")));
     assert!(!lost.is_empty() && lost.iter().all(|at| KEPT.contains(at)), "{report}");
     cluster.start_node(0);
