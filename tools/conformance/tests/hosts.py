@@ -11,6 +11,7 @@ from pathlib import Path
 WORK = Path.cwd()
 DATA = WORK / "it's $(touch injected) \"data\""
 LINK_BYTES_PER_S = 2_500_000
+CAP = f"root tbf rate {LINK_BYTES_PER_S}bps burst 32k latency 100ms"
 
 
 def sh(script):
@@ -37,7 +38,7 @@ def setUpModule():
         sh(f"set -e; ip netns add {host}; ip link add to-{host} up master switch type veth peer eth0 netns {host};"
            f"ip -n {host} addr add 10.9.0.{number}/24 dev eth0; ip -n {host} link set eth0 up;"
            f"ip -n {host} link set lo up; ip netns exec {host} /usr/sbin/sshd -f {WORK}/sshd_config;"
-           f"tc -n {host} qdisc add dev eth0 root tbf rate {LINK_BYTES_PER_S}bps burst 32k latency 100ms")
+           f"tc -n {host} qdisc add dev eth0 {CAP}; tc qdisc add dev to-{host} {CAP}")
         config += f"Host {host}\n  HostName 10.9.0.{number}\n"
     (WORK / "ssh_config").write_text(config + "Host closed\n  HostName 10.9.0.1\n  Port 1\n")
 

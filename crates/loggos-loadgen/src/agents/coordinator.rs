@@ -20,7 +20,7 @@ use super::{
 use crate::clock::{NANOS_PER_S, Nanos};
 use crate::collect::{Collector, INTERVALS_QUEUED_MAX, Total};
 use crate::logs::create_logs;
-use crate::report::{AgentReport, cpu_us_per_operation};
+use crate::report::{AgentReport, OperationsReport, cpu_us_per_operation};
 use crate::run::{Observer, RunOptions, RunResult, ThreadError};
 use crate::stats::{Counts, Phases, Snapshot};
 use crate::worker::{WorkerInterval, WorkerResult, share};
@@ -107,8 +107,23 @@ pub fn run(
     let cpu = parts.iter().map(|part| part.cpu).sum();
     let (results, reports): (Vec<_>, Vec<_>) =
         parts.into_iter().map(|part| (part.result, part.report)).unzip();
-    let result = collector.finish(results, began, cpu);
+    let mut result = collector.finish(results, began, cpu);
+    sum_rates(&mut result.appends, reports.iter().map(|report| &report.appends));
+    if let Some(reads) = &mut result.reads {
+        sum_rates(reads, reports.iter().filter_map(|report| report.reads.as_ref()));
+    }
     Ok(RunResult { agents: Some(reports), ..result })
+}
+
+/// One agent's backlog from the warm-up must not make up for another's late answers.
+fn sum_rates<'a>(
+    whole: &mut OperationsReport,
+    parts: impl Iterator<Item = &'a OperationsReport> + Clone,
+) {
+    whole.backlog = parts.clone().map(|part| part.backlog).sum();
+    whole.per_s = parts.clone().map(|part| part.per_s).sum();
+    whole.records_per_s = parts.clone().map(|part| part.records_per_s).sum();
+    whole.bytes_per_s = parts.map(|part| part.bytes_per_s).sum();
 }
 
 fn check_count(agents: &[String], connections: usize) -> Result<(), AgentError> {
@@ -323,7 +338,8 @@ fn listen(
     add(&snapshot)?;
     let cpu = Duration::from_nanos(done.cpu_ns);
     let (appends, reads) = (totals.0.report(duration), totals.1.report(duration));
-    let operations = (appends.per_s + reads.per_s) * duration.as_secs_f64();
+    let operations = (appends.per_s + reads.per_s) * duration.as_secs_f64()
+        + (appends.backlog + reads.backlog) as f64;
     let report = AgentReport {
         agent: agent.address.clone(),
         version: agent.build.clone(),

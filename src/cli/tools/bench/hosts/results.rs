@@ -13,6 +13,8 @@ use crate::cli::tools::bench::compare::FILE_BYTES_MAX;
 pub(super) struct Results {
     pub path: Option<PathBuf>,
     pub reports: Vec<Value>,
+    /// The content of the file. Parsing and printing it again would change the last digits.
+    text: String,
 }
 
 impl Results {
@@ -26,7 +28,7 @@ impl Results {
             if args.hosts.resume {
                 return Err(CliError::usage("--resume needs --report or --results"));
             }
-            return Ok(Results { path: None, reports: Vec::new() });
+            return Ok(Results { path: None, reports: Vec::new(), text: String::new() });
         };
         if args.report.as_ref().map(std::path::absolute).and_then(Result::ok)
             == std::path::absolute(&path).ok()
@@ -52,7 +54,11 @@ impl Results {
         let reports = reports.ok_or_else(|| {
             CliError::file(&path, "these are not the results of `loggos bench --hosts`")
         })?;
-        Ok(Results { path: Some(path), reports })
+        Ok(Results {
+            path: Some(path),
+            reports,
+            text: text.lines().flat_map(|line| [line, "\n"]).collect(),
+        })
     }
 
     pub(super) fn has(&self, step: &str) -> bool {
@@ -62,14 +68,12 @@ impl Results {
     /// Replaces the file atomically, so that it never has only a part of a step.
     pub(super) fn add(&mut self, step: &str, mut reports: Vec<Value>) -> Result<(), CliError> {
         reports.iter_mut().for_each(|report| report["step"] = step.into());
+        self.text.extend(reports.iter().map(|report| format!("{report}\n")));
         self.reports.append(&mut reports);
         let Some(path) = &self.path else { return Ok(()) };
         let save = || -> std::io::Result<()> {
             let mut file = tempfile::NamedTempFile::new_in(path.with_file_name("."))?;
-            file.write_all(
-                String::from_iter(self.reports.iter().map(|report| format!("{report}\n")))
-                    .as_bytes(),
-            )?;
+            file.write_all(self.text.as_bytes())?;
             file.as_file().sync_all()?;
             Ok(file.persist(path).map(drop)?)
         };
