@@ -16,3 +16,8 @@ pub(super) fn with_default_host(text: &str, host: &str) -> String {
 pub(super) fn listener(text: &str) -> Result<HostPort, String> {
     with_default_host(text, EVERY_INTERFACE).parse::<HostPort>().map_err(|error| error.to_string())
 }
+
+/// Like [`listener`], but `:PORT` stays on loopback.
+pub(super) fn local_listener(text: &str) -> Result<HostPort, String> {
+    listener(&with_default_host(text, "127.0.0.1"))
+}

@@ -81,6 +81,7 @@ pub(super) fn expand(
     let Some(name) = name else { return Ok(line) };
     let unset = read(&existing(&name)?)?
         .into_iter()
+        .chain([("profile".to_owned(), name)])
         .filter(|(long, _)| flag(long).is_some_and(|arg| !typed.has(arg.get_id().as_str())));
     let at = 1 + typed.name.split(' ').count();
     line.splice(at..at, unset.map(|(long, value)| format!("--{long}={value}").into()));
@@ -131,12 +132,18 @@ fn list() -> Result<(), CliError> {
     let files = fs::read_dir(folder()?).into_iter().flatten().flatten().map(|file| file.path());
     let mut paths = Vec::from_iter(files.filter(|path| path.extension() == Some("toml".as_ref())));
     paths.sort();
-    let mut output = Output::stdout();
+    let (mut output, mut outcome) = (Output::stdout(), Ok(()));
     for path in paths {
-        let flags = String::from_iter(
-            read(&path)?.iter().map(|(flag, value)| format!(" --{flag} {value}")),
-        );
+        let flags = match read(&path) {
+            Ok(profile) => {
+                String::from_iter(profile.iter().map(|(flag, value)| format!(" --{flag} {value}")))
+            }
+            Err(error) => {
+                outcome = Err(error);
+                continue;
+            }
+        };
         output.line(&format!("{}:{flags}", path.file_stem().unwrap_or_default().display()))?;
     }
-    output.flush()
+    output.flush().and(outcome)
 }

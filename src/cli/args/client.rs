@@ -181,7 +181,7 @@ pub(crate) struct ReadArgs {
     /// date such as 2026-01-31 (in UTC) or 2026-01-31T12:00:00Z, or milliseconds since 1970
     #[arg(long, value_name = "TIME", conflicts_with = "from")]
     pub since: Option<TimeOfDay>,
-    /// Start with the last N records, as `tail -n` does
+    /// Start with the last N records of the log
     #[arg(long, short = 'n', value_name = "N", conflicts_with_all = ["from", "since"],
           value_parser = number::<u64>)]
     pub last: Option<u64>,

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, value_parser};
 use loggos_base::limits::MEMBERS_MAX;
 
+use crate::cli::addresses::local_listener;
+
 /// Leaves room for the ports of the other nodes.
 const FIRST_PORT_MAX: i64 = u16::MAX as i64 - MEMBERS_MAX as i64;
 
@@ -18,6 +20,9 @@ Each further node takes the next port. There is no TLS, and no access token is n
 /// The flags of `loggos dev`.
 #[derive(Debug, Args)]
 #[command(after_help = DEV_EXAMPLES)]
+#[command(mut_arg("kafka", |arg| arg.value_parser(local_listener)))]
+#[command(mut_arg("kafka_advertise", standalone), mut_arg("kafka_partitions", standalone))]
+#[command(mut_arg("kafka_no_auto_create", standalone))]
 pub(crate) struct DevArgs {
     /// The directory for the cluster's data. It is kept, and used again at the next start
     #[arg(long, value_name = "DIR", default_value = "loggos-data")]
@@ -40,4 +45,9 @@ pub(crate) struct DevArgs {
     /// Do not serve Kafka's protocol [default: serve it from 127.0.0.1:9092, if the ports are free]
     #[arg(long, conflicts_with = "kafka")]
     pub no_kafka: bool,
+}
+
+/// Kafka's port is open by default here, so its other flags do not need `--kafka`.
+fn standalone(arg: clap::Arg) -> clap::Arg {
+    arg.requires(clap::builder::Resettable::Reset).conflicts_with("no_kafka")
 }

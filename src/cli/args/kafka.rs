@@ -87,7 +87,7 @@ pub(crate) enum TopicsCommand {
 pub(crate) struct TopicChangeArgs {
     /// The name of the topic
     pub topic: String,
-    /// Kafka's topic settings, such as retention.ms=86400000
+    /// Kafka's topic settings, such as retention.ms=7d or retention.bytes=1GiB
     #[arg(value_name = "NAME=VALUE", value_parser = setting)]
     pub settings: Vec<NewSetting>,
     /// The total number of partitions [default for a new topic: 1]
@@ -101,7 +101,13 @@ pub(crate) struct TopicChangeArgs {
 fn setting(text: &str) -> Result<NewSetting, &'static str> {
     let (name, value) =
         text.split_once('=').ok_or("expected NAME=VALUE, as in retention.ms=1000")?;
-    Ok((name.trim().to_owned(), Some(value.to_owned())))
+    let (name, has_unit) = (name.trim(), value.trim().ends_with(char::is_alphabetic));
+    let number = match name.rsplit('.').next() {
+        Some("ms") if has_unit => loggos_flags::duration(value).map(|time| time.as_millis()),
+        Some("bytes") if has_unit => loggos_flags::bytes(value).map(u128::from),
+        _ => None,
+    };
+    Ok((name.to_owned(), Some(number.map_or(value.to_owned(), |number| number.to_string()))))
 }
 
 #[derive(Debug, Args)]

@@ -31,17 +31,18 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), CliError> {
     let (data, stop) = (&args.data, watch_signals()?);
     // Mistakes in the flags are reported before anything is created.
     let planned = Layout::load(args)?;
-    let mut kafka = kafka_ports(&args.kafka, &planned)?;
-    if args.kafka.kafka.is_empty() && !args.no_kafka {
-        let usual = KafkaPortArgs {
-            kafka: vec![KAFKA_DEFAULT.parse().expect("it is valid")],
-            ..KafkaPortArgs::default()
-        };
-        match kafka_ports(&usual, &planned) {
-            Ok(ports) => kafka = ports,
-            Err(_) => note!("Kafka's usual ports are in use. Choose others with --kafka."),
-        }
+    let mut wanted = args.kafka.clone();
+    if wanted.kafka.is_empty() && !args.no_kafka {
+        wanted.kafka.push(KAFKA_DEFAULT.parse().expect("it is valid"));
     }
+    let kafka = match kafka_ports(&wanted, &planned) {
+        Err(_) if args.kafka == KafkaPortArgs::default() => {
+            let none = kafka_ports(&args.kafka, &planned)?;
+            note!("Kafka's usual ports are in use. Choose others with --kafka.");
+            none
+        }
+        ports => ports?,
+    };
     let brokers = Vec::from_iter(kafka.iter().filter_map(|of| Some(of.kafka.first()?.to_string())));
     format::make_folder(data).map_err(|error| CliError::file(data, error))?;
     require_real_disk(data).map_err(CliError::usage)?;

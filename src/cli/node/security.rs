@@ -59,6 +59,10 @@ impl CredentialArgs {
     }
 
     pub(crate) fn token(&self) -> Result<Option<Secret>, CliError> {
+        // The environment's token may be meant for another cluster than the profile's.
+        if self.profile.is_some() && self.token_file.is_none() {
+            return Ok(None);
+        }
         if let Some(path) = path_of(&self.token_file, "LOGGOS_TOKEN_FILE") {
             return Ok(read_tokens(&path)?.into_iter().next());
         }

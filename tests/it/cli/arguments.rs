@@ -87,6 +87,7 @@ fn the_habits_of_other_tools_work() {
             "--profile\n",
         ),
         ("export LOGGOS_PROFILE=q; loggos tail a --profile p", "20\n"),
+        ("export LOGGOS_PROFILE=p LOGGOS_TOKEN_FILE=missing; loggos tail a", "20\n"),
         ("loggos tail a --profile q --target $LOGGOS_TARGET", "20\n"),
         ("loggos profile delete p; loggos profile list", "q: --target 127.0.0.1:1\n"),
     ] {

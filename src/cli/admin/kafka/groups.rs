@@ -3,15 +3,18 @@
 use loggos_kafka::groups::report::{GroupReport, read_all};
 
 use super::cells::{cell, optional, table};
-use super::operator::as_operator;
-use crate::cli::args::{KafkaGroupsArgs, SeekArgs};
+use super::operator::{as_operator, of_read, unfinished};
+use crate::cli::args::{KafkaGroupsArgs, SeekArgs, TargetArgs};
 use crate::cli::client::targets::connect;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
+fn read(target: &TargetArgs) -> Result<Vec<GroupReport>, CliError> {
+    connect(target)?.block_on(async |client| read_all(client).await).map_err(of_read)
+}
+
 pub(super) fn show(args: &KafkaGroupsArgs) -> Result<(), CliError> {
-    let groups = connect(&args.target)?.block_on(async |client| read_all(client).await);
-    let mut groups = groups.map_err(CliError::failed)?;
+    let mut groups = read(&args.target)?;
     if let Some(name) = &args.group {
         groups.retain(|group| group.name == *name);
         if groups.is_empty() {
@@ -60,6 +63,16 @@ fn details(group: &GroupReport) -> String {
 
 pub(super) fn seek(args: &SeekArgs) -> Result<(), CliError> {
     let SeekArgs { group, topic, partition, .. } = args;
+    if read(&args.target)?.iter().any(|it| it.name == *group && !it.members.is_empty()) {
+        let text = format!(
+            "the group {group:?} has members; stop its consumers, or wait for their session \
+             timeout if they have crashed"
+        );
+        if !args.dry_run {
+            return Err(CliError::failed(text));
+        }
+        note!("loggos: warning: {text}");
+    }
     let moves = as_operator(&args.target, async |operator| {
         let moves = operator.plan_seek(group, topic, partition, args.destination()).await?;
         if moves.is_empty() {
@@ -67,11 +80,9 @@ pub(super) fn seek(args: &SeekArgs) -> Result<(), CliError> {
                 format!("the group {group:?} has no offsets; use --topic to give it some").into()
             );
         }
-        if !args.dry_run {
-            operator.seek(group, &moves).await?;
-        }
-        Ok(moves)
-    })?;
+        let committed = if args.dry_run { Ok(()) } else { operator.seek(group, &moves).await };
+        Ok(committed.map(|()| moves).map_err(|error| unfinished(&*error)))
+    })??;
     let mut output = Output::stdout();
     if args.json {
         moves.iter().try_for_each(|moved| output.json(moved))?;

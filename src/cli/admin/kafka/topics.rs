@@ -5,7 +5,7 @@ use loggos_kafka::groups::report::read_all;
 use loggos_kafka::topic_report::{self, TopicReport};
 
 use super::cells::{cell, table};
-use super::operator::as_operator;
+use super::operator::{as_operator, of_read};
 use crate::cli::args::{TargetArgs, TopicsCommand};
 use crate::cli::client::confirm;
 use crate::cli::client::retention::counted;
@@ -66,7 +66,7 @@ fn read(target: &TargetArgs, name: Option<&str>) -> Result<Vec<TopicReport>, Cli
         }
         Ok(reports)
     };
-    let reports = connect(target)?.block_on(read).map_err(CliError::failed)?;
+    let reports = connect(target)?.block_on(read).map_err(of_read)?;
     match name {
         Some(name) if reports.is_empty() => {
             Err(CliError::failed(format!("there is no topic {name:?}")))

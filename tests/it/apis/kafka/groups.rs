@@ -260,7 +260,7 @@ fn the_command_line_manages_topics() {
     let (cluster, brokers) = start(1, &[]);
     let topics = |line: &str| cluster.command(&format!("kafka topics {line}"));
     let describe = || serde_json::from_str::<Value>(&topics("describe t --json").unwrap()).unwrap();
-    topics("create t retention.ms=600000 -p 2").unwrap();
+    topics("create t retention.ms=10m -p 2").unwrap();
     for (line, cause) in [
         ("create t", "already exists"),
         ("create a/b", "may contain only"),
