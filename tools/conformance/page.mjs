@@ -426,8 +426,9 @@ scenario("fits every view into every width", async (user, page) => {
 scenario("shows the tier, and warns when it lags or fails", async (user, page) => {
   await user.sees("healthy");
   assert.equal(await page.getByText("Tiered").count(), 0);
-  const group = { group: 0, node: 1, local_bytes: 2048, tiered_bytes: 3 * 2 ** 40, lag_ms: 9e5 };
-  const tier = { url: `file:///${MARKUP}/${LONG_NAME}`, flush_ms: 30_000, groups: [group] };
+  const group = { group: 0, node: 1, local_bytes: 2048, tiered_bytes: 2 ** 40, lag_ms: 9e5 };
+  const groups = [group, ...[1, 2].map(number => ({ ...group, group: number }))];
+  const tier = { url: `file:///${MARKUP}/${LONG_NAME}`, flush_ms: 30_000, groups };
   await page.route("**/api/v1/cluster/tier*", route => route.fulfill({ json: { tier } }));
   await page.reload();
   await Promise.all([tier.url, "3 TiB", "Tiering is 15 min behind", "degraded"].map(user.sees));
