@@ -83,13 +83,22 @@ fn the_habits_of_other_tools_work() {
         ),
         ("loggos profile set p --target $LOGGOS_TARGET; loggos profile set q --target :1", ""),
         (
+            "for name in p q; do \
+             loggos profile set $name ${LOGGOS_TOKEN_FILE:+--token-file \"$LOGGOS_TOKEN_FILE\"}; \
+             done",
+            "",
+        ),
+        (
             "export LOGGOS_TARGET=:1 LOGGOS_PROFILE=p; loggos lock job -- echo --profile",
             "--profile\n",
         ),
         ("export LOGGOS_PROFILE=q; loggos tail a --profile p", "20\n"),
         ("export LOGGOS_PROFILE=p LOGGOS_TOKEN_FILE=missing; loggos tail a", "20\n"),
         ("loggos tail a --profile q --target $LOGGOS_TARGET", "20\n"),
-        ("loggos profile delete p; loggos profile list", "q: --target 127.0.0.1:1\n"),
+        (
+            "loggos profile delete p; loggos profile list | cut -d ' ' -f -3",
+            "q: --target 127.0.0.1:1\n",
+        ),
     ] {
         let output = run(line);
         assert!(
