@@ -20,9 +20,7 @@ Each further node takes the next port. There is no TLS, and no access token is n
 /// The flags of `loggos dev`.
 #[derive(Debug, Args)]
 #[command(after_help = DEV_EXAMPLES)]
-#[command(mut_arg("kafka", |arg| arg.value_parser(local_listener)))]
-#[command(mut_arg("kafka_advertise", standalone), mut_arg("kafka_partitions", standalone))]
-#[command(mut_arg("kafka_no_auto_create", standalone))]
+#[command(mut_args(adapt_kafka_flag))]
 pub(crate) struct DevArgs {
     /// The directory for the cluster's data. It is kept, and used again at the next start
     #[arg(long, value_name = "DIR", default_value = "loggos-data")]
@@ -48,6 +46,12 @@ pub(crate) struct DevArgs {
 }
 
 /// Kafka's port is open by default here, so its other flags do not need `--kafka`.
-fn standalone(arg: clap::Arg) -> clap::Arg {
-    arg.requires(clap::builder::Resettable::Reset).conflicts_with("no_kafka")
+fn adapt_kafka_flag(arg: clap::Arg) -> clap::Arg {
+    match arg.get_id().as_str() {
+        "kafka" => arg.value_parser(local_listener),
+        id if id.starts_with("kafka_") => {
+            arg.requires(clap::builder::Resettable::Reset).conflicts_with("no_kafka")
+        }
+        _ => arg,
+    }
 }

@@ -118,7 +118,8 @@ class Hosts(unittest.TestCase):
             wait_for(is_clean, seconds)
 
     def test_a_port_in_use_is_reported_and_left_alone(self):
-        with subprocess.Popen("ip netns exec a ./loggos bench null --listen :7410".split(), stdout=subprocess.PIPE) as other:
+        command = ["ip", "netns", "exec", "a", "./loggos", "bench", "null", "--listen", ":7410"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as other:
             try:
                 other.stdout.readline()
                 self.assertIn("a: cannot listen on 10.9.0.1:7410", self.finish(self.start("--hosts a"), 3))
