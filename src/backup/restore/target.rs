@@ -33,8 +33,6 @@ use crate::backup::tokens::SavedToken;
 /// The feature level at which a group holds more than 65,536 logs.
 const MANY_LOGS_FEATURE_LEVEL: u16 = 1;
 const REWIND_ATTEMPTS: usize = 5;
-const EXPANDED_WARNING: &str = "retention.bytes deletes records that the source still had, because \
-    an older client saved them uncompressed; restore an earlier --point to get them";
 /// How long raising the feature level may take.
 const UPGRADE_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -47,6 +45,20 @@ fn can_keep_timestamps(client: &Client) -> Result<bool, BackupError> {
         }
     }
     Ok(true)
+}
+
+/// The retention under which the `restored` log keeps the same records as the `saved` one.
+///
+/// Clients that predate stored batches save them uncompressed, so a partition can be many times
+/// larger after a restore. Its size limit then grows by the difference.
+fn equivalent_retention(saved: &LogStatus, restored: &LogStatus) -> Retention {
+    // A tier does not record the size of a log, and holds batches as they were sent.
+    let may_have_grown = saved.name.starts_with("kafka/") && saved.bytes > 0;
+    let growth = if may_have_grown { restored.bytes.saturating_sub(saved.bytes) } else { 0 };
+    // A batch that a trim has cut is encoded again, which changes the size slightly.
+    let growth = if growth > saved.bytes / 16 { growth } else { 0 };
+    let bytes = saved.retention.bytes.map(|limit| limit.saturating_add(growth));
+    Retention { bytes, ..saved.retention }
 }
 
 /// A cluster that may be restored to.
@@ -147,16 +159,17 @@ impl RestoreTarget {
             if log.fence > written[&log.log].fence {
                 client.fence(FenceToken(log.fence))?;
             }
-            if log.retention != written[&log.log].retention {
-                if log
-                    .retention
-                    .bytes
-                    .is_some_and(|limit| written[&log.log].bytes > limit.max(log.bytes))
-                    && log.name.starts_with("kafka/")
-                {
-                    tracing::warn!(log = log.name, "{EXPANDED_WARNING}");
-                }
-                client.set_retention(log.retention)?;
+            let retention = equivalent_retention(log, &written[&log.log]);
+            if retention != log.retention {
+                tracing::warn!(
+                    log = log.name,
+                    limit = retention.bytes,
+                    "raised the size limit, because the records are larger than in the source; \
+                     the next change to the topic applies its retention.bytes again"
+                );
+            }
+            if retention != written[&log.log].retention {
+                client.set_retention(retention)?;
             }
         }
         if logs.iter().any(|log| log.name == KAFKA_CATALOG) {
@@ -184,7 +197,7 @@ impl RestoreTarget {
             if tail < log.tail || fence < log.fence {
                 return Err(BackupError::Differs(log.name.clone()));
             }
-            if retention != log.retention {
+            if ![log.retention, equivalent_retention(log, &found[&log.log])].contains(&retention) {
                 return Err(BackupError::RetentionDiffers(log.name.clone()));
             }
         }
@@ -395,5 +408,24 @@ impl RestoreTarget {
             Err(_) => Err(missing(log.name.clone())),
         };
         logs.iter().map(find).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_limit_grows_only_with_a_partition_that_was_saved_uncompressed() {
+        let limit = |name: &str, saved_bytes, restored_bytes| {
+            let retention = Retention { bytes: Some(1000), ..Retention::default() };
+            let log =
+                |bytes| LogStatus { name: name.into(), bytes, retention, ..Default::default() };
+            equivalent_retention(&log(saved_bytes), &log(restored_bytes)).bytes.unwrap()
+        };
+        assert_eq!(limit("kafka/t/0", 400, 8000), 8600);
+        assert_eq!(limit("kafka/t/0", 1100, 1110), 1000);
+        assert_eq!(limit("kafka/t/0", 0, 8000), 1000);
+        assert_eq!(limit("orders", 400, 8000), 1000);
     }
 }

@@ -7,7 +7,7 @@
 use loggos_base::limits::{RESTORE_AHEAD_MS_MAX, RESTORE_VALUES_MAX};
 use loggos_base::{GroupId, LogConfig, LogId, SessionId, Token, TokenId};
 use loggos_io::ConnId;
-use loggos_protocol::{ErrorCode, RECORD_BYTES_MAX};
+use loggos_protocol::RECORD_BYTES_MAX;
 use loggos_state::{BatchView, Command, CommandKind, StoredToken};
 
 use super::append_checks::{check_append, is_indivisible};
@@ -40,17 +40,6 @@ impl Listing {
         self.0.take_if(|_| page.is_empty());
         Ok(page)
     }
-}
-
-/// An older client would save Kafka's batches expanded. A limit on bytes would then delete most of
-/// their records right after a restore.
-pub(super) fn check_older_backup(logs: &[LogStatus]) -> Result<(), RequestError> {
-    let is_at_risk =
-        |log: &&LogStatus| log.name.starts_with("kafka/") && log.retention.bytes.is_some();
-    let Some(log) = logs.iter().find(is_at_risk) else { return Ok(()) };
-    let text =
-        format!("upgrade this client: its backup of {} would exceed retention.bytes", log.name);
-    Err(RequestError::new(ErrorCode::Unsupported, text))
 }
 
 /// The size of the largest append in a checked value.

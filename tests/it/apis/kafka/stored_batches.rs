@@ -4,7 +4,7 @@ use loggos_client::{LogId, Position, ReadLevel};
 use loggos_kafka::records::{Batch, Encoding, Intake, KafkaRecord, Rules};
 use loggos_protocol::kafka::StoredBatch;
 use loggos_protocol::kafka::fields::{Codec, Header, at};
-use loggos_protocol::{ErrorCode, Records, Request, RequestId};
+use loggos_protocol::{Records, Request, RequestId};
 
 use super::client::{Kafka, batch, record, start, start_formatted};
 use crate::harness::{Cluster, LARGE_SEGMENTS, old_client};
@@ -141,27 +141,14 @@ fn a_search_by_time_is_exact_across_brokers_and_trims() {
 }
 
 #[test]
-fn an_older_backup_is_refused_if_its_restore_would_exceed_a_retention() {
+fn an_older_client_can_back_up_a_topic_with_a_size_limit() {
     let (cluster, brokers) = start(1, &[]);
     let mut kafka = Kafka::connect(&brokers[0]);
-    let list = |logs_max| {
-        old_client::ask(
-            &cluster,
-            Request::ListLogs {
-                request: RequestId(1),
-                after: "",
-                logs_max,
-                level: ReadLevel::ReadIndex,
-            },
-        )
-        .err()
-    };
-    kafka.create_topic("t", 1);
+    assert_eq!(kafka.create_topics(&["t"], 1, &[["retention.bytes", "1000000"]]), [0]);
     assert_eq!(kafka.produce("t", 0, &compressed(Codec::Zstd, 0..10)), Ok(0));
-    assert_eq!(list(u32::MAX), None);
-    assert_eq!(kafka.create_topics(&["limited"], 1, &[["retention.bytes", "1000000"]]), [0]);
-    assert_eq!([list(100), list(u32::MAX)], [None, Some(ErrorCode::Unsupported)]);
-    cluster.client().list_logs_at_one_slot().unwrap();
+    let (request, level) = (RequestId(1), ReadLevel::ReadIndex);
+    let list = Request::ListLogs { request, after: "", logs_max: u32::MAX, level };
+    assert_eq!(old_client::ask(&cluster, list).err(), None);
 }
 
 #[test]

@@ -20,7 +20,7 @@ use crate::server::append_checks::{
     check_append, check_append_with_header, check_huge_record, check_huge_size, check_level,
 };
 use crate::server::authorizer::Caller;
-use crate::server::backups::{RestoreLimits, check_older_backup, largest_block};
+use crate::server::backups::{RestoreLimits, largest_block};
 use crate::server::commands::{
     change_response, failure_error, invalid_argument, no_room_for_log, outcome_response,
 };
@@ -556,11 +556,6 @@ impl Server {
                 if after.is_empty() {
                     let slot = Some(self.node.watermarks().applied.0);
                     let all = Vec::from_iter(logs().map(|log| LogStatus { slot, ..log }));
-                    if self.node.feature_level() >= self.limits.batches_feature_level
-                        && !self.clients.codecs(conn).has_huge_records()
-                    {
-                        check_older_backup(&all)?;
-                    }
                     self.listing.begin(conn, all);
                 }
                 self.listing.page(conn, after, LOGS_LISTED_MAX)
