@@ -80,6 +80,12 @@ impl LogNameArgs {
         self.positional.as_ref().unwrap_or(&self.name)
     }
 }
+
+/// For `tail`, `-n +N` means "from line N on", which must not be taken for "the last N".
+fn last_count(text: &str) -> Result<u64, &'static str> {
+    if text.starts_with('+') { Err("to start at a position, use --from") } else { number(text) }
+}
+
 const APPEND_EXAMPLES: &str = "Examples:
   printf 'one\\ntwo\\n' | loggos append
   loggos append --file photo.jpg --key photo-7 --header type=image/jpeg
@@ -183,7 +189,7 @@ pub(crate) struct ReadArgs {
     pub since: Option<TimeOfDay>,
     /// Start with the last N records of the log
     #[arg(long, short = 'n', value_name = "N", conflicts_with_all = ["from", "since"],
-          value_parser = number::<u64>)]
+          value_parser = last_count)]
     pub last: Option<u64>,
     /// Stop after N records
     #[arg(long, value_name = "N", value_parser = number::<u64>)]

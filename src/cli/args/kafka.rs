@@ -121,7 +121,7 @@ pub(crate) struct SeekArgs {
     to: Option<Destination>,
     /// Continue at the first record with this timestamp or a later one: an age (30m, 2h), a date
     /// such as 2026-01-31 (in UTC) or 2026-01-31T12:00:00Z, or milliseconds since 1970
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = seek_time)]
     to_time: Option<TimeOfDay>,
     /// Only these topics [default: those in which the group has offsets]
     #[arg(long, alias = "topics", value_name = "NAME", value_delimiter = ',',
@@ -145,6 +145,14 @@ impl SeekArgs {
     pub(crate) fn destination(&self) -> Destination {
         let time = self.to_time.map(|time| Destination::TimeMs(time.to_ms(now_ms())));
         self.to.or(time).expect("one of the two flags is required")
+    }
+}
+
+/// A time in seconds would be read as one in 1970, and would rewind the group to its start.
+fn seek_time(text: &str) -> Result<TimeOfDay, &'static str> {
+    match text.parse::<u64>() {
+        Ok(1_000_000_000..10_000_000_000) => Err("this looks like seconds; expected milliseconds"),
+        _ => text.parse(),
     }
 }
 

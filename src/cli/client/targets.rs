@@ -95,6 +95,7 @@ pub(crate) fn unreachable_targets(targets: &[impl ToString], error: &ClientError
         ClientError::Unavailable { why } => why.clone(),
         error => error.to_string(),
     };
+    let why = why.strip_prefix(&format!("{targets}: ")).unwrap_or(&why);
     let hint = if targets == TARGET_DEFAULT { " `loggos dev` starts a cluster here" } else { "" };
     CliError::usage(format!(
         "no connection to {targets}: {why}; are the nodes running, and is --target right?{hint}"
