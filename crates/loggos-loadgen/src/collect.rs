@@ -242,9 +242,11 @@ impl<'a> Collector<'a> {
         let seconds = length_ns as f64 / NANOS_PER_S as f64;
         let begin = self.phases.measure_begin;
         for (tag, kind) in [("append", &pending.appends), ("read", &pending.reads)] {
-            if kind.measured.count() > 0 {
+            let answered = kind.counts.answered_in_window;
+            if answered > 0 || kind.measured.count() > 0 {
                 self.intervals.push(Interval {
                     tag,
+                    answered,
                     start: Duration::from_nanos(end.since(begin).saturating_sub(length_ns)),
                     length: Duration::from_nanos(length_ns),
                     latencies: Box::new(kind.measured.clone()),

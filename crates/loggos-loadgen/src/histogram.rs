@@ -14,7 +14,7 @@ use hdrhistogram::serialization::interval_log::{
 use hdrhistogram::serialization::{
     DeserializeError, Deserializer, Serializer, V2DeflateSerializer, V2Serializer,
 };
-use serde::{Deserialize, Serialize};
+pub use loggos_bench::report::LatencyReport;
 
 /// The largest latency told apart in nanoseconds; a longer one counts as this.
 pub(crate) const LATENCY_NS_MAX: u64 = 600 * 1_000_000_000;
@@ -122,26 +122,6 @@ impl Latencies {
     }
 }
 
-/// Latencies of acknowledged operations in microseconds.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct LatencyReport {
-    /// Half of all are not longer.
-    pub p50: f64,
-    /// 90 in 100 are not longer.
-    pub p90: f64,
-    /// 99 in 100 are not longer.
-    pub p99: f64,
-    /// 999 in 1000 are not longer.
-    pub p999: f64,
-    /// 9999 in 10000 are not longer.
-    pub p9999: f64,
-    /// The longest of all latencies.
-    pub max: f64,
-    /// The mean of all latencies.
-    #[serde(default)]
-    pub mean: f64,
-}
-
 /// Why bytes are not latencies of ours.
 #[derive(Debug, thiserror::Error)]
 pub enum InterchangeError {
@@ -239,6 +219,8 @@ pub struct Interval {
     pub start: Duration,
     /// How long it lasted.
     pub length: Duration,
+    /// The operations that were acknowledged in it, including any left over from the warm-up.
+    pub answered: u64,
     /// The latencies of operations that ended in it.
     pub latencies: Box<Latencies>,
 }
@@ -259,7 +241,7 @@ pub fn write_interval_log(
         .with_base_time(began)
         .with_max_value_divisor(1e6)
         .begin_log_with(writer, &mut serializer)?;
-    for interval in intervals {
+    for interval in intervals.iter().filter(|interval| interval.latencies.count() > 0) {
         let tag = Tag::new(interval.tag);
         log.write_histogram(&interval.latencies.histogram, interval.start, interval.length, tag)
             .map_err(|error| match error {
@@ -398,6 +380,7 @@ mod tests {
         let mut latencies = Box::new(Latencies::new());
         [150_000, 250_000, 9_000_000].into_iter().for_each(|ns| latencies.record(ns));
         let second = |start| Interval {
+            answered: 0,
             tag: "append",
             start: Duration::from_secs(start),
             length: Duration::from_secs(1),

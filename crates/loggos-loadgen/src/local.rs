@@ -24,6 +24,7 @@ use super::scratch::Scratch;
 use keys::Keys;
 use loggos_base::GroupId;
 use loggos_base::limits::MEMBERS_MAX;
+use loggos_bench::process::command_without_settings;
 use loggos_security::Credentials;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -423,15 +424,6 @@ fn serve(options: &LocalOptions, data: &Path, flags: &[OsString], log: &Path) ->
         // A group of its own: Ctrl-C is for the parent, which ends the nodes in good order.
         .process_group(0)
         .spawn()
-}
-
-/// A command without the `LOGGOS_` variables, which may configure another cluster on this host.
-pub fn command_without_settings(executable: &Path) -> Command {
-    let is_setting = |name: &str| name.starts_with("LOGGOS_") && name != "LOGGOS_LOG";
-    let variables = std::env::vars_os().filter(|(name, _)| !name.to_str().is_some_and(is_setting));
-    let mut command = Command::new(executable);
-    command.env_clear().envs(variables);
-    command
 }
 
 fn log_tail(path: &Path) -> String {

@@ -15,7 +15,7 @@ use super::histogram::{Latencies, LatencyReport, round_us};
 use super::workload::{Pacing, ReadFrom, Workload};
 use loggos_protocol::{IoBackend, StageStatus};
 
-pub use text::{bytes, count};
+pub use loggos_bench::report::{DURABILITY_NULL, bytes, count};
 pub use timeline::{Second, timeline};
 
 /// What `loggos bench --json` prints.
@@ -108,8 +108,6 @@ pub struct ClusterReport {
 
 /// An acknowledged append is flushed to the disks of a majority.
 pub const DURABILITY_FSYNC: &str = "fsync";
-/// Nothing was stored: the load generator was measured, not a cluster.
-pub const DURABILITY_NULL: &str = "none (null server)";
 /// Only gateways were named: the load generator does not see what is behind them.
 pub const DURABILITY_UNKNOWN: &str = "unknown";
 

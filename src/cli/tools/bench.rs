@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use loggos_bench::comparison::to_text;
+use loggos_bench::hosts::supervise;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::cli::args::{BenchArgs, BenchRole};
@@ -65,7 +67,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), CliError> {
         Some(BenchRole::Null(role)) => return roles::null(role),
         Some(BenchRole::Agent(role)) => return roles::agent(role),
         Some(BenchRole::Janitor(role)) => return roles::janitor(role),
-        Some(BenchRole::Host) => return hosts::supervisor::run(),
+        Some(BenchRole::Host) => return supervise().map_err(CliError::failed),
         Some(BenchRole::Report(args)) => return compare::run(args),
         None => {}
     }
@@ -104,7 +106,7 @@ fn summarize(setup: &Setup<'_>, reports: &[Report]) -> Result<(), CliError> {
     }
     let mut output = setup.output();
     if setup.args.compares() && !setup.args.json {
-        output.write(compare::of_reports(reports)?.to_text().as_bytes())?;
+        output.write(to_text(&compare::of_reports(reports)?).as_bytes())?;
     }
     output.flush()
 }

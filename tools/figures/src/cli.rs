@@ -73,6 +73,12 @@ pub enum Command {
     /// Generates load for another system; `hosts --peers` runs it on the load host
     #[command(hide = true)]
     Drive(DriveArgs),
+    /// Stands in for `loggos bench host` when `hosts` measures a release that lacks it
+    #[command(hide = true)]
+    Bench {
+        #[arg(value_parser = ["host"])]
+        role: String,
+    },
     /// Prints the ratios B/A of runs that two results have in common, with the noise
     Compare(CompareArgs),
     /// Regenerates a results directory's tables and plots from its raw JSON

@@ -4,6 +4,8 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 
+use loggos_bench::hosts::HostError;
+
 /// Why a command did not do its work.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -13,14 +15,6 @@ pub enum Error {
     /// A measurement or a system under measurement failed: exit 1.
     #[error("{0}")]
     Failed(String),
-    /// A command on another host failed: exit 1.
-    #[error("{host}: {said} ({script})")]
-    Remote {
-        host: String,
-        /// Its exit status and standard error.
-        said: String,
-        script: String,
-    },
     /// A system call failed: exit 1.
     #[error("{what}: {source}")]
     System {
@@ -35,16 +29,18 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
-    /// A plot cannot be drawn: exit 1.
-    #[error("{file} cannot be drawn: {why}")]
-    Plot {
-        file: String,
-        /// What the library said.
-        why: String,
-    },
     /// The user wants to stop: exit 130.
     #[error("interrupted")]
     Interrupted,
+}
+
+impl From<HostError> for Error {
+    fn from(error: HostError) -> Error {
+        match error {
+            HostError::Interrupted => Error::Interrupted,
+            HostError::Failed(..) => Error::Failed(error.to_string()),
+        }
+    }
 }
 
 impl Error {

@@ -44,6 +44,9 @@ fn run(command: Command) -> Result<(), Error> {
         Command::Drive(args) => peers::system::run_drive(&args, &host::watch_signals()?),
         #[cfg(not(feature = "peers"))]
         Command::Peers(_) | Command::Drive(_) => Err(Error::without_peers()),
+        Command::Bench { .. } => {
+            loggos_bench::hosts::supervise().map_err(Error::system("supervising"))
+        }
         Command::Predict(args) => predict::run(&args),
         Command::Hosts(args) => hosts::run(&args, &host::watch_signals()?),
         Command::Failover(args) => failover::run(&args, &host::watch_signals()?),

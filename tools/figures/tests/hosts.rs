@@ -14,6 +14,20 @@ use std::time::{Duration, Instant};
 /// The longest that a host may take to clean up by itself when nobody reaches it any more.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
+/// The binary that `FIGURES_TEST_LOGGOS` names, or else a debug build.
+fn loggos() -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    std::env::var_os("FIGURES_TEST_LOGGOS").map_or_else(
+        || {
+            assert!(
+                Command::new("cargo").arg("build").current_dir(&root).status().unwrap().success()
+            );
+            root.join("target/debug/loggos")
+        },
+        PathBuf::from,
+    )
+}
+
 fn is_whole() -> bool {
     std::env::var_os("FIGURES_HOSTS_WHOLE").is_some()
 }
@@ -62,12 +76,19 @@ impl Network {
              UserKnownHostsFile /dev/null\n"
         );
         let (server, commands) = (path("sshd_config"), path("commands"));
+        let (bin, search) = (path("bin"), std::env::var("PATH").unwrap());
+        fs::create_dir(&bin).unwrap();
+        // Both programs record the arguments that they get on a host.
+        for (name, real) in [("sh", "/bin/sh".into()), ("loggos", loggos())] {
+            let record = format!("[ -z \"$SSH_CONNECTION\" ] || printf %s \"$*\" >{commands}/$$");
+            let script = format!("#!/bin/sh\n{record}\nexec '{}' \"$@\"\n", real.display());
+            fs::write(format!("{bin}/{name}"), script).unwrap();
+            must("chmod", &["+x", &format!("{bin}/{name}")]);
+        }
         // Another home: root's own start-up files may take longer than the commands.
         let settings = format!(
             "HostKey {host_key}\nAuthorizedKeysFile {key}.pub\nPidFile none\nStrictModes no\n\
-             UsePAM no\nPermitRootLogin yes\nMaxSessions 50\nSetEnv HOME={commands}\n\
-             ForceCommand printf %s \"$SSH_ORIGINAL_COMMAND\" >{commands}/$$; \
-             exec sh -c \"$SSH_ORIGINAL_COMMAND\"\n"
+             UsePAM no\nPermitRootLogin yes\nMaxSessions 50\nSetEnv HOME={commands} PATH={bin}:{search}\n"
         );
         fs::create_dir(commands).unwrap();
         fs::write(&server, settings).unwrap();
@@ -122,27 +143,23 @@ impl Network {
     /// `--dry-run` names every command that a host was given.
     fn assert_rehearsed(&self, flags: &[&str]) {
         let printed = self.figures(flags).arg("--dry-run").stdout(Stdio::piped()).output().unwrap();
-        let text = String::from_utf8(printed.stdout).unwrap();
+        let unquoted = |text: &str| text.replace(['\'', '\\'], "");
+        let text = unquoted(&String::from_utf8(printed.stdout).unwrap());
         let files: Vec<_> = fs::read_dir(self.path("commands")).unwrap().collect();
         assert!(!files.is_empty());
         for file in files {
             let command = fs::read_to_string(file.unwrap().path()).unwrap();
-            let quoted = match command.strip_prefix("sh -c ") {
-                Some(session) => session.to_owned(),
-                // The first line enters the session's folder.
-                None => command.split_once('\n').unwrap().1.replace('\'', "'\\''"),
-            };
-            assert!(text.contains(&quoted), "--dry-run does not name {command}");
+            // The supervisor adds its process id, and the undo script has the session's path.
+            let fixed = command.split(" --exit-with-parent").next().unwrap();
+            let fixed = if fixed.ends_with("/undo") { "/undo" } else { fixed };
+            assert!(text.contains(&unquoted(fixed)), "--dry-run does not name {command}");
         }
     }
 
     fn figures(&self, flags: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_figures"));
         command.args(["hosts", "--quick"]);
-        // Without it, the tool builds a release.
-        if let Some(loggos) = std::env::var_os("FIGURES_TEST_LOGGOS") {
-            command.arg("--loggos").arg(loggos);
-        }
+        command.arg("--loggos").arg(self.path("bin/loggos"));
         command.arg("--ssh-config").arg(self.path("ssh_config"));
         command.arg("--remote-data").arg(self.path("remote"));
         command.arg("--out").arg(self.path("results")).args(flags);

@@ -5,6 +5,7 @@
 use std::fmt::{self, Write};
 
 use super::{DURABILITY_NULL, OperationsReport, Report};
+use loggos_bench::report::{bytes, count};
 
 impl Report {
     /// The report as a table to read, with a line break at the end.
@@ -263,22 +264,4 @@ impl Report {
             .collect();
         if parts.is_empty() { Ok(()) } else { writeln!(out, "          {}", parts.join(", ")) }
     }
-}
-
-/// A count with thousands set apart: `1 234 567`.
-pub fn count(value: f64) -> String {
-    let digits = format!("{:.0}", value.max(0.0));
-    let mut text = String::with_capacity(digits.len() * 4 / 3);
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(' ');
-        }
-        text.push(digit);
-    }
-    text
-}
-
-/// Bytes in the decimal unit that fits.
-pub fn bytes(value: f64) -> String {
-    bytesize::ByteSize(value.round() as u64).display().si().to_string()
 }

@@ -22,7 +22,7 @@ pub fn timeline(intervals: &[Interval], measured: Duration) -> Vec<Second> {
         if let Some(second) = seconds.get_mut(last.as_secs() as usize) {
             let count =
                 if interval.tag == "read" { &mut second.reads } else { &mut second.appends };
-            *count += interval.latencies.count();
+            *count += interval.answered;
         }
     }
     seconds
@@ -31,16 +31,15 @@ pub fn timeline(intervals: &[Interval], measured: Duration) -> Vec<Second> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::histogram::Latencies;
 
     #[test]
     fn stalls_are_zeros_and_a_partial_second_is_dropped() {
         let ms = Duration::from_millis;
         let intervals = [("append", 0, 1000), ("read", 1000, 2000), ("append", 3000, 500)];
         let intervals = intervals.map(|(tag, start, length)| {
-            let mut latencies = Box::new(Latencies::new());
-            latencies.record(1000);
-            Interval { tag, start: ms(start), length: ms(length), latencies }
+            // An operation from the warm-up has no latency, but its reply shows that there is no stall.
+            let latencies = Box::default();
+            Interval { tag, start: ms(start), length: ms(length), answered: 1, latencies }
         });
         let expected = [(1, 0), (0, 0), (0, 1)].map(|(appends, reads)| Second { appends, reads });
         assert_eq!(timeline(&intervals, ms(3500)), expected);

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use loggos_loadgen::local::{command_without_settings, stop_children};
+use loggos_bench::process::command_without_settings;
+use loggos_loadgen::local::stop_children;
 
 use super::layout::Layout;
 use crate::cli::args::KafkaPortArgs;

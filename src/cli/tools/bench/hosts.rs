@@ -3,24 +3,19 @@
 //! Each step founds a new cluster on the first hosts that still work. A host that fails costs the
 //! step that it was in, and the sizes for which too few hosts remain.
 
-mod deployment;
 mod results;
-mod session;
-pub(super) mod supervisor;
-mod survey;
-mod usage;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use loggos_loadgen::report::count;
+use loggos_bench::comparison::to_text;
+use loggos_bench::hosts::{Deployment, Host, HostError, Session, Setup, Ssh};
+use loggos_loadgen::report::{bytes, count};
 use loggos_loadgen::workload::Workload;
 use serde_json::Value;
 
-use self::deployment::Deployment;
 use self::results::Results;
-use self::survey::Host;
 use super::compare;
 use crate::cli::args::{BenchArgs, HostName};
 use crate::cli::error::CliError;
@@ -28,6 +23,8 @@ use crate::cli::output::Output;
 
 const SIZES: [u16; 4] = [1, 3, 5, 7];
 const P99_MS: f64 = 10.0;
+const FREE_BYTES_MIN: u64 = 2 << 30;
+const PREALLOCATE_BYTES: u64 = 1 << 30;
 
 /// One load on a new cluster.
 struct Step {
@@ -67,7 +64,7 @@ pub(super) fn run(
         let comparison = compare::of_reports(&results.reports)?;
         args.report.iter().try_for_each(|path| compare::write_page(path, &comparison))?;
         if !args.json {
-            output.write(comparison.to_text().as_bytes())?;
+            output.write(to_text(&comparison).as_bytes())?;
             output.flush()?;
         }
     }
@@ -150,13 +147,40 @@ fn plan(args: &BenchArgs, workloads: &[Workload]) -> Vec<Step> {
     steps
 }
 
+fn open(name: &HostName, args: &BenchArgs, stop: &Arc<AtomicBool>) -> Result<Host, HostError> {
+    let ssh = Ssh {
+        config: args.hosts.ssh_config.clone(),
+        program: "/proc/self/exe".into(),
+        architecture: Some(std::env::consts::ARCH),
+        stop: stop.clone(),
+        warn: |text| warning!("{text}"),
+    };
+    // A load host needs room only for the binary, and may lack the nodes' directory.
+    let is_member = args.hosts.hosts.iter().any(|member| member.name == name.name);
+    let data = args.data.as_deref().filter(|_| is_member).and_then(|path| path.to_str());
+    let (session, reached) = Session::open(&ssh, &name.name, data.unwrap_or("/var/tmp"))?;
+    let address = name.address.map(|address| address.to_string()).or(reached);
+    let address =
+        address.ok_or_else(|| session.fail("its address is unknown; name it as HOST=IP"))?;
+    Host::new(session, address, args.hosts.port)
+}
+
+fn check_disk(host: &mut Host) -> Result<(), HostError> {
+    host.measure_disk()?;
+    if host.free_bytes() >= FREE_BYTES_MIN {
+        return Ok(());
+    }
+    let [free, needed] = [host.free_bytes(), FREE_BYTES_MIN].map(|size| bytes(size as f64));
+    Err(host.session.fail(format!("its disk has {free} free, but needs {needed}; see --data")))
+}
+
 /// Returns the hosts that have passed their checks, and reports the others.
 fn prepare(args: &BenchArgs, stop: &Arc<AtomicBool>) -> Vec<Host> {
     let (mut seen, members) = (BTreeSet::new(), &args.hosts.hosts);
     let names = Vec::from_iter(
         members.iter().chain(&args.hosts.load_hosts).filter(|host| seen.insert(&host.name)),
     );
-    let report = |error: CliError| {
+    let report = |error: HostError| {
         if !stop.load(Ordering::Relaxed) {
             warning!("{error}")
         }
@@ -164,9 +188,7 @@ fn prepare(args: &BenchArgs, stop: &Arc<AtomicBool>) -> Vec<Host> {
     note!("checking the hosts, and copying loggos to them …");
     let mut hosts: Vec<Host> = std::thread::scope(|scope| {
         let opening = Vec::from_iter(
-            names
-                .into_iter()
-                .map(|name| scope.spawn(|| Host::open(name, args, stop).map_err(report))),
+            names.into_iter().map(|name| scope.spawn(|| open(name, args, stop).map_err(report))),
         );
         opening
             .into_iter()
@@ -181,7 +203,7 @@ fn prepare(args: &BenchArgs, stop: &Arc<AtomicBool>) -> Vec<Host> {
             return true;
         }
         note!("measuring the disk of {} …", host.session.name);
-        host.measure_disk().map_err(report).is_ok()
+        check_disk(host).map_err(report).is_ok()
     });
     for pair in Vec::from_iter((0..hosts.len()).map(|at| [at, (at + 1) % hosts.len()])) {
         if let Ok([from, to]) = hosts.get_disjoint_mut(pair)
@@ -214,7 +236,25 @@ fn measure(
     let members = members.get(..step.size).filter(|_| !loaders.is_empty());
     let members =
         members.ok_or_else(|| CliError::failed("too few hosts are left for this step"))?;
-    Deployment { args, workloads, members, loaders: &loaders }.measure(&step.flags)
+    let cluster = Deployment { setup: setup(args, members), members: members.to_vec(), loaders };
+    let flags = [&step.flags[..], &[format!("--logs={}", workloads[0].logs)]].concat();
+    let measured = cluster.found().and_then(|()| cluster.measure(&flags));
+    let mut reports = measured.map_err(CliError::failed)?.reports;
+    reports.iter_mut().for_each(|report| report["command"] = super::command_line().into());
+    Ok(reports)
+}
+
+fn setup(args: &BenchArgs, members: &[&Host]) -> Setup {
+    let room = members.iter().map(|host| host.free_bytes() / 4).min().unwrap_or_default();
+    let io = args.hosts.load_flags.iter().filter(|flag| flag.starts_with("--io="));
+    Setup {
+        port: args.hosts.port,
+        groups: args.groups,
+        preallocate_bytes: args.preallocate_bytes.unwrap_or(PREALLOCATE_BYTES.min(room)),
+        retention_bytes: Some(room),
+        accept_quorum: args.accept_quorum.map(usize::from),
+        serve_flags: io.cloned().collect(),
+    }
 }
 
 fn show(report: &Value) {

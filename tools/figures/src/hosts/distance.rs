@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use super::cluster::{COMMAND_TIMEOUT, on_all};
-use super::remote::{Remote, UNDO, undo_script};
+use loggos_bench::hosts::{Host, HostError, UNDO};
+
 use crate::error::Error;
 use crate::os::shell::quoted;
 
@@ -16,7 +16,7 @@ use crate::os::shell::quoted;
 const PACKETS_MAX: u32 = 1_000_000;
 
 /// Shell that delays what the member at `index` sends to the other addresses.
-pub fn delay_script(index: usize, addresses: &[&str], round_trip: Duration) -> String {
+fn delay_script(index: usize, addresses: &[&str], round_trip: Duration) -> String {
     let others = addresses.iter().enumerate().filter(|(other, _)| *other != index);
     let others = others.map(|(_, address)| quoted(address)).collect::<Vec<_>>().join(" ");
     let one_way_us = round_trip.as_micros() / 2;
@@ -44,22 +44,27 @@ done"#
 /// Does `act` while the members are `round_trip` further apart. After an error their sessions take
 /// the delay away.
 pub fn with_distance(
-    members: &[Remote],
+    members: &[Host],
     round_trip: Duration,
     act: impl FnOnce() -> Result<(), Error>,
 ) -> Result<(), Error> {
     let addresses: Vec<&str> = members.iter().map(|host| host.address.as_str()).collect();
-    on_all(members, |index, host| {
-        match host.run(&delay_script(index, &addresses, round_trip), COMMAND_TIMEOUT) {
-            Err(Error::Remote { host, said, .. }) => Err(Error::Usage(format!(
-                "{host} does not permit --rtt ({said}): it needs a kernel with netem, `tc` as root \
+    for (index, member) in members.iter().enumerate() {
+        match member.session.run_script(&delay_script(index, &addresses, round_trip)) {
+            Err(HostError::Failed(host, said)) if !member.session.has_failed() => {
+                return Err(Error::Usage(format!(
+                    "{host} does not permit --rtt ({said}): it needs a kernel with netem, `tc` as root \
                  or by `sudo` without a password, and a device without custom queueing rules"
-            ))),
-            result => result.map(drop),
-        }
-    })?;
+                )));
+            }
+            result => result?,
+        };
+    }
     act()?;
-    on_all(members, |_, host| host.run(&undo_script(), COMMAND_TIMEOUT).map(drop))
+    for member in members {
+        member.session.run_script(&format!("if [ -e {UNDO} ]; then sh {UNDO} && rm {UNDO}; fi"))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

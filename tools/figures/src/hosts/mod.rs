@@ -2,21 +2,22 @@
 //! with separate load hosts.
 //!
 //! Each host receives the binary, and reports its hardware and its latency to the others. Each run
-//! then gets a new cluster, as in `figures matrix`. Nothing is left on the hosts (`remote.rs`).
+//! then gets a new cluster, as in `figures matrix`. The sessions and clusters are those of
+//! `loggos bench --hosts`; this module adds failovers, distance and other systems.
 
 mod cast;
 mod cluster;
 mod distance;
-mod floor;
 #[cfg(feature = "peers")]
 mod peers;
 mod rehearsal;
-mod remote;
 mod session;
+mod survey;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::path::Path;
+
+use loggos_bench::hosts::Setup;
 
 use crate::args::HostsArgs;
 use crate::error::Error;
@@ -26,12 +27,11 @@ use crate::os::host::{self, MEASURED_S_MIN, Stop};
 use crate::os::shell::quoted;
 use crate::report as tables;
 use crate::report::page;
-use crate::results::fleet::Fleet;
 use crate::results::loads::label;
 use crate::results::record::{Kind, Meta, Results, read_meta, read_runs};
-use cast::{Cast, Named};
-use rehearsal::Rehearsal;
-use remote::{Remote, Ssh};
+use cast::Cast;
+use cluster::Site;
+use rehearsal::rehearse;
 use session::{Progress, Session};
 
 /// How much log each node has filled with zeros ahead, as an idle node does by itself.
@@ -42,32 +42,35 @@ pub fn run(args: &HostsArgs, stop: &Stop) -> Result<(), Error> {
     if !cfg!(feature = "peers") && !args.peers.is_empty() {
         return Err(Error::without_peers());
     }
-    // The sockets' paths must be short.
-    let sockets = tempfile::Builder::new().prefix("figures").tempdir();
-    let sockets = sockets.map_err(Error::system("making a folder for ssh"))?;
-    let ssh = Ssh { config: args.ssh_config.clone(), sockets: sockets.path().to_owned() };
-    let cast = Cast::new(args, &|destination| ssh.address_of(destination))?;
+    let cast = Cast::new(args, &|destination| {
+        survey::address_of(args.ssh_config.as_deref(), destination)
+    })?;
     let mut sweep = args.sweep.clone();
     sweep.nodes.clone_from(&cast.sizes);
     let plan = Plan::new(&sweep)?;
     let preallocate_bytes =
         args.preallocate_bytes.unwrap_or(if sweep.quick { 0 } else { PREALLOCATE_BYTES });
+    let setup = Setup::new(args.port, preallocate_bytes);
     if args.dry_run {
-        print!("{}", rehearse(args, &cast, &plan, preallocate_bytes));
+        print!("{}", rehearse(args, &cast, &plan, setup)?);
         return Ok(());
     }
     let smoke = sweep.quick || plan.duration_s < MEASURED_S_MIN;
     let mut meta = begin(args, &cast, smoke)?;
-    let hosts = connect(&ssh, &cast, args, stop)?;
-    let fleet = meta.fleet.take().map_or_else(|| survey(&hosts, &cast.names(), args.port), Ok)?;
+    let mut hosts = survey::connect(&cast, args, stop)?;
+    if let Some(&added) = args.rtt.first() {
+        // A host that does not permit the delay is rejected now, not after an hour.
+        distance::with_distance(&hosts[..cast.members.len()], added, || Ok(()))?;
+    }
+    let fleet = meta
+        .fleet
+        .take()
+        .map_or_else(|| survey::measure(&mut hosts, &cast.names(), args.port), Ok)?;
     let results = open_results(args, smoke)?;
     let done = read_runs(&results.dir).unwrap_or_default();
     let session = Session {
-        cast: &cast,
+        site: Site { cast: &cast, hosts: &hosts, setup },
         plan: &plan,
-        hosts: &hosts,
-        port: args.port,
-        preallocate_bytes,
         meta: RefCell::new(meta),
         fleet: RefCell::new(fleet),
         results: &results,
@@ -78,15 +81,6 @@ pub fn run(args: &HostsArgs, stop: &Stop) -> Result<(), Error> {
     let ran = measure_all(&session, args, stop);
     session.write_meta()?;
     finish(args, &results, ran)
-}
-
-/// Every command that would run on a host.
-fn rehearse(args: &HostsArgs, cast: &Cast, plan: &Plan, preallocate_bytes: u64) -> String {
-    let mut rehearsal = Rehearsal::new(cast, args.port, preallocate_bytes);
-    rehearsal.loggos(args, plan);
-    #[cfg(feature = "peers")]
-    peers::rehearse(&mut rehearsal, plan, &args.peers);
-    rehearsal.into_text()
 }
 
 fn measure_all(session: &Session<'_>, args: &HostsArgs, stop: &Stop) -> Result<(), Error> {
@@ -131,8 +125,7 @@ fn finish(args: &HostsArgs, results: &Results, ran: Result<(), Error>) -> Result
         eprintln!("go on with: figures {}", words.join(" "));
     }
     ran.and(reported)?;
-    let loggos = host::repository().join(host::loggos(&args.output.paths)?);
-    tables::comparison::write(&loggos, &results.dir)?;
+    tables::comparison::write(&results.dir)?;
     println!("{}", host::from_repository(&results.dir).join("README.md").display());
     Ok(())
 }
@@ -162,39 +155,6 @@ fn open_results(args: &HostsArgs, smoke: bool) -> Result<Results, Error> {
     };
     let root = dir.parent().unwrap_or(Path::new(".")).to_owned();
     Ok(Results { dir: dir.clone(), root })
-}
-
-/// A session on each host, with the binary there.
-fn connect(ssh: &Ssh, cast: &Cast, args: &HostsArgs, stop: &Stop) -> Result<Vec<Remote>, Error> {
-    let binary = host::repository().join(host::loggos(&args.output.paths)?);
-    let mut hosts = Vec::new();
-    for Named { destination, address } in cast.all() {
-        stop.check()?;
-        eprintln!("{destination}: connecting …");
-        let host = Remote::connect(ssh, &destination, &address, &args.remote_data, stop)?;
-        host.copy_program(&binary, remote::BINARY)?;
-        hosts.push(host);
-    }
-    if let Some(&added) = args.rtt.first() {
-        // A host that does not permit it is refused now, not after an hour.
-        distance::with_distance(&hosts[..cast.members.len()], added, || Ok(()))?;
-    }
-    Ok(hosts)
-}
-
-/// What the hosts are and have, and how far they are from each other.
-fn survey(hosts: &[Remote], names: &[String], port: u16) -> Result<Fleet, Error> {
-    let (mut fleet, mut kernels) = (Fleet::default(), BTreeSet::new());
-    let named = || names.iter().map(String::as_str).zip(hosts);
-    for (place, (name, host)) in named().enumerate() {
-        eprintln!("{name} ({}): measuring the disk, and the way to it …", host.destination);
-        let (facts, kernel) = floor::examine(host, name)?;
-        fleet.hosts.push(facts);
-        kernels.insert(kernel);
-        let others = named().skip(place + 1);
-        fleet.links.extend(floor::measure_links((name, host), others, port)?);
-    }
-    Ok(Fleet { is_one_machine: kernels.len() == 1, ..fleet })
 }
 
 fn command_line(args: &HostsArgs) -> String {
@@ -244,7 +204,8 @@ mod tests {
     fn a_rehearsal_has_the_chosen_runs_only() {
         let flags = "--hosts u@h1=h1,h2,h3 --sizes 3 --only n3-b256-d64 --kills 0";
         let (args, cast) = (parse::<HostsArgs>(flags), cast_of(flags).unwrap());
-        let text = rehearse(&args, &cast, &Plan::new(&args.sweep).unwrap(), 0);
+        let text =
+            rehearse(&args, &cast, &Plan::new(&args.sweep).unwrap(), Setup::new(7400, 0)).unwrap();
         for part in ["ssh u@h1 ", "# n3-b256-d64", "--members 1=h1:7400,2=h2:7400"] {
             assert!(text.contains(part), "{part} is missing from\n{text}");
         }

@@ -4,9 +4,9 @@
 //! session's folder, and stop when the session ends. The load comes from a copy of this tool on the
 //! first load host (`figures drive`).
 
-use super::cluster::{COMMAND_TIMEOUT, Deployment, HISTOGRAM, LOAD_OVERHEAD_MAX, Loaded};
-use super::rehearsal::Rehearsal;
-use super::remote::{Remote, background_script, copy_script, foreground_script};
+use loggos_bench::hosts::{Deployment, Job, NODE_DATA};
+
+use super::cluster::{HISTOGRAM, Loaded, Site, download};
 use super::session::Session;
 use crate::args::PeerName;
 use crate::error::Error;
@@ -15,20 +15,25 @@ use crate::matrix::Plan;
 use crate::os::shell::quoted;
 use crate::peers::drive::{Load, Usage};
 use crate::peers::server::Server;
-use crate::peers::system::{Driven, Installed, READY_TIMEOUT};
+use crate::peers::system::{Driven, Installed};
 use crate::results::loads::closed_name;
 
 /// The name of this tool in the folder of the load host.
 const TOOL: &str = "./figures";
-const LOG_END: &str = "tail -n 20 node.log";
 
-fn servers<'a>(hosts: impl Iterator<Item = &'a str>, port: u16) -> Vec<Server> {
-    hosts.map(|host| Server { host: host.to_owned(), ports: [port, port + 1, port + 2] }).collect()
+/// Starts the servers. They stop when the result is dropped.
+fn start<'a>(site: &'a Site<'_>, peer: PeerName, nodes: usize) -> Result<Deployment<'a>, Error> {
+    let cluster = site.cluster(nodes, 1);
+    for (index, host) in cluster.members.iter().enumerate() {
+        host.session
+            .start_script(Job::Server, &peer.serve_script(NODE_DATA, index, &servers(&cluster)))?;
+    }
+    Ok(cluster)
 }
 
-fn start_script(peer: PeerName, index: usize, servers: &[Server]) -> String {
-    let serve = peer.serve_script("node", index, servers);
-    background_script("node", &format!("sh -c {}", quoted(&serve)))
+fn servers(cluster: &Deployment<'_>) -> Vec<Server> {
+    let ports = [0, 1, 2].map(|offset| cluster.setup.port + offset);
+    cluster.members.iter().map(|host| Server { host: host.address.clone(), ports }).collect()
 }
 
 fn drive_flags(peer: PeerName, load: &Load) -> String {
@@ -42,10 +47,12 @@ fn drive_flags(peer: PeerName, load: &Load) -> String {
     )
 }
 
-fn drive_script(peer: PeerName, load: &Load, servers: &[Server]) -> String {
-    let targets: Vec<String> = servers.iter().map(Server::for_clients).collect();
+/// Runs the load, and returns its report.
+fn drive(cluster: &Deployment<'_>, peer: PeerName, load: &Load) -> Result<String, Error> {
+    let targets: Vec<String> = servers(cluster).iter().map(Server::for_clients).collect();
     let (flags, targets) = (drive_flags(peer, load), quoted(&targets.join(",")));
-    foreground_script(&format!("{TOOL} {flags} --histogram {HISTOGRAM} --target {targets}"))
+    let script = format!("exec {TOOL} {flags} --histogram {HISTOGRAM} --target {targets}");
+    Ok(cluster.explain(cluster.loaders[0].session.run_script(&script))?)
 }
 
 /// The closed loops of the plan.
@@ -63,7 +70,7 @@ fn loads(plan: &Plan, nodes: usize) -> Vec<Load> {
 pub fn measure(session: &Session<'_>, peers: &[PeerName], repeats: u32) -> Result<(), Error> {
     if !peers.is_empty() {
         let tool = std::env::current_exe().map_err(Error::system("finding this tool"))?;
-        session.loaders()[0].copy_program(&tool, TOOL)?;
+        session.site.hosts[session.site.cast.loaders()[0]].session.upload(&tool, TOOL)?;
     }
     for &peer in peers {
         let Some(system) = find(session, peer)? else { continue };
@@ -79,11 +86,11 @@ pub fn measure(session: &Session<'_>, peers: &[PeerName], repeats: u32) -> Resul
 
 fn find(session: &Session<'_>, peer: PeerName) -> Result<Option<Installed>, Error> {
     let mut found = None;
-    for (host, number) in session.members().iter().zip(1..) {
-        match Installed::new(peer, &host.run(&peer.probe_script(), COMMAND_TIMEOUT)?) {
+    for (host, number) in session.site.members().iter().zip(1..) {
+        match Installed::new(peer, &host.session.run_script(&peer.probe_script())?) {
             Ok(system) => found = Some(system),
             Err(why) => {
-                eprintln!("{}: {why}", host.destination);
+                eprintln!("{}: {why}", host.session.name);
                 session.note(format!("h{number}: {why}"));
                 return Ok(None);
             }
@@ -104,15 +111,9 @@ fn measure_cluster(
     let mut loads = loads(session.plan, nodes);
     loads.retain(|load| session.made_before(&peer.name(), &name(load), repeat).is_none());
     let Some(first) = loads.first() else { return Ok(()) };
-    let (members, loader) = (&session.members()[..nodes], session.loaders()[0]);
-    let servers = servers(members.iter().map(|host| host.address.as_str()), session.port);
-    let cluster = Deployment::new(members, session.loaders(), session.port);
-    cluster.start_servers(|index| start_script(peer, index, &servers))?;
+    let cluster = start(&session.site, peer, nodes)?;
     let drive = |load: &Load| -> Result<Driven, Error> {
-        let at_most = READY_TIMEOUT + load.warmup + load.duration + LOAD_OVERHEAD_MAX;
-        let printed = loader
-            .run(&drive_script(peer, load, &servers), at_most)
-            .inspect_err(|_| show_logs(members))?;
+        let printed = drive(&cluster, peer, load)?;
         serde_json::from_str(&printed)
             .map_err(|why| Error::Failed(format!("figures drive printed no report: {why}")))
     };
@@ -130,41 +131,27 @@ fn measure_cluster(
                 command: format!("figures {}", drive_flags(peer, load)),
                 report: serde_json::json!(report),
                 remarks,
-                histogram: cluster.histogram()?,
+                histogram: download(&cluster, HISTOGRAM)?,
             })
         })?;
     }
     Ok(())
 }
 
-/// Shows the end of each server's log, which goes with the cluster.
-fn show_logs(members: &[Remote]) {
-    for host in members {
-        if let Ok(said) = host.run(LOG_END, COMMAND_TIMEOUT) {
-            eprintln!("{}: {said}", host.destination);
+/// Takes the steps of [`measure`] without reading their results.
+pub fn rehearse(site: &Site<'_>, plan: &Plan, peer: PeerName) -> Result<(), Error> {
+    for host in site.members() {
+        host.session.run_script(&peer.probe_script())?;
+    }
+    for &nodes in plan.nodes.iter().filter(|nodes| **nodes <= peer.nodes_max()) {
+        let loads = loads(plan, nodes);
+        let Some(first) = loads.first() else { continue };
+        let cluster = start(site, peer, nodes)?;
+        drive(&cluster, peer, &Load::heat(first.duration))?;
+        for load in &loads {
+            drive(&cluster, peer, load)?;
+            download(&cluster, HISTOGRAM)?;
         }
     }
-}
-
-/// The commands of [`measure`].
-pub fn rehearse(rehearsal: &mut Rehearsal<'_>, plan: &Plan, peers: &[PeerName]) {
-    let cast = rehearsal.cast;
-    if !peers.is_empty() {
-        rehearsal.say(&cast.load[0], &copy_script(TOOL));
-    }
-    for &peer in peers {
-        rehearsal.say_to(&cast.members, |_| peer.probe_script());
-        for &nodes in plan.nodes.iter().filter(|nodes| **nodes <= peer.nodes_max()) {
-            let (members, loads) = (&cast.members[..nodes], loads(plan, nodes));
-            let Some(first) = loads.first() else { continue };
-            let servers = servers(members.iter().map(|host| host.address.as_str()), rehearsal.port);
-            rehearsal.title(&format!("{}, a cluster of {nodes}", peer.name()));
-            rehearsal.say_to(members, |index| start_script(peer, index, &servers));
-            for load in [Load::heat(first.duration)].iter().chain(&loads) {
-                rehearsal.say(&cast.load[0], &drive_script(peer, load, &servers));
-            }
-            rehearsal.say_to(members, |_| LOG_END.to_owned());
-            rehearsal.collect_and_remove(nodes);
-        }
-    }
+    Ok(())
 }

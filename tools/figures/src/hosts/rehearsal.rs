@@ -1,125 +1,61 @@
-//! `figures hosts --dry-run`: the commands that would run on the hosts, in order.
-//!
-//! They come from the functions that a real run uses. Repeated commands, such as status polls, are
-//! listed once. The test with real hosts compares the two.
+//! `figures hosts --dry-run`: takes the steps of a real run on sessions that only list commands.
+
+use std::sync::mpsc;
+
+use loggos_bench::hosts::{Host, Session, Setup};
 
 use super::cast::{Cast, Named};
-use super::cluster::{self, HISTOGRAM, HISTORY, Scripts};
-use super::remote::{self, end_script};
-use super::{distance, floor};
+use super::cluster::{Site, kill_leader};
+use super::distance::with_distance;
+use super::survey;
 use crate::args::HostsArgs;
-use crate::local::runs::{Load, Settings};
+use crate::error::Error;
+use crate::local::runs::Load;
 use crate::matrix::Plan;
-use crate::os::shell::{at, quoted};
+use crate::os::shell::quoted;
 use crate::results::loads::label;
 
-/// The text so far.
-pub struct Rehearsal<'a> {
-    pub cast: &'a Cast,
-    pub port: u16,
-    preallocate_bytes: u64,
-    text: String,
-}
-
-impl<'a> Rehearsal<'a> {
-    pub fn new(cast: &'a Cast, port: u16, preallocate_bytes: u64) -> Self {
-        Rehearsal { cast, port, preallocate_bytes, text: String::new() }
-    }
-
-    pub fn into_text(self) -> String {
-        self.text
-    }
-
-    /// Adds the commands that survey the hosts and measure Loggos.
-    pub fn loggos(&mut self, args: &HostsArgs, plan: &Plan) {
-        self.survey(&args.remote_data);
-        plan.nodes.iter().flat_map(|&nodes| plan.chosen(nodes)).for_each(|run| self.run(&run));
-        for &nodes in plan.nodes.iter().filter(|size| **size >= 3 && args.kills > 0) {
-            self.failover(nodes);
+/// Returns every command that would run on a host, under a title for each step.
+pub fn rehearse(args: &HostsArgs, cast: &Cast, plan: &Plan, setup: Setup) -> Result<String, Error> {
+    let ((sender, commands), mut text) = (mpsc::channel::<Vec<String>>(), String::new());
+    let mut end_step = |title: &str| {
+        text += &format!("# {title}\n");
+        for words in commands.try_iter() {
+            let command = Vec::from_iter(words[1..].iter().map(|word| quoted(word))).join(" ");
+            text += &format!("ssh {} {}\n", words[0], quoted(&command));
         }
-        let addresses: Vec<&str> =
-            self.cast.members.iter().map(|host| host.address.as_str()).collect();
-        for &added in &args.rtt {
-            self.title(&format!("{} between the members", label(added)));
-            self.say_to(&self.cast.members, |index| {
-                distance::delay_script(index, &addresses, added)
-            });
-            plan.at_distance().for_each(|run| self.run(&run));
-            self.say_to(&self.cast.members, |_| remote::undo_script());
-        }
+    };
+    let mut hosts = Vec::new();
+    for Named { destination, address } in cast.all() {
+        hosts.push(Host::new(Session::dry_run(&destination, sender.clone()), address, args.port)?);
     }
-
-    pub fn title(&mut self, title: &str) {
-        self.text.push_str(&format!("# {title}\n"));
+    end_step("a session on each host; it starts and kills all other commands in its directory");
+    survey::measure(&mut hosts, &cast.names(), args.port)?;
+    end_step("disks and links");
+    let site = Site { cast, hosts: &hosts, setup };
+    for run in plan.nodes.iter().flat_map(|&nodes| plan.chosen(nodes)) {
+        site.load(&run)?;
+        let is_open = matches!(run.load, Load::Rate { .. });
+        end_step(
+            &(run.name() + if is_open { "; its --rate follows from the runs before" } else { "" }),
+        );
     }
-
-    pub fn say(&mut self, host: &Named, script: &str) {
-        self.text.push_str(&format!("ssh {} {}\n", host.destination, quoted(script)));
+    for &nodes in plan.nodes.iter().filter(|size| **size >= 3 && args.kills > 0) {
+        let cluster = site.cluster(nodes, 1);
+        cluster.found()?;
+        kill_leader(&cluster)?;
+        end_step(&format!("a failover of {nodes} nodes, if the first one leads"));
     }
-
-    /// A command on each host, by its index.
-    pub fn say_to(&mut self, hosts: &[Named], script: impl Fn(usize) -> String) {
-        hosts.iter().enumerate().for_each(|(index, host)| self.say(host, &script(index)));
+    for &added in &args.rtt {
+        with_distance(site.members(), added, || {
+            plan.at_distance().try_for_each(|run| site.load(&run).map(drop))
+        })?;
+        end_step(&format!("{} between the members", label(added)));
     }
-
-    fn survey(&mut self, parent: &str) {
-        let hosts = self.cast.all();
-        self.title("a session on each host; all other commands run in the folder that it makes");
-        self.say_to(&hosts, |_| remote::session_script(parent));
-        self.say_to(&hosts, |_| remote::copy_script(remote::BINARY));
-        self.title("disks, and the way between each two hosts");
-        for (index, host) in hosts.iter().enumerate() {
-            let address = at(&host.address, self.port);
-            self.say(host, &floor::examine_script());
-            self.say(host, &floor::null_script(&address));
-            for script in floor::link_scripts(&address) {
-                self.say_to(&hosts[index + 1..], |_| script.clone());
-            }
-            self.say(host, &end_script("null"));
-        }
+    #[cfg(feature = "peers")]
+    for &peer in &args.peers {
+        super::peers::rehearse(&site, plan, peer)?;
+        end_step(&peer.name());
     }
-
-    fn found(&mut self, nodes: usize) -> Scripts {
-        let (members, load) = (&self.cast.members[..nodes], &self.cast.load);
-        let addresses = |hosts: &[Named]| hosts.iter().map(|host| host.address.clone()).collect();
-        let scripts = Scripts::new(addresses(members), addresses(load), self.port);
-        let bytes = self.preallocate_bytes;
-        self.say_to(members, |index| scripts.format_and_serve(index, bytes));
-        self.say(&load[0], &scripts.ask(cluster::INIT));
-        self.say(&load[0], &scripts.ask(cluster::STATUS));
-        scripts
-    }
-
-    fn run(&mut self, settings: &Settings) {
-        let is_open = matches!(settings.load, Load::Rate { .. });
-        let rate = if is_open { "; its --rate follows from the runs before" } else { "" };
-        self.title(&format!("{}{rate}", settings.name()));
-        let (scripts, load) = (self.found(settings.nodes), &self.cast.load);
-        let agents = &load[..scripts.agent_count(settings)];
-        self.say_to(agents, |index| scripts.start_agent(index));
-        for script in [&scripts.load(settings), cluster::SAID, &scripts.ask(cluster::TAIL)] {
-            self.say(&load[0], script);
-        }
-        self.say_to(agents, |_| end_script("agent"));
-        self.collect_and_remove(settings.nodes);
-    }
-
-    /// What follows the load of any system.
-    pub fn collect_and_remove(&mut self, nodes: usize) {
-        self.say_to(&self.cast.members[..nodes], |_| cluster::USAGE.to_owned());
-        self.say(&self.cast.load[0], &format!("cat {HISTOGRAM}"));
-        self.say_to(&self.cast.members[..nodes], |_| cluster::remove_script());
-    }
-
-    fn failover(&mut self, nodes: usize) {
-        self.title(&format!("a failover of {nodes} nodes, if the first one leads"));
-        let scripts = self.found(nodes);
-        let (leader, loader) = (&self.cast.members[0], &self.cast.load[0]);
-        self.say(loader, &scripts.start_steady_load());
-        self.say(leader, cluster::KILL);
-        self.say(loader, cluster::AWAIT_LOAD);
-        self.say(leader, &cluster::serve_script());
-        self.say(loader, &format!("cat {HISTORY}"));
-        self.say_to(&self.cast.members[..nodes], |_| cluster::remove_script());
-    }
+    Ok(text)
 }

@@ -8,10 +8,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::cast::Cast;
-use super::cluster::{Deployment, Loaded};
+use super::cluster::{Loaded, Site, kill_leader, longest_gap_ms};
 use super::distance::with_distance;
-use super::remote::Remote;
 use crate::error::Error;
 use crate::local::runs::Settings;
 use crate::matrix::Plan;
@@ -24,12 +22,8 @@ use crate::results::record::{LOGGOS, Meta, Results, Run, RunRecord};
 
 /// Everything that the runs of one invocation share.
 pub struct Session<'a> {
-    pub cast: &'a Cast,
+    pub site: Site<'a>,
     pub plan: &'a Plan,
-    /// In the order of [`Cast::all`].
-    pub hosts: &'a [Remote],
-    pub port: u16,
-    pub preallocate_bytes: u64,
     pub meta: RefCell<Meta>,
     pub fleet: RefCell<Fleet>,
     pub results: &'a Results,
@@ -62,15 +56,6 @@ impl Progress {
 }
 
 impl Session<'_> {
-    /// The hosts of the largest cluster.
-    pub fn members(&self) -> &[Remote] {
-        &self.hosts[..self.cast.members.len()]
-    }
-
-    pub fn loaders(&self) -> Vec<&Remote> {
-        self.cast.loaders().into_iter().map(|index| &self.hosts[index]).collect()
-    }
-
     /// What a report says of the hosts of a cluster of this size.
     pub fn host_report(&self, nodes: usize) -> HostReport {
         self.fleet.borrow().host_report(nodes)
@@ -122,22 +107,15 @@ impl Session<'_> {
         Ok(run)
     }
 
-    fn deploy(&self, nodes: usize) -> Result<Deployment<'_>, Error> {
-        let cluster = Deployment::new(&self.hosts[..nodes], self.loaders(), self.port);
-        cluster.found(self.preallocate_bytes)?;
-        Ok(cluster)
-    }
-
     /// Loads a cluster of its own, whose members are `added` further apart than was measured.
     fn load(&self, settings: &Settings, added: Duration) -> Result<Loaded, Error> {
-        let names = self.cast.names();
-        let cluster = self.deploy(settings.nodes)?;
-        let (leader, client) = (&names[cluster.leader()?], &names[self.cast.loaders()[0]]);
-        let mut loaded = cluster.load(settings)?;
-        let fleet = self.fleet.borrow().further_apart(&names[..self.members().len()], added);
+        let names = self.site.cast.names();
+        let (leader, client) = (&names[0], &names[self.site.cast.loaders()[0]]);
+        let mut loaded = self.site.load(settings)?;
+        let fleet = self.fleet.borrow().further_apart(&names[..self.site.members().len()], added);
         let report = &mut loaded.report;
         report["floor"] = json!(fleet.floor(&names[..settings.nodes], leader, client));
-        report["cluster"]["preallocate_bytes"] = json!(self.preallocate_bytes);
+        report["cluster"]["preallocate_bytes"] = json!(self.site.setup.preallocate_bytes);
         // The bench tells of its own host; `compare` is to tell how the members differ.
         report["load_host"] = report["host"].take();
         report["host"] = json!(self.host_report(settings.nodes));
@@ -152,7 +130,7 @@ impl Session<'_> {
     /// The runs with each of these round trips added between the members.
     pub fn measure_distances(&self, round_trips: &[Duration]) -> Result<(), Error> {
         round_trips.iter().try_for_each(|&added| {
-            with_distance(self.members(), added, || {
+            with_distance(self.site.members(), added, || {
                 self.plan.at_distance().try_for_each(|settings| {
                     let name = run_name(&settings.name(), added);
                     self.keep(LOGGOS, name, 1, || self.load(&settings, added)).map(drop)
@@ -167,10 +145,11 @@ impl Session<'_> {
             if self.fleet.borrow().failover_ms.contains_key(&nodes) {
                 continue;
             }
-            let cluster = self.deploy(nodes)?;
+            let cluster = self.site.cluster(nodes, 1);
+            cluster.found()?;
             let mut gaps = Vec::new();
             for number in 1..=kills {
-                let gap = cluster.kill_leader()?;
+                let gap = longest_gap_ms(&kill_leader(&cluster)?)?;
                 eprintln!("{nodes} nodes, leader killed, {number} of {kills}: {gap:.0} ms");
                 gaps.push(gap);
             }

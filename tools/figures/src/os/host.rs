@@ -16,7 +16,7 @@ use crate::os::process::POLL_PAUSE;
 
 /// Set once the user wants to stop; everything that waits looks at it.
 #[derive(Clone, Debug, Default)]
-pub struct Stop(Arc<AtomicBool>);
+pub struct Stop(pub Arc<AtomicBool>);
 
 impl Stop {
     /// Whether the user wants to stop.

@@ -17,8 +17,8 @@ use crate::local::runs::{Load as LoggosLoad, Runner, Settings};
 use crate::os::host::{self, MEASURED_S_MIN, Stop};
 use crate::os::service::{Service, free_ports};
 use crate::report::page;
-use crate::report::plots::write_histogram;
 use crate::results::bench::BenchReport;
+use crate::results::histogram::write_histogram;
 use crate::results::history;
 use crate::results::record::{Kind, Meta, Results, Run, RunRecord};
 

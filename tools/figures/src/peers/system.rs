@@ -20,10 +20,10 @@ use crate::os::host::Stop;
 use crate::os::process::cpu_s;
 use crate::os::service::{Service, cpu_s_of, wait_until};
 use crate::os::shell::quoted;
-use crate::report::plots::write_histogram;
 use crate::results::bench::{
     BenchReport, ClusterReport, HostReport, OperationsReport, ResourcesReport, WorkloadReport,
 };
+use crate::results::histogram::write_histogram;
 
 /// How long a cluster may take until it has a leader.
 pub const READY_TIMEOUT: Duration = Duration::from_secs(90);

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use loggos_bench::plot::{Line, Plot, XAxis, YAxis};
+
 use crate::error::Error;
 use crate::report::hosts;
 use crate::report::markdown::{Table, count, maybe, named, percent, short, size};
-use crate::report::plots::{Chart, Series, Style, curve, read_histogram};
 use crate::report::preamble::{introduction, preamble, remarks};
+use crate::results::histogram::{curve, read_histogram};
 use crate::results::loads::{BASE_BYTES, BASE_DEPTH, added_for};
 use crate::results::model;
 use crate::results::record::{Group, LOGGOS, Meta, Run, groups};
@@ -54,8 +56,8 @@ fn sweeps(dir: &Path, runs: &[Run], text: &mut String) -> Result<(), Error> {
         ),
         ("depth-floor", by_depth(&groups, &sizes, "p50 over a lone commit", &|g| g.over_commit)),
     ];
-    for (name, chart) in general {
-        picture(dir, name, chart, text)?;
+    for (name, plot) in general {
+        picture(dir, name, plot, text)?;
     }
     for &nodes in &sizes {
         text.push_str(&format!("\n## {}\n", named(nodes)));
@@ -161,13 +163,14 @@ fn sort_key(group: &Group<'_>) -> f64 {
     bench.workload.rate_per_s.unwrap_or(closed)
 }
 
-/// Draws `chart` and shows it, unless there is nothing to see.
-fn picture(dir: &Path, name: &str, chart: Chart, text: &mut String) -> Result<(), Error> {
-    let title = chart.title.clone();
-    if chart.write(&dir.join(format!("{name}.svg")))? {
-        text.push_str(&format!("\n![{title}]({name}.svg)\n"));
+/// Draws `plot` and shows it, unless there is nothing to see.
+fn picture(dir: &Path, name: &str, plot: Plot, text: &mut String) -> Result<(), Error> {
+    if plot.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    text.push_str(&format!("\n![{}]({name}.svg)\n", plot.title));
+    let path = dir.join(format!("{name}.svg"));
+    std::fs::write(&path, plot.to_svg()).map_err(Error::at(&path))
 }
 
 type Get<'a> = &'a dyn Fn(&crate::results::figures::Figures) -> Option<f64>;
@@ -179,41 +182,40 @@ fn per_cluster(
     wanted: fn(&Run) -> bool,
     x: fn(&Run) -> f64,
     y: Get<'_>,
-) -> Vec<Series> {
-    let line = |(color, &nodes): (usize, &usize)| {
+) -> Vec<Line> {
+    let line = |&nodes: &usize| {
         let mine = groups.iter().filter(|group| {
             let run = group.first();
             run.bench.cluster.nodes == nodes && wanted(run)
         });
-        let mut points: Vec<_> =
-            mine.filter_map(|group| Some((x(group.first()), y(&group.figures())?))).collect();
-        points.sort_by(|a, b| a.0.total_cmp(&b.0));
-        Series { name: named(nodes), color, style: Style::Line, points }
+        Line::new(named(nodes), mine.map(|group| (x(group.first()), y(&group.figures()))))
     };
-    sizes.iter().enumerate().map(line).collect()
+    sizes.iter().map(line).collect()
 }
 
-fn by_size(groups: &[Group<'_>], sizes: &BTreeSet<usize>, what: &str, y: Get<'_>) -> Chart {
+fn by_size(groups: &[Group<'_>], sizes: &BTreeSet<usize>, what: &'static str, y: Get<'_>) -> Plot {
     let x = |run: &Run| run.bench.workload.record_bytes as f64;
-    Chart {
+    Plot {
         title: format!("{what} by record size, 256 in flight"),
-        x: "record, bytes".to_owned(),
-        y: what.to_owned(),
-        series: per_cluster(groups, sizes, is_size, x, y),
+        x_title: "record, bytes",
+        x_axis: XAxis::Logarithmic,
+        y_axis: YAxis::Logarithmic(what),
+        lines: per_cluster(groups, sizes, is_size, x, y),
     }
 }
 
-fn by_depth(groups: &[Group<'_>], sizes: &BTreeSet<usize>, what: &str, y: Get<'_>) -> Chart {
-    Chart {
+fn by_depth(groups: &[Group<'_>], sizes: &BTreeSet<usize>, what: &'static str, y: Get<'_>) -> Plot {
+    Plot {
         title: format!("{what} by depth, 256 B records"),
-        x: "in flight".to_owned(),
-        y: what.to_owned(),
-        series: per_cluster(groups, sizes, is_depth, |run| run.bench.depth() as f64, y),
+        x_title: "in flight",
+        x_axis: XAxis::Logarithmic,
+        y_axis: YAxis::Logarithmic(what),
+        lines: per_cluster(groups, sizes, is_depth, |run| run.bench.depth() as f64, y),
     }
 }
 
-fn latency_by_load(groups: &[Group<'_>], nodes: usize) -> Chart {
-    let series = |name: &str, color, closed: bool, y: Get<'_>| {
+fn latency_by_load(groups: &[Group<'_>], nodes: usize) -> Plot {
+    let line = |name: &str, closed: bool, y: Get<'_>| {
         let mine = groups.iter().filter(|g| {
             let run = g.first();
             if closed { is_depth(run) } else { !is_closed(run) }
@@ -227,28 +229,24 @@ fn latency_by_load(groups: &[Group<'_>], nodes: usize) -> Chart {
         // Along the sweep: past the knee more depth may bring less.
         points.sort_by_key(|(depth, _)| *depth);
         let points = points.into_iter().map(|(_, point)| point).collect();
-        let style = match (closed, color) {
-            (false, _) => Style::Circles,
-            (true, 0) => Style::Line,
-            (true, _) => Style::Dashed,
-        };
-        Series { name: name.to_owned(), color, style, points }
+        Line { name: name.to_owned(), points }
     };
-    Chart {
+    Plot {
         title: format!("latency against load, {}, 256 B, by depth and rate", named(nodes)),
-        x: "appends/s".to_owned(),
-        y: "latency, us".to_owned(),
-        series: vec![
-            series("p50, closed loop", 0, true, &|f| Some(f.p50_us)),
-            series("p99, closed loop", 1, true, &|f| Some(f.p99_us)),
-            series("p50, open loop", 0, false, &|f| Some(f.p50_us)),
-            series("p99, open loop", 1, false, &|f| Some(f.p99_us)),
+        x_title: "appends/s",
+        x_axis: XAxis::Logarithmic,
+        y_axis: YAxis::Latency,
+        lines: vec![
+            line("p50, closed loop", true, &|f| Some(f.p50_us)),
+            line("p99, closed loop", true, &|f| Some(f.p99_us)),
+            line("p50, open loop", false, &|f| Some(f.p50_us)),
+            line("p99, open loop", false, &|f| Some(f.p99_us)),
         ],
     }
 }
 
 /// A curve per depth and rate, over the latencies of all repeats.
-fn percentiles(groups: &[Group<'_>], nodes: usize) -> Result<Chart, Error> {
+fn percentiles(groups: &[Group<'_>], nodes: usize) -> Result<Plot, Error> {
     let mut chosen: Vec<_> =
         groups.iter().filter(|g| is_depth(g.first()) || !is_closed(g.first())).collect();
     // Closed loops first, each kind by what it has more of.
@@ -257,8 +255,8 @@ fn percentiles(groups: &[Group<'_>], nodes: usize) -> Result<Chart, Error> {
         let (a, b) = (key(a), key(b));
         a.0.cmp(&b.0).then(a.1.total_cmp(&b.1))
     });
-    let mut series = Vec::new();
-    for (color, group) in chosen.into_iter().enumerate() {
+    let mut lines = Vec::new();
+    for group in chosen {
         let mut all = None;
         for path in group.runs.iter().filter_map(|run| run.histogram()) {
             let one = read_histogram(&path)?;
@@ -272,13 +270,14 @@ fn percentiles(groups: &[Group<'_>], nodes: usize) -> Result<Chart, Error> {
             Some(rate) => format!("open loop, {} /s", count(rate)),
             None => format!("{} in flight", bench.depth()),
         };
-        let style = Style::Curve;
-        series.extend(all.map(|all| Series { name, color, style, points: curve(&all) }));
+
+        lines.extend(all.map(|all| Line { name, points: curve(&all) }));
     }
-    Ok(Chart {
+    Ok(Plot {
         title: format!("latency by percentile, {}, 256 B", named(nodes)),
-        x: "1 / (1 - percentile): 100 is p99, 1k is p99.9".to_owned(),
-        y: "latency, us".to_owned(),
-        series,
+        x_title: "1 / (1 - percentile): 100 is p99, 1k is p99.9",
+        x_axis: XAxis::Logarithmic,
+        y_axis: YAxis::Latency,
+        lines,
     })
 }

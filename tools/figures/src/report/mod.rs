@@ -9,7 +9,6 @@ mod matrix;
 pub mod page;
 #[cfg(feature = "peers")]
 mod peers;
-pub mod plots;
 mod preamble;
 
 use std::path::Path;

@@ -1,15 +1,14 @@
 //! `results/index.html`: a self-contained page that shows all recorded runs.
 //!
 //! Written by `figures page`, and by `matrix` and `peers` when they finish. A point is the median
-//! of a commit's runs with the same settings on the same host. The template beside this file draws
-//! the points; without scripts the page still has its table.
+//! of a commit's runs with the same settings on the same host.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use loggos_bench::plot::{self, Plot, XAxis, YAxis, escape};
+use serde::Deserialize;
 
 use crate::args::PageArgs;
 use crate::error::Error;
@@ -22,7 +21,7 @@ use crate::results::record::LOGGOS;
 const TEMPLATE: &str = include_str!("page.html");
 /// Digits of a commit that are shown.
 const COMMIT_DIGITS: usize = 7;
-/// Numbers are kept to a tenth, and drawn by their logarithm: one below that cannot be.
+/// A run with a lower rate or latency has completed nothing, and is left out.
 const LEAST: f64 = 0.1;
 
 /// A line of the history, as far as it is shown.
@@ -58,8 +57,8 @@ struct Settings {
     load: Load,
 }
 
-/// All runs of one commit with the same settings: least, median and largest of each number.
-#[derive(Debug, Serialize)]
+/// All runs of one commit with the same settings: the median of each number.
+#[derive(Debug)]
 struct Point {
     host: String,
     system: String,
@@ -68,10 +67,9 @@ struct Point {
     load: String,
     /// Its place in the list of commits.
     commit: usize,
-    runs: usize,
-    per_s: [f64; 3],
-    p50_us: [f64; 3],
-    p99_us: [f64; 3],
+    per_s: f64,
+    p50_us: f64,
+    p99_us: f64,
 }
 
 impl fmt::Display for Load {
@@ -147,14 +145,9 @@ fn page(mut lines: Vec<Line>) -> String {
             (*settings, point(host, settings, system, *place, runs))
         })
         .collect();
-    let data = json!({
-        "commits": commits,
-        "choices": choices(&points),
-        "points": points.iter().map(|(_, point)| point).collect::<Vec<_>>(),
-    });
-    // As text within the page: nothing in it may end the element that holds it.
-    let data = data.to_string().replace('<', "\\u003c");
-    TEMPLATE.replace("{{table}}", &table(&points, &commits)).replace("{{data}}", &data)
+    TEMPLATE
+        .replace("{{table}}", &table(&points, &commits))
+        .replace("{{trends}}", &trends(&points, &commits))
 }
 
 /// What was measured, with what a reader must know before comparing.
@@ -170,10 +163,7 @@ fn system(line: &Line) -> String {
 fn point(host: &str, settings: &Settings, system: &str, commit: usize, runs: &[&Line]) -> Point {
     let of = |get: fn(&Line) -> f64| {
         let values: Vec<f64> = runs.iter().map(|line| get(line)).collect();
-        let least = values.iter().copied().fold(f64::MAX, f64::min);
-        let most = values.iter().copied().fold(f64::MIN, f64::max);
-        let all = [least, median(&values).unwrap_or(least), most];
-        all.map(|value| (value * 10.0).round() / 10.0)
+        median(&values).unwrap_or_default()
     };
     Point {
         host: host.to_owned(),
@@ -182,28 +172,43 @@ fn point(host: &str, settings: &Settings, system: &str, commit: usize, runs: &[&
         record: size(settings.record_bytes),
         load: settings.load.to_string(),
         commit,
-        runs: runs.len(),
         per_s: of(|line| line.per_s),
         p50_us: of(|line| line.p50_us),
         p99_us: of(|line| line.p99_us),
     }
 }
 
-/// What can be chosen, in order.
-fn choices(points: &[(Settings, Point)]) -> serde_json::Value {
-    fn distinct<K: Ord>(
-        points: &[(Settings, Point)],
-        of: impl Fn(&Settings, &Point) -> (K, String),
-    ) -> Vec<String> {
-        let all: BTreeSet<_> = points.iter().map(|(settings, point)| of(settings, point)).collect();
-        all.into_iter().map(|(_, name)| name).collect()
+/// Plots for each load that was measured at several commits on one host.
+fn trends(points: &[(Settings, Point)], commits: &[(&str, &str)]) -> String {
+    let mut html = String::new();
+    for load in points.chunk_by(|a, b| (a.0, &a.1.host) == (b.0, &b.1.host)) {
+        let first = &load[0].1;
+        if load.iter().all(|(_, point)| point.commit == first.commit) {
+            continue;
+        }
+        let plot = |title: &str, y_axis, value: fn(&Point) -> f64| {
+            let lines = load.chunk_by(|a, b| a.1.system == b.1.system).map(|system| {
+                let points =
+                    system.iter().map(|(_, point)| (point.commit as f64, Some(value(point))));
+                plot::Line::new(system[0].1.system.clone(), points)
+            });
+            // There is room for about five labels.
+            let step = commits.len().div_ceil(5);
+            let names = commits.iter().enumerate().map(|(index, (commit, _))| {
+                commit.chars().take(if index % step == 0 { COMMIT_DIGITS } else { 0 }).collect()
+            });
+            let (title, x_axis) = (title.to_owned(), XAxis::Names(names.collect()));
+            Plot { title, x_title: "commit", x_axis, y_axis, lines: lines.collect() }.to_html()
+        };
+        let Point { host, nodes, record, load, .. } = first;
+        let title = escape(&format!("{host}: {nodes}, {record}, {load}"));
+        html += &format!("<details><summary>{title}</summary><div class=plots>");
+        html += &plot("Throughput", YAxis::Rate("appends/s"), |point| point.per_s);
+        html += &plot("p50", YAxis::Latency, |point| point.p50_us);
+        html += &plot("p99", YAxis::Latency, |point| point.p99_us);
+        html += "</div></details>\n";
     }
-    json!({
-        "host": distinct(points, |_, point| ((), point.host.clone())),
-        "nodes": distinct(points, |settings, point| (settings.nodes, point.nodes.clone())),
-        "record": distinct(points, |settings, point| (settings.record_bytes, point.record.clone())),
-        "load": distinct(points, |settings, point| (settings.load, point.load.clone())),
-    })
+    html
 }
 
 /// A row for everything that was measured, with the figures of the newest commit.
@@ -216,22 +221,18 @@ fn table(points: &[(Settings, Point)], commits: &[(&str, &str)]) -> String {
     for (_, point) in of_one_kind.filter_map(<[_]>::last) {
         if point.host != host {
             host = &point.host;
-            text.push_str(&format!("<tr><th class=host colspan=6>{}\n", escaped(host)));
+            text.push_str(&format!("<tr><th class=host colspan=6>{}\n", escape(host)));
         }
         let (commit, day) = commits[point.commit];
         let words = [&point.system, &point.nodes, &point.record, &point.load].map(String::as_str);
-        text.push_str(&format!("<tr><td>{}", escaped(&words.join(", "))));
-        for number in [count(point.per_s[1]), short(point.p50_us[1]), short(point.p99_us[1])] {
+        text.push_str(&format!("<tr><td>{}", escape(&words.join(", "))));
+        for number in [count(point.per_s), short(point.p50_us), short(point.p99_us)] {
             text.push_str(&format!("<td class=number>{number}"));
         }
-        let commit = escaped(commit.get(..COMMIT_DIGITS).unwrap_or(commit));
-        text.push_str(&format!("<td><code>{commit}</code><td>{}\n", escaped(day)));
+        let commit = escape(commit.get(..COMMIT_DIGITS).unwrap_or(commit));
+        text.push_str(&format!("<td><code>{commit}</code><td>{}\n", escape(day)));
     }
     text
-}
-
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 #[cfg(test)]
@@ -240,7 +241,7 @@ mod tests {
     use crate::local::runs;
 
     fn line(date: &str, commit: &str, system: &str, what: &str, per_s: f64) -> String {
-        let line = json!({ "date": date, "commit": commit, "host": "box", "system": system,
+        let line = serde_json::json!({ "date": date, "commit": commit, "host": "box", "system": system,
             "what": what, "results": &date[..10], "per_s": per_s, "p50_us": 1.0, "p99_us": 2.0,
             "more": 1 });
         format!("{line}\n")
@@ -281,14 +282,9 @@ mod tests {
         assert!(!page.contains("{{"), "every part is filled in");
         assert!(!page.contains("https:") && !page.contains("src="), "it needs no other file");
 
-        let (_, data) = page.split_once("id=\"data\">").unwrap();
-        let (data, _) = data.split_once("</script>").unwrap();
-        let data: serde_json::Value = serde_json::from_str(data).unwrap();
-        let commits = json!([["older</script>", "2026-01-01"], ["newer", "2026-02-01"]]);
-        assert_eq!(data["commits"], commits, "another system adds none");
-        let newer = data["points"].as_array().unwrap().iter().find(|point| point["runs"] == 2);
-        assert_eq!(newer.unwrap()["per_s"], json!([900.0, 1000.0, 1100.0]));
-        assert_eq!(data["choices"]["load"], json!(["1 in flight"]));
+        assert_eq!(page.matches("<svg").count(), 3);
+        assert!(page.contains("older&lt;/") && !page.contains("older<"));
+        assert!(!page.contains("newer-d"), "another system adds no commit");
 
         let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("<tr><td>")).collect();
         assert_eq!(rows.len(), 2, "{rows:?}");

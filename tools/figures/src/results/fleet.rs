@@ -58,7 +58,7 @@ pub struct Link {
     pub to: String,
     /// A small append to a null server, one at a time: half take no longer.
     pub round_trip_us_p50: f64,
-    /// Appends of 64 KiB, 64 in flight.
+    /// Pipelined appends of 64 KiB.
     pub bytes_per_s: f64,
 }
 

@@ -3,6 +3,7 @@
 pub mod bench;
 pub mod figures;
 pub mod fleet;
+pub mod histogram;
 pub mod history;
 pub mod loads;
 pub mod model;

@@ -1,62 +1,72 @@
-//! Connects to the hosts, checks them, and measures what their disks and links can do alone.
+//! Checks a host, and measures the speed of its disk and its links.
 
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-
-use loggos_loadgen::report::bytes;
 use serde_json::Value;
 
+use super::connection::HostError;
 use super::session::Session;
 use super::supervisor::Request;
 use super::usage::{Floor, Job, Sample};
-use crate::cli::args::{BenchArgs, HostName};
-use crate::cli::error::CliError;
+use crate::report::bytes;
 
-const FREE_BYTES_MIN: u64 = 2 << 30;
-
-pub(super) struct Host {
+/// A host with its session and its hardware baseline.
+pub struct Host {
+    /// Runs commands on the host.
     pub session: Session,
-    address: IpAddr,
+    /// The name or IP address at which the other hosts reach this one.
+    pub address: String,
     /// Its processors and kernel.
     machine: String,
-    pub floor: Floor,
+    pub(super) floor: Floor,
+}
+
+/// The speed of the network between two hosts.
+pub struct Link {
+    /// The median for small requests, sent one at a time.
+    pub round_trip_us: f64,
+    /// The throughput of large requests.
+    pub bytes_per_s: f64,
 }
 
 impl Host {
-    pub(super) fn open(
-        name: &HostName,
-        args: &BenchArgs,
-        stop: &Arc<AtomicBool>,
-    ) -> Result<Host, CliError> {
-        // A load host needs room only for the binary, and may lack the nodes' directory.
-        let is_member = args.hosts.hosts.iter().any(|member| member.name == name.name);
-        let parent = args
-            .data
-            .as_deref()
-            .filter(|_| is_member)
-            .map_or("/var/tmp".into(), |path| path.to_string_lossy());
-        let (session, address) =
-            Session::open(name, args.hosts.ssh_config.as_deref(), &parent, stop)?;
-        for port in [args.hosts.port, args.hosts.port + 1] {
-            let at = SocketAddr::new(address, port);
-            session.try_ask::<()>(&Request::CheckPort(at))?.map_err(|why| {
-                session.fail(format!("cannot listen on {at}: {why}; change --port, or use HOST=IP"))
-            })?;
+    /// Checks that the host can listen on `port` and the next one.
+    pub fn new(session: Session, address: String, port: u16) -> Result<Host, HostError> {
+        let host = Host {
+            session,
+            address,
+            machine: "generates load".to_owned(),
+            floor: Floor::default(),
+        };
+        for at in [host.at(port), host.at(port + 1)] {
+            if let Err(why) = host.session.try_ask::<()>(&Request::CheckPort(at.clone()))? {
+                let why = format!("cannot listen on {at}: {why}; change --port, or use HOST=IP");
+                return Err(host.session.fail(why));
+            }
         }
-        Ok(Host { session, address, machine: "generates load".to_owned(), floor: Floor::default() })
+        Ok(host)
     }
 
-    pub(super) fn at(&self, port: u16) -> String {
-        SocketAddr::new(self.address, port).to_string()
+    /// The host's address with this port.
+    pub fn at(&self, port: u16) -> String {
+        let address = &self.address;
+        if address.contains(':') {
+            format!("[{address}]:{port}")
+        } else {
+            format!("{address}:{port}")
+        }
     }
 
-    fn json(&self, arguments: &[&str]) -> Result<Value, CliError> {
+    /// The free space that [`Host::measure_disk`] has found.
+    pub fn free_bytes(&self) -> u64 {
+        self.floor.free_bytes
+    }
+
+    fn json(&self, arguments: &[&str]) -> Result<Value, HostError> {
         serde_json::from_str(&self.session.run(arguments)?)
             .map_err(|error| self.session.error(error))
     }
 
-    pub(super) fn measure_disk(&mut self) -> Result<(), CliError> {
+    /// Returns the report of `loggos doctor`.
+    pub fn measure_disk(&mut self) -> Result<Value, HostError> {
         let found = self.json(&["doctor", "--json", "--data=."])?;
         let (host, floor) = (&found["host"], &found["floor"]);
         let text = |field: &str| host[field].as_str().unwrap_or("unknown");
@@ -65,19 +75,12 @@ impl Host {
         self.floor.free_bytes = host["filesystem"]["free_bytes"].as_u64().unwrap_or_default();
         self.floor.write_us = floor["durable_write"]["us_p50"].as_f64().unwrap_or_default();
         self.floor.disk_bytes_per_s = floor["sustained_bytes_per_s"].as_f64().unwrap_or_default();
-        if self.floor.free_bytes < FREE_BYTES_MIN {
-            let [free, needed] =
-                [self.floor.free_bytes, FREE_BYTES_MIN].map(|size| bytes(size as f64));
-            return Err(self
-                .session
-                .fail(format!("its disk has {free} free, but needs {needed}; see --data")));
-        }
-        Ok(())
+        Ok(found)
     }
 
     /// Loads a null server on `other`. Each host keeps the best figures of its links, because a
     /// slow one may be the fault of the other end.
-    pub(super) fn measure_link(&mut self, other: &mut Host, port: u16) -> Result<(), CliError> {
+    pub fn measure_link(&mut self, other: &mut Host, port: u16) -> Result<Link, HostError> {
         let target = other.at(port);
         other.session.start(Job::Server, &["bench", "null", "--listen", &target])?;
         other.session.await_output(Job::Server)?;
@@ -93,18 +96,17 @@ impl Host {
         other.session.ask::<()>(&Request::Reset)?;
         let (single, bulk) = runs?;
         let us = single["appends"]["latency_us"]["p50"].as_f64().unwrap_or_default();
+        let bytes_per_s = bulk["appends"]["bytes_per_s"].as_f64().unwrap_or_default();
         for floor in [&mut self.floor, &mut other.floor] {
             floor.round_trip_us =
                 if floor.round_trip_us > 0.0 { floor.round_trip_us.min(us) } else { us };
-            floor.link_bytes_per_s = floor
-                .link_bytes_per_s
-                .max(bulk["appends"]["bytes_per_s"].as_f64().unwrap_or_default());
+            floor.link_bytes_per_s = floor.link_bytes_per_s.max(bytes_per_s);
         }
-        Ok(())
+        Ok(Link { round_trip_us: us, bytes_per_s })
     }
 
     /// Fails once a run has taken most of the space that was free. Other programs may need it.
-    pub(super) fn sample(&self) -> Result<Sample, CliError> {
+    pub(super) fn sample(&self) -> Result<Sample, HostError> {
         let sample: Sample = self.session.ask(&Request::Sample)?;
         if sample.free_bytes.is_some_and(|free| free < self.floor.free_bytes / 8) {
             return Err(self.session.error("its disk is nearly full; shorten the --duration"));

@@ -1,24 +1,34 @@
 //! The text below a comparison's table: sustained rates, warnings, and how the runs came about.
 
-use loggos_loadgen::report::count;
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::input::Knee;
 use super::rows::{Comparison, group_by};
-use crate::cli::client::logs::utc;
+use crate::report::count;
+
+/// The start of the year 10000, which RFC 3339 cannot express.
+const END_OF_TIME_MS: u64 = 253_402_300_800_000;
 
 /// Returns each title with its lines, of which there is at least one.
 pub(super) fn of(comparison: &Comparison) -> Vec<(&'static str, Vec<String>)> {
     let runs = || comparison.rows.iter().flat_map(|row| row.runs.iter().map(move |run| (row, run)));
     let knees = runs()
         .filter_map(|(row, run)| Some(format!("{}: {}", row.label, describe(run.knee.as_ref()?))));
-    let warnings = runs().flat_map(|(row, run)| {
-        run.warnings.iter().map(move |text| format!("{}: {text}", row.name()))
-    });
-    let hosts = runs().flat_map(|(_, run)| run.hosts.clone());
+    let warnings = runs().flat_map(|(row, run)| run.warnings.iter().map(move |text| (row, text)));
+    let warnings = group_by(warnings, |(row, text)| (row.label.clone(), *text)).into_iter().map(
+        |((label, text), rows)| match &distinct(rows.iter().map(|(row, _)| row.name()))[..] {
+            [name] => format!("{name}: {text}"),
+            names => format!("{label}, in {} rows: {text}", names.len()),
+        },
+    );
+    // A resumed benchmark has measured each host again.
+    let hosts = group_by(runs().flat_map(|(_, run)| &run.hosts), |line| line.split(';').next());
+    let hosts = hosts.into_iter().map(|(_, lines)| lines[0].clone());
     let commands = group_by(runs(), |(_, run)| run.command.clone()).into_iter().filter_map(
         |(command, runs)| {
             let began_ms = runs.iter().filter_map(|(_, run)| run.began_ms).min()?;
-            Some(format!("{}: {}", utc(began_ms), command?))
+            let began = UNIX_EPOCH + Duration::from_millis(began_ms.min(END_OF_TIME_MS - 1));
+            Some(format!("{}: {}", humantime::format_rfc3339_millis(began), command?))
         },
     );
     let notes = [

@@ -1,8 +1,7 @@
 //! Groups repeated runs into rows, and lays the rows out as a table.
 
-use loggos_loadgen::report::count;
-
 use super::input::Run;
+use crate::report::count;
 
 /// Printed below the table, in the terminal and on the page.
 pub(super) const LEGEND: &str = "\
@@ -21,7 +20,7 @@ pub(super) struct Row {
 }
 
 /// The rows, in the order of their first runs.
-pub(crate) struct Comparison {
+pub struct Comparison {
     pub(super) rows: Vec<Row>,
     /// Sentences about the machines, and about the settings that all rows share.
     pub(super) context: Vec<String>,
@@ -107,7 +106,8 @@ impl Row {
 }
 
 impl Comparison {
-    pub(super) fn new(runs: Vec<Run>) -> Comparison {
+    /// Combines the runs that repeat each other.
+    pub fn new(runs: Vec<Run>) -> Comparison {
         let mut shared = runs.first().map(Run::settings).unwrap_or_default();
         for settings in runs.iter().map(Run::settings) {
             shared.retain(|phrase| settings.contains(phrase));
@@ -148,7 +148,9 @@ impl Comparison {
     /// The closed loops and the open loops. If all loops are open, they come first.
     pub(super) fn main_and_other_rows(&self) -> (Vec<&Row>, Vec<&Row>) {
         let are_all_open = self.rows.iter().all(|row| row.rate().is_some());
-        self.rows.iter().partition(|row| are_all_open || row.rate().is_none())
+        let (main, others): (Vec<_>, Vec<_>) =
+            self.rows.iter().partition(|row| are_all_open || row.rate().is_none());
+        (by_rate(main), by_rate(others))
     }
 
     /// The headings, followed by the cells of each row.
@@ -188,6 +190,15 @@ impl Comparison {
         }
         table
     }
+}
+
+/// Sorts each cluster's rows by their offered rate. A ramp measures them in the order of a search.
+fn by_rate(rows: Vec<&Row>) -> Vec<&Row> {
+    let mut clusters = group_by(rows, |row| row.label.clone());
+    for (_, rows) in &mut clusters {
+        rows.sort_by_key(|row| row.rate().map(|rate| rate as u64));
+    }
+    clusters.into_iter().flat_map(|(_, rows)| rows).collect()
 }
 
 /// Extends the labels of rows that would have the same name.

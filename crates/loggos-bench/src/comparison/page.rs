@@ -1,8 +1,7 @@
 //! Chooses the plots of a comparison, and renders them with its tables as one HTML page.
 
-use super::plot::{Line, Plot, XAxis, YAxis, colour};
 use super::rows::{Comparison, LEGEND, Row, group_by};
-use crate::cli::error::CliError;
+use crate::plot::{Line, Plot, XAxis, YAxis, escape};
 
 const HEAD: &str = include_str!("head.html");
 /// In the order of [`Row::latencies_us`].
@@ -10,7 +9,8 @@ const PERCENTILES: [&str; 6] = ["50", "90", "99", "99.9", "99.99", "max"];
 const P50: usize = 0;
 const P99: usize = 2;
 
-pub(super) fn render(comparison: &Comparison) -> Result<String, CliError> {
+/// The whole page, which needs no other file and no scripts.
+pub fn to_html(comparison: &Comparison) -> String {
     let (main, others) = comparison.main_and_other_rows();
     let context: Vec<_> = comparison.context.iter().map(|line| escape(line)).collect();
     let mut page = format!("{HEAD}<p>{}</p>\n", context.join("<br>"));
@@ -25,8 +25,8 @@ pub(super) fn render(comparison: &Comparison) -> Result<String, CliError> {
         by_offered_load(comparison, "Median latency against offered load", P50),
         by_offered_load(comparison, "p99 latency against offered load", P99),
     ]);
-    for plot in plots.flat_map(Plot::split).filter(|plot| plot.points().next().is_some()) {
-        page += &figure(&plot)?;
+    for plot in plots.flat_map(Plot::split).filter(|plot| !plot.is_empty()) {
+        page += &plot.to_html();
     }
     page += "</div>\n";
     for (title, lines) in super::notes::of(comparison) {
@@ -40,7 +40,7 @@ pub(super) fn render(comparison: &Comparison) -> Result<String, CliError> {
         page += "<p>Latency is counted from the time at which an operation was due.</p>\n";
         page += &table(comparison, &others);
     }
-    Ok(page)
+    page
 }
 
 fn by_size(rows: &[&Row], unit: &'static str) -> Vec<Plot> {
@@ -68,9 +68,9 @@ fn by_size(rows: &[&Row], unit: &'static str) -> Vec<Plot> {
         latency.push(line("p50", &|row| row.latencies_us()[P50]));
         latency.push(line("p99", &|row| row.latencies_us()[P99]));
     }
-    let plot = |title, y_axis, lines| {
+    let plot = |title: &str, y_axis, lines| {
         let x_axis = XAxis::Names(sizes.iter().map(u8::to_string).collect());
-        Plot { title, x_title: "nodes", x_axis, y_axis, lines }
+        Plot { title: title.to_owned(), x_title: "nodes", x_axis, y_axis, lines }
     };
     vec![
         plot("Throughput by cluster size", YAxis::Rate(unit), throughput),
@@ -81,7 +81,7 @@ fn by_size(rows: &[&Row], unit: &'static str) -> Vec<Plot> {
 fn by_percentile(rows: &[&Row]) -> Plot {
     let line = |row: &&Row| Line::new(row.name(), (0..).map(f64::from).zip(row.latencies_us()));
     Plot {
-        title: "Latency by percentile",
+        title: "Latency by percentile".to_owned(),
         x_title: "percentile",
         x_axis: XAxis::Names(PERCENTILES.map(str::to_owned).into()),
         y_axis: YAxis::Latency,
@@ -95,7 +95,7 @@ fn over_time(rows: &[&Row], unit: &'static str) -> Plot {
         Line::new(row.name(), (1..).map(f64::from).zip(seconds))
     };
     Plot {
-        title: "Throughput over time",
+        title: "Throughput over time".to_owned(),
         x_title: "measured seconds",
         x_axis: XAxis::Linear,
         y_axis: YAxis::Rate(unit),
@@ -111,22 +111,12 @@ fn by_offered_load(comparison: &Comparison, title: &'static str, percentile: usi
     });
     let lines = lines.collect();
     Plot {
-        title,
+        title: title.to_owned(),
         x_title: "offered records/s",
         x_axis: XAxis::Linear,
         y_axis: YAxis::Latency,
         lines,
     }
-}
-
-fn figure(plot: &Plot) -> Result<String, CliError> {
-    let svg = plot.to_svg().map_err(CliError::failed)?;
-    let mut html = format!("<figure><figcaption>{}</figcaption>{svg}<ul>", plot.title);
-    for (index, line) in plot.lines.iter().enumerate().filter(|(_, line)| !line.points.is_empty()) {
-        html +=
-            &format!("<li style=\"--line: #{:06x}\">{}</li>", colour(index), escape(&line.name));
-    }
-    Ok(html + "</ul></figure>\n")
 }
 
 fn table(comparison: &Comparison, rows: &[&Row]) -> String {
@@ -138,9 +128,4 @@ fn table(comparison: &Comparison, rows: &[&Row]) -> String {
         html += "</tr>\n";
     }
     html + "</table></div>\n"
-}
-
-/// Escapes the content of an element. No text from a run is ever put into an attribute.
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

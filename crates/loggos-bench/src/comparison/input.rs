@@ -1,46 +1,39 @@
 //! Reads the output of `bench --json`. Fields that older releases lack are optional.
 
-use std::path::Path;
-
-use loggos_loadgen::histogram::LatencyReport;
-use loggos_loadgen::report::DURABILITY_NULL;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::cli::error::CliError;
-use crate::cli::text_file;
-
-pub(in crate::cli::tools::bench) const FILE_BYTES_MAX: u64 = 256 << 20;
+use crate::report::{DURABILITY_NULL, LatencyReport};
 
 /// The parts of a report that comparisons use.
 #[derive(Debug, Deserialize)]
-pub(super) struct Run {
+pub struct Run {
     /// The file that the run came from. Runs from different files are never averaged.
     #[serde(skip)]
-    pub source: String,
+    pub(super) source: String,
     version: String,
     commit: String,
     host: Host,
-    pub cluster: Cluster,
-    pub workload: Load,
+    pub(super) cluster: Cluster,
+    pub(super) workload: Load,
     appends: Operations,
     reads: Option<Operations>,
-    pub resources: Resources,
+    pub(super) resources: Resources,
     #[serde(default)]
-    pub interrupted: bool,
+    pub(super) interrupted: bool,
     #[serde(default)]
     timeline: Vec<Second>,
-    pub began_ms: Option<u64>,
-    pub command: Option<String>,
+    pub(super) began_ms: Option<u64>,
+    pub(super) command: Option<String>,
     #[serde(default)]
-    pub warnings: Vec<String>,
+    pub(super) warnings: Vec<String>,
     agents: Option<Vec<Value>>,
     /// Only runs with `--hosts` have these two.
     #[serde(default)]
-    pub hosts: Vec<String>,
-    pub limited_by: Option<String>,
+    pub(super) hosts: Vec<String>,
+    pub(super) limited_by: Option<String>,
     /// The outcome of the ramp that this run is a step of.
-    pub knee: Option<Knee>,
+    pub(super) knee: Option<Knee>,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -190,26 +183,18 @@ impl Run {
 }
 
 /// Reads single runs, sweeps and ramps, in any layout of JSON.
-pub(super) fn read(path: &Path) -> Result<Vec<Run>, CliError> {
-    let invalid = |error| {
-        CliError::file(path, format!("this is not the output of `loggos bench --json`: {error}"))
-    };
-    let text = text_file::read(path, FILE_BYTES_MAX)?;
+pub fn parse_runs(text: &str, source: &str) -> serde_json::Result<Vec<Run>> {
     let mut runs = Vec::new();
-    for value in serde_json::Deserializer::from_str(&text).into_iter() {
-        for report in reports_in(value.map_err(invalid)?) {
-            let run: Run = serde_json::from_value(report).map_err(invalid)?;
-            runs.push(Run { source: path.display().to_string(), ..run });
+    for value in serde_json::Deserializer::from_str(text).into_iter() {
+        for report in reports_in(value?) {
+            runs.push(Run { source: source.to_owned(), ..serde_json::from_value(report)? });
         }
-    }
-    if runs.is_empty() {
-        return Err(CliError::file(path, "the file contains no runs"));
     }
     Ok(runs)
 }
 
 /// Takes the single reports out of sweeps and ramps.
-pub(in crate::cli::tools::bench) fn reports_in(mut value: Value) -> Vec<Value> {
+pub fn reports_in(mut value: Value) -> Vec<Value> {
     if let Some(criteria) = value.as_object_mut().and_then(|ramp| ramp.remove("ramp")) {
         let found = &value["knee"];
         let knee = json!({

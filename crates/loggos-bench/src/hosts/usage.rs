@@ -3,21 +3,33 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
-
-use crate::cli::args::now_ms;
 
 /// A resource that is used to this share counts as exhausted.
 const SATURATION: f64 = 0.8;
 
+/// The role of a process. A host has at most one process for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Job {
+pub enum Job {
     /// A node or a null server.
     Server,
+    /// A load generator that waits for its coordinator.
     Agent,
-    /// A command that ends by itself.
+    /// A load generator that ends by itself.
+    Load,
+    /// Any other command that ends by itself.
     Command,
+}
+
+/// The resources that servers have used since they started.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct ServerUsage {
+    /// User and system time together.
+    pub cpu_s: f64,
+    /// The bytes sent to the disks.
+    pub written_bytes: u64,
 }
 
 /// A figure is 0 if it was not measured.
@@ -40,8 +52,7 @@ pub(super) struct Sample {
     /// By interface. A bond counts the same bytes as its members, so they cannot be added up.
     sent_bytes: BTreeMap<String, u64>,
     received_bytes: BTreeMap<String, u64>,
-    /// By the node alone.
-    written_bytes: u64,
+    pub server: ServerUsage,
     /// The job and the CPU seconds of each thread.
     threads: BTreeMap<String, (Job, f64)>,
 }
@@ -78,6 +89,11 @@ fn sum(line: &str, places: std::ops::Range<usize>) -> u64 {
         .sum()
 }
 
+fn cpu_s(stat: impl AsRef<Path>) -> f64 {
+    let ticks = read(stat).rsplit_once(')').map_or(0, |(_, rest)| sum(rest, 11..13));
+    ticks as f64 / rustix::param::clock_ticks_per_second() as f64
+}
+
 impl Sample {
     /// The places of the fields are those of proc(5).
     pub(super) fn take(processes: impl Iterator<Item = (Job, u32)>) -> Sample {
@@ -90,7 +106,7 @@ impl Sample {
         };
         let all_ticks = sum(&processors, 1..9);
         let mut sample = Sample {
-            at_ms: now_ms(),
+            at_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
             free_bytes: rustix::fs::statvfs(".").ok().map(|disk| disk.f_bavail * disk.f_frsize),
             all_ticks,
             busy_ticks: all_ticks - sum(&processors, 4..6),
@@ -99,19 +115,17 @@ impl Sample {
             ..Sample::default()
         };
         for (job, process) in processes {
-            if job == Job::Server
-                && let Some((_, rest)) =
-                    read(format!("/proc/{process}/io")).split_once("\nwrite_bytes:")
-            {
-                sample.written_bytes = sum(rest, 0..1);
+            if job == Job::Server {
+                let io = read(format!("/proc/{process}/io"));
+                let written_bytes =
+                    io.split_once("\nwrite_bytes:").map_or(0, |(_, rest)| sum(rest, 0..1));
+                sample.server =
+                    ServerUsage { cpu_s: cpu_s(format!("/proc/{process}/stat")), written_bytes };
             }
             for thread in
                 fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten()
             {
-                let ticks = read(thread.path().join("stat"))
-                    .rsplit_once(')')
-                    .map_or(0, |(_, rest)| sum(rest, 11..13));
-                let seconds = ticks as f64 / rustix::param::clock_ticks_per_second() as f64;
+                let seconds = cpu_s(thread.path().join("stat"));
                 sample.threads.insert(thread.file_name().display().to_string(), (job, seconds));
             }
         }
@@ -140,7 +154,10 @@ impl Sample {
                 Resource::Network,
                 traffic.max().unwrap_or(0) as f64 / seconds / floor.link_bytes_per_s,
             ),
-            (Resource::Disk, grown(|of| of.written_bytes) / seconds / floor.disk_bytes_per_s),
+            (
+                Resource::Disk,
+                grown(|of| of.server.written_bytes) / seconds / floor.disk_bytes_per_s,
+            ),
             (Resource::Processors, grown(|of| of.busy_ticks) / grown(|of| of.all_ticks)),
             (Resource::LoadThread, busiest(false)),
             (Resource::NodeThread, busiest(true)),
@@ -182,7 +199,7 @@ mod tests {
         let floor = Floor { link_bytes_per_s: 100.0, disk_bytes_per_s: 50.0, ..Floor::default() };
         let sample = |at_ms, sent, written_bytes, cpu_s| Sample {
             at_ms,
-            written_bytes,
+            server: ServerUsage { cpu_s, written_bytes },
             sent_bytes: [("eth0".to_owned(), sent)].into(),
             threads: [("7".to_owned(), (Job::Server, cpu_s))].into(),
             ..Sample::default()

@@ -1,0 +1,18 @@
+//! Founds clusters on hosts that ssh can reach, and runs loads against them.
+//!
+//! Each host has one connection, over which a supervisor starts its processes. Guarantee: when the
+//! connection ends or falls silent, the host stops those processes and removes their directory.
+
+mod connection;
+mod deployment;
+mod host;
+mod session;
+mod supervisor;
+mod usage;
+
+pub use connection::{HostError, Ssh, UNDO};
+pub use deployment::{Deployment, Measured, Setup};
+pub use host::{Host, Link};
+pub use session::Session;
+pub use supervisor::{NODE_DATA, PROGRAM, supervise};
+pub use usage::{Job, ServerUsage};

@@ -1,0 +1,260 @@
+//! Founds a new cluster on some of the hosts, and runs one load against it.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::connection::HostError;
+use super::host::Host;
+use super::supervisor::{NODE_DATA, Outcome};
+use super::usage::{self, Job, Sample, ServerUsage};
+use crate::comparison::reports_in;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The settings of a new cluster.
+#[derive(Clone)]
+pub struct Setup {
+    /// Nodes listen on this port, and agents on the next.
+    pub port: u16,
+    /// The number of Paxos groups.
+    pub groups: u16,
+    /// How much of each node's log is preallocated.
+    pub preallocate_bytes: u64,
+    /// The size limit of the default log, which keeps a long run from filling the disks.
+    pub retention_bytes: Option<u64>,
+    /// A majority if it is not set.
+    pub accept_quorum: Option<usize>,
+    /// Further flags for `loggos serve`.
+    pub serve_flags: Vec<String>,
+}
+
+impl Setup {
+    /// One group with the default quorum and no retention.
+    pub fn new(port: u16, preallocate_bytes: u64) -> Setup {
+        Setup {
+            port,
+            groups: 1,
+            preallocate_bytes,
+            retention_bytes: None,
+            accept_quorum: None,
+            serve_flags: Vec::new(),
+        }
+    }
+}
+
+/// The output of a load.
+pub struct Measured {
+    /// One report for each run, extended with the usage of the hosts.
+    pub reports: Vec<Value>,
+    /// The load generator's progress lines and warnings.
+    pub stderr: String,
+}
+
+/// A cluster and its load. Dropping it stops their processes and removes their data.
+pub struct Deployment<'a> {
+    /// The settings with which the cluster is founded.
+    pub setup: Setup,
+    /// The hosts of the nodes, in the order of their ids.
+    pub members: Vec<&'a Host>,
+    /// The hosts that generate the load. The first one coordinates the others.
+    pub loaders: Vec<&'a Host>,
+}
+
+impl Deployment<'_> {
+    /// Each host once, beginning with the coordinator.
+    fn hosts(&self) -> impl Iterator<Item = &Host> {
+        self.loaders
+            .iter()
+            .chain(self.members.iter().filter(|host| !self.generates_load(host)))
+            .copied()
+    }
+
+    fn generates_load(&self, host: &Host) -> bool {
+        self.loaders.iter().any(|loader| std::ptr::eq(*loader, host))
+    }
+
+    /// The addresses of the nodes.
+    pub fn addresses(&self) -> Vec<String> {
+        self.members.iter().map(|host| host.at(self.setup.port)).collect()
+    }
+
+    fn target(&self) -> String {
+        format!("--target={}", self.addresses().join(","))
+    }
+
+    /// Runs a client command of `loggos` against the cluster, and returns its output.
+    pub fn ask(&self, command: &[&str]) -> Result<String, HostError> {
+        self.loaders[0].session.run(&[command, &[&self.target()]].concat())
+    }
+
+    /// Formats and starts the nodes. Afterwards, the first member leads the first group.
+    pub fn found(&self) -> Result<(), HostError> {
+        self.explain(self.start_nodes().and_then(|()| self.configure()))
+    }
+
+    /// Runs `loggos bench` with these flags.
+    pub fn measure(&self, flags: &[String]) -> Result<Measured, HostError> {
+        self.explain(self.load(flags))
+    }
+
+    /// The total of all members.
+    pub fn usage(&self) -> Result<ServerUsage, HostError> {
+        let mut total = ServerUsage::default();
+        for host in &self.members {
+            let own = host.sample()?.server;
+            total.cpu_s += own.cpu_s;
+            total.written_bytes += own.written_bytes;
+        }
+        Ok(total)
+    }
+
+    /// A host or a node that has died explains more than the errors of its clients.
+    pub fn explain<T>(&self, result: Result<T, HostError>) -> Result<T, HostError> {
+        self.check_processes().and(result)
+    }
+
+    fn preallocation(&self) -> String {
+        format!("--preallocate-bytes={}", self.setup.preallocate_bytes)
+    }
+
+    /// Starts the node of a member whose directory is formatted.
+    pub fn serve(&self, member: &Host) -> Result<(), HostError> {
+        let preallocation = self.preallocation();
+        let mut command = vec!["serve", "--data", NODE_DATA, &preallocation];
+        command.extend(self.setup.serve_flags.iter().map(String::as_str));
+        member.session.start(Job::Server, &command)
+    }
+
+    fn start_nodes(&self) -> Result<(), HostError> {
+        let members = (1..).zip(self.addresses()).map(|(id, address)| format!("{id}={address}"));
+        let members = Vec::from_iter(members).join(",");
+        let format = ["format", "--cluster=bench", "--data", NODE_DATA, "--members", &members];
+        let (groups, preallocation) =
+            (format!("--groups={}", self.setup.groups), self.preallocation());
+        for (id, host) in (1..).zip(&self.members) {
+            let node = format!("--node={id}");
+            host.session
+                .start(Job::Command, &[&format[..], &[&node, &groups, &preallocation]].concat())?;
+        }
+        for host in &self.members {
+            host.session.finish(Job::Command)?;
+            self.serve(host)?;
+        }
+        Ok(())
+    }
+
+    fn configure(&self) -> Result<(), HostError> {
+        self.ask(&["init", "--timeout=30"])?;
+        if let Some(bytes) = self.setup.retention_bytes {
+            self.ask(&["log", "set", "default", &format!("--retention-bytes={bytes}")])?;
+        }
+        if let Some(size) = self.setup.accept_quorum {
+            self.ask(&["cluster", "set", &format!("--accept-quorum={size}")])?;
+        }
+        // Otherwise the leaders would spread by themselves in the middle of the run.
+        for group in 0..usize::from(self.setup.groups) {
+            let (group, to) =
+                (format!("--group={group}"), format!("--to={}", group % self.members.len() + 1));
+            let transfer = || self.ask(&["transfer-leader", &group, &to]);
+            // The node may not be connected yet.
+            (0..20).fold(transfer(), |done, _| done.or_else(|_| transfer()))?;
+        }
+        Ok(())
+    }
+
+    fn load(&self, flags: &[String]) -> Result<Measured, HostError> {
+        let mut flags = [flags, &[self.target()]].concat();
+        if self.loaders.len() > 1 {
+            let agents =
+                Vec::from_iter(self.loaders.iter().map(|host| host.at(self.setup.port + 1)));
+            for (host, address) in self.loaders.iter().zip(&agents) {
+                host.session.start(Job::Agent, &["bench", "agent", "--listen", address])?;
+            }
+            for host in &self.loaders {
+                host.session.await_output(Job::Agent)?;
+            }
+            flags.push(format!("--agents={}", agents.join(",")));
+        }
+        let coordinator = &self.loaders[0].session;
+        coordinator.start(
+            Job::Load,
+            &Vec::from_iter(
+                ["bench", "--json"].into_iter().chain(flags.iter().map(String::as_str)),
+            ),
+        )?;
+        let mut samples: Vec<Vec<Sample>> = Vec::new();
+        let Outcome { output, stderr, error } = loop {
+            samples.push(self.hosts().map(Host::sample).collect::<Result<_, _>>()?);
+            self.check_processes()?;
+            match coordinator.poll(Job::Load)? {
+                Some(outcome) => break outcome,
+                None => std::thread::sleep(SAMPLE_INTERVAL),
+            }
+        };
+        let printed = output.lines().map(serde_json::from_str).collect::<Result<_, _>>();
+        let mut reports = reports_in(Value::Array(printed.map_err(|why| coordinator.error(why))?));
+        // A search that finds no sustainable rate fails too, but that is a result.
+        if let Some(why) = error
+            && !reports.iter().any(|report| report["knee"].is_object())
+        {
+            return Err(coordinator.error(why));
+        }
+        reports.iter_mut().for_each(|report| self.annotate(report, &samples));
+        Ok(Measured { reports, stderr })
+    }
+
+    fn check_processes(&self) -> Result<(), HostError> {
+        for host in self.members.iter().filter(|host| !host.session.has_failed()) {
+            if let Some(Outcome { error, .. }) = host.session.poll(Job::Server)? {
+                return Err(host.session.fail(format!(
+                    "its node has stopped: {}",
+                    error.as_deref().unwrap_or("it was asked to")
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn annotate(&self, report: &mut Value, samples: &[Vec<Sample>]) {
+        let began_ms = report["began_ms"].as_u64().unwrap_or_default();
+        let phase = began_ms
+            ..began_ms
+                + (report["workload"]["duration_s"].as_f64().unwrap_or_default() * 1e3) as u64;
+        let (mut within, mut usages) =
+            (samples.iter().filter(|all| phase.contains(&all[0].at_ms)), Vec::new());
+        if let Some((first, last)) = within.next().zip(within.next_back()) {
+            for ((host, first), last) in self.hosts().zip(first).zip(last) {
+                usages.extend(first.usage_until(last, &host.session.name, &host.floor));
+            }
+            let cpu_s: f64 = first
+                .iter()
+                .zip(last)
+                .map(|(first, last)| last.server.cpu_s - first.server.cpu_s)
+                .sum();
+            let seconds = last[0].at_ms.saturating_sub(first[0].at_ms) as f64 / 1e3;
+            let appends = report["appends"]["per_s"].as_f64().unwrap_or_default() * seconds;
+            if report["reads"].is_null() {
+                report["resources"]["server_cpu_us_per_append"] = json!(cpu_s * 1e6 / appends);
+            }
+        }
+        let has_kept_up = report["pace"]["behind"] == false;
+        report["limited_by"] =
+            json!(if has_kept_up { "the offered rate".to_owned() } else { usage::limit(&usages) });
+        report["usage"] = json!(usages);
+        report["hosts"] = self.hosts().map(Host::describe).collect();
+
+        if let Some(warnings) = report["warnings"].as_array_mut() {
+            let shared = self.members.iter().filter(|host| self.generates_load(host));
+            warnings.extend(
+                shared.map(|host| json!(format!("{} also generated the load", host.session.name))),
+            );
+        }
+    }
+}
+
+impl Drop for Deployment<'_> {
+    fn drop(&mut self) {
+        self.hosts().for_each(|host| host.session.reset());
+    }
+}

@@ -1,0 +1,145 @@
+//! `loggos bench host`: runs a benchmark's processes on one host, as told on standard input.
+//!
+//! Each request and each reply is a line of JSON, so no argument ever passes through a shell. When
+//! the input ends or falls silent, this process kills its own children and exits.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::net::TcpListener;
+use std::os::unix::fs::OpenOptionsExt;
+use std::process::{Child, ExitStatus, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::usage::{Job, Sample};
+use crate::process::command_without_settings;
+
+/// The path of `loggos`, within the working directory.
+pub const PROGRAM: &str = "./loggos";
+/// Either side gives the other up after this long without a line.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The node's data directory, within the working directory.
+pub const NODE_DATA: &str = "node";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    CheckPort(String),
+    /// Appends to an executable file.
+    Upload {
+        name: String,
+        base64: String,
+        is_first: bool,
+    },
+    Start {
+        job: Job,
+        program: String,
+        arguments: Vec<String>,
+    },
+    Kill(Job),
+    /// Returns the job's [`Outcome`] if it has ended.
+    Poll(Job),
+    /// Returns whether the job has printed nothing yet. A listener prints once it is ready.
+    IsSilent(Job),
+    Sample,
+    /// Kills all jobs, and removes the node's data.
+    Reset,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Outcome {
+    pub output: String,
+    pub stderr: String,
+    pub error: Option<String>,
+}
+
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Serves requests until the input ends or falls silent.
+pub fn supervise() -> io::Result<()> {
+    let (sender, lines) = mpsc::channel();
+    std::thread::spawn(move || {
+        io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+    });
+    let mut jobs = BTreeMap::new();
+    while let Ok(line) = lines.recv_timeout(SILENCE_MAX) {
+        // An empty line is a heartbeat.
+        if !line.is_empty() {
+            let reply = serve(serde_json::from_str(&line)?, &mut jobs);
+            writeln!(io::stdout(), "{}", json!(reply.map_err(|error| error.to_string())))?;
+        }
+    }
+    Ok(())
+}
+
+fn serve(request: Request, jobs: &mut BTreeMap<Job, Running>) -> io::Result<Value> {
+    match request {
+        Request::CheckPort(address) => drop(TcpListener::bind(address)?),
+        Request::Upload { name, base64, is_first } => {
+            // A program that is running cannot be overwritten.
+            if is_first && fs::exists(&name)? {
+                fs::remove_file(&name)?;
+            }
+            let mut file = File::options().create(true).append(true).mode(0o700).open(name)?;
+            file.write_all(&BASE64_STANDARD.decode(base64).map_err(io::Error::other)?)?;
+        }
+        Request::Kill(job) => drop(jobs.remove(&job)),
+        Request::Start { job, program, arguments } => {
+            jobs.remove(&job);
+            let mut command = command_without_settings(program.as_ref());
+            command.args(arguments);
+            if program == PROGRAM && matches!(job, Job::Server | Job::Agent) {
+                command.arg(format!("--exit-with-parent={}", std::process::id()));
+            }
+            command
+                .stdout(File::create(format!("{job:?}.out"))?)
+                .stderr(File::create(format!("{job:?}.err"))?);
+            jobs.insert(job, Running(command.stdin(Stdio::null()).spawn()?));
+        }
+        Request::Poll(job) => {
+            if let Some(Running(child)) = jobs.get_mut(&job)
+                && let Some(status) = child.try_wait()?
+            {
+                let read = |stream| fs::read(format!("{job:?}.{stream}"));
+                let [output, stderr] = [read("out")?, read("err")?]
+                    .map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+                let error = (!status.success()).then(|| cause(&stderr, status));
+                return Ok(json!(Outcome { output, stderr, error }));
+            }
+        }
+        Request::IsSilent(job) => {
+            return Ok(json!(fs::metadata(format!("{job:?}.out"))?.len() == 0));
+        }
+        Request::Sample => {
+            return Ok(json!(Sample::take(
+                jobs.iter().map(|(job, running)| (*job, running.0.id()))
+            )));
+        }
+        Request::Reset => {
+            jobs.clear();
+            if fs::exists(NODE_DATA)? {
+                fs::remove_dir_all(NODE_DATA)?;
+            }
+        }
+    }
+    Ok(Value::Null)
+}
+
+fn cause(stderr: &str, status: ExitStatus) -> String {
+    let mut lines = stderr.lines().rev();
+    let marked = lines
+        .clone()
+        .find_map(|line| line.strip_prefix("loggos: ").or(line.strip_prefix("error: ")));
+    let last = lines.next().filter(|_| status.code().is_some());
+    marked.or(last).map_or(status.to_string(), str::to_owned)
+}

@@ -1,0 +1,44 @@
+//! The parts of a report that the load generator and comparisons have in common.
+
+use serde::{Deserialize, Serialize};
+
+/// Nothing was stored: the load generator was measured, not a cluster.
+pub const DURABILITY_NULL: &str = "none (null server)";
+
+/// Latencies of acknowledged operations in microseconds.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct LatencyReport {
+    /// Half of all are not longer.
+    pub p50: f64,
+    /// 90 in 100 are not longer.
+    pub p90: f64,
+    /// 99 in 100 are not longer.
+    pub p99: f64,
+    /// 999 in 1000 are not longer.
+    pub p999: f64,
+    /// 9999 in 10000 are not longer.
+    pub p9999: f64,
+    /// The longest of all latencies.
+    pub max: f64,
+    /// The mean of all latencies.
+    #[serde(default)]
+    pub mean: f64,
+}
+
+/// A count with thousands set apart: `1 234 567`.
+pub fn count(value: f64) -> String {
+    let digits = format!("{:.0}", value.max(0.0));
+    let mut text = String::with_capacity(digits.len() * 4 / 3);
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(' ');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// Bytes in the decimal unit that fits.
+pub fn bytes(value: f64) -> String {
+    bytesize::ByteSize(value.round() as u64).display().si().to_string()
+}
