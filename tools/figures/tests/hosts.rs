@@ -88,7 +88,7 @@ impl Network {
         // Another home: root's own start-up files may take longer than the commands.
         let settings = format!(
             "HostKey {host_key}\nAuthorizedKeysFile {key}.pub\nPidFile none\nStrictModes no\n\
-             UsePAM no\nPermitRootLogin yes\nMaxSessions 50\nSetEnv HOME={commands} PATH={bin}:{search}\n"
+             UsePAM no\nPermitRootLogin yes\nSetEnv HOME={commands} PATH={bin}:{search}\n"
         );
         fs::create_dir(commands).unwrap();
         fs::write(&server, settings).unwrap();

@@ -37,7 +37,7 @@ mod tests {
         let ms = Duration::from_millis;
         let intervals = [("append", 0, 1000), ("read", 1000, 2000), ("append", 3000, 500)];
         let intervals = intervals.map(|(tag, start, length)| {
-            // An operation from the warm-up has no latency, but its reply shows that there is no stall.
+            // An operation from the warm-up has no latency, but its reply still counts.
             let latencies = Box::default();
             Interval { tag, start: ms(start), length: ms(length), answered: 1, latencies }
         });

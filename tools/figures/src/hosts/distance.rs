@@ -53,8 +53,9 @@ pub fn with_distance(
         match member.session.run_script(&delay_script(index, &addresses, round_trip)) {
             Err(HostError::Failed(host, said)) if !member.session.has_failed() => {
                 return Err(Error::Usage(format!(
-                    "{host} does not permit --rtt ({said}): it needs a kernel with netem, `tc` as root \
-                 or by `sudo` without a password, and a device without custom queueing rules"
+                    "{host} does not permit --rtt ({said}): it needs a kernel with netem, `tc` as \
+                     root or by `sudo` without a password, and a device without custom queueing \
+                     rules"
                 )));
             }
             result => result?,

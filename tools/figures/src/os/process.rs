@@ -74,7 +74,8 @@ pub fn cpu_s(process: u32) -> f64 {
 }
 
 /// User and system time in clock ticks from `/proc/PID/stat` (proc_pid_stat(5)).
-pub fn cpu_ticks(stat: &str) -> Option<u64> {
+#[cfg(feature = "peers")]
+fn cpu_ticks(stat: &str) -> Option<u64> {
     // The name may hold anything, brackets and spaces too: the fields begin behind the last one.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_whitespace().skip(11);

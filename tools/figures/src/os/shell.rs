@@ -19,6 +19,7 @@ pub fn quoted(word: &str) -> String {
 }
 
 /// An address with its port.
+#[cfg(feature = "peers")]
 pub fn at(address: &str, port: u16) -> String {
     if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
 }

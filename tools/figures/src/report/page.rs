@@ -241,9 +241,9 @@ mod tests {
     use crate::local::runs;
 
     fn line(date: &str, commit: &str, system: &str, what: &str, per_s: f64) -> String {
-        let line = serde_json::json!({ "date": date, "commit": commit, "host": "box", "system": system,
-            "what": what, "results": &date[..10], "per_s": per_s, "p50_us": 1.0, "p99_us": 2.0,
-            "more": 1 });
+        let line = serde_json::json!({ "date": date, "commit": commit, "host": "box",
+            "system": system, "what": what, "results": &date[..10], "per_s": per_s, "p50_us": 1.0,
+            "p99_us": 2.0, "more": 1 });
         format!("{line}\n")
     }
 
