@@ -17,45 +17,48 @@ const VARIABLE: &str = "LOGGOS_LOG";
 const CRATES: [&str; 8] =
     ["loggos", "axum", "h2", "hyper", "object_store", "reqwest", "tokio", "tower"];
 
-/// Filters name modules. These had other paths in release 0.2.0: the old one below `loggos::`, and
-/// the present one.
+/// Filters name modules. These pairs give the path in an earlier release, and the present one.
 const MOVED: &[(&str, &str)] = &[
-    ("cli::bench", "loggos::cli::tools::bench"),
-    ("cli::gateway", "loggos::cli::node::gateway"),
-    ("cli::listen", "loggos::cli::node::listen"),
-    ("cli::locks", "loggos::cli::client::locks"),
-    ("cli::membership", "loggos::cli::admin::membership"),
-    ("cli::security", "loggos::cli::node::security"),
-    ("cli::serve", "loggos::cli::node::serve"),
-    ("cli::sim", "loggos::cli::tools::sim"),
-    ("loadgen", "loggos_loadgen"),
-    ("log", "loggos_log"),
-    ("log::checkpoint", "loggos_log::write::checkpointer"),
-    ("log::corruption_flag", "loggos_log::repair::corruption_flag"),
-    ("log::held", "loggos_log::repair::held"),
-    ("log::preallocate", "loggos_log::space::preallocate"),
-    ("log::reclaim", "loggos_log::space::reclaim"),
-    ("log::recovery", "loggos_log::recovery::opening"),
-    ("log::resource_retry", "loggos_log::space::resource_retry"),
-    ("log::scrub", "loggos_log::repair::scrub"),
-    ("node", "loggos_node::node"),
-    ("node::applier", "loggos_node::node::apply::applier"),
-    ("node::backfill", "loggos_node::node::catch_up::backfill"),
-    ("node::compaction", "loggos_node::node::upkeep::compaction"),
-    ("node::dial", "loggos_node::node::peers::dial"),
-    ("node::founding", "loggos_node::node::membership::founding"),
-    ("node::log_reader", "loggos_node::node::catch_up::log_reader"),
-    ("node::member_file", "loggos_node::node::membership::member_file"),
-    ("node::peer_durability", "loggos_node::node::peers::peer_durability"),
-    ("node::peers", "loggos_node::node::peers::links"),
-    ("node::snapshots", "loggos_node::node::catch_up::snapshots"),
-    ("posix", "loggos_sys::posix"),
-    ("server", "loggos_node::server"),
-    ("sim", "loggos_sim"),
-    ("sim::cluster", "loggos_sim::machines::cluster"),
-    ("sim::faults", "loggos_sim::driver::faults"),
-    ("tls", "loggos_security"),
-    ("uring", "loggos_sys::uring"),
+    ("loggos::cli::bench", "loggos::cli::tools::bench"),
+    ("loggos::cli::gateway", "loggos::cli::node::gateway"),
+    ("loggos::cli::listen", "loggos::cli::node::listen"),
+    ("loggos::cli::locks", "loggos::cli::client::locks"),
+    ("loggos::cli::membership", "loggos::cli::admin::membership"),
+    ("loggos::cli::security", "loggos::cli::node::security"),
+    ("loggos::cli::serve", "loggos::cli::node::serve"),
+    ("loggos::cli::sim", "loggos::cli::tools::sim"),
+    ("loggos::loadgen", "loggos_loadgen"),
+    ("loggos::log", "loggos_log"),
+    ("loggos::log::checkpoint", "loggos_log::write::checkpointer"),
+    ("loggos::log::corruption_flag", "loggos_log::repair::corruption_flag"),
+    ("loggos::log::held", "loggos_log::repair::held"),
+    ("loggos::log::preallocate", "loggos_log::space::preallocate"),
+    ("loggos::log::reclaim", "loggos_log::space::reclaim"),
+    ("loggos::log::recovery", "loggos_log::recovery::opening"),
+    ("loggos::log::resource_retry", "loggos_log::space::resource_retry"),
+    ("loggos::log::scrub", "loggos_log::repair::scrub"),
+    ("loggos::node", "loggos_node::node"),
+    ("loggos::node::applier", "loggos_node::node::apply::applier"),
+    ("loggos::node::backfill", "loggos_node::node::catch_up::backfill"),
+    ("loggos::node::compaction", "loggos_node::node::upkeep::compaction"),
+    ("loggos::node::dial", "loggos_node::node::peers::dial"),
+    ("loggos::node::founding", "loggos_node::node::membership::founding"),
+    ("loggos::node::log_reader", "loggos_node::node::catch_up::log_reader"),
+    ("loggos::node::member_file", "loggos_node::node::membership::member_file"),
+    ("loggos::node::peer_durability", "loggos_node::node::peers::peer_durability"),
+    ("loggos::node::peers", "loggos_node::node::peers::links"),
+    ("loggos::node::snapshots", "loggos_node::node::catch_up::snapshots"),
+    ("loggos::posix", "loggos_sys::posix"),
+    ("loggos::server", "loggos_node::server"),
+    ("loggos::sim", "loggos_sim"),
+    ("loggos::sim::cluster", "loggos_sim::machines::cluster"),
+    ("loggos::sim::faults", "loggos_sim::driver::faults"),
+    ("loggos::tls", "loggos_security"),
+    ("loggos::uring", "loggos_sys::uring"),
+    ("loggos_gateway::compression", "loggos_gateway::common::compression"),
+    ("loggos_gateway::follow", "loggos_gateway::json::follow"),
+    ("loggos_gateway::refusals", "loggos_gateway::serving::refusals"),
+    ("loggos_gateway::server", "loggos_gateway::serving::server"),
 ];
 
 /// Starts logging, with the `default` filter unless the environment has one.
@@ -95,7 +98,7 @@ fn complete<'a>(text: &'a str, default: &'a str) -> (String, Option<&'a str>) {
 /// Translates the old paths of modules in a filter.
 fn with_present_paths(filter: &str) -> String {
     let translate = |directive: &str| {
-        let path = directive.trim_start().strip_prefix("loggos::")?;
+        let path = directive.trim_start();
         let moved = MOVED.iter().filter_map(|(old, new)| Some((*new, path.strip_prefix(old)?)));
         let whole = moved.filter(|(_, rest)| rest.is_empty() || rest.starts_with([':', '=', '[']));
         whole.min_by_key(|(_, rest)| rest.len()).map(|(new, rest)| format!("{new}{rest}"))

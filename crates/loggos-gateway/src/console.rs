@@ -6,8 +6,8 @@
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::error::{ApiCode, ApiError, BEARER_CHALLENGE};
-use crate::request::InPath;
+use crate::common::error::{ApiCode, ApiError, BEARER_CHALLENGE};
+use crate::common::request::InPath;
 
 pub(crate) const PAGE_ROUTE: &str = "/";
 pub(crate) const FILE_ROUTE: &str = "/console/{file}";

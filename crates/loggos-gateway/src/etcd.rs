@@ -42,9 +42,9 @@ use tonic::{Code, Status};
 pub use remote::{RemoteError, RemoteEtcd};
 pub use snapshot::SnapshotLine;
 
-use crate::app::App;
-use crate::error::ApiError;
-use crate::etcd_metrics::METRICS;
+use crate::common::app::App;
+use crate::common::error::ApiError;
+use crate::monitoring::etcd_metrics::METRICS;
 use call::Call;
 use context::Port;
 use format::Format;
@@ -141,8 +141,11 @@ async fn observe_cluster(port: Arc<Port>) {
 }
 
 async fn scrape(app: State<Arc<App>>, head: Parts) -> Result<Response, ApiError> {
-    crate::request::check_origin(&head)?;
-    crate::metrics::scrape(crate::routes::authenticate(&app, "/metrics", &head).await?).await
+    crate::common::request::check_origin(&head)?;
+    crate::monitoring::metrics::scrape(
+        crate::serving::routes::authenticate(&app, "/metrics", &head).await?,
+    )
+    .await
 }
 
 async fn serve(port: Arc<Port>, request: Request) -> Response {

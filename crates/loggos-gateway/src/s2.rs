@@ -31,8 +31,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{any, delete, get};
 use s2_api::v1::error::ErrorCode;
 
-use crate::app::App;
-use crate::error::ApiError;
+use crate::common::app::App;
+use crate::common::error::ApiError;
 use error::S2Error;
 use service::Service;
 

@@ -26,14 +26,16 @@ use super::format::{Format, Framed};
 use super::leader::Leader;
 use super::message::{Message, Messages};
 use super::metadata::Metadata;
-use crate::accounts::Admission;
-use crate::activity::MayStall;
-use crate::app::{App, stopped};
-use crate::caller::{Caller, secret_of};
-use crate::error::ApiError;
-use crate::https::certificate_secret;
-use crate::limits::{ETCD_BYTES_MAX, JSON_BYTES_MAX, LEADER_WAIT_MAX, STREAM_LEADER_WAIT_MAX};
-use crate::request::{check_origin, read_body};
+use crate::common::accounts::Admission;
+use crate::common::app::{App, stopped};
+use crate::common::caller::{Caller, secret_of};
+use crate::common::error::ApiError;
+use crate::common::limits::{
+    ETCD_BYTES_MAX, JSON_BYTES_MAX, LEADER_WAIT_MAX, STREAM_LEADER_WAIT_MAX,
+};
+use crate::common::request::{check_origin, read_body};
+use crate::serving::activity::MayStall;
+use crate::serving::https::certificate_secret;
 
 /// Names the key space of a request.
 const SPACE_HEADER: &str = "loggos-space";

@@ -14,9 +14,9 @@ use super::messages::{
     AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty, HeaderOnly, Member,
     MemberAddRequest, MemberAddResponse, MemberListResponse, MemberRequest, MoveLeaderRequest,
 };
-use crate::app::App;
-use crate::caller::Caller;
-use crate::cluster::change_members;
+use crate::common::app::App;
+use crate::common::caller::Caller;
+use crate::json::cluster::change_members;
 
 pub(super) async fn list(at: Context, _: Empty) -> Result<MemberListResponse, EtcdError> {
     let header = at.header(at.latest_status().await?.header);

@@ -11,9 +11,9 @@ use super::feed::Feeds;
 use super::leader::Leaders;
 use super::members::Members;
 use super::messages::Header;
-use crate::app::App;
-use crate::caller::Caller;
-use crate::limits::{LEADER_WAIT_MAX, RENEWAL_STREAMS_MAX, WATCHES_MAX};
+use crate::common::app::App;
+use crate::common::caller::Caller;
+use crate::common::limits::{LEADER_WAIT_MAX, RENEWAL_STREAMS_MAX, WATCHES_MAX};
 
 #[derive(Debug)]
 pub(super) struct Port {

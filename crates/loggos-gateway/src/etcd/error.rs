@@ -5,7 +5,7 @@ use loggos_client::ClientError;
 use loggos_client::kv::{KvError, Rejection};
 use tonic::{Code, Status};
 
-use crate::error::{ApiCode, ApiError};
+use crate::common::error::{ApiCode, ApiError};
 
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 const TOO_LARGE: &str = "etcdserver: request is too large";

@@ -15,7 +15,7 @@ use loggos_client::kv::{
 use tokio::sync::Notify;
 
 use super::range_index::RangeIndex;
-use crate::limits::WATCH_INBOX_BYTES_MAX;
+use crate::common::limits::WATCH_INBOX_BYTES_MAX;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

@@ -11,8 +11,8 @@ use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBody, EncodeBuf, En
 
 use super::error::{EtcdError, http_status};
 use super::message::{Message, Messages};
-use crate::accounts::Admission;
-use crate::body::Permit;
+use crate::common::accounts::Admission;
+use crate::common::body::Permit;
 
 /// How the messages of a call are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,8 +21,8 @@ use super::alarms;
 use super::error::EtcdError;
 use super::message::Messages;
 use super::message::json_mapping;
-use crate::app::App;
-use crate::error::ApiError;
+use crate::common::app::App;
+use crate::common::error::ApiError;
 
 const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -46,7 +46,9 @@ impl Check {
     async fn run(self, app: &Arc<App>) -> Result<(), ApiError> {
         let check = async {
             match self {
-                Check::QuorumRead => crate::cluster::ready(State(app.clone())).await.map(drop),
+                Check::QuorumRead => {
+                    crate::json::cluster::ready(State(app.clone())).await.map(drop)
+                }
                 // A node that waits for `init` is alive too.
                 Check::LocalRead => Ok(app.observer().await?.status().await.map(drop)?),
                 Check::NoAlarm(kind) => {

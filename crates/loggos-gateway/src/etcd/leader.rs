@@ -9,7 +9,7 @@ use loggos_client::{ClientError, GroupId, ReadLevel};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::app::App;
+use crate::common::app::App;
 
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 

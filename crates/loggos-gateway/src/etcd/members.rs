@@ -12,7 +12,7 @@ use loggos_client::{NodeId, NodeStatus};
 use loggos_protocol::MemberStatus;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::app::App;
+use crate::common::app::App;
 
 /// How long a call waits for the status of a member.
 const STATUS_TIME_MAX: Duration = Duration::from_secs(1);

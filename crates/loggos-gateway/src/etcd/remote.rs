@@ -29,7 +29,7 @@ use super::messages::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest, RangeResponse,
     RequestOp, TxnRequest,
 };
-use crate::https::Socket;
+use crate::serving::https::Socket;
 
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// etcd counts all remaining keys for each page, so pages grow while they are small.

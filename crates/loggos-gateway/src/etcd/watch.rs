@@ -26,9 +26,9 @@ use super::feed::{Delivery, Subscription, WatchId};
 use super::kv::{keys_of, revision_of};
 use super::message::Messages;
 use super::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::accounts::Admission;
-use crate::etcd_metrics::METRICS;
-use crate::limits::WATCH_KEY_BYTES;
+use crate::common::accounts::Admission;
+use crate::common::limits::WATCH_KEY_BYTES;
+use crate::monitoring::etcd_metrics::METRICS;
 use catch_up::{CatchUp, Fetched};
 use watcher::Watcher;
 

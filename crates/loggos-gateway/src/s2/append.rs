@@ -29,10 +29,10 @@ use super::round::Outcome;
 use super::sequencer::RoundSize;
 use super::service::{S2S, Service, Shared};
 use super::store::StreamRef;
-use crate::app::{BodyPermit, stopped};
-use crate::body::session_response;
-use crate::limits::APPEND_JSON_BYTES_MAX;
-use crate::request::{check_record_count, is_json};
+use crate::common::app::{BodyPermit, stopped};
+use crate::common::body::session_response;
+use crate::common::limits::APPEND_JSON_BYTES_MAX;
+use crate::common::request::{check_record_count, is_json};
 
 /// The largest batch in protobuf. Tiny headers take twice their metered size, and timestamps and
 /// conditions are not metered.

@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use super::error::{S2Error, S2Result};
-use crate::abandoned::set_begun;
-use crate::app::App;
-use crate::limits::OPERATION_TIME_MAX;
+use crate::common::abandoned::set_begun;
+use crate::common::app::App;
+use crate::common::limits::OPERATION_TIME_MAX;
 
 const LOG_NAME: &str = "s2/catalog";
 /// Shuts out a `loggos append` to the wrong log.

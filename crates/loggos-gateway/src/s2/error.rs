@@ -15,7 +15,7 @@ use s2_common::ValidationError;
 use s2_common::http::extract::HeaderRejection;
 use s2_common::record::StreamPosition;
 
-use crate::error::{ApiCode, ApiError, RETRY_AFTER_S};
+use crate::common::error::{ApiCode, ApiError, RETRY_AFTER_S};
 
 /// A message may quote the client's input, and must fit a frame.
 const MESSAGE_CHARS_MAX: usize = 1024;

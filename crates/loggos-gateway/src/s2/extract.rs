@@ -17,9 +17,9 @@ use s2_common::stream::StreamName;
 use serde::de::DeserializeOwned;
 
 use super::error::{S2Error, S2Result};
-use crate::error::ApiError;
-use crate::limits::JSON_BYTES_MAX;
-use crate::request::read_body;
+use crate::common::error::ApiError;
+use crate::common::limits::JSON_BYTES_MAX;
+use crate::common::request::read_body;
 
 /// A body in zstd may ask for a window of 8 MiB, as RFC 9659 permits.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;

@@ -18,9 +18,9 @@ use super::extract::StreamPath;
 use super::record::Input;
 use super::scope::Scope;
 use super::store::Access;
-use crate::accounts::Usage;
-use crate::caller::Caller;
-use crate::request::refuse_parameters;
+use crate::common::accounts::Usage;
+use crate::common::caller::Caller;
+use crate::common::request::refuse_parameters;
 
 #[derive(Clone, Debug)]
 pub(super) struct Grant {

@@ -30,10 +30,10 @@ use super::grant::Grant;
 use super::reader::{Reader, open};
 use super::service::{S2S, Shared};
 use super::store::Store;
-use crate::app::stopped;
-use crate::body::{EVENT_STREAM, session_response};
-use crate::limits::READ_WAIT_MAX;
-use crate::timeline::Timeline;
+use crate::common::app::stopped;
+use crate::common::body::{EVENT_STREAM, session_response};
+use crate::common::limits::READ_WAIT_MAX;
+use crate::json::timeline::Timeline;
 
 /// An extension of S2's API, whose cursors do not identify their stream.
 #[derive(Deserialize)]

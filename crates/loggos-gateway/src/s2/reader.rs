@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::error::{S2Error, S2Result};
 use super::record::{decode, timestamp_of};
 use super::store::{Store, StreamLog, StreamRef};
-use crate::limits::{HEARTBEAT_INTERVAL, READ_BYTES_MAX};
+use crate::common::limits::{HEARTBEAT_INTERVAL, READ_BYTES_MAX};
 
 /// The stream's log and its tail.
 pub(super) async fn open(

@@ -25,7 +25,7 @@ use super::error::{S2Error, S2Result};
 use super::record::{Effects, Input, ROUND_BYTES_MAX, timestamp_of};
 use super::round::{Outcome, Round};
 use super::store::{Store, StreamRef, nonce};
-use crate::limits::{OPERATION_TIME_MAX, QUEUED_BYTES_MAX};
+use crate::common::limits::{OPERATION_TIME_MAX, QUEUED_BYTES_MAX};
 
 /// What a job takes beside its records.
 const JOB_BYTES: u32 = 1024;

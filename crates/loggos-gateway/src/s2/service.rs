@@ -14,7 +14,7 @@ use time::OffsetDateTime;
 use super::error::{S2Error, S2Result};
 use super::sequencer::Sequencers;
 use super::store::Store;
-use crate::app::App;
+use crate::common::app::App;
 
 /// The content type of a session.
 pub(super) const S2S: &str = "s2s/proto";

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use super::catalog::{Basin, Catalog, Entry, Phase, Stream, View, basin_of};
 use super::clock::now_ms;
 use super::error::{S2Error, S2Result};
-use crate::app::App;
+use crate::common::app::App;
 
 /// So much of a stream's name is in the name of its log, for operators.
 const NAME_CHARS_MAX: usize = 128;

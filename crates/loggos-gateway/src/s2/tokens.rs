@@ -109,7 +109,7 @@ pub(super) async fn revoke(grant: Grant, Named(id): Named<AccessTokenId>) -> S2R
         return Err(S2Error::new(ErrorCode::AccessTokenNotFound, "there is no such token"));
     }
     grant.audit(Operation::RevokeAccessToken, &id).await?;
-    crate::abandoned::set_begun(true);
+    crate::common::abandoned::set_begun(true);
     client.revoke_token(&id).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -7,8 +7,8 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use loggos_client::kv::{Event, KvError, Replied, Watch};
 
+use crate::common::limits::WATCH_PAGES_MAX;
 use crate::etcd::feed::{WatchId, next_page};
-use crate::limits::WATCH_PAGES_MAX;
 
 /// A watch with the page that it has read.
 pub(super) type Fetched = (WatchId, Watch, Result<Replied<Vec<Event>>, KvError>);

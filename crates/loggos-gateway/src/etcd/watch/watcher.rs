@@ -6,7 +6,7 @@ use std::sync::Arc;
 use loggos_client::kv::{self, KeyRange, Revision};
 use prost::Message;
 
-use crate::accounts::Admission;
+use crate::common::accounts::Admission;
 use crate::etcd::messages::{Event, WatchResponse};
 
 /// Events are sent in responses of about this size. Only fragments split a revision.

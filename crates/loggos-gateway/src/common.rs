@@ -1,0 +1,15 @@
+//! The layer below all APIs: options, limits, callers, and the clients of the cluster.
+
+pub(crate) mod abandoned;
+pub(crate) mod accounts;
+pub(crate) mod app;
+pub(crate) mod body;
+pub(crate) mod caller;
+pub(crate) mod compression;
+pub(crate) mod connecting;
+pub(crate) mod error;
+pub(crate) mod huge_responses;
+pub(crate) mod limits;
+pub(crate) mod options;
+pub(crate) mod origin;
+pub(crate) mod request;

@@ -1,0 +1,221 @@
+//! The access tokens that clients have presented, and the resources that each one uses.
+//!
+//! Owned by the [`crate::common::app::App`]. Only the cluster knows tokens, so each request asks it.
+//! Guarantee: a lookup applies only to requests that arrived before it was sent. A revocation
+//! therefore takes effect at once, while concurrent requests still share one lookup.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use loggos_client::meters::Meters;
+pub(crate) use loggos_client::meters::Usage;
+use loggos_client::{Client, ClientOptions, Compression, Quota, Secret, Token};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::common::connecting::Clients;
+use crate::common::error::ApiError;
+use crate::common::limits::{ACCOUNTS_MAX, NEW_SECRETS_MAX};
+
+/// A secret that is not known is refused after so long. That slows guessing down.
+const REFUSAL_DELAY: Duration = Duration::from_millis(250);
+
+/// When a question was sent, and its answer.
+type Checked = Option<(Instant, Result<(), ApiError>)>;
+
+/// A valid token, and what its holders use.
+#[derive(Debug)]
+pub(crate) struct Account {
+    pub(crate) token: Token,
+    secret: Secret,
+    /// Connections that show this token to the nodes, which then check it and count its quota.
+    clients: OnceLock<Clients>,
+    /// The last question that may be answered stale, and the last linearizable one.
+    checks: [tokio::sync::Mutex<Checked>; 2],
+    meters: Meters,
+    /// Each of its requests, and each of its sessions, holds a clone.
+    pub(crate) requests: Arc<()>,
+    pub(crate) followers: Arc<()>,
+}
+
+fn invalid_token(secret: &Secret) -> ApiError {
+    ApiError::unauthenticated(match secret.certificate_subject() {
+        Some(subject) => format!("no token is bound to the certificate subject {subject:?}"),
+        None => "the token is not known, was revoked, or has expired".to_owned(),
+    })
+}
+
+impl Account {
+    fn new(token: Token, secret: Secret, default: Quota) -> Account {
+        let meters = Meters::new(&token, default);
+        Account {
+            token,
+            secret,
+            clients: OnceLock::new(),
+            checks: Default::default(),
+            meters,
+            requests: Arc::default(),
+            followers: Arc::default(),
+        }
+    }
+
+    pub(crate) fn clients(
+        &self,
+        targets: &[String],
+        options: &ClientOptions,
+        codec: Compression,
+    ) -> &Clients {
+        let token = || options.token.as_ref().map(|own| self.secret.vouched_by(own));
+        let options = || ClientOptions { token: token(), ..options.clone() };
+        self.clients.get_or_init(|| Clients::new(targets, options(), codec))
+    }
+
+    /// Fails unless the token is valid now.
+    pub(crate) async fn check(
+        &self,
+        client: &Client,
+        is_linearizable: bool,
+    ) -> Result<(), ApiError> {
+        let came_at = Instant::now();
+        let mut last = self.checks[usize::from(is_linearizable)].lock().await;
+        if let Some((asked_at, result)) = &*last
+            && *asked_at > came_at
+        {
+            return result.clone();
+        }
+        let asked_at = Instant::now();
+        let result = match client.check_token(&self.secret, is_linearizable).await {
+            // A certificate's subject may have been bound to another token since.
+            Ok(token) if token.as_ref() == Some(&self.token) => Ok(()),
+            Ok(_) => Err(invalid_token(&self.secret)),
+            Err(error) => {
+                Err(ApiError::unavailable(format!("the token cannot be checked: {error}")))
+            }
+        };
+        *last = Some((asked_at, result.clone()));
+        result
+    }
+
+    /// Waits until the quota has paid for `amount`. Returns whether it had to.
+    pub(crate) async fn charge(&self, usage: Usage, amount: usize) -> bool {
+        let Some(paid_at) = self.meters.count(usage, amount) else { return false };
+        sleep_until(paid_at).await;
+        true
+    }
+}
+
+/// A place among the requests or the followers of a gateway.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    _permit: OwnedSemaphorePermit,
+    _holder: Option<Arc<()>>,
+}
+
+impl Admission {
+    /// None if there is no room. A `holder` gets no more than three for each place that stays free:
+    /// whatever some tokens hold, the next one finds room.
+    pub(crate) fn take(places: &Arc<Semaphore>, holder: Option<&Arc<()>>) -> Option<Admission> {
+        if holder.is_some_and(|held| Arc::strong_count(held) > 3 * places.available_permits()) {
+            return None;
+        }
+        Some(Admission {
+            _permit: places.clone().try_acquire_owned().ok()?,
+            _holder: holder.cloned(),
+        })
+    }
+}
+
+/// The accounts, each with the time of its last request.
+#[derive(Debug)]
+pub(crate) struct Accounts {
+    by_secret: Mutex<HashMap<Secret, (Arc<Account>, Instant)>>,
+    /// Strangers take no more of the connection to the cluster than this.
+    new_secrets: Semaphore,
+    /// For what a token has no limit of its own.
+    quota: Quota,
+}
+
+impl Accounts {
+    pub(crate) fn new(quota: Quota) -> Accounts {
+        Accounts {
+            by_secret: Mutex::default(),
+            new_secrets: Semaphore::new(NEW_SECRETS_MAX),
+            quota,
+        }
+    }
+
+    fn known(&self) -> MutexGuard<'_, HashMap<Secret, (Arc<Account>, Instant)>> {
+        self.by_secret.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The account of a secret that is valid now.
+    pub(crate) async fn find(
+        &self,
+        client: &Client,
+        secret: Secret,
+        is_linearizable: bool,
+    ) -> Result<Arc<Account>, ApiError> {
+        let known = self.known().get_mut(&secret).map(|(account, used_at)| {
+            *used_at = Instant::now();
+            account.clone()
+        });
+        if let Some(account) = known {
+            match account.check(client, is_linearizable).await {
+                Err(error) if error == invalid_token(&secret) => _ = self.known().remove(&secret),
+                checked => return checked.map(|()| account),
+            }
+        }
+        let account = self.add(self.ask(client, &secret).await?, secret);
+        account.check(client, is_linearizable).await.map(|()| account)
+    }
+
+    /// Asks twice: the node may learn of a new token during the delay.
+    async fn ask(&self, client: &Client, secret: &Secret) -> Result<Token, ApiError> {
+        let ask = async || {
+            let _turn = self.new_secrets.acquire().await;
+            let token = match secret.certificate_subject() {
+                Some(subject) => client.certificate_token(subject).await,
+                None => client.check_token(secret, false).await,
+            };
+            token.map_err(|error| {
+                ApiError::unavailable(format!("the token cannot be checked: {error}"))
+            })
+        };
+        if let Some(token) = ask().await? {
+            return Ok(token);
+        }
+        sleep(REFUSAL_DELAY).await;
+        ask().await?.ok_or_else(|| invalid_token(secret))
+    }
+
+    fn add(&self, token: Token, secret: Secret) -> Arc<Account> {
+        let mut known = self.known();
+        if known.len() >= ACCOUNTS_MAX {
+            // Those in use go last: their places and their quota would be counted anew.
+            let all = known.values().map(|(of, used_at)| (Arc::strong_count(of) > 1, *used_at, of));
+            let oldest = all.min_by_key(|(is_used, used_at, _)| (*is_used, *used_at));
+            if let Some(oldest) = oldest.map(|(.., account)| account.secret.clone()) {
+                known.remove(&oldest);
+            }
+        }
+        let new = || (Arc::new(Account::new(token, secret.clone(), self.quota)), Instant::now());
+        known.entry(secret.clone()).or_insert_with(new).0.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn greedy_tokens_leave_room_for_the_next() {
+        let (places, holders) = (Arc::new(Semaphore::new(512)), [(); 4].map(Arc::new));
+        let take_all =
+            |holder| Vec::from_iter(std::iter::from_fn(|| Admission::take(&places, Some(holder))));
+        let taken = holders.each_ref().map(take_all);
+        assert_eq!(taken.each_ref().map(Vec::len), [384, 96, 24, 6]);
+        drop(taken);
+        assert_eq!(take_all(&holders[3]).len(), 384);
+    }
+}

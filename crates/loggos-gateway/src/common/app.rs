@@ -1,0 +1,245 @@
+//! State shared by all requests: the cluster's clients, the ids of logs, and the permits that limit
+//! the gateway's resources.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use loggos_client::health::ClusterHealth;
+use loggos_client::tier::TierStatus;
+use loggos_client::{Client, ClientOptions, ClusterStatus, Compression, LogId};
+use loggos_kafka::groups::report::{self, GroupReport};
+use tokio::sync::{OnceCell, Semaphore, watch};
+use tokio::time::{Instant, timeout};
+
+use crate::common::accounts::{Account, Accounts, Admission};
+use crate::common::connecting::{Clients, Connecting};
+use crate::common::error::ApiError;
+use crate::common::huge_responses::HugeResponses;
+use crate::common::limits::{
+    BODIES_BYTES_MAX, FOLLOWERS_MAX, KAFKA_GROUPS_AGE_MAX, LOG_NAMES_MAX, OPERATION_TIME_MAX,
+    REQUESTS_MAX, STATUS_AGE_MAX,
+};
+use crate::common::options::GatewayOptions;
+use crate::monitoring::history::History;
+use crate::monitoring::request_metrics::RequestMetrics;
+
+/// The name and the number of the log that every cluster has.
+const DEFAULT_LOG: (&str, LogId) = ("default", LogId(0));
+
+/// Waits until the gateway is to end.
+pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
+    // The sender lives as long as the gateway; without one there is nothing left to serve.
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// The last answers of all members, for those who come soon after.
+type KnownStatus = Option<(Instant, Arc<ClusterStatus>)>;
+
+/// The state of a gateway.
+#[derive(Debug)]
+pub(crate) struct App {
+    pub(crate) options: GatewayOptions,
+    /// How appends are compressed.
+    pub(crate) codec: Compression,
+    pub(crate) requests: RequestMetrics,
+    pub(crate) history: History,
+    /// Turns true when the gateway is to end.
+    pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) accounts: Accounts,
+    pub(crate) huge_responses: HugeResponses,
+    /// With the gateway's own token.
+    clients: Clients,
+    /// Also takes nodes whose cluster is not founded, which have nothing but a status.
+    observer: Connecting,
+    log_numbers: Mutex<HashMap<String, LogId>>,
+    status: tokio::sync::Mutex<KnownStatus>,
+    kafka_groups: tokio::sync::Mutex<Option<(Instant, Arc<[GroupReport]>)>>,
+    health: tokio::sync::Mutex<Option<(Arc<ClusterStatus>, Arc<ClusterHealth>)>>,
+    tier_reports: tokio::sync::Mutex<Option<(Instant, Arc<[TierStatus]>)>>,
+    cluster_id: OnceCell<u64>,
+    request_permits: Arc<Semaphore>,
+    follower_permits: Arc<Semaphore>,
+    body_permits: Semaphore,
+}
+
+impl App {
+    /// Must be called on the gateway's runtime.
+    pub(crate) fn new(
+        mut options: GatewayOptions,
+        codec: Compression,
+        stop: watch::Receiver<bool>,
+    ) -> App {
+        options.client.operation_timeout = OPERATION_TIME_MAX;
+        let factor = options.api.factor();
+        // Each of them may wait for new records.
+        options.client.inflight_max = factor * (FOLLOWERS_MAX + REQUESTS_MAX);
+        let observer = ClientOptions { allow_blank: true, ..options.client.clone() };
+        App {
+            accounts: Accounts::new(options.quota),
+            huge_responses: HugeResponses::new(),
+            clients: Clients::new(&options.targets, options.client.clone(), codec),
+            observer: Connecting::start(options.targets.clone(), observer, Compression::None),
+            codec,
+            options,
+            requests: RequestMetrics::default(),
+            history: History::default(),
+            stop,
+            log_numbers: Mutex::default(),
+            status: tokio::sync::Mutex::default(),
+            kafka_groups: tokio::sync::Mutex::default(),
+            health: tokio::sync::Mutex::default(),
+            tier_reports: tokio::sync::Mutex::default(),
+            cluster_id: OnceCell::new(),
+            request_permits: Arc::new(Semaphore::new(factor * REQUESTS_MAX)),
+            follower_permits: Arc::new(Semaphore::new(factor * FOLLOWERS_MAX)),
+            body_permits: Semaphore::new(BODIES_BYTES_MAX),
+        }
+    }
+
+    /// A client of the cluster, which may do all that the gateway may.
+    pub(crate) async fn client(&self) -> Result<Client, ApiError> {
+        Ok(self.clients.for_requests().await?)
+    }
+
+    /// A client whose connection is for followers alone.
+    pub(crate) async fn followers(&self) -> Result<Client, ApiError> {
+        Ok(self.clients.for_followers().await?)
+    }
+
+    /// A client that is good for the status of nodes, also before the cluster is founded.
+    pub(crate) async fn observer(&self) -> Result<Client, ApiError> {
+        Ok(self.observer.client().await?)
+    }
+
+    /// How the cluster is, or was a moment ago: many who watch it cost no more than one.
+    pub(crate) async fn cluster_status(&self) -> Result<Arc<ClusterStatus>, ApiError> {
+        let observer = self.observer().await?;
+        let mut known = self.status.lock().await;
+        if let Some((at, status)) = &*known
+            && at.elapsed() < STATUS_AGE_MAX
+        {
+            return Ok(status.clone());
+        }
+        let status = Arc::new(observer.cluster_status().await?);
+        // That of a blank cluster is out of date as soon as `init` returns.
+        let is_founded = status.first.newest().is_none_or(|node| node.cluster_id.is_some());
+        *known = is_founded.then(|| (Instant::now(), status.clone()));
+        Ok(status)
+    }
+
+    /// The status with its dangers, which are looked for once for each new status.
+    pub(crate) async fn cluster_health(&self) -> Result<Arc<ClusterHealth>, ApiError> {
+        let status = self.cluster_status().await?;
+        let mut known = self.health.lock().await;
+        if let Some((_, health)) = known.as_ref().filter(|(of, _)| Arc::ptr_eq(of, &status)) {
+            return Ok(health.clone());
+        }
+        let health = self.observer().await?.health(ClusterStatus::clone(&status)).await;
+        Ok(known.insert((status, Arc::new(health))).1.clone())
+    }
+
+    /// What the replicas reported about the tier a moment ago. Concurrent callers share one round.
+    pub(crate) async fn tier_reports(
+        &self,
+        cluster: &ClusterStatus,
+    ) -> Result<Arc<[TierStatus]>, ApiError> {
+        let tier = self.observer().await?.tier();
+        let mut known = self.tier_reports.lock().await;
+        if let Some((at, reports)) = &*known
+            && at.elapsed() < STATUS_AGE_MAX
+        {
+            return Ok(reports.clone());
+        }
+        let reports = tier.reports(cluster).await;
+        Ok(known.insert((Instant::now(), reports.into())).1.clone())
+    }
+
+    /// All of Kafka's consumer groups as of a moment ago. Concurrent callers share one read.
+    pub(crate) async fn kafka_groups(&self) -> Result<Arc<[GroupReport]>, ApiError> {
+        let known = timeout(OPERATION_TIME_MAX, self.kafka_groups.lock()).await;
+        let mut known = known.map_err(|_| ApiError::unavailable("the groups cannot be read"))?;
+        if let Some((at, groups)) = &*known
+            && at.elapsed() < KAFKA_GROUPS_AGE_MAX
+        {
+            return Ok(groups.clone());
+        }
+        let groups = report::read_all(&self.client().await?).await?;
+        Ok(known.insert((Instant::now(), groups.into())).1.clone())
+    }
+
+    /// A number that tells this cluster from others, as etcd has one.
+    pub(crate) async fn cluster_id(&self) -> Result<u64, ApiError> {
+        let ask = async || {
+            let id = self.client().await?.status().await?.cluster_id.unwrap_or_default();
+            Ok(u64::from(crc32fast::hash(id.as_bytes())))
+        };
+        self.cluster_id.get_or_try_init(ask).await.copied()
+    }
+
+    fn log_numbers(&self) -> MutexGuard<'_, HashMap<String, LogId>> {
+        self.log_numbers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The number that this name had when it was last looked up.
+    pub(crate) fn remembered(&self, name: &str) -> Option<LogId> {
+        let (default, log) = DEFAULT_LOG;
+        self.log_numbers().get(name).copied().or((name == default).then_some(log))
+    }
+
+    pub(crate) fn remember(&self, name: &str, log: LogId) {
+        let mut numbers = self.log_numbers();
+        if numbers.len() >= LOG_NAMES_MAX {
+            numbers.clear();
+        }
+        numbers.insert(name.to_owned(), log);
+    }
+
+    pub(crate) fn forget(&self, name: &str) {
+        self.log_numbers().remove(name);
+    }
+
+    /// Lets one more request in.
+    pub(crate) fn admit_request(&self, account: Option<&Account>) -> Result<Admission, ApiError> {
+        let place = Admission::take(&self.request_permits, account.map(|of| &of.requests));
+        place.ok_or_else(|| {
+            let limit = self.options.api.factor() * REQUESTS_MAX;
+            ApiError::overloaded(format!("too many concurrent requests (at most {limit})"))
+        })
+    }
+
+    /// Lets one more follower in.
+    pub(crate) fn admit_follower(&self, account: Option<&Account>) -> Result<Admission, ApiError> {
+        let place = Admission::take(&self.follower_permits, account.map(|of| &of.followers));
+        place.ok_or_else(|| {
+            let limit = self.options.api.factor() * FOLLOWERS_MAX;
+            ApiError::overloaded(format!("too many subscribers (at most {limit})"))
+        })
+    }
+
+    /// Lets in the body of an append, piece by piece.
+    pub(crate) fn admit_body(&self) -> BodyPermit<'_> {
+        BodyPermit { budget: &self.body_permits, bytes: 0 }
+    }
+}
+
+/// The bytes of one body. They count as they come: a client that only announces them takes nothing
+/// from the others.
+pub(crate) struct BodyPermit<'a> {
+    budget: &'a Semaphore,
+    bytes: usize,
+}
+
+impl BodyPermit<'_> {
+    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
+        let more = self.budget.try_acquire_many(bytes as u32);
+        more.map_err(|_| ApiError::overloaded("too many bytes of appends are in flight"))?.forget();
+        self.bytes += bytes;
+        Ok(())
+    }
+}
+
+impl Drop for BodyPermit<'_> {
+    fn drop(&mut self) {
+        self.budget.add_permits(self.bytes);
+    }
+}

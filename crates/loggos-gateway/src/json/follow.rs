@@ -1,0 +1,261 @@
+//! Streams a log as Server-Sent Events. While the client stays connected, it receives every record
+//! once and in order, despite any failures behind the gateway.
+//!
+//! Each event's id is the position of its record, so that a browser that reconnects resumes after
+//! the last one it has seen. Guarantee: a client that reads slowly holds one batch pushed by the
+//! node and a few chunks of text, and its connection is closed if it stops reading for too long.
+
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use axum::http::HeaderMap;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use loggos_client::{
+    Client, ClientError, ErrorCode, Follower, LogId, Position, Record, RefuseReason,
+};
+use serde::Deserialize;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::common::app::stopped;
+use crate::common::body::{EVENT_STREAM, session_response};
+use crate::common::caller::Caller;
+use crate::common::error::ApiError;
+use crate::common::limits::{CHUNK_BYTES, HEARTBEAT_INTERVAL};
+use crate::common::request::{InPath, InQuery};
+use crate::json::records::{Encoding, write_json};
+use crate::json::subscription::{Start, Subscription, error_event, locate};
+use crate::json::timeline::Timeline;
+
+/// Between two attempts to go on, beside those of the client library.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub(crate) struct FollowQuery {
+    /// The first position to read, or `tail` for new records only. Defaults to the oldest retained
+    /// record.
+    #[cfg_attr(test, param(value_type = Option<crate::json::openapi::PositionOrTail>, inline))]
+    from: Option<From>,
+    /// Fail with 410 `timeline_changed` unless this is still the value of the response header
+    /// `loggos-timeline`, which changes whenever positions may be reused.
+    #[cfg_attr(test, param(value_type = Option<String>))]
+    if_timeline: Option<Timeline>,
+    /// Continue at the oldest retained record if the next record was trimmed.
+    #[serde(default)]
+    #[cfg_attr(test, param(default = false))]
+    skip_trimmed: bool,
+    /// `auto` returns `value` for UTF-8 and otherwise `value_base64`. `base64` always returns
+    /// `value_base64`.
+    #[serde(default)]
+    #[cfg_attr(test, param(inline))]
+    encoding: Encoding,
+}
+
+/// Where a follower begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum From {
+    Position(u64),
+    /// At the next record.
+    Tail,
+}
+
+impl<'de> Deserialize<'de> for From {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<From, D::Error> {
+        match &*String::deserialize(from)? {
+            "tail" => Ok(From::Tail),
+            number => number.parse().map(From::Position).map_err(|_| {
+                serde::de::Error::custom(format!("from={number} must be a position or `tail`"))
+            }),
+        }
+    }
+}
+
+/// Streams a log's records as Server-Sent Events while they are appended.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/logs/{name}/follow", tag = "records",
+    params(
+        crate::json::openapi::LogName,
+        FollowQuery,
+        (
+            "Last-Event-ID" = Option<String>, Header, nullable = false,
+            description = "Resume after this position, or at this cursor. Browsers send it when \
+                           they reconnect. It overrides `from`.",
+        ),
+    ),
+    responses((
+        status = 200, body = String, content_type = "text/event-stream",
+        description = "One event per record, with the position as its id and a Record as its \
+                       data. An idle stream carries a comment every 10 s. An `error` event ends \
+                       the stream. For an `EventSource`, each event is followed by a \
+                       cursor: an id without data that also identifies the log's timeline.",
+    )),
+))]
+pub(crate) async fn follow(
+    caller: Caller,
+    InPath(name): InPath<String>,
+    InQuery(query): InQuery<FollowQuery>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let permit = caller.admit_follower()?;
+    let subscription = Subscription::new(&headers, query.if_timeline)?;
+    let (caller, name) = (&caller, &name);
+    let find = |level| async move {
+        let log = caller.find_log(name, level).await?;
+        let timeline = Timeline::of_log(&caller.client().await?.of_log(LogId(log.log)))?;
+        let from = match query.from {
+            Some(From::Position(position)) => position,
+            Some(From::Tail) => log.tail,
+            None => log.first,
+        };
+        let start = subscription.start(timeline, from, log.tail)?;
+        if start.next < log.first && !query.skip_trimmed {
+            return Err(ApiError::trimmed(log.first));
+        }
+        Ok((LogId(log.log), start))
+    };
+    let (log, start) = locate(find).await?;
+    let log = caller.followers().await?.of_log(log);
+    let follower = log.follow(Position(start.next));
+    let follower = if query.skip_trimmed { follower.skip_trimmed() } else { follower };
+    let (pieces, response) = session_response(EVENT_STREAM, permit);
+    let (encoding, stop) = (query.encoding, caller.app.stop.clone());
+    tokio::spawn(Feed { pieces, log, start, encoding, stop }.run(follower));
+    Ok((start.timeline, response).into_response())
+}
+
+/// What turns the records of one follower into events.
+struct Feed {
+    pieces: mpsc::Sender<Bytes>,
+    /// The client that the subscriber reads with.
+    log: Client,
+    start: Start,
+    encoding: Encoding,
+    stop: watch::Receiver<bool>,
+}
+
+impl Feed {
+    /// Ends with the client, with the gateway, or with an event that says why the log cannot be
+    /// followed any further.
+    async fn run(mut self, mut follower: Follower) {
+        // Sent at once, so that the client knows that it is connected, and where to resume if it
+        // is disconnected before the first record.
+        let opening = format!(": following\n\n{}", self.start.cursor(self.start.next));
+        if self.pieces.send(opening.into()).await.is_err() {
+            return;
+        }
+        while let Some(next) = self.next(&mut follower).await {
+            // Rendered only once there is room: one piece waits for a slow client, not two.
+            let Ok(room) = self.pieces.reserve().await else { return };
+            match next {
+                Ok(record) => {
+                    if let Err(error) = self.check_timeline() {
+                        return room.send(error_event(&error).into());
+                    }
+                    let mut piece = Vec::new();
+                    self.render(&record, &mut piece);
+                    while piece.len() < CHUNK_BYTES
+                        && let Some(record) = at_once(&mut follower)
+                    {
+                        self.render(&record, &mut piece);
+                    }
+                    room.send(piece.into());
+                }
+                Err(error) if is_final(&error) => {
+                    return room.send(error_event(&error.into()).into());
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "a follower waits for the cluster");
+                    room.send(retry_comment(&error).into());
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// The next record, with heartbeats while there is none; `None` when the stream is to end.
+    async fn next(&mut self, follower: &mut Follower) -> Option<Result<Record, ClientError>> {
+        // Not dropped for a heartbeat: the follower measures the silence of its node.
+        let mut next = pin!(follower.next());
+        let mut heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+        loop {
+            tokio::select! {
+                biased;
+                record = &mut next => return Some(record),
+                () = self.pieces.closed() => return None,
+                () = stopped(&mut self.stop) => return None,
+                () = sleep_until(heartbeat_at) => {
+                    self.pieces.send(Bytes::from_static(b": heartbeat\n\n")).await.ok()?;
+                    heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+                }
+            }
+        }
+    }
+
+    /// Subscribers have their own client. If it connected while there was no leader, only the first
+    /// record binds it to a cluster, and a recovery may have happened by then.
+    fn check_timeline(&self) -> Result<Timeline, ApiError> {
+        Timeline::of_log(&self.log)?.check(Some(self.start.timeline))
+    }
+
+    fn render(&self, record: &Record, piece: &mut Vec<u8>) {
+        piece.extend_from_slice(format!("id: {}\ndata: ", record.position).as_bytes());
+        write_json(record, self.encoding, piece);
+        piece.extend_from_slice(b"\n\n");
+        piece.extend_from_slice(self.start.cursor(record.position.0 + 1).as_bytes());
+    }
+}
+
+/// The next record, if it has come already.
+fn at_once(follower: &mut Follower) -> Option<Record> {
+    let next = pin!(follower.next());
+    match next.poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(Ok(record)) => Some(record),
+        // An error comes again when the follower is waited for.
+        Poll::Ready(Err(_)) | Poll::Pending => None,
+    }
+}
+
+/// Tells the client why the stream has paused. The error of a store may have several lines.
+fn retry_comment(error: &ClientError) -> String {
+    let why = match error {
+        ClientError::Server { text, .. } => text.replace(char::is_control, " "),
+        _ => "no node answers".to_owned(),
+    };
+    format!(": {why}, trying again\n\n")
+}
+
+/// Whether trying again is of no use.
+fn is_final(error: &ClientError) -> bool {
+    match error {
+        ClientError::Trimmed { .. } => true,
+        ClientError::Server { code, .. } => {
+            matches!(
+                code,
+                ErrorCode::NoSuchLog
+                    | ErrorCode::Denied
+                    | ErrorCode::Unauthenticated
+                    | ErrorCode::Corrupted
+            )
+        }
+        ClientError::Refused { reason, .. } => {
+            matches!(reason, RefuseReason::Unauthenticated | RefuseReason::OtherCluster)
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_of_a_store_cannot_become_an_event() {
+        let text = "s3://b/o:\r\ndata: x".to_owned();
+        let comment = retry_comment(&ClientError::Server { code: ErrorCode::Unavailable, text });
+        assert_eq!(comment, ": s3://b/o:  data: x, trying again\n\n");
+    }
+}

@@ -1,0 +1,441 @@
+//! The logs of the cluster: list, create, show, change, delete, trim, fence.
+
+mod search;
+mod tier_sizes;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use loggos_client::{
+    Client, FenceToken, LogConfig, LogId, LogStatus, Position, ReadLevel, Retention,
+};
+use loggos_protocol::internal_logs::require_ordinary;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::common::body::{JsonReply, SortedJson};
+use crate::common::caller::Caller;
+use crate::common::error::{ApiCode, ApiError};
+use crate::common::limits::{LOGS_DEFAULT, LOGS_MAX};
+use crate::common::request::{
+    InPath, InQuery, Level, NoQuery, fence, read_json, refuse_body, refuse_parameters,
+};
+use crate::json::timeline::Timeline;
+use search::Search;
+use tier_sizes::TierSizes;
+
+/// A log, as `loggos log list --json` prints it.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct Log {
+    /// The log's number, which is never reused.
+    log: u32,
+    name: String,
+    /// The position of the oldest retained record.
+    first: u64,
+    /// The position that the next record will get.
+    tail: u64,
+    /// The highest fencing token that the log has accepted, or null if there is none.
+    #[cfg_attr(test, schema(required, minimum = 1))]
+    fence: Option<u64>,
+    #[cfg_attr(test, schema(minimum = 1))]
+    record_bytes_max: u32,
+    /// The approximate size of the retained records.
+    bytes: u64,
+    #[cfg_attr(test, schema(value_type = RetentionChange))]
+    retention: Retention,
+    /// Present only if the request has `tier=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    tier: Option<TierSizes>,
+}
+
+impl From<LogStatus> for Log {
+    fn from(status: LogStatus) -> Log {
+        let LogStatus { log, name, first, tail, fence, record_bytes_max, bytes, retention, .. } =
+            status;
+        let fence = (fence > 0).then_some(fence);
+        Log { log, name, first, tail, fence, record_bytes_max, bytes, retention, tier: None }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub(crate) struct ListQuery {
+    /// List only the logs whose names sort after this one.
+    #[serde(default)]
+    after: String,
+    /// The maximum number of logs.
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000, default = json!(LOGS_DEFAULT)))]
+    limit: Option<usize>,
+    /// The read level: `read-index` and `lease` are linearizable, and `local` may be stale.
+    #[serde(default)]
+    #[cfg_attr(test, param(inline))]
+    level: Level,
+    /// List only the logs whose names start with this text.
+    #[serde(default)]
+    prefix: String,
+    /// List only the logs whose names contain this text. A request examines a limited number of
+    /// names, so a page may be short or empty: continue until `next_after` is null.
+    #[serde(default)]
+    contains: String,
+    /// Also return the local and the tiered size, as `tier`.
+    #[serde(default)]
+    #[cfg_attr(test, param(default = false))]
+    tier: bool,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct LogPage {
+    logs: Vec<Log>,
+    /// The value of `after` for the next page, or null on the last page.
+    #[cfg_attr(test, schema(required))]
+    next_after: Option<String>,
+}
+
+/// Lists the logs, sorted by name.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/logs", tag = "logs",
+    params(ListQuery),
+    responses((status = 200, description = "OK", body = inline(LogPage))),
+))]
+pub(crate) async fn list(caller: Caller, InQuery(query): InQuery<ListQuery>) -> JsonReply<LogPage> {
+    let limit = query.limit.unwrap_or(LOGS_DEFAULT).min(LOGS_MAX);
+    if limit == 0 {
+        return Err(ApiError::bad_request("limit must be at least 1"));
+    }
+    let (client, level) = (&caller.client().await?, ReadLevel::from(query.level));
+    let list =
+        |after: String, count| async move { client.list_logs_after(&after, count, level).await };
+    let ListQuery { after, prefix, contains, .. } = &query;
+    let (logs, next_after) = Search { after, prefix, contains, limit }.run(list).await?;
+    let mut logs = Vec::from_iter(logs.into_iter().map(Log::from));
+    if query.tier {
+        tier_sizes::add(client, &mut logs).await?;
+    }
+    Ok(SortedJson(LogPage { logs, next_after }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct CreateBody {
+    #[cfg_attr(test, schema(pattern = "^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$", max_length = 255))]
+    name: String,
+    #[cfg_attr(test, schema(minimum = 1, maximum = 16777216, default = 1048576))]
+    record_bytes_max: Option<u32>,
+    #[serde(default)]
+    retention: RetentionChange,
+}
+
+/// Creates a log. An existing log with this name is left unchanged.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/logs", tag = "logs",
+    request_body = inline(CreateBody),
+    responses(
+        (status = 200, description = "The log already existed", body = Log),
+        (status = 201, description = "Created", body = Log),
+    ),
+))]
+pub(crate) async fn create(
+    caller: Caller,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<(StatusCode, SortedJson<Log>), ApiError> {
+    // This route destroys nothing, so it tolerates other parameters, but not a misplaced setting.
+    let is_setting = |name: &str| {
+        name.starts_with("retention")
+            || ["name", "record_bytes_max", "age_s", "bytes", "records"].contains(&name)
+    };
+    refuse_parameters(&uri, is_setting)?;
+    let CreateBody { name, record_bytes_max, retention } = read_json(&headers, body).await?;
+    let named = LogConfig::named(&name);
+    let config = LogConfig {
+        record_bytes_max: record_bytes_max.unwrap_or(named.record_bytes_max),
+        retention: retention.apply(Retention::default()),
+        ..named
+    };
+    config.validate().map_err(ApiError::bad_request)?;
+    let client = caller.client().await?;
+    if let Some(found) = client.find_log(&name, ReadLevel::ReadIndex).await? {
+        return Ok((StatusCode::OK, SortedJson(found.into())));
+    }
+    client.create_log(&config).await?;
+    let created = caller.find_log(&name, ReadLevel::ReadIndex).await?;
+    Ok((StatusCode::CREATED, SortedJson(created.into())))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub(crate) struct LevelQuery {
+    /// The read level: `read-index` and `lease` are linearizable, and `local` may be stale.
+    #[serde(default)]
+    #[cfg_attr(test, param(inline))]
+    level: Level,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub(crate) struct ShowQuery {
+    /// The read level: `read-index` and `lease` are linearizable, and `local` may be stale.
+    #[serde(default)]
+    #[cfg_attr(test, param(inline))]
+    level: Level,
+    /// Also return the local and the tiered size, as `tier`.
+    #[serde(default)]
+    #[cfg_attr(test, param(default = false))]
+    tier: bool,
+}
+
+/// Returns the state and the settings of a log.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/logs/{name}", tag = "logs",
+    params(crate::json::openapi::LogName, ShowQuery),
+    responses((status = 200, description = "OK", body = Log)),
+))]
+pub(crate) async fn show(
+    caller: Caller,
+    InPath(name): InPath<String>,
+    InQuery(query): InQuery<ShowQuery>,
+) -> Result<(Timeline, SortedJson<Log>), ApiError> {
+    let mut found = Log::from(caller.find_log(&name, query.level.into()).await?);
+    let log = caller.client().await?.of_log(LogId(found.log));
+    if query.tier {
+        tier_sizes::add(&log, std::slice::from_mut(&mut found)).await?;
+    }
+    Ok((Timeline::of_log(&log)?, SortedJson(found)))
+}
+
+/// A limit that a request names, be it to lift it with `null`.
+fn named<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<u64>>, D::Error> {
+    Option::deserialize(from).map(Some)
+}
+
+/// How much of a log is kept. A record is kept as long as all of these limits permit. In a request,
+/// an omitted limit stays unchanged and null removes a limit.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Retention))]
+pub(crate) struct RetentionChange {
+    #[serde(default, deserialize_with = "named")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
+    age_s: Option<Option<u64>>,
+    #[serde(default, deserialize_with = "named")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
+    bytes: Option<Option<u64>>,
+    #[serde(default, deserialize_with = "named")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
+    records: Option<Option<u64>>,
+}
+
+impl RetentionChange {
+    fn apply(self, present: Retention) -> Retention {
+        Retention {
+            age_s: self.age_s.unwrap_or(present.age_s),
+            bytes: self.bytes.unwrap_or(present.bytes),
+            records: self.records.unwrap_or(present.records),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct ChangeBody {
+    retention: RetentionChange,
+}
+
+/// Changes how much of a log is kept. Omitted limits stay unchanged, and null removes a limit.
+#[cfg_attr(test, utoipa::path(
+    patch, path = "/api/v1/logs/{name}", tag = "logs",
+    params(crate::json::openapi::LogName),
+    request_body = inline(ChangeBody),
+    responses((status = 200, description = "OK", body = Log)),
+))]
+pub(crate) async fn change(
+    caller: Caller,
+    InPath(name): InPath<String>,
+    _: NoQuery,
+    headers: HeaderMap,
+    body: Body,
+) -> JsonReply<Log> {
+    let ChangeBody { retention } = read_json(&headers, body).await?;
+    let found = caller.find_log(&name, ReadLevel::ReadIndex).await?;
+    let retention = retention.apply(found.retention);
+    caller.with_log(&name, |log| async move { log.set_retention(retention).await }).await?;
+    Ok(SortedJson(Log { retention, ..found.into() }))
+}
+
+/// Deletes a log with all of its records.
+#[cfg_attr(test, utoipa::path(
+    delete, path = "/api/v1/logs/{name}", tag = "logs",
+    params(crate::json::openapi::LogName),
+    responses((status = 204, description = "Deleted")),
+))]
+pub(crate) async fn delete(
+    caller: Caller,
+    InPath(name): InPath<String>,
+    _: NoQuery,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<StatusCode, ApiError> {
+    refuse_body(&headers, body).await?;
+    let found = caller.find_log(&name, ReadLevel::ReadIndex).await?;
+    // False: somebody else was faster, or a lost answer was asked for again.
+    let _ = caller.client().await?.delete_log(LogId(found.log)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct Tail {
+    tail: u64,
+}
+
+/// Returns the position that the next record will get.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/logs/{name}/tail", tag = "logs",
+    params(crate::json::openapi::LogName, LevelQuery),
+    responses((status = 200, description = "OK", body = inline(Tail))),
+))]
+pub(crate) async fn tail(
+    caller: Caller,
+    InPath(name): InPath<String>,
+    InQuery(query): InQuery<LevelQuery>,
+) -> Result<(Timeline, SortedJson<Tail>), ApiError> {
+    let level = query.level.into();
+    let read = |log: Client| async move { log.tail(level).await.map(|tail| (log, tail.0)) };
+    let (log, tail) = caller.with_log_at(&name, level, read).await?;
+    Ok((Timeline::of_log(&log)?, SortedJson(Tail { tail })))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct TrimBody {
+    /// The first position to keep. Required unless `all` is true.
+    before: Option<u64>,
+    #[serde(default, deserialize_with = "fence")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
+    fence: Option<FenceToken>,
+    /// Fail with 412 `beyond_tail` if `before` is beyond the tail, instead of dropping all records.
+    #[serde(default)]
+    strict: bool,
+    /// Drop all records. Cannot be combined with `before`.
+    #[serde(default)]
+    all: bool,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct Trimmed {
+    /// The position of the oldest retained record.
+    first: u64,
+    /// Present if `before` was beyond the tail, so that all records were dropped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
+/// Drops the records below a position, or all records.
+///
+/// A request with a position up to the tail is safe to repeat.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/logs/{name}/trim", tag = "logs",
+    params(crate::json::openapi::LogName),
+    request_body = inline(TrimBody),
+    responses((status = 200, description = "OK", body = inline(Trimmed))),
+))]
+pub(crate) async fn trim(
+    caller: Caller,
+    InPath(name): InPath<String>,
+    _: NoQuery,
+    headers: HeaderMap,
+    body: Body,
+) -> JsonReply<Trimmed> {
+    let TrimBody { before, fence, strict, all } = read_json(&headers, body).await?;
+    if before.is_some() == all {
+        return Err(ApiError::bad_request("give either `before` or `\"all\": true`"));
+    }
+    require_ordinary(&name, "trimmed").map_err(ApiError::bad_request)?;
+    let before = before.map(Position);
+    let trim = |log: Client| async move {
+        match before {
+            None => Ok(log.trim_all(fence).await?),
+            Some(before) if strict => log.trim_strict(before, fence).await,
+            Some(before) => Ok(log.trim(before, fence).await?),
+        }
+    };
+    match caller.with_log(&name, trim).await {
+        Ok(first) => {
+            let warning = before.filter(|before| *before > first).map(|before| {
+                format!(
+                    "position {before} is beyond the tail, so all records were dropped; \
+                     `strict` refuses such a position"
+                )
+            });
+            Ok(SortedJson(Trimmed { first: first.0, warning }))
+        }
+        // The client library does not hand on the token that stood in the way.
+        Err(error) if error.code == ApiCode::Fenced => {
+            let now = caller.find_log(&name, ReadLevel::ReadIndex).await;
+            Err(now.map_or(error, |log| ApiError::fenced(log.fence)))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct FenceBody {
+    #[serde(deserialize_with = "fence")]
+    #[cfg_attr(test, schema(value_type = u64, minimum = 1))]
+    token: Option<FenceToken>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct Fenced {
+    tail: u64,
+    #[cfg_attr(test, schema(minimum = 1))]
+    fence: u64,
+}
+
+/// Raises a log's fencing token. Later appends with a lower token, or without one, are rejected.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/logs/{name}/fence", tag = "logs",
+    params(crate::json::openapi::LogName),
+    request_body = inline(FenceBody),
+    responses((status = 200, description = "OK", body = inline(Fenced))),
+))]
+pub(crate) async fn raise_fence(
+    caller: Caller,
+    InPath(name): InPath<String>,
+    _: NoQuery,
+    headers: HeaderMap,
+    body: Body,
+) -> JsonReply<Fenced> {
+    let FenceBody { token } = read_json(&headers, body).await?;
+    let token = token.ok_or_else(|| ApiError::bad_request("token must be at least 1"))?;
+    require_ordinary(&name, "fenced").map_err(ApiError::bad_request)?;
+    let tail = caller.with_log(&name, |log| async move { log.fence(token).await }).await?;
+    Ok(SortedJson(Fenced { tail: tail.0, fence: token.0 }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_changes_only_where_it_is_named() {
+        let present = Retention { age_s: Some(7), bytes: Some(8), records: None };
+        let change = |text: &str| serde_json::from_str::<RetentionChange>(text).unwrap();
+        assert_eq!(change("{}").apply(present), present);
+        let changed = change(r#"{"age_s":null,"records":9}"#).apply(present);
+        assert_eq!(changed, Retention { age_s: None, bytes: Some(8), records: Some(9) });
+        assert!(serde_json::from_str::<RetentionChange>(r#"{"age":1}"#).is_err());
+    }
+}

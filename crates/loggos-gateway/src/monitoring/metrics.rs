@@ -1,0 +1,117 @@
+//! `/metrics`, in Prometheus' text format: the status of the nodes, and the gateway's own requests.
+//!
+//! An embedded gateway reports only its own node, so that a scrape of every node counts nothing
+//! twice; a standalone gateway reports all members.
+
+mod dangers;
+mod kafka_groups;
+mod nodes;
+mod samples;
+mod tier;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use loggos_client::tier::TierStatus;
+use loggos_client::{GroupId, NodeStatus};
+use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::common::app::App;
+use crate::common::caller::Caller;
+use crate::common::error::{ApiCode, ApiError};
+use dangers::Dangers;
+use nodes::Nodes;
+use tier::TierReports;
+
+/// How long the own node may take to answer a scrape.
+const OWN_NODE_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a scrape waits for Kafka's consumer groups before it omits them.
+const KAFKA_GROUPS_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// Returns metrics in the Prometheus text format.
+///
+/// A node that does not respond is reported as `loggos_up` 0, and the scrape still succeeds.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/metrics", tag = "cluster",
+    responses((status = 200, description = "OK", body = String)),
+))]
+pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
+    let app = &caller.app;
+    let mut registry = Registry::with_prefix("loggos");
+    let nodes = statuses(app).await;
+    let tier = tier_reports(app, &nodes).await.unwrap_or_default();
+    // Consumer groups belong to the whole cluster, so only one node reports them.
+    let leads = |status: &NodeStatus| status.group == 0 && status.leader == Some(status.node);
+    if nodes.iter().any(|(_, status)| status.as_ref().is_some_and(leads))
+        && let Ok(Ok(groups)) = timeout(KAFKA_GROUPS_TIME_MAX, app.kafka_groups()).await
+    {
+        let visible = groups.iter().filter_map(|group| group.visible_to(caller.token()));
+        kafka_groups::register(&mut registry, visible.collect());
+    }
+    let answered = Vec::from_iter(nodes.iter().filter_map(|(_, status)| status.as_ref()));
+    registry.register_collector(Box::new(Dangers::find(app, &answered, &tier).await));
+    registry.register_collector(Box::new(Nodes(nodes)));
+    registry.register_collector(Box::new(TierReports(tier)));
+    if let Some(expiry) = app.options.https.as_ref().and_then(|https| https.certificates.expiry()) {
+        let help = "When the gateway's first certificate expires, since 1970";
+        registry.register(
+            "http_certificate_expiry_seconds",
+            help,
+            ConstGauge::new(expiry.time_s as f64),
+        );
+    }
+    let mut text = String::new();
+    let registries = [
+        &registry,
+        app.requests.registry(),
+        &crate::monitoring::etcd_metrics::METRICS.registry,
+        &loggos_kafka::metrics::METRICS.registry,
+    ];
+    let encoded = registries.into_iter().try_for_each(|registry| encode(&mut text, registry));
+    encoded.map_err(|_| {
+        let why = "the metrics cannot be written as text";
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, ApiCode::Internal, why)
+    })?;
+    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE))];
+    Ok((headers, text).into_response())
+}
+
+/// What the nodes that have just answered report about the tier.
+async fn tier_reports(
+    app: &App,
+    nodes: &[(String, Option<NodeStatus>)],
+) -> Result<Arc<[TierStatus]>, ApiError> {
+    let answered = Vec::from_iter(nodes.iter().filter_map(|(_, status)| status.as_ref()));
+    match &app.options.own_node {
+        _ if answered.is_empty() => Ok(Arc::default()),
+        Some(own) => Ok(app.observer().await?.tier().reports_of(own, &answered).await.into()),
+        None => app.tier_reports(&*app.cluster_status().await?).await,
+    }
+}
+
+/// What each node says of each of its groups; `None` for a node that does not answer.
+async fn statuses(app: &App) -> Vec<(String, Option<NodeStatus>)> {
+    let Some(own) = &app.options.own_node else {
+        let Ok(status) = app.cluster_status().await else { return Vec::new() };
+        let nodes = status.all_groups().iter().flat_map(|group| &group.nodes);
+        return nodes.map(|node| (node.address.clone(), node.status.clone())).collect();
+    };
+    let deadline = Instant::now() + OWN_NODE_TIME_MAX;
+    let asked = timeout_at(deadline, async {
+        let client = app.observer().await?;
+        let mut groups = Vec::new();
+        for group in (0..client.group_count().await?).map(GroupId) {
+            groups.push(client.of_group(group).status_of(own).await?);
+        }
+        Ok::<_, ApiError>(groups)
+    });
+    match asked.await {
+        Ok(Ok(groups)) => groups.into_iter().map(|status| (own.clone(), Some(status))).collect(),
+        _ => vec![(own.clone(), None)],
+    }
+}

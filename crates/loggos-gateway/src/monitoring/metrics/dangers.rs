@@ -1,0 +1,49 @@
+//! The metric `loggos_danger`: how many findings of each kind `loggos status` would list.
+
+use std::fmt;
+use std::time::Duration;
+
+use loggos_client::NodeStatus;
+use loggos_client::health::{Danger, DangerKind};
+use loggos_client::tier::TierStatus;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
+use tokio::time::timeout;
+
+use super::samples::write;
+use crate::common::app::App;
+
+/// How long a scrape waits for the findings that need the whole cluster.
+const CLUSTER_TIME_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(super) struct Dangers(Vec<Danger>);
+
+impl Dangers {
+    /// The dangers of these replicas. With the first group's leader among them, also those that
+    /// no replica can see alone.
+    pub(super) async fn find(app: &App, statuses: &[&NodeStatus], tier: &[TierStatus]) -> Dangers {
+        let mut found = Danger::in_reports(statuses, tier);
+        if statuses.iter().any(|of| of.group == 0 && of.leader == Some(of.node))
+            && let Ok(Ok(health)) = timeout(CLUSTER_TIME_MAX, app.cluster_health()).await
+        {
+            let is_shared =
+                |of: &Danger| matches!(of.kind, DangerKind::Catalog | DangerKind::CutOff);
+            found.retain(|danger| !is_shared(danger));
+            found.extend(health.dangers.iter().filter(|danger| is_shared(danger)).cloned());
+        }
+        Dangers(found)
+    }
+}
+
+impl Collector for Dangers {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let samples = DangerKind::ALL.iter().map(|kind| {
+            let count = self.0.iter().filter(|danger| danger.kind == *kind).count();
+            (vec![("kind", kind.name().to_owned())], count as f64)
+        });
+        let what = ("danger", "Findings of lost, unreadable or endangered data, by kind");
+        write(&mut encoder, what, MetricType::Gauge, samples)
+    }
+}

@@ -1,0 +1,192 @@
+//! Tracks the requests of a connection, so that a stalled client cannot hold resources forever.
+//!
+//! The socket does not reveal a stall: an HTTP/2 client can answer every ping, and never open its
+//! window. The server closes such a connection, and those without requests.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, ready};
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use tokio::time::{Instant, sleep};
+
+use crate::common::body::Permit;
+use crate::common::limits::{CHUNK_BYTES, IDLE_TIME_MAX, WRITE_STALL_MAX};
+
+/// Whatever waits for the client holds the period in which it began to wait.
+type Period = Arc<()>;
+
+/// In the extensions of a response: its client may leave it unread for as long as it likes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MayStall;
+
+#[derive(Debug)]
+struct State {
+    requests: usize,
+    used_at: Instant,
+    period: Period,
+}
+
+/// The requests of one connection.
+#[derive(Clone, Debug)]
+pub(crate) struct Activity(Arc<Mutex<State>>);
+
+impl Activity {
+    pub(crate) fn new() -> Activity {
+        let state = State { requests: 0, used_at: Instant::now(), period: Period::default() };
+        Activity(Arc::new(Mutex::new(state)))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Since when it has had no request.
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
+        let state = self.state();
+        (state.requests == 0).then_some(state.used_at)
+    }
+
+    pub(crate) fn begin_request(&self) -> OpenRequest {
+        self.state().requests += 1;
+        OpenRequest { activity: self.clone(), _permit: None, may_stall: false }
+    }
+
+    /// Ends when the connection has been idle for long, or has left a response waiting for a whole
+    /// period.
+    pub(crate) async fn stalled(&self) {
+        let mut before = Weak::new();
+        loop {
+            sleep(WRITE_STALL_MAX).await;
+            let is_idle = self.idle_since().is_some_and(|since| since.elapsed() >= IDLE_TIME_MAX);
+            if is_idle || before.strong_count() > 0 {
+                return;
+            }
+            before = Arc::downgrade(&std::mem::take(&mut self.state().period));
+        }
+    }
+}
+
+/// A request, until the last byte of its response has left the HTTP library.
+pub(crate) struct OpenRequest {
+    activity: Activity,
+    _permit: Option<Permit>,
+    may_stall: bool,
+}
+
+impl OpenRequest {
+    pub(crate) fn respond(mut self, mut response: Response) -> Response<WatchedBody> {
+        self._permit = response.extensions_mut().remove();
+        self.may_stall = response.extensions().get::<MayStall>().is_some();
+        let (waiting, request) = (Some(self.period()), Arc::new(self));
+        response.map(|body| WatchedBody { body, rest: Bytes::new(), request, waiting })
+    }
+
+    fn period(&self) -> Period {
+        if self.may_stall { Period::default() } else { self.activity.state().period.clone() }
+    }
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        let mut state = self.activity.state();
+        (state.requests, state.used_at) = (state.requests - 1, Instant::now());
+    }
+}
+
+/// Bytes of a response. The HTTP library may keep them long after it has dropped their body.
+struct Piece {
+    bytes: Bytes,
+    _holds: (Arc<OpenRequest>, Period),
+}
+
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Hands a body over in small pieces, so that a slow client shows its progress.
+pub(crate) struct WatchedBody {
+    body: Body,
+    rest: Bytes,
+    request: Arc<OpenRequest>,
+    /// `None` while it is the body that has nothing to give.
+    waiting: Option<Period>,
+}
+
+impl HttpBody for WatchedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        self.waiting = None;
+        if self.rest.is_empty() {
+            match ready!(Pin::new(&mut self.body).poll_frame(context)?).map(Frame::into_data) {
+                Some(Ok(data)) => self.rest = data,
+                other => return Poll::Ready(other.and_then(Result::err).map(Ok)),
+            }
+        }
+        let (length, period) = (self.rest.len().min(CHUNK_BYTES), self.request.period());
+        self.waiting = Some(period.clone());
+        let piece =
+            Piece { bytes: self.rest.split_to(length), _holds: (self.request.clone(), period) };
+        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(piece)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let exact = self.body.size_hint().exact().map(|bytes| bytes + self.rest.len() as u64);
+        exact.map(SizeHint::with_exact).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use futures_util::FutureExt;
+    use tokio::sync::Semaphore;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::common::body::session_response;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_what_waits_for_the_client_is_a_stall() {
+        let (activity, permits) = (Activity::new(), Arc::new(Semaphore::new(1)));
+        let stalls = async || timeout(10 * IDLE_TIME_MAX, activity.stalled()).await.is_ok();
+        assert!(stalls().await, "no request");
+        let (pieces, response) = session_response(
+            "a/b",
+            crate::common::accounts::Admission::take(&permits, None).unwrap(),
+        );
+        let mut body = activity.begin_request().respond(response).into_body();
+        assert!(stalls().await, "the body is not asked for");
+        let mut next = || poll_fn(|context| Pin::new(&mut body).poll_frame(context)).now_or_never();
+        assert!(next().is_none() && !stalls().await, "there is nothing to send");
+        pieces.send("x".into()).await.unwrap();
+        let piece = next().unwrap();
+        drop(body);
+        assert!(stalls().await && permits.available_permits() == 0, "its last piece is not taken");
+        drop(piece);
+        assert!(activity.idle_since().is_some() && permits.available_permits() == 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unread_watch_stream_leaves_its_connection_open() {
+        let (activity, mut response) = (Activity::new(), Response::new(Body::from("events")));
+        response.extensions_mut().insert(MayStall);
+        let _unread = activity.begin_request().respond(response);
+        assert!(timeout(10 * IDLE_TIME_MAX, activity.stalled()).await.is_err());
+    }
+}

@@ -1,0 +1,308 @@
+//! Runs a gateway: its threads, its connections and its shutdown.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::pin::pin;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use axum::Router;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use hyper_util::server::graceful::GracefulShutdown;
+use hyper_util::service::TowerToHyperService;
+use loggos_client::Compression;
+use loggos_kafka::ProcessPauses;
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::common::app::{App, stopped};
+use crate::common::limits::{
+    CHUNK_BYTES, H2_STREAMS_MAX, H2_WINDOW_BYTES, HEADER_BYTES_MAX, HEADER_LINES_MAX,
+    HEADER_TIME_MAX, WRITE_STALL_MAX,
+};
+use crate::common::options::{Api, ExtraOptions, GatewayOptions};
+use crate::etcd;
+use crate::json::cluster;
+use crate::serving::activity::Activity;
+use crate::serving::connection::Watched;
+use crate::serving::refusals::Refusals;
+use crate::serving::replacement::replaced;
+use crate::serving::request_body::RequestBody;
+use crate::serving::routes::router;
+use crate::serving::{cors, https};
+
+/// A gateway takes a thread for every two cores, up to this many. The node needs the other cores.
+const THREADS_MAX: usize = 2;
+/// How long a gateway that ends waits for the requests that are going on.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(3);
+/// After a connection could not be taken, for want of files mostly.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// A handle to a running gateway.
+#[derive(Debug)]
+pub struct Gateway {
+    address: SocketAddr,
+    stop: watch::Sender<bool>,
+    thread: JoinHandle<()>,
+}
+
+/// Stops a gateway from any thread.
+#[derive(Clone, Debug)]
+pub struct StopHandle(watch::Sender<bool>);
+
+impl StopHandle {
+    /// Stops accepting connections and ends all streams. Requests in progress are still answered.
+    pub fn stop(&self) {
+        self.0.send_replace(true);
+    }
+}
+
+impl Gateway {
+    /// Starts serving `listener` on dedicated threads. The cluster need not be reachable yet.
+    ///
+    /// # Errors
+    /// If a thread or the event loop cannot be created.
+    pub fn start(listener: TcpListener, options: GatewayOptions) -> io::Result<Gateway> {
+        Gateway::start_with_compression(listener, options, Compression::None)
+    }
+
+    /// Like [`Gateway::start`], but the gateway compresses the records that it appends (see
+    /// [`loggos_client::Client::set_compression`]).
+    ///
+    /// # Errors
+    /// The same as for [`Gateway::start`].
+    pub fn start_with_compression(
+        listener: TcpListener,
+        options: GatewayOptions,
+        codec: Compression,
+    ) -> io::Result<Gateway> {
+        let extra = ExtraOptions { compression: codec, ..ExtraOptions::default() };
+        Gateway::start_with(listener, options, extra)
+    }
+
+    /// Like [`Gateway::start`], with further settings.
+    ///
+    /// # Errors
+    /// The same as for [`Gateway::start`].
+    pub fn start_with(
+        listener: TcpListener,
+        options: GatewayOptions,
+        extra: ExtraOptions,
+    ) -> io::Result<Gateway> {
+        listener.set_nonblocking(true)?;
+        let address = listener.local_addr()?;
+        let (stop, stopping) = watch::channel(false);
+        let mut next = Some(new_runtime(listener)?);
+        let thread = std::thread::Builder::new().name("loggos-http-main".to_owned());
+        let thread = thread.spawn(move || {
+            while let Some((runtime, listener)) = next.take() {
+                let kept = runtime.block_on(serve(listener, &options, &extra, stopping.clone()));
+                let kept = kept.map(tokio::net::TcpListener::into_std);
+                // Whatever is left has had its time, or belongs to a cluster that is gone.
+                runtime.shutdown_background();
+                match kept.map(|listener| new_runtime(listener?)).transpose() {
+                    Ok(restarted) => next = restarted,
+                    Err(error) => tracing::error!(%error, "the HTTP gateway cannot restart"),
+                }
+            }
+        })?;
+        Ok(Gateway { address, stop, thread })
+    }
+
+    /// The address that the gateway listens on.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns a handle that stops the gateway.
+    pub fn stop_handle(&self) -> StopHandle {
+        StopHandle(self.stop.clone())
+    }
+
+    /// Blocks until the gateway has stopped. After [`StopHandle::stop`], requests in progress get a
+    /// few seconds to finish.
+    pub fn wait(self) {
+        if self.thread.join().is_err() {
+            tracing::error!("the thread of the HTTP gateway has panicked");
+        }
+    }
+}
+
+/// Creates the gateway's threads, and registers the listener with them.
+fn new_runtime(listener: TcpListener) -> io::Result<(Runtime, tokio::net::TcpListener)> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let runtime = Builder::new_multi_thread()
+        .worker_threads((cores / 2).clamp(1, THREADS_MAX))
+        .thread_name("loggos-http")
+        .enable_all()
+        .build()?;
+    let listener = {
+        let _entered = runtime.enter();
+        tokio::net::TcpListener::from_std(listener)?
+    };
+    Ok((runtime, listener))
+}
+
+/// Takes connections until it is to stop, and then waits for those that are there. If the cluster
+/// is replaced, it returns the listener for a fresh start instead.
+async fn serve(
+    listener: tokio::net::TcpListener,
+    options: &GatewayOptions,
+    extra: &ExtraOptions,
+    mut stopping: watch::Receiver<bool>,
+) -> Option<tokio::net::TcpListener> {
+    let mut open = OpenConnections { taken: Vec::new(), count: options.connections_max };
+    let app = Arc::new(App::new(options.clone(), extra.compression, stopping.clone()));
+    let router = match app.options.api {
+        Api::Http => {
+            tokio::spawn(cluster::record_history(app.clone()));
+            cors::allow(router(app.clone()), &extra.allowed_origins)
+        }
+        Api::Etcd => etcd::router(app.clone()),
+    };
+    let (connections, pauses) = (GracefulShutdown::new(), ProcessPauses::start());
+    let refusals = Refusals::new(&extra.allowed_origins);
+    let mut replacement = pin!(replaced(app.clone()));
+    loop {
+        let accepted = tokio::select! {
+            accepted = accept(&listener) => accepted,
+            () = stopped(&mut stopping) => break,
+            cluster = &mut replacement, if options.own_node.is_none() => {
+                tracing::warn!(%cluster, "the cluster was replaced: the gateway starts afresh");
+                return Some(listener);
+            }
+        };
+        match accepted {
+            Ok(stream) if open.make_room().await => open.taken.push(serve_connection(
+                stream,
+                &app,
+                &router,
+                &connections,
+                pauses.clone(),
+            )),
+            Ok(stream) => refusals.refuse(stream).await,
+            Err(error) => {
+                tracing::warn!(%error, "the HTTP gateway cannot take a connection");
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+    drop(listener);
+    let left = connections.count();
+    if timeout(DRAIN_TIME_MAX, connections.shutdown()).await.is_err() {
+        tracing::warn!(left, "the HTTP gateway ends without some of its clients");
+    }
+    None
+}
+
+async fn accept(listener: &tokio::net::TcpListener) -> io::Result<TcpStream> {
+    let (stream, _) = listener.accept().await?;
+    stream.set_nodelay(true)?;
+    // tokio assumes that an accepted socket is readable, and learns only later that its client has
+    // already left. A newly registered one reports both together, as `request_body.rs` needs.
+    TcpStream::from_std(stream.into_std()?)
+}
+
+/// A connection, and the task that serves it.
+type Served = (Activity, tokio::task::JoinHandle<()>);
+
+/// The connections that a gateway may have.
+struct OpenConnections {
+    taken: Vec<Served>,
+    count: usize,
+}
+
+impl OpenConnections {
+    /// Whether there is one more. If need be, it closes the connection that was idle for longest:
+    /// those who only connect must not lock the others out.
+    async fn make_room(&mut self) -> bool {
+        if self.taken.len() >= self.count {
+            self.taken.retain(|(_, task)| !task.is_finished());
+        }
+        if self.taken.len() < self.count {
+            return true;
+        }
+        let idle = self.taken.iter().zip(0..).filter_map(|(of, at)| Some((of.0.idle_since()?, at)));
+        let Some((_, oldest)) = idle.min() else { return false };
+        let (_, task) = self.taken.swap_remove(oldest);
+        task.abort();
+        // Its socket is closed then, however it has ended.
+        drop(task.await);
+        true
+    }
+}
+
+/// HTTP/1.1, or HTTP/2 for clients that begin with it.
+fn protocols(api: Api) -> auto::Builder<TokioExecutor> {
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIME_MAX)
+        .max_headers(HEADER_LINES_MAX)
+        .max_buf_size(HEADER_BYTES_MAX);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_header_list_size(HEADER_BYTES_MAX as u32)
+        .max_concurrent_streams(H2_STREAMS_MAX * api.factor() as u32)
+        .initial_connection_window_size(H2_WINDOW_BYTES)
+        .max_frame_size(CHUNK_BYTES as u32)
+        .max_send_buf_size(CHUNK_BYTES)
+        .keep_alive_interval(WRITE_STALL_MAX)
+        .keep_alive_timeout(WRITE_STALL_MAX);
+    builder
+}
+
+/// Serves a connection on a task of its own.
+fn serve_connection(
+    stream: TcpStream,
+    app: &Arc<App>,
+    router: &Router,
+    connections: &GracefulShutdown,
+    pauses: Arc<ProcessPauses>,
+) -> Served {
+    let (router, activity) = (TowerToHyperService::new(router.clone()), Activity::new());
+    let (of_requests, of_task) = (activity.clone(), activity.clone());
+    let (app, watcher) = (app.clone(), connections.watcher());
+    let connection = async move {
+        let opened =
+            timeout(HEADER_TIME_MAX, https::open(stream, app.options.https.as_ref())).await?;
+        if opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
+            app.requests.tls_failures.inc();
+        }
+        let (socket, peer) = opened?;
+        let service = service_fn(move |mut request: hyper::Request<_>| {
+            peer.describe(request.extensions_mut());
+            let open = of_requests.begin_request();
+            // Handlers that ignore the body would not wait in `request_body.rs`.
+            let settled_at = if request.method().is_safe() { None } else { pauses.settled_at() };
+            let response = router.call(RequestBody::wrap(request, pauses.clone()));
+            async move {
+                if let Some(at) = settled_at.filter(|at| Instant::now() < *at) {
+                    sleep_until(at).await;
+                }
+                response.await.map(|response| open.respond(response))
+            }
+        });
+        let socket = TokioIo::new(Watched::new(socket, app.options.api));
+        watcher
+            .watch(protocols(app.options.api).serve_connection(socket, service).into_owned())
+            .await
+    };
+    let task = tokio::spawn(async move {
+        let ended = tokio::select! {
+            ended = connection => ended,
+            () = of_task.stalled() => Err("the client has stalled".into()),
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%error, "a connection of the HTTP gateway has ended early");
+        }
+    });
+    (activity, task)
+}
