@@ -20,22 +20,22 @@ use loggos_protocol::{
     is_huge_record, push_record_parts,
 };
 
-use crate::addresses::AddressBook;
-use crate::appends::AppendRequest;
-use crate::block_headers::BlockHeaders;
-use crate::callers::{Job, QueuedAppend};
-use crate::connection::{SubmitError, block_size};
-use crate::detour::{has_time_to_retry, set_clears_cache};
-use crate::driver::SESSION_CLOSE_MAX;
+use crate::admin::member_status::{ask_status, member_status};
+use crate::appending::appends::AppendRequest;
+use crate::appending::block_headers::BlockHeaders;
+use crate::appending::callers::{Job, QueuedAppend};
+use crate::appending::driver::SESSION_CLOSE_MAX;
 use crate::error::{AppendError, ClientError, ProduceError};
-use crate::find_time::find_time;
-use crate::follower::Follower;
-use crate::link::{Backoff, Link};
-use crate::member_status::{ask_status, member_status};
+use crate::network::addresses::AddressBook;
+use crate::network::connection::{SubmitError, block_size};
+use crate::network::link::{Backoff, Link};
+use crate::network::session::{NoAnswer, Operation, Reply, Session};
 use crate::new_record::AsRecord;
 use crate::options::{AppendOptions, ClientOptions, ReadOptions};
+use crate::reading::detour::{has_time_to_retry, set_clears_cache};
+use crate::reading::find_time::find_time;
+use crate::reading::follower::Follower;
 use crate::sequences::Shared;
-use crate::session::{NoAnswer, Operation, Reply, Session};
 use group_end::GroupEnd;
 
 /// The positions assigned to appended records.

@@ -2,7 +2,7 @@
 
 use loggos_protocol::{ErrorCode, FenceToken, Position, ProducerRejection, RefuseReason};
 
-use crate::connection::SubmitError;
+use crate::network::connection::SubmitError;
 
 /// Why connecting, or a call other than an append, failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -34,102 +34,59 @@
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
-mod appends;
-mod block_headers;
-mod connection;
 mod error;
 mod headers;
-mod inflight;
 mod new_record;
-mod reused_buffer;
-#[doc(hidden)]
-pub mod runs;
-pub mod send_window;
 
 #[cfg(feature = "tokio")]
-mod addresses;
+mod admin;
+mod appending;
 #[cfg(feature = "blocking")]
 pub mod blocking;
 #[cfg(feature = "tokio")]
-mod callers;
-#[cfg(feature = "tokio")]
 mod client;
 #[cfg(feature = "tokio")]
-mod cluster_status;
-#[cfg(feature = "tokio")]
-#[doc(hidden)]
-pub mod copy;
-#[cfg(feature = "tokio")]
-mod detour;
-#[cfg(feature = "tokio")]
-mod driver;
-#[cfg(feature = "tokio")]
-mod find_time;
-#[cfg(feature = "tokio")]
-mod follower;
-#[cfg(feature = "tokio")]
-mod founding;
-#[cfg(feature = "tokio")]
-mod handshake;
-#[cfg(feature = "tokio")]
-pub mod health;
-#[cfg(feature = "tokio")]
-mod inbox;
-#[cfg(feature = "tokio")]
 pub mod kv;
-#[cfg(feature = "tokio")]
-mod lanes;
-#[cfg(feature = "tokio")]
-mod link;
-#[cfg(feature = "tokio")]
-mod member_status;
 #[doc(hidden)]
 #[cfg(feature = "tokio")]
 pub mod meters;
-#[cfg(feature = "tokio")]
-mod operator;
+mod network;
 #[cfg(feature = "tokio")]
 mod options;
 #[cfg(feature = "tokio")]
-#[doc(hidden)]
-pub mod pipe;
-#[cfg(feature = "tokio")]
-mod probe;
-#[cfg(feature = "tokio")]
-mod quorum_status;
+mod reading;
 #[cfg(feature = "tokio")]
 pub mod recipes;
 #[cfg(feature = "tokio")]
-mod records;
-#[cfg(feature = "tokio")]
 mod replica;
 #[cfg(feature = "tokio")]
-mod route;
-#[cfg(feature = "tokio")]
 mod sequences;
-#[cfg(feature = "tokio")]
-mod session;
-#[cfg(feature = "tokio")]
-mod sessionless;
-#[cfg(feature = "tokio")]
-#[doc(hidden)]
-pub mod stored;
 #[cfg(all(test, feature = "tokio"))]
 mod tests;
-#[cfg(feature = "tokio")]
-pub mod tier;
-#[cfg(feature = "tls")]
-mod tls;
-#[cfg(feature = "tokio")]
-mod transport;
 
-pub use appends::{AppendQueue, AppendReply, AppendRequest, ToSend, Verdict};
-pub use connection::{
-    ClientConnection, ConnectionError, INFLIGHT_MAX, Incoming, ReadRequest, SubmitError,
-};
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use admin::copy;
+#[cfg(feature = "tokio")]
+pub use admin::health;
+#[cfg(feature = "tokio")]
+pub use admin::tier;
+pub use appending::appends::{AppendQueue, AppendReply, AppendRequest, ToSend, Verdict};
+#[doc(hidden)]
+pub use appending::runs;
+pub use appending::send_window;
 pub use error::{AppendError, ClientError, ProduceError, TrimError};
 pub use headers::Headers;
+pub use network::connection::{
+    ClientConnection, ConnectionError, INFLIGHT_MAX, Incoming, ReadRequest, SubmitError,
+};
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use network::pipe;
 pub use new_record::{AsRecord, NewRecord};
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use reading::stored;
 // What users of the above name.
 pub use loggos_protocol::{
     AccessRequest, Action, AppendConditions, ClockStatus, ClusterDigest, ClusterId, Compression,
@@ -141,29 +98,29 @@ pub use loggos_protocol::{
 };
 
 #[cfg(feature = "tokio")]
-pub use callers::QueuedAppend;
+pub use admin::cluster_status::{Answers, ClusterStatus, GroupStatus, MemberReport};
+#[cfg(feature = "tokio")]
+pub use admin::operator::ChangeOptions;
+#[cfg(feature = "tokio")]
+pub use admin::quorum_status::{QuorumState, QuorumStatus};
+#[cfg(feature = "tokio")]
+pub use appending::callers::QueuedAppend;
 #[cfg(feature = "tokio")]
 pub use client::{Appended, Client};
-#[cfg(feature = "tokio")]
-pub use cluster_status::{Answers, ClusterStatus, GroupStatus, MemberReport};
-#[cfg(feature = "tokio")]
-pub use follower::Follower;
 #[cfg(feature = "tls")]
 pub use loggos_tls::{Certificates, TlsError, TlsFiles};
+#[cfg(feature = "tls")]
+pub use network::tls::Tls;
 #[cfg(feature = "tokio")]
-pub use operator::ChangeOptions;
+pub use network::transport::{Connection, Dialing, Tcp, Transport};
 #[cfg(feature = "tokio")]
 pub use options::{AppendOptions, ClientOptions, ReadOptions};
 #[cfg(feature = "tokio")]
-pub use quorum_status::{QuorumState, QuorumStatus};
+pub use reading::follower::Follower;
 #[cfg(feature = "tokio")]
-pub use records::{Record, RecordBatch};
+pub use reading::records::{Record, RecordBatch};
 #[cfg(feature = "tokio")]
 pub use replica::{Replica, ReplicaError, StateMachine};
-#[cfg(feature = "tls")]
-pub use tls::Tls;
-#[cfg(feature = "tokio")]
-pub use transport::{Connection, Dialing, Tcp, Transport};
 
 /// Compiles the README's example with the doc tests.
 #[cfg(all(doctest, feature = "blocking"))]

@@ -7,9 +7,9 @@ use loggos_protocol::{
     APPEND_RECORDS_MAX, FenceToken, Position, ReadLevel, SESSION_WINDOW_MAX, Secret, SessionConfig,
 };
 
-use crate::connection::INFLIGHT_MAX;
 use crate::error::ClientError;
-use crate::transport::{Tcp, Transport};
+use crate::network::connection::INFLIGHT_MAX;
+use crate::network::transport::{Tcp, Transport};
 
 /// The configuration of a client.
 #[derive(Clone, Debug)]

@@ -7,13 +7,13 @@ use loggos_protocol::{ClusterDigest, GroupId, SessionConfig};
 use tokio::task::JoinHandle;
 
 use super::Inner;
-use crate::callers::Job;
-use crate::driver::Driver;
-use crate::inbox::{self, Entered, SendError};
-use crate::lanes::{LaneChoice, SecondConnection, Settled};
-use crate::link::Link;
-use crate::sessionless::SessionlessDriver;
-use crate::transport::Destination;
+use crate::appending::callers::Job;
+use crate::appending::driver::Driver;
+use crate::appending::inbox::{self, Entered, SendError};
+use crate::appending::lanes::{LaneChoice, SecondConnection, Settled};
+use crate::appending::sessionless::SessionlessDriver;
+use crate::network::link::Link;
+use crate::network::transport::Destination;
 
 /// Appends handed to a driver and not yet numbered; more wait.
 const JOBS_MAX: usize = 1024;

@@ -5,11 +5,11 @@ use loggos_protocol::{ErrorCode, Position};
 use tokio::time::{Instant, sleep};
 
 use super::{Client, bad_answer, reply_of};
-use crate::detour::has_time_to_retry;
 use crate::error::ReadError;
-use crate::link::Backoff;
-use crate::session::{Operation, Reply};
-use crate::stored::StoredRead;
+use crate::network::link::Backoff;
+use crate::network::session::{Operation, Reply};
+use crate::reading::detour::has_time_to_retry;
+use crate::reading::stored::StoredRead;
 use crate::{ClientError, ClientOptions, ReadOptions, ReadRequest, RecordBatch};
 
 /// The two forms in which records are returned.
@@ -88,7 +88,7 @@ impl Client {
         }
     }
 
-    /// Like [`Client::read`], but returns a failure of the [tier](crate::tier)'s store without
+    /// Like [`Client::read`], but returns a failure of the [tier](crate::admin::tier)'s store without
     /// retrying. Use it where a waiting read holds resources that other requests need.
     ///
     /// # Errors

@@ -15,7 +15,7 @@ use super::{
     SpaceStatus, Txn, TxnResult,
 };
 use crate::client::bad_answer;
-use crate::session::{Operation, Reply};
+use crate::network::session::{Operation, Reply};
 use crate::{Client, ClientError, ErrorCode, GroupId, ReadLevel, SubmitError};
 
 /// The result that an outcome holds, which must be of this shape.

@@ -3,7 +3,7 @@
 use loggos_protocol::tier::ERROR_DETAIL;
 
 use super::*;
-use crate::tier::ReadError;
+use crate::admin::tier::ReadError;
 
 const TEXT: &str = "s3://bucket/object cannot be read";
 

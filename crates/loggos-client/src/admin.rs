@@ -1,0 +1,11 @@
+//! The calls for operators: founding, status, members, access tokens, backups and tiering.
+
+pub(crate) mod cluster_status;
+#[doc(hidden)]
+pub mod copy;
+pub(crate) mod founding;
+pub mod health;
+pub(crate) mod member_status;
+pub(crate) mod operator;
+pub(crate) mod quorum_status;
+pub mod tier;

@@ -1,0 +1,106 @@
+//! Reads one log for a copy, and notices when a trim or a deletion overtakes it.
+
+use std::collections::VecDeque;
+
+use loggos_protocol::kafka::READ_FOR_COPY;
+use loggos_protocol::{APPEND_RECORDS_MAX, push_record_parts};
+
+use super::{CopyError, Run};
+use crate::reading::stored::Part;
+use crate::{
+    AsRecord, Client, ClientError, ErrorCode, LogId, LogStatus, Position, ReadOptions, Record,
+};
+
+/// Reads one log up to its listed tail.
+#[derive(Debug)]
+pub(super) struct LogReader {
+    client: Client,
+    pub log: LogStatus,
+    next: u64,
+    bytes_max: usize,
+    runs: VecDeque<Run>,
+    /// Some of the listed records were gone before they were read.
+    pub is_overtaken: bool,
+}
+
+impl LogReader {
+    /// A reader of the records from `next` on, which fetches up to `bytes_max` at a time.
+    pub(super) fn new(client: &Client, log: LogStatus, next: u64, bytes_max: usize) -> LogReader {
+        let (client, next) = (client.of_log(LogId(log.log)), next.max(log.first));
+        LogReader { client, log, next, bytes_max, runs: VecDeque::new(), is_overtaken: false }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.next >= self.log.tail
+    }
+
+    /// An estimate of what is still to be read.
+    pub(super) fn bytes_left(&self) -> u64 {
+        let LogStatus { first, tail, bytes, .. } = self.log;
+        bytes / (tail - first).max(1) * tail.saturating_sub(self.next)
+    }
+
+    /// Reads the next records, and returns how much memory they take. After a trim it goes on with
+    /// the records that are left, since the next attempt needs those.
+    pub(super) async fn read(&mut self, bytes_max: usize) -> Result<usize, CopyError> {
+        let options = ReadOptions {
+            records_max: READ_FOR_COPY,
+            bytes_max: bytes_max as u32,
+            ..ReadOptions::default()
+        };
+        let mut bytes = 0;
+        match self.client.read_stored(Position(self.next), options).await {
+            Ok(read) if read.parts.is_empty() => {
+                return Err(CopyError::MissingRecord(self.log.name.clone(), self.next));
+            }
+            Ok(read) => {
+                let runs = read.parts.iter().flat_map(|part| runs_of(self.log.log, part));
+                for mut run in runs.take_while(|run| run.first < self.log.tail) {
+                    run.truncate(self.log.tail);
+                    (self.next, bytes) = (run.end(), bytes + size_of::<Run>() + run.block.len());
+                    self.runs.push_back(run);
+                }
+            }
+            Err(ClientError::Trimmed { first }) => (self.next, self.is_overtaken) = (first.0, true),
+            Err(ClientError::Server { code: ErrorCode::NoSuchLog, .. }) => {
+                (self.next, self.is_overtaken) = (self.log.tail, true);
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(bytes)
+    }
+
+    pub(super) async fn next_run(&mut self) -> Result<Option<Run>, CopyError> {
+        while self.runs.is_empty() && !self.is_done() {
+            self.read(self.bytes_max).await?;
+        }
+        Ok(self.runs.pop_front())
+    }
+}
+
+fn runs_of(log: u32, part: &Part) -> Vec<Run> {
+    match part {
+        Part::Batch(part) => vec![Run {
+            timestamp_ms: part.arrival_ms,
+            log,
+            first: part.first.0,
+            records: part.batch().block.records,
+            block: part.block.clone(),
+        }],
+        Part::Records(records) => {
+            let records = Vec::from_iter(records.iter());
+            let arrivals = records.chunk_by(|a, b| a.timestamp_ms == b.timestamp_ms);
+            arrivals
+                .flat_map(|records| records.chunks(APPEND_RECORDS_MAX))
+                .map(|records| run_of(log, records))
+                .collect()
+        }
+    }
+}
+
+fn run_of(log: u32, records: &[Record]) -> Run {
+    let mut block = Vec::new();
+    records.iter().for_each(|record| push_record_parts(&mut block, &record.as_record()));
+    let (timestamp_ms, first) = (records[0].timestamp_ms, records[0].position.0);
+    Run { timestamp_ms, log, first, records: records.len() as u32, block: block.into() }
+}

@@ -1,0 +1,99 @@
+//! Queries the status of a particular member, at its own address or through another member.
+//!
+//! Used for `loggos status` and wherever a command watches one member. Seen from the client, a
+//! member's address may lead nowhere, to another member or into another cluster. Guarantee: the
+//! member's own answer is preferred to that of any such node.
+
+use loggos_protocol::{NodeId, NodeStatus, Welcome};
+use tokio::time::Instant;
+
+use crate::error::ClientError;
+use crate::network::link::Link;
+use crate::network::route::{Race, Route};
+use crate::network::session::{NoAnswer, Operation, Reply, Session};
+
+/// Asks the node of `session` for its status, without retrying.
+pub(crate) async fn ask_status(
+    session: &Session,
+    deadline: Instant,
+) -> Result<NodeStatus, ClientError> {
+    match session.call(Operation::Status, deadline).await {
+        Ok(Reply::Status(status)) => Ok(*status),
+        Ok(Reply::Failed { code, text, .. }) => Err(ClientError::Server { code, text }),
+        Ok(other) => Err(ClientError::BadAnswer {
+            target: session.target.clone(),
+            why: format!("{other:?}"),
+        }),
+        Err(NoAnswer { why, .. }) => Err(ClientError::Unavailable { why }),
+    }
+}
+
+/// The status of `node`, which advertises `address`, in the cluster of the node that sent `known`.
+///
+/// # Errors
+/// What has happened at the member's own address, if no route leads to it.
+pub(crate) async fn member_status(
+    link: &Link,
+    known: &Welcome,
+    (node, address): (NodeId, &str),
+    deadline: Instant,
+) -> Result<NodeStatus, String> {
+    let session = member_session(link, known, (node, address), deadline).await?;
+    ask_status(&session, deadline).await.map_err(|error| error.to_string())
+}
+
+/// The connection over which [`member_status`] asks.
+pub(crate) async fn member_session(
+    link: &Link,
+    known: &Welcome,
+    (node, address): (NodeId, &str),
+    deadline: Instant,
+) -> Result<Session, String> {
+    // A connection that was made before `init` does not know the cluster's id.
+    let is_own = |other: &Welcome| match known.standing.cluster {
+        None if !link.addresses.is_translated() => known.cluster == other.cluster,
+        _ => is_same_cluster(known, other),
+    };
+    let routes = link.addresses.routes_to_member(node, address);
+    let mut race = Race::new(routes, link.options.attempt_delay);
+    let mut found = Err(format!("{address} does not answer"));
+    let mut deadline_of_routes = deadline;
+    while let Some((route, opened)) =
+        race.next(|route| link.opening(route, deadline_of_routes)).await
+    {
+        let opened = opened.map_err(|error| error.at(route.address()).to_string());
+        let outcome = match opened {
+            // Its successor may run at its address.
+            Ok(other) if other.welcome.node != node => {
+                Err(format!("node {} answers at its address", other.welcome.node))
+            }
+            Ok(session) if route.relayed_to().is_some() || is_own(&session.welcome) => {
+                link.addresses.learn_route(&route, node);
+                found = Ok(session);
+                break;
+            }
+            Ok(other) if link.addresses.is_translated() && !is_founding(known, &other.welcome) => {
+                Err("a node of another cluster answers at its address".to_owned())
+            }
+            // The member itself is blank or runs from a wrong disk, which its status will show.
+            other => other,
+        };
+        if found.is_err() && matches!(route, Route::Direct(..)) {
+            found = outcome;
+            // A relay through a stopped member must not make this one look silent too.
+            if found.is_ok() && !link.addresses.is_translated() {
+                deadline_of_routes = deadline.min(Instant::now() + link.options.attempt_delay);
+            }
+        }
+    }
+    found
+}
+
+fn is_same_cluster(one: &Welcome, other: &Welcome) -> bool {
+    (one.cluster, one.standing.cluster) == (other.cluster, other.standing.cluster)
+}
+
+/// Whether the nodes may belong together, although only one of them knows the cluster's id.
+fn is_founding(one: &Welcome, other: &Welcome) -> bool {
+    one.cluster == other.cluster && one.standing.cluster.and(other.standing.cluster).is_none()
+}

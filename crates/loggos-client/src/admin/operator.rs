@@ -1,0 +1,632 @@
+//! Administrative operations: cluster status, membership changes, access tokens, backups and strict
+//! trims.
+//!
+//! Used by the CLI and the gateway. A membership change completes each step in every group before
+//! starting the next step. Leaders keep no state for a request, and each step describes a desired
+//! state, so an interrupted change can be finished by repeating it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use loggos_protocol::{
+    AccessRequest, Epoch, ErrorCode, FenceToken, GroupId, Incarnation, LogStatus, Member,
+    MemberChange, MemberRole, NodeId, NodeStatus, Position, ReadLevel, Secret, StoredToken, Token,
+    Welcome,
+};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::admin::cluster_status::{Answers, ClusterStatus, GroupStatus};
+use crate::admin::member_status::member_status;
+use crate::client::{Client, bad_answer};
+use crate::error::{ClientError, TrimError};
+use crate::network::route::{Race, Route};
+use crate::network::session::{Operation, Reply};
+
+/// A member that has not answered after this long is silent: one that is stopped takes connections
+/// and never answers.
+const SILENCE_MAX: Duration = Duration::from_millis(750);
+
+/// The same behind a NAT, where a relay is tried only after the member's own address.
+const RELAYED_SILENCE_MAX: Duration = Duration::from_secs(2);
+/// The pause before a leader is asked again.
+const ASK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Options for a membership change.
+#[derive(Clone, Copy, Debug)]
+pub struct ChangeOptions {
+    /// Start only if group 0 is still in this epoch, which rules out intervening changes.
+    pub if_epoch: Option<Epoch>,
+    /// The time limit for all steps together, including the time a new member needs to catch up.
+    pub wait: Duration,
+}
+
+impl Default for ChangeOptions {
+    fn default() -> ChangeOptions {
+        ChangeOptions { if_epoch: None, wait: Duration::from_secs(3600) }
+    }
+}
+
+fn refused(text: String) -> ClientError {
+    ClientError::Server { code: ErrorCode::BadRequest, text }
+}
+
+impl Client {
+    /// Abandons the records in a `slot` of this client's group that the leader's status lists as
+    /// lost. Each becomes a record with no body and the header [`crate::LOST_HEADER`].
+    ///
+    /// Returns once the leader has started. The operation is complete when
+    /// [`NodeStatus::first_needed`] is above the slot. It is safe to repeat, and must be repeated
+    /// if the leader changes.
+    ///
+    /// # Errors
+    /// [`ClientError`], including when the leader does not consider the slot lost.
+    pub async fn abandon(&self, slot: u64) -> Result<(), ClientError> {
+        self.ask_done(&crate::network::session::Operation::Abandon(slot)).await
+    }
+
+    /// Confirms in every group that the members' clocks are correct. A clock jump is accepted
+    /// immediately, so age-based retention may delete records. If a group's time is ahead of the
+    /// clocks, it is set back.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Unsupported`] if a node is too old, or if the time must be set back and the
+    /// feature level is below [`crate::ClockStatus::FEATURE_LEVEL`]. Earlier groups may already
+    /// have been confirmed.
+    pub async fn confirm_clock(&self) -> Result<(), ClientError> {
+        for group in (0..self.group_count().await?).map(GroupId) {
+            let client = self.of_group(group);
+            client.require_level_2("confirm the clocks").await?;
+            match client.ask_done(&Operation::ConfirmClock).await {
+                Err(ClientError::Server { code: ErrorCode::Unsupported, .. })
+                    if self.raise_to_founders_level().await? =>
+                {
+                    client.ask_done(&Operation::ConfirmClock).await?;
+                }
+                confirmed => confirmed?,
+            }
+        }
+        Ok(())
+    }
+
+    /// An older node would close the connection on a request that it does not know.
+    async fn require_level_2(&self, purpose: &str) -> Result<(), ClientError> {
+        let status = self.status().await?;
+        if status.feature_level_max >= 2 {
+            return Ok(());
+        }
+        let text = format!("node {} is too old to {purpose}: upgrade it", status.node);
+        Err(ClientError::Server { code: ErrorCode::Unsupported, text })
+    }
+
+    /// Queries all members in parallel for the status of each group. Members that do not reply
+    /// within 750 ms (2 s behind a NAT), directly or through another one, are reported as silent.
+    ///
+    /// # Errors
+    /// [`ClientError`] when no member can be reached.
+    pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
+        let welcome = self.link().session(self.deadline()).await?.welcome.clone();
+        let status = self.ask_members(&welcome, welcome.members.clone()).await?;
+        // The members may have changed since the connection was made, the addresses of all too.
+        let mut newest: Vec<_> =
+            status.all_groups().iter().filter_map(GroupStatus::newest).cloned().collect();
+        if newest.is_empty()
+            && let Ok(Ok(connected)) = timeout(SILENCE_MAX, self.status()).await
+        {
+            newest.push(connected);
+        }
+        let listed = newest.iter().flat_map(|of| &of.members);
+        let members: BTreeMap<_, _> =
+            listed.map(|of| (NodeId(of.id), of.address.clone())).collect();
+        let members = Vec::from_iter(members);
+        let has_changed = newest.iter().any(|of| of.epoch > 0) && members != welcome.members;
+        if has_changed { self.ask_members(&welcome, members).await } else { Ok(status) }
+    }
+
+    async fn ask_members(
+        &self,
+        known: &Welcome,
+        members: Vec<(NodeId, String)>,
+    ) -> Result<ClusterStatus, ClientError> {
+        let group_count = self.group_count().await?;
+        let mut asking = JoinSet::new();
+        for (place, (node, address)) in members.iter().cloned().enumerate() {
+            let (client, known) = (self.clone(), known.clone());
+            asking.spawn(async move {
+                (place, client.ask_member(&known, (node, &address), group_count).await)
+            });
+        }
+        let mut groups: Vec<Answers> = vec![Vec::new(); usize::from(group_count)];
+        let mut answers: Vec<Vec<Result<NodeStatus, String>>> = vec![Vec::new(); members.len()];
+        // Only a runtime that shuts down ends one of the tasks early.
+        while let Some(Ok((place, of_member))) = asking.join_next().await {
+            answers[place] = of_member;
+        }
+        for ((node, address), of_member) in members.into_iter().zip(answers) {
+            for (group, answer) in groups.iter_mut().zip(of_member) {
+                group.push((node, address.clone(), answer));
+            }
+        }
+        Ok(ClusterStatus::of_answers(groups))
+    }
+
+    /// One answer for each group. A member that is silent once is not asked again.
+    async fn ask_member(
+        &self,
+        known: &Welcome,
+        member: (NodeId, &str),
+        groups: u16,
+    ) -> Vec<Result<NodeStatus, String>> {
+        let is_translated = self.link().addresses.is_translated();
+        let silence_max = if is_translated { RELAYED_SILENCE_MAX } else { SILENCE_MAX };
+        let mut answers: Vec<Result<NodeStatus, String>> = Vec::new();
+        for group in (0..groups).map(GroupId) {
+            let answer = match answers.last() {
+                Some(Err(before)) => Err(before.clone()),
+                _ => {
+                    let client = self.of_group(group);
+                    let asked = member_status(client.link(), known, member, self.deadline());
+                    timeout(silence_max, asked).await.unwrap_or_else(|_| {
+                        Err(format!("it has said nothing for {} ms", silence_max.as_millis()))
+                    })
+                }
+            };
+            answers.push(answer);
+        }
+        answers
+    }
+
+    /// Lists all logs of this client's group as of a single slot, which each entry reports. The
+    /// listing reflects everything acknowledged before the call.
+    ///
+    /// # Errors
+    /// [`ClientError`], including when the connection is lost between pages.
+    pub async fn list_logs_at_one_slot(&self) -> Result<Vec<LogStatus>, ClientError> {
+        let (mut all, level) = (Vec::<LogStatus>::new(), ReadLevel::ReadIndex);
+        loop {
+            let after = all.last().map(|log| log.name.clone()).unwrap_or_default();
+            match self.ask(&Operation::ListLogs { after, logs_max: u32::MAX, level }).await? {
+                (Reply::Logs(logs), _) if logs.is_empty() => return Ok(all),
+                (Reply::Logs(logs), _) => all.extend(logs),
+                (other, target) => return Err(bad_answer(target, &other)),
+            }
+        }
+    }
+
+    /// Asks this client's group to apply batches built by `loggos restore`, each prefixed with its
+    /// length (u32). The call is safe to repeat.
+    ///
+    /// # Errors
+    /// [`ClientError`], including when the batches contain anything that a restore does not write.
+    pub async fn restore(&self, values: Bytes) -> Result<(), ClientError> {
+        self.ask_done(&Operation::Restore(values)).await
+    }
+
+    /// Queries the identity of the node at `address`, and returns it as a member with this role.
+    /// Waits up to `operation_timeout` for a node that is still starting. If the client reaches the
+    /// node at another address, that must be one of its targets.
+    ///
+    /// # Errors
+    /// [`ClientError`] when it does not answer, is not `node`, or was not formatted to join this
+    /// cluster.
+    pub async fn identify(
+        &self,
+        node: NodeId,
+        address: &str,
+        role: MemberRole,
+    ) -> Result<Member, ClientError> {
+        self.identify_by(node, address, role, self.deadline()).await
+    }
+
+    async fn identify_by(
+        &self,
+        node: NodeId,
+        address: &str,
+        role: MemberRole,
+        deadline: Instant,
+    ) -> Result<Member, ClientError> {
+        let first = self.of_group(GroupId(0));
+        let (cluster, found) =
+            (first.status().await?, first.await_node(node, address, deadline).await?);
+        if found.cluster_id != cluster.cluster_id {
+            let text = format!("the node at {address} was not made for this cluster");
+            return Err(refused(format!("{text}: make it with `loggos format --join`")));
+        }
+        if found.node != node.0 {
+            return Err(refused(format!("{address} is node {}, not node {node}", found.node)));
+        }
+        let incarnation = u128::from_str_radix(&found.incarnation, 16).map_err(|error| {
+            ClientError::BadAnswer { target: address.to_owned(), why: error.to_string() }
+        })?;
+        Ok(Member {
+            node,
+            incarnation: Incarnation(incarnation),
+            votes: role != MemberRole::Learner,
+            is_witness: role == MemberRole::Witness,
+            address: address.to_owned(),
+        })
+    }
+
+    /// The status of the node at `address`, as soon as it listens. It is asked at least once.
+    async fn await_node(
+        &self,
+        node: NodeId,
+        address: &str,
+        deadline: Instant,
+    ) -> Result<NodeStatus, ClientError> {
+        let link = self.link();
+        let advertises_it = |status: &NodeStatus| {
+            status.node == node.0
+                && status.members.iter().any(|own| own.id == node.0 && own.address == address)
+        };
+        let ask = |route: Route| {
+            let client = self.clone();
+            async move { client.status_of(route.address()).await }
+        };
+        loop {
+            let aliases = link.addresses.aliases().into_iter().map(|at| Route::Guess(at, node));
+            let routes = [Route::Any(address.to_owned())].into_iter().chain(aliases).collect();
+            let mut race = Race::new(routes, link.options.attempt_delay);
+            let mut outcome = Err(ClientError::Unavailable { why: format!("{address} is silent") });
+            while let Some((route, status)) = race.next(ask).await {
+                match (route, status) {
+                    (_, Ok(status)) if advertises_it(&status) => return Ok(status),
+                    (Route::Any(_), status) => outcome = status,
+                    _ => {}
+                }
+            }
+            match outcome {
+                Err(ClientError::Unavailable { .. }) if Instant::now() < deadline => {
+                    sleep(ASK_INTERVAL).await
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Performs these steps (see, for example, [`MemberChange::steps_to_add`]) and returns when the
+    /// last one is complete in every group. Former voters are no longer needed after that.
+    /// `on_wait` is called repeatedly with the reason a group is waiting. The call is safe to
+    /// repeat.
+    ///
+    /// # Errors
+    /// [`ClientError::OutcomeUnknown`] if part of the change was or may have been applied, and the
+    /// rest was rejected or timed out. Any other error means that nothing changed.
+    pub async fn change_members(
+        &self,
+        steps: &[MemberChange],
+        options: ChangeOptions,
+        mut on_wait: impl FnMut(GroupId, &str),
+    ) -> Result<(), ClientError> {
+        self.check_steps(steps).await?;
+        let (groups, began, mut has_proposed) = (self.group_count().await?, Instant::now(), false);
+        let failed = |has_proposed, error| match error {
+            ClientError::OutcomeUnknown { .. } => error,
+            _ if has_proposed => {
+                ClientError::OutcomeUnknown { why: format!("partly done, then failed: {error}") }
+            }
+            _ => error,
+        };
+        for step in steps {
+            for group in (0..groups).map(GroupId) {
+                let client = self.of_group(group);
+                loop {
+                    let if_epoch =
+                        options.if_epoch.filter(|_| group == GroupId(0) && !has_proposed);
+                    let asked = client.ask_change(step, if_epoch).await;
+                    let Some((is_proposed, text)) = asked.map_err(|e| failed(has_proposed, e))?
+                    else {
+                        break;
+                    };
+                    has_proposed |= is_proposed;
+                    if began.elapsed() >= options.wait {
+                        return Err(failed(has_proposed, ClientError::Unavailable { why: text }));
+                    }
+                    on_wait(group, &text);
+                    sleep(ASK_INTERVAL).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses the mistakes that a leader would accept.
+    async fn check_steps(&self, steps: &[MemberChange]) -> Result<(), ClientError> {
+        let status = self.of_group(GroupId(0)).status().await?;
+        let can_spare = |node: NodeId| {
+            let voters = status.members.iter().filter(|member| member.role != MemberRole::Learner);
+            let others = voters.filter(|member| member.id != node.0).count();
+            others >= status.accept_quorum.max(status.prepare_quorum)
+        };
+        for step in steps {
+            match step {
+                // A leader would report success, since an unknown node has no vote.
+                MemberChange::SetVotes { demote: Some(node), .. }
+                    if status.next_node.is_some_and(|next| node.0 >= next) =>
+                {
+                    return Err(refused(format!("there has never been a node {node}")));
+                }
+                // An address may change before its node moves, unless every quorum needs the node.
+                MemberChange::SetAddress(node, address) if !can_spare(*node) => {
+                    self.identify_by(*node, address, MemberRole::Voter, Instant::now()).await?;
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// None when the step is done. Else whether something may have been proposed, and what the
+    /// leader waits for.
+    async fn ask_change(
+        &self,
+        step: &MemberChange,
+        if_epoch: Option<Epoch>,
+    ) -> Result<Option<(bool, String)>, ClientError> {
+        match self.ask(&Operation::ChangeMembers(step.clone(), if_epoch)).await? {
+            (Reply::Done, _) => Ok(None),
+            (Reply::ChangePending { is_proposed, text }, _) => Ok(Some((is_proposed, text))),
+            (other, target) => Err(bad_answer(target, &other)),
+        }
+    }
+}
+
+/// Trims that cannot drop a whole log by mistake.
+///
+/// A tail never shrinks and a log's number is never reused. So a position that is within the tail
+/// at one moment is still within it when the trim is applied, and the nodes need not check it.
+impl Client {
+    /// Drops the log's records below `before`, like [`Client::trim`], but refuses a position beyond
+    /// the tail, such as a timestamp or a position in another log.
+    ///
+    /// # Errors
+    /// [`TrimError::BeyondTail`], or the errors of [`Client::trim`].
+    ///
+    /// ```no_run
+    /// # use loggos_client::{Client, Position, TrimError};
+    /// # async fn example(client: Client) -> Result<(), TrimError> {
+    /// let first = client.trim_strict(Position(1_000_000), None).await?;
+    /// println!("the oldest record is at {first}");
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn trim_strict(
+        &self,
+        before: Position,
+        fence: Option<FenceToken>,
+    ) -> Result<Position, TrimError> {
+        let tail = self.tail(ReadLevel::ReadIndex).await?;
+        if before > tail {
+            return Err(TrimError::BeyondTail { before, tail });
+        }
+        Ok(self.trim(before, fence).await?)
+    }
+
+    /// Drops every record that was appended before this call, and returns the log's new first
+    /// position. Records that are appended during the call may be kept.
+    ///
+    /// # Errors
+    /// The errors of [`Client::trim`].
+    pub async fn trim_all(&self, fence: Option<FenceToken>) -> Result<Position, ClientError> {
+        self.trim(self.tail(ReadLevel::ReadIndex).await?, fence).await
+    }
+}
+
+/// How long the feature level may take to be raised for the first token.
+const UPGRADE_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// The error of a group after those before it were changed.
+fn after_effect(group: u16, error: ClientError) -> ClientError {
+    match group {
+        0 => error,
+        _ => ClientError::OutcomeUnknown { why: format!("group {group} is not changed: {error}") },
+    }
+}
+
+/// Access token management. These calls require a token that permits [`crate::Action::Admin`].
+///
+/// Each group keeps its own copy of the tokens, so that it can authorise commands in its own log
+/// order. These calls update one group at a time.
+impl Client {
+    /// Creates an access token and returns its secret. The cluster stores only the secret's hash.
+    ///
+    /// Creating the first token raises the cluster's feature level to [`Token::FEATURE_LEVEL`].
+    /// This requires every member to be reachable, and nodes of version 0.2.0 can no longer be
+    /// members.
+    ///
+    /// # Errors
+    /// [`ErrorCode::TokenExists`] when the name is taken. After [`ClientError::OutcomeUnknown`] a
+    /// token may exist whose secret nobody has: revoke it.
+    pub async fn create_token(&self, token: &Token) -> Result<Secret, ClientError> {
+        token.validate().map_err(ClientError::Options)?;
+        let mut random = [0; 32];
+        getrandom::fill(&mut random).map_err(|error| ClientError::Unavailable {
+            why: format!("cannot get random bytes from the OS: {error}"),
+        })?;
+        let secret = Secret::of_random(random);
+        self.store_token(token, &secret).await.map(|()| secret)
+    }
+
+    /// Creates an access token without a secret. It applies to every client that presents no secret
+    /// and has a trusted certificate with this subject: its common name, or the name that was given
+    /// to `loggos cert client`. Raises the feature level to [`Token::CERTIFICATE_FEATURE_LEVEL`].
+    ///
+    /// # Errors
+    /// [`ErrorCode::TokenExists`] when another token has the name or the subject. The call is safe
+    /// to repeat.
+    pub async fn create_certificate_token(
+        &self,
+        token: &Token,
+        subject: &str,
+    ) -> Result<(), ClientError> {
+        token.validate().map_err(ClientError::Options)?;
+        let secret = Secret::of_certificate(subject).map_err(ClientError::Options)?;
+        self.require_feature_level("a certificate's token", Token::CERTIFICATE_FEATURE_LEVEL)
+            .await?;
+        self.store_token(token, &secret).await
+    }
+
+    /// Returns the valid access token that is bound to a certificate's subject. The check needs no
+    /// quorum and may be stale.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn certificate_token(&self, subject: &str) -> Result<Option<Token>, ClientError> {
+        let secret = Secret::of_certificate(subject).map_err(ClientError::Options)?;
+        // An older node has no such tokens, and would close the connection.
+        if self.of_group(GroupId(0)).status().await?.feature_level_max
+            < Token::CERTIFICATE_FEATURE_LEVEL
+        {
+            return Ok(None);
+        }
+        self.check_token(&secret, false).await
+    }
+
+    async fn store_token(&self, token: &Token, secret: &Secret) -> Result<(), ClientError> {
+        let create = Operation::Access(AccessRequest::Create(token.clone(), secret.clone()));
+        for group in 0..self.group_count().await? {
+            let client = self.of_group(GroupId(group));
+            let created = match client.ask_done(&create).await {
+                Err(ClientError::Server { code: ErrorCode::Unsupported, .. }) => {
+                    match self.raise_feature_level(Token::FEATURE_LEVEL).await {
+                        Ok(()) => client.ask_done(&create).await,
+                        failed => failed,
+                    }
+                }
+                created => created,
+            };
+            created.map_err(|error| after_effect(group, error))?;
+        }
+        Ok(())
+    }
+
+    /// Raises the feature level, unless every group has reached it.
+    pub(crate) async fn require_feature_level(
+        &self,
+        feature: &str,
+        level: u16,
+    ) -> Result<(), ClientError> {
+        if self.has_feature_level(level).await? {
+            return Ok(());
+        }
+        self.raise_feature_level(level).await.map_err(|error| {
+            let remedy = "run `loggos cluster upgrade --finalize`";
+            let text = format!("{feature} needs feature level {level}: {remedy} ({error})");
+            ClientError::Server { code: ErrorCode::Unsupported, text }
+        })
+    }
+
+    /// Whether every group has reached the feature level.
+    pub(crate) async fn has_feature_level(&self, level: u16) -> Result<bool, ClientError> {
+        for group in (0..self.group_count().await?).map(GroupId) {
+            if self.of_group(group).status().await?.feature_level < level {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// For the first use of a feature. Every member must be known to support the level.
+    pub(crate) async fn raise_feature_level(&self, level: u16) -> Result<(), ClientError> {
+        self.raise_to_founders_level().await?;
+        self.raise_exactly_to(level).await
+    }
+
+    pub(crate) async fn raise_exactly_to(&self, level: u16) -> Result<(), ClientError> {
+        let options = ChangeOptions { if_epoch: None, wait: UPGRADE_TIME_MAX };
+        self.change_members(&[MemberChange::RaiseFeatureLevel(level)], options, |_, _| {}).await
+    }
+
+    /// Revokes an access token. Once this returns, no command that uses the token takes effect, and
+    /// its holders receive no records appended later. Returns whether the token existed. The result
+    /// can also be `false` if a reply was lost and the retry found the token already revoked. The
+    /// call is safe to repeat.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn revoke_token(&self, name: &str) -> Result<bool, ClientError> {
+        let revoke = Operation::Access(AccessRequest::Revoke(name.to_owned()));
+        let mut was_there = false;
+        // Gateways go by group 0, so that comes first.
+        for group in 0..self.group_count().await? {
+            match self.of_group(GroupId(group)).ask_done(&revoke).await {
+                Ok(()) => was_there = true,
+                Err(ClientError::Server { code: ErrorCode::NoSuchToken, .. }) => {}
+                Err(error) => return Err(after_effect(group, error)),
+            }
+        }
+        Ok(was_there)
+    }
+
+    /// Lists the access tokens of all groups, including expired ones, sorted by name.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn list_tokens(&self) -> Result<Vec<Token>, ClientError> {
+        let mut all = BTreeMap::new();
+        for group in (0..self.group_count().await?).map(GroupId) {
+            let mut after = String::new();
+            loop {
+                let page = self.of_group(group).ask_tokens(AccessRequest::List(after)).await?;
+                let Some(last) = page.last() else { break };
+                after = last.name.clone();
+                all.extend(page.into_iter().map(|token| (token.name.clone(), token)));
+            }
+        }
+        Ok(all.into_values().collect())
+    }
+
+    /// All access tokens with the hashes of their secrets, by name, for a backup.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Denied`] without the permission `admin`; [`ErrorCode::Unsupported`] when the
+    /// node is too old.
+    pub async fn export_tokens(&self) -> Result<Vec<StoredToken>, ClientError> {
+        // A token is created in group 0 first, and revoked there first.
+        let (client, mut all) = (self.of_group(GroupId(0)), Vec::<StoredToken>::new());
+        client.require_level_2("export access tokens").await?;
+        loop {
+            let after = all.last().map(|last| last.token.name.clone()).unwrap_or_default();
+            match client.ask(&Operation::Access(AccessRequest::Export(after))).await? {
+                (Reply::StoredTokens(page), _) if page.is_empty() => return Ok(all),
+                (Reply::StoredTokens(page), _) => all.extend(page),
+                (other, target) => return Err(bad_answer(target, &other)),
+            }
+        }
+    }
+
+    /// Returns the access token for a secret, if it is valid. Intended for gateways. Unless
+    /// `is_linearizable` is set, the check needs no quorum and may be stale.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn check_token(
+        &self,
+        secret: &Secret,
+        is_linearizable: bool,
+    ) -> Result<Option<Token>, ClientError> {
+        let check = AccessRequest::Check { secret: secret.clone(), is_linearizable };
+        Ok(self.of_group(GroupId(0)).ask_tokens(check).await?.pop())
+    }
+
+    /// Records in the audit log that the holder of the token `by` requested `action` on `subject`.
+    /// Intended for gateways, which perform the action with their own token.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn audit(&self, by: &str, action: &str, subject: &str) -> Result<(), ClientError> {
+        let [by, action, subject] = [by, action, subject].map(str::to_owned);
+        match self.ask(&Operation::Access(AccessRequest::Note { by, action, subject })).await? {
+            (Reply::Appended { .. }, _) => Ok(()),
+            (other, target) => Err(bad_answer(target, &other)),
+        }
+    }
+
+    async fn ask_tokens(&self, request: AccessRequest) -> Result<Vec<Token>, ClientError> {
+        match self.ask(&Operation::Access(request)).await? {
+            (Reply::Tokens(tokens), _) => Ok(tokens),
+            (other, target) => Err(bad_answer(target, &other)),
+        }
+    }
+}

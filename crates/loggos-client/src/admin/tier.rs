@@ -1,0 +1,220 @@
+//! Manages tiering, which moves old records to an object store. Reading them needs nothing from
+//! this module.
+//!
+//! ```no_run
+//! # async fn example(client: loggos_client::Client) -> Result<(), loggos_client::ClientError> {
+//! use loggos_client::tier::TierSettings;
+//!
+//! let mut settings = TierSettings::new("s3://logs/shop");
+//! settings.local.bytes = Some(100 << 30);
+//! client.tier().configure(&settings).await?;
+//! # Ok(()) }
+//! ```
+
+mod maintenance;
+mod reports;
+
+pub use loggos_protocol::tier::{
+    LocalRetention, MaintenanceReport, TierCounters, TierProgress, TierSettings, TierStatus,
+    TieredLog, Verified,
+};
+
+use loggos_protocol::tier::{FEATURE_LEVEL, TierReply, TierRequest, URL_IN_USE};
+use loggos_protocol::{ErrorCode, GroupId, LogId, MemberRole, NodeId, NodeStatus, Position};
+
+use crate::admin::member_status::{ask_status, member_session};
+use crate::client::{Client, bad_answer};
+use crate::error::ClientError;
+pub use crate::error::ReadError;
+use crate::network::session::{NoAnswer, Operation, Reply};
+
+impl Client {
+    /// Manages the cluster's tier.
+    pub fn tier(&self) -> Tier {
+        Tier { client: self.clone() }
+    }
+}
+
+/// The tier of a cluster. Calls about one group are about the group of the [`Client`] that made it.
+///
+/// Every call fails with [`ErrorCode::Unsupported`] if its node is too old for tiering.
+#[derive(Clone, Debug)]
+pub struct Tier {
+    client: Client,
+}
+
+fn refused(text: &str) -> ClientError {
+    ClientError::Server { code: ErrorCode::BadRequest, text: text.to_owned() }
+}
+
+/// An older node would close the connection on a request that it does not know.
+fn require_support(status: &NodeStatus) -> Result<(), ClientError> {
+    if status.feature_level_max >= FEATURE_LEVEL {
+        return Ok(());
+    }
+    let text = format!("node {} is too old for tiering: upgrade it", status.node);
+    Err(ClientError::Server { code: ErrorCode::Unsupported, text })
+}
+
+fn status_in(answer: (Reply, String)) -> Result<TierStatus, ClientError> {
+    match answer {
+        (Reply::Tier(TierReply::Status(status)), _) => Ok(*status),
+        (other, target) => Err(bad_answer(target, &other)),
+    }
+}
+
+impl Tier {
+    /// The group's current settings, and the counters of the node that answers.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn status(&self) -> Result<TierStatus, ClientError> {
+        status_in(self.ask(TierRequest::Status { is_linearizable: true }).await?)
+    }
+
+    /// What one member reports about the group. Needs no quorum, and does not retry.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn status_of_member(&self, node: NodeId) -> Result<TierStatus, ClientError> {
+        status_in(self.ask_member(node, TierRequest::Status { is_linearizable: false }).await?)
+    }
+
+    /// Replaces the settings in every group, and raises the feature level if necessary. A new store
+    /// is first marked as this cluster's, and every member that keeps records must find that mark.
+    /// If the call is interrupted, repeat it.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when a member cannot use the store, the store belongs to another
+    /// cluster, or the URL would change while the tier holds records.
+    pub async fn configure(&self, settings: &TierSettings) -> Result<(), ClientError> {
+        settings.validate().map_err(refused)?;
+        let groups = self.groups().await?;
+        let mut is_new = false;
+        for group in &groups {
+            let status = group.status().await?;
+            let moves = status.settings.is_none_or(|current| current.url != settings.url);
+            if moves && status.has_objects {
+                return Err(refused(URL_IN_USE));
+            }
+            is_new |= moves;
+        }
+        if is_new {
+            self.claim(&settings.url).await?;
+        }
+        self.client.require_feature_level("tiering", FEATURE_LEVEL).await?;
+        for group in &groups {
+            group.ask(TierRequest::Configure(settings.clone())).await?;
+        }
+        Ok(())
+    }
+
+    async fn groups(&self) -> Result<Vec<Tier>, ClientError> {
+        let groups = (0..self.client.group_count().await?).map(GroupId);
+        Ok(groups.map(|group| self.client.of_group(group).tier()).collect())
+    }
+
+    async fn claim(&self, url: &str) -> Result<(), ClientError> {
+        self.ask(TierRequest::Claim { url: url.to_owned(), takes_over: false }).await?;
+        for member in self.client.status().await?.members {
+            if member.role != MemberRole::Witness {
+                self.ask_member(NodeId(member.id), TierRequest::Check(url.to_owned())).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a log its own local retention, or with `None` the cluster's again. Records that are
+    /// already tiered stay there.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when the cluster has no tier.
+    pub async fn set_local_retention(
+        &self,
+        log: LogId,
+        local: Option<LocalRetention>,
+    ) -> Result<(), ClientError> {
+        let request = TierRequest::SetLocalRetention { log: log.0, local };
+        self.client.of_log(log).tier().ask(request).await.map(drop)
+    }
+
+    /// How these logs, of any groups, are divided between the disks and the tier. The result is
+    /// sorted by number, may be slightly stale, and leaves out logs that do not exist.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn logs(&self, logs: &[LogId]) -> Result<Vec<TieredLog>, ClientError> {
+        let (mut sorted, mut found) = (logs.to_vec(), Vec::new());
+        sorted.sort_unstable();
+        let by_group = sorted.chunk_by(|one, next| one.group() == next.group());
+        for page in Vec::from_iter(by_group.flat_map(|logs| logs.chunks(TierRequest::LOGS_MAX))) {
+            let request = TierRequest::Logs(page.iter().map(|log| log.0).collect());
+            match self.client.of_log(page[0]).tier().ask(request).await? {
+                (Reply::Tier(TierReply::Logs(logs)), _) => found.extend(logs),
+                (other, target) => return Err(bad_answer(target, &other)),
+            }
+        }
+        Ok(found)
+    }
+
+    /// Has a node read and verify a few megabytes of a log's tiered records. Continue at
+    /// [`Verified::next`]. Set `clears_cache` in the first call for each group, so that the
+    /// manifest and small blocks come from the store, and not from an earlier verification.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when the store is unavailable. Damage is no error.
+    pub async fn verify(
+        &self,
+        log: LogId,
+        from: Position,
+        clears_cache: bool,
+    ) -> Result<Verified, ClientError> {
+        let request = TierRequest::Verify { log: log.0, from: from.0, clears_cache };
+        let client = self.client.of_log(log);
+        require_support(&client.status().await?)?;
+        match client.ask_store(Operation::Tier(Box::new(request))).await? {
+            (Reply::Tier(TierReply::Verified(verified)), _) => Ok(verified),
+            (other, target) => Err(bad_answer(target, &other)),
+        }
+    }
+
+    /// The root of the group's manifest, for `loggos backup`. Needs the permission `admin`.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    #[doc(hidden)]
+    pub async fn manifest_root(&self) -> Result<Vec<u8>, ClientError> {
+        match self.ask(TierRequest::ManifestRoot).await? {
+            (Reply::Tier(TierReply::ManifestRoot(root)), _) => Ok(root),
+            (other, target) => Err(bad_answer(target, &other)),
+        }
+    }
+
+    async fn ask(&self, request: TierRequest) -> Result<(Reply, String), ClientError> {
+        require_support(&self.client.status().await?)?;
+        self.client.ask(&Operation::Tier(Box::new(request))).await
+    }
+
+    async fn ask_member(
+        &self,
+        node: NodeId,
+        request: TierRequest,
+    ) -> Result<(Reply, String), ClientError> {
+        let (link, deadline) = (self.client.link(), self.client.deadline());
+        let unavailable = |why| ClientError::Unavailable { why: format!("node {node}: {why}") };
+        let members = self.client.status().await?.members;
+        let member = members.iter().find(|member| member.id == node.0);
+        let address = &member.ok_or_else(|| refused(&format!("there is no node {node}")))?.address;
+        let known = &link.session(deadline).await?.welcome;
+        let session = member_session(link, known, (node, address), deadline).await;
+        let session = session.map_err(unavailable)?;
+        require_support(&ask_status(&session, deadline).await?)?;
+        match session.call(Operation::Tier(Box::new(request)), deadline).await {
+            Ok(Reply::Failed { code, text, .. }) => {
+                Err(ClientError::Server { code, text: format!("node {node}: {text}") })
+            }
+            Ok(reply) => Ok((reply, session.target.clone())),
+            Err(NoAnswer { why, .. }) => Err(unavailable(why)),
+        }
+    }
+}

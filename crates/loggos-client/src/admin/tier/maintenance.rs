@@ -1,0 +1,148 @@
+//! The operator's tasks for a tier: take-overs, rebuilds and the removal of unknown objects.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use loggos_protocol::ErrorCode;
+use loggos_protocol::tier::{
+    HEADS_FEATURE_LEVEL, MaintenanceReport, TierMaintenance, TierReply, TierRequest,
+};
+
+use super::{Tier, refused};
+use crate::client::bad_answer;
+use crate::error::ClientError;
+use crate::network::session::Reply;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Tier {
+    /// Lets this cluster write to its tier again after `loggos recover`, a move to new addresses or
+    /// a fork. Every other copy of the cluster must be gone for good.
+    ///
+    /// The leaders first watch the store for up to about 90 seconds. Objects that this cluster does
+    /// not know are kept, and a lost index is rebuilt. If the call is interrupted, repeat it.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when the cluster has no tier, another cluster still writes to the
+    /// store, or the store holds nothing of this cluster.
+    pub async fn take_over(&self) -> Result<(), ClientError> {
+        self.take_over_with(|_| {}).await.map(drop)
+    }
+
+    /// As [`Tier::take_over`], but reports the remaining time while the store is being watched, and
+    /// returns what all groups have found in it.
+    ///
+    /// # Errors
+    /// As [`Tier::take_over`].
+    pub async fn take_over_with(
+        &self,
+        mut on_watching: impl FnMut(Duration),
+    ) -> Result<MaintenanceReport, ClientError> {
+        let settings = self.status().await?.settings;
+        let url = settings.ok_or_else(|| refused("the cluster has no tier"))?.url;
+        if !self.supports_maintenance().await? {
+            self.ask(TierRequest::Claim { url, takes_over: true }).await?;
+            return Ok(done());
+        }
+        // The store has one owner, so no group may replace it before all have been checked.
+        self.maintain_all(TierMaintenance::CheckTakeover, &mut on_watching).await?;
+        self.maintain_all(TierMaintenance::Takeover, &mut on_watching).await
+    }
+
+    /// Builds the manifest of every group again from the objects that hold records. A group uploads
+    /// nothing during its rebuild, which takes one request for each object.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when the tier is read-only or two objects disagree about a record.
+    /// Missing objects are reported as [`MaintenanceReport::loss`] instead.
+    pub async fn rebuild(&self) -> Result<MaintenanceReport, ClientError> {
+        self.maintain_all(TierMaintenance::Rebuild, &mut |_| {}).await
+    }
+
+    /// Deletes the objects of trimmed records at once, in the groups that find the store full.
+    /// Another copy of the cluster cannot object in a full store, so make sure that there is none.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when the tier is read-only or a fork is marked.
+    pub async fn purge(&self) -> Result<MaintenanceReport, ClientError> {
+        self.maintain_all(TierMaintenance::Purge, &mut |_| {}).await
+    }
+
+    /// Searches the group's folder for unused objects that the cluster has no record of creating,
+    /// and returns the names of up to 65,536 of them.
+    ///
+    /// # Errors
+    /// [`ClientError`], also when the tier is read-only.
+    pub async fn unknown_objects(&self) -> Result<Vec<String>, ClientError> {
+        self.maintain(TierMaintenance::Search, &mut |_| {}).await?;
+        let mut names = Vec::<String>::new();
+        loop {
+            match self.ask(TierRequest::UnknownObjects { after: names.last().cloned() }).await? {
+                (Reply::Tier(TierReply::Objects(page)), _) if page.is_empty() => return Ok(names),
+                (Reply::Tier(TierReply::Objects(page)), _) => names.extend(page),
+                (other, target) => return Err(bad_answer(target, &other)),
+            }
+        }
+    }
+
+    /// Has the group's leader delete these [unknown objects](Tier::unknown_objects) after the grace
+    /// period. If the leader changes before then, they are kept.
+    ///
+    /// # Errors
+    /// [`ClientError`], also while another copy of the cluster is known to use the tier.
+    pub async fn delete_unknown_objects(&self, names: &[String]) -> Result<(), ClientError> {
+        for page in names.chunks(TierRequest::OBJECTS_MAX) {
+            self.ask(TierRequest::DeleteUnknown(page.to_vec())).await?;
+        }
+        Ok(())
+    }
+
+    async fn supports_maintenance(&self) -> Result<bool, ClientError> {
+        Ok(self.client.status().await?.feature_level_max >= HEADS_FEATURE_LEVEL)
+    }
+
+    async fn maintain_all(
+        &self,
+        task: TierMaintenance,
+        on_watching: &mut impl FnMut(Duration),
+    ) -> Result<MaintenanceReport, ClientError> {
+        let mut all = done();
+        for group in self.groups().await? {
+            let report = group.maintain(task, on_watching).await?;
+            all.unknown_objects += report.unknown_objects;
+            all.loss = all.loss.or(report.loss);
+        }
+        Ok(all)
+    }
+
+    async fn maintain(
+        &self,
+        task: TierMaintenance,
+        on_watching: &mut impl FnMut(Duration),
+    ) -> Result<MaintenanceReport, ClientError> {
+        if !self.supports_maintenance().await? {
+            let text = "the nodes are too old for this command: upgrade them".to_owned();
+            return Err(ClientError::Server { code: ErrorCode::Unsupported, text });
+        }
+        let id = RandomState::new().hash_one(std::process::id());
+        loop {
+            let report = match self.ask(TierRequest::Maintain { id, task }).await? {
+                (Reply::Tier(TierReply::Maintenance(report)), _) => report,
+                (other, target) => return Err(bad_answer(target, &other)),
+            };
+            if report.is_done {
+                return Ok(report);
+            }
+            if report.watch_ms > 0 {
+                on_watching(Duration::from_millis(report.watch_ms));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+fn done() -> MaintenanceReport {
+    let mut report = MaintenanceReport::default();
+    report.is_done = true;
+    report
+}

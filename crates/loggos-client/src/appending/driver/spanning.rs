@@ -1,0 +1,41 @@
+//! Finds out whether a group accepts runs that span logs, once a client would gain from them.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::appending::callers::Job;
+use crate::appending::runs::SpanningRun;
+
+/// The group is asked once the first appends of a backlog change their log this often.
+const CHANGES_MIN: usize = 8;
+const INSPECTED_MAX: usize = 64;
+/// The first question may raise the feature level, so the second follows soon. An upgraded cluster
+/// keeps its level until an operator raises it.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(super) struct Spanning {
+    /// Present once the group has agreed. A feature level never falls.
+    pub(super) run: Option<SpanningRun>,
+    pub(super) is_probe_due: bool,
+    next_probe_at: Option<Instant>,
+    pause: Duration,
+}
+
+impl Spanning {
+    pub(super) fn observe(&mut self, now: Instant, backlog: &VecDeque<Job>) {
+        if self.run.is_some() || Some(now) < self.next_probe_at {
+            return;
+        }
+        let pairs = backlog.iter().zip(backlog.iter().skip(1)).take(INSPECTED_MAX);
+        let changes =
+            pairs.filter(|(job, next)| job.ask.log != next.ask.log && job.is_unconditional());
+        if changes.count() >= CHANGES_MIN {
+            self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+            (self.is_probe_due, self.next_probe_at) = (true, Some(now + self.pause));
+        }
+    }
+}

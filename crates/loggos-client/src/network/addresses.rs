@@ -1,0 +1,226 @@
+//! The addresses at which this client can reach the nodes of a cluster.
+//!
+//! Shared by each group's leader search ([`crate::network::link::Link`]) and by the prober that queries
+//! other members while the connected node is silent ([`crate::network::probe::Prober`]). The addresses that
+//! members advertise may belong to a network that the client cannot reach. So an address that has
+//! worked is remembered as long as the node remains a member with the same advertised address, and
+//! no other node answers there. A member without such an address is reached through another one.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use loggos_protocol::{ClusterId, NodeId, RefuseReason, Welcome};
+use tokio::time::Instant;
+
+use crate::network::handshake::OpenError;
+use crate::network::route::Route;
+
+/// After a member could be reached only through another one, new connections try that way first for
+/// this long. Otherwise each group would wait for the unreachable address again.
+const RELAY_PREFERRED_FOR: Duration = Duration::from_secs(10);
+
+/// The addresses known to one client. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct AddressBook(Arc<Mutex<Known>>);
+
+#[derive(Debug, Default)]
+struct Known {
+    /// What the user gave.
+    targets: Vec<String>,
+    /// As the node reached last has said.
+    members: Vec<(NodeId, String)>,
+    /// The address at which each member last answered, the most recent one last.
+    reached: Vec<(NodeId, String)>,
+    /// Until when a relay is the first route to each member.
+    relayed_until: BTreeMap<NodeId, Instant>,
+    /// The first cluster that was found with a leader, or has told a position.
+    cluster: Option<ClusterId>,
+}
+
+fn address_in(list: &[(NodeId, String)], node: NodeId) -> Option<&String> {
+    list.iter().find(|(member, _)| *member == node).map(|(_, address)| address)
+}
+
+impl Known {
+    fn prefers_relay(&self, node: NodeId) -> bool {
+        self.relayed_until.get(&node).is_some_and(|until| Instant::now() < *until)
+    }
+}
+
+impl AddressBook {
+    pub(crate) fn new(targets: Vec<String>) -> AddressBook {
+        AddressBook(Arc::new(Mutex::new(Known { targets, ..Known::default() })))
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().expect("nothing panics while it is held")
+    }
+
+    /// Refuses a node of another cluster than the one that this client has used. After a recovery
+    /// or a restore the same positions may hold other records.
+    pub(crate) fn check_cluster(&self, welcome: &Welcome) -> Result<(), OpenError> {
+        let mut known = self.known();
+        match (known.cluster, welcome.standing.cluster) {
+            (Some(used), Some(found)) if used != found => Err(OpenError::Refused {
+                reason: RefuseReason::OtherCluster,
+                text: format!(
+                    "it is cluster {found}, and this client has used {used}: positions may have \
+                     gone back, so only a new client connects"
+                ),
+            }),
+            // A node on a wrong disk finds no leader, and must not bind the client.
+            (None, found) if welcome.leader.is_some() => {
+                known.cluster = found;
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The only cluster that this client may use, once that is decided.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.known().cluster
+    }
+
+    /// A node of this cluster has told a position.
+    pub(crate) fn bind(&self, cluster: ClusterId) {
+        self.known().cluster.get_or_insert(cluster);
+    }
+
+    /// `route` has answered with `welcome`.
+    pub(crate) fn learn(&self, route: &Route, welcome: &Welcome) {
+        self.learn_members(&welcome.members);
+        self.learn_route(route, welcome.node);
+    }
+
+    fn learn_members(&self, new: &[(NodeId, String)]) {
+        let mut known = self.known();
+        let Known { members, reached, relayed_until, .. } = &mut *known;
+        let stays =
+            |node| address_in(new, node).is_some_and(|now| address_in(members, node) == Some(now));
+        reached.retain(|(node, _)| stays(*node));
+        relayed_until.retain(|node, _| stays(*node));
+        *members = new.to_vec();
+    }
+
+    /// `node` has answered on `route`.
+    pub(crate) fn learn_route(&self, route: &Route, node: NodeId) {
+        let mut known = self.known();
+        if route.relayed_to() != Some(node) {
+            // A name may lead to another node today: a client that is sent to the leader would
+            // else come back to this one for ever.
+            known.reached.retain(|(other, address)| *other != node && address != route.address());
+            known.reached.push((node, route.address().to_owned()));
+            known.relayed_until.remove(&node);
+        } else if !known.prefers_relay(node) {
+            known.relayed_until.insert(node, Instant::now() + RELAY_PREFERRED_FOR);
+        }
+    }
+
+    /// Whether a member has answered at an address other than the one that it advertises.
+    pub(crate) fn is_translated(&self) -> bool {
+        let known = self.known();
+        known.reached.iter().any(|reached| !known.members.contains(reached))
+    }
+
+    /// Whether any node has been reached.
+    pub(crate) fn has_reached(&self) -> bool {
+        !self.known().members.is_empty()
+    }
+
+    /// Where `node` may be found, the likeliest first.
+    fn of(&self, node: NodeId) -> Vec<String> {
+        let known = self.known();
+        let reached = address_in(&known.reached, node);
+        let own = address_in(&known.members, node).filter(|own| Some(*own) != reached);
+        reached.into_iter().chain(own).cloned().collect()
+    }
+
+    /// The routes to `node`, the best first.
+    pub(crate) fn routes_to(&self, node: NodeId) -> Vec<Route> {
+        self.routes(node, self.of(node))
+    }
+
+    /// The same, for a caller that may know of a newer address that the member advertises.
+    pub(crate) fn routes_to_member(&self, node: NodeId, advertised: &str) -> Vec<Route> {
+        let is_known = address_in(&self.known().members, node).is_some_and(|own| own == advertised);
+        self.routes(node, if is_known { self.of(node) } else { vec![advertised.to_owned()] })
+    }
+
+    fn routes(&self, node: NodeId, direct: Vec<String>) -> Vec<Route> {
+        let aliases = self.aliases().into_iter();
+        let known = self.known();
+        let mut routes = Vec::from_iter(direct.into_iter().map(|at| Route::Direct(at, node)));
+        if address_in(&known.reached, node).is_none() {
+            let open = aliases.filter(|alias| known.reached.iter().all(|(_, at)| at != alias));
+            routes.extend(open.map(|alias| Route::Guess(alias, node)));
+        }
+        if let Some((_, relay)) = known.reached.iter().rfind(|(other, _)| *other != node) {
+            let place = if known.prefers_relay(node) { 0 } else { routes.len() };
+            routes.insert(place, Route::Relayed(relay.clone(), node));
+        }
+        routes
+    }
+
+    /// What the user gave and, unless the client is `pinned` to that, the other members' own; no
+    /// doubles.
+    pub(crate) fn all(&self, pinned: bool) -> Vec<String> {
+        let known = self.known();
+        let members = known.members.iter().map(|(_, address)| address).filter(|_| !pinned);
+        let mut all = Vec::new();
+        for address in known.targets.iter().chain(members) {
+            if !all.contains(address) {
+                all.push(address.clone());
+            }
+        }
+        all
+    }
+
+    /// The targets that no member advertises as its address.
+    pub(crate) fn aliases(&self) -> Vec<String> {
+        let known = self.known();
+        let is_alias = |target: &&String| known.members.iter().all(|(_, own)| own != *target);
+        known.targets.iter().filter(is_alias).cloned().collect()
+    }
+
+    /// Where others than `node` may be found.
+    pub(crate) fn except(&self, node: NodeId) -> Vec<String> {
+        let its_own = self.of(node);
+        self.all(false).into_iter().filter(|address| !its_own.contains(address)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::welcome_of;
+
+    #[test]
+    fn a_relay_is_the_last_route_until_it_was_needed() {
+        let (node, members) =
+            (NodeId(2), [(NodeId(1), "one".to_owned()), (NodeId(2), "two".to_owned())]);
+        let book = AddressBook::new(vec!["a".to_owned(), "b".to_owned()]);
+        book.learn(&Route::Any("a".to_owned()), &welcome_of(1, Some(2), &members));
+        let direct = |address: &str| Route::Direct(address.to_owned(), node);
+        let (guess, relayed) =
+            (Route::Guess("b".to_owned(), node), Route::Relayed("a".to_owned(), node));
+        assert_eq!(book.routes_to(node), [direct("two"), guess.clone(), relayed.clone()]);
+        book.learn_route(&relayed, node);
+        assert_eq!(book.routes_to(node), [relayed.clone(), direct("two"), guess.clone()]);
+        book.learn_route(&guess, node);
+        assert_eq!(book.routes_to(node), [direct("b"), direct("two"), relayed]);
+    }
+
+    #[test]
+    fn an_address_belongs_to_the_node_that_answered_there_last() {
+        let members = [(NodeId(1), "one".to_owned()), (NodeId(3), "three".to_owned())];
+        let book = AddressBook::new(vec!["three".to_owned()]);
+        // The name of node 3 leads to node 1 for a while.
+        book.learn(&Route::Any("three".to_owned()), &welcome_of(1, Some(1), &members));
+        assert_eq!(book.of(NodeId(1)), ["three", "one"]);
+        book.learn(&Route::Any("three".to_owned()), &welcome_of(3, Some(1), &members));
+        assert_eq!(book.of(NodeId(1)), ["one"]);
+        assert_eq!(book.of(NodeId(3)), ["three"]);
+    }
+}

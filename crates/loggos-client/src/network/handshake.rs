@@ -1,0 +1,90 @@
+//! Connects to a node and performs the handshake, for both regular connections and leader probes.
+
+use std::io;
+
+use loggos_protocol::{Codecs, RefuseReason, Welcome};
+use tokio::io::AsyncWriteExt;
+
+use crate::error::ClientError;
+use crate::network::connection::{ClientConnection, Incoming};
+use crate::network::route::Route;
+use crate::network::transport::{Destination, Reader, Stream};
+
+/// Why no session came to be.
+#[derive(Clone, Debug)]
+pub(crate) enum OpenError {
+    Refused { reason: RefuseReason, text: String },
+    Failed(String),
+}
+
+impl OpenError {
+    /// The error for the caller, who has tried to connect to `target`.
+    pub(crate) fn at(self, target: &str) -> ClientError {
+        match self {
+            OpenError::Refused { reason, text } => {
+                ClientError::Refused { target: target.to_owned(), reason, text }
+            }
+            OpenError::Failed(why) => ClientError::Unavailable { why },
+        }
+    }
+}
+
+/// Connects by `route` and says hello. Returns what both ends go on with.
+pub(crate) async fn connect<T>(
+    route: &Route,
+    destination: &Destination,
+    inflight_max: usize,
+) -> Result<(Stream, ClientConnection<T>, Welcome), OpenError> {
+    let failed = |error: &dyn std::fmt::Display| OpenError::Failed(format!("{route}: {error}"));
+    let broken = |error: io::Error| {
+        // The node's alert about a certificate comes after this side's handshake has ended.
+        #[cfg(feature = "tls")]
+        let error = loggos_tls::TlsError::explain(error);
+        match error.kind() {
+            io::ErrorKind::InvalidData => OpenError::Refused {
+                reason: RefuseReason::WrongCertificate,
+                text: error.to_string(),
+            },
+            _ => failed(&error),
+        }
+    };
+    let Destination { transport, cluster, group, token, .. } = destination;
+    let dialled = Stream::open(&**transport, route.address(), *group).await;
+    let mut stream = dialled.map_err(broken)?;
+    let is_in_process = matches!(stream.reader, Reader::Pipe(_)) && route.relayed_to().is_none();
+    let codecs = if is_in_process { Codecs::BUILT_IN.in_process() } else { Codecs::BUILT_IN };
+    let mut connection = ClientConnection::with_codecs(
+        *cluster,
+        *group,
+        token.clone(),
+        route.relayed_to(),
+        inflight_max,
+        codecs,
+    );
+    let hello = connection.take_output(Vec::new());
+    stream.writer.write_all(&hello).await.map_err(|error| failed(&error))?;
+    stream.writer.flush().await.map_err(|error| failed(&error))?;
+
+    loop {
+        let bytes = stream.reader.receive().await.map_err(broken)?;
+        if bytes.is_empty() {
+            return Err(failed(&"closed the connection instead of answering the hello"));
+        }
+        let mut result = None;
+        let received = connection.receive(&bytes, |incoming| match incoming {
+            Incoming::Welcome(welcome) => result = Some(Ok(welcome.clone())),
+            // The node cannot relay at the moment, which says nothing about this client.
+            Incoming::Refused { reason: RefuseReason::WrongNode, text } => {
+                result = Some(Err(failed(&text)));
+            }
+            Incoming::Refused { reason, text } => {
+                result = Some(Err(OpenError::Refused { reason, text: text.to_owned() }));
+            }
+            Incoming::Reply { .. } | Incoming::Pushed { .. } => {}
+        });
+        received.map_err(|error| failed(&error))?;
+        if let Some(result) = result {
+            return Ok((stream, connection, result?));
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Reads and subscriptions, and the records that they return.
+
+pub(crate) mod detour;
+pub(crate) mod find_time;
+pub(crate) mod follower;
+pub(crate) mod records;
+#[doc(hidden)]
+pub mod stored;

@@ -1,0 +1,317 @@
+//! Subscriptions to a log. A node pushes records as they are applied, as long as the subscriber
+//! grants credit. If the node or connection fails, another node resumes from the same position.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+
+use loggos_protocol::{ErrorCode, LogId, Position, ReadLevel, Welcome};
+
+use crate::error::ClientError;
+use crate::network::connection::ReadRequest;
+use crate::network::link::{Backoff, Link};
+use crate::network::session::{Flow, Operation, Reply, ReplyTo, Session};
+use crate::options::ReadOptions;
+use crate::reading::records::{Record, RecordBatch, Walker};
+
+/// Bytes of records that the node may send ahead of what the follower has taken.
+const CREDIT_BYTES: u32 = 1024 * 1024;
+/// After this long without a record the node is asked whether it is still in touch with a quorum.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// A node is left once it has had unsent records at this many silences in a row.
+const WITHHELD_LIMIT_MIN: u32 = 2;
+/// That limit doubles up to this whenever a node is left for that reason. Otherwise neither the
+/// records nor the error of a slow object store would ever arrive.
+const WITHHELD_LIMIT_MAX: u32 = 8;
+
+/// A subscriber that returns every record from a given position onwards, once and in order.
+///
+/// Incoming records are checked against the expected position, and a new connection resumes after
+/// the last record received. So neither reconnecting nor switching to a lagging node causes gaps or
+/// duplicates.
+///
+/// ```no_run
+/// # use loggos_client::{Client, ClientError, Position};
+/// # async fn example(client: Client) -> Result<(), ClientError> {
+/// let mut follower = client.follow(Position(42));
+/// while let Ok(record) = follower.next().await {
+///     println!("{}: {:?}", record.position, record.bytes);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Follower {
+    link: Arc<Link>,
+    log: LogId,
+    /// The first position not yet taken from a push.
+    fetch_from: Position,
+    fetched: Option<Walker>,
+    stream: Option<Stream>,
+    backoff: Backoff,
+    skips_trimmed: bool,
+    window_bytes: u32,
+    /// The current limit on `Stream::withheld`. It is reset when the subscriber has caught up.
+    withheld_limit: u32,
+}
+
+/// A node that pushes.
+#[derive(Debug)]
+struct Stream {
+    session: Arc<Session>,
+    flow: Flow,
+    pushes: mpsc::UnboundedReceiver<Reply>,
+    /// Taken, and not yet given back as credit.
+    owed_bytes: u32,
+    /// The silences in a row at which the node had records that it had not sent.
+    withheld: u32,
+}
+
+impl Stream {
+    /// Gives credit for what has been taken, when it is worth a frame. Nothing is lost when it is
+    /// dropped half way.
+    async fn give_credit(&mut self) {
+        if self.owed_bytes >= CREDIT_BYTES / 4 {
+            let (flow, bytes) = (self.flow.clone(), self.owed_bytes);
+            // A connection that has ended is noticed where the next push is waited for.
+            let _ = self.session.submit(Operation::Credit { flow, bytes }, ReplyTo::Nobody).await;
+            self.owed_bytes = 0;
+        }
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        self.session.try_submit(Operation::Unfollow { flow: self.flow.clone() });
+    }
+}
+
+impl Follower {
+    pub(crate) fn new(link: Arc<Link>, log: LogId, from: Position, seed: u64) -> Follower {
+        let backoff = Backoff::new(seed);
+        let (fetched, stream, skips_trimmed, withheld_limit) =
+            (None, None, false, WITHHELD_LIMIT_MIN);
+        Follower {
+            link,
+            log,
+            fetch_from: from,
+            fetched,
+            stream,
+            backoff,
+            skips_trimmed,
+            window_bytes: CREDIT_BYTES,
+            withheld_limit,
+        }
+    }
+
+    /// If the next record was trimmed, resumes at the oldest retained record instead of failing
+    /// with [`ClientError::Trimmed`]. Skipped records show up as a gap in the positions.
+    #[must_use]
+    pub fn skip_trimmed(mut self) -> Follower {
+        self.skips_trimmed = true;
+        self
+    }
+
+    /// Lets the node send up to `bytes` ahead of the records that have been taken. The default and
+    /// minimum is 1 MiB. A few mebibytes speed up a subscriber that is far behind.
+    #[must_use]
+    pub fn with_window(mut self, bytes: u32) -> Follower {
+        self.window_bytes = bytes.max(CREDIT_BYTES);
+        self
+    }
+
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.link.options.operation_timeout
+    }
+
+    /// Waits indefinitely for the next record. This method is cancel safe: dropping the future
+    /// loses no records.
+    ///
+    /// # Errors
+    /// [`ClientError`] if no node has replied within the client's `operation_timeout`, the log does
+    /// not exist, or the next record was trimmed ([`ClientError::Trimmed`], unless the subscriber
+    /// [skips](Follower::skip_trimmed) trimmed records). Another call resumes at the same position.
+    ///
+    /// [`ClientError::Server`] names the object of a tiered record that is missing or damaged, or
+    /// has been unavailable for `operation_timeout`.
+    pub async fn next(&mut self) -> Result<Record, ClientError> {
+        loop {
+            if let Some(record) = self.fetched.as_mut().and_then(Walker::next) {
+                return Ok(record);
+            }
+            let batch = self.fetch().await?;
+            self.fetched = Some(Walker::new(batch));
+        }
+    }
+
+    /// Like [`Follower::next`], but returns one or more records. Any records already buffered by
+    /// [`Follower::next`] are returned first.
+    ///
+    /// # Errors
+    /// See [`Follower::next`].
+    pub async fn next_batch(&mut self) -> Result<Vec<Record>, ClientError> {
+        let mut records = vec![self.next().await?];
+        records.extend(std::iter::from_fn(|| self.fetched.as_mut().and_then(Walker::next)));
+        Ok(records)
+    }
+
+    /// Returns the next push, and changes the state only once it has come. It bypasses the records
+    /// that [`Follower::next`] has buffered.
+    #[doc(hidden)]
+    pub async fn fetch(&mut self) -> Result<RecordBatch, ClientError> {
+        // As long as some node is in touch with the cluster, silence is no failure.
+        let mut deadline = self.deadline();
+        let mut store_deadline = None;
+        loop {
+            let Some(stream) = &mut self.stream else {
+                self.stream = Some(self.open(deadline).await?);
+                continue;
+            };
+            stream.give_credit().await;
+            match timeout(SILENCE_MAX, stream.pushes.recv()).await {
+                Ok(Some(Reply::Records(batch))) if batch.first() == self.fetch_from => {
+                    stream.owed_bytes += batch.block_bytes() as u32;
+                    stream.withheld = 0;
+                    if batch.next() >= batch.tail() {
+                        self.withheld_limit = WITHHELD_LIMIT_MIN;
+                    }
+                    self.fetch_from = batch.next();
+                    self.backoff.reset();
+                    return Ok(batch);
+                }
+                Ok(Some(Reply::Failed { code: ErrorCode::NoSuchLog, text, .. })) => {
+                    let session = stream.session.clone();
+                    self.stream = None;
+                    // A lagging replica does not know a new log yet.
+                    let tail = Operation::Tail { log: self.log, level: ReadLevel::ReadIndex };
+                    let confirmed = session.call(tail, self.deadline()).await;
+                    if let Ok(Reply::Failed { code, text, .. }) = confirmed
+                        && matches!(code, ErrorCode::NoSuchLog | ErrorCode::Denied)
+                    {
+                        return Err(ClientError::Server { code, text });
+                    }
+                    self.link.move_from(&session, None);
+                    self.leave(format!("{} lags: {text}", session.target), deadline).await?;
+                }
+                Ok(Some(Reply::Failed { code: code @ ErrorCode::Denied, text, .. })) => {
+                    self.stream = None;
+                    return Err(ClientError::Server { code, text });
+                }
+                Ok(Some(Reply::Failed { code: ErrorCode::Trimmed, detail, .. }))
+                    if Position(detail) > self.fetch_from =>
+                {
+                    self.stream = None;
+                    let first = Position(detail);
+                    if !self.skips_trimmed {
+                        return Err(ClientError::Trimmed { first });
+                    }
+                    self.fetch_from = first;
+                }
+                // The node is sound, and other calls share its connection.
+                Ok(Some(ref failed @ Reply::Failed { code, ref text, .. }))
+                    if failed.is_store_failure(stream.session.welcome.node) =>
+                {
+                    let session = stream.session.clone();
+                    self.stream = None;
+                    if let Some(batch) = self.read_elsewhere(&session.welcome, failed).await {
+                        self.fetch_from = batch.next();
+                        self.backoff.reset();
+                        return Ok(batch);
+                    }
+                    let retry_at = Instant::now() + self.backoff.next();
+                    if code == ErrorCode::Corrupted
+                        || retry_at >= *store_deadline.get_or_insert(deadline)
+                    {
+                        return Err(ClientError::Server { code, text: text.clone() });
+                    }
+                    sleep_until(retry_at).await;
+                }
+                Ok(Some(other)) => {
+                    let why = format!("{} sends {other:?}", stream.session.target);
+                    self.leave(why, deadline).await?;
+                }
+                Ok(None) => {
+                    let why = stream.session.lost(true).why;
+                    self.leave(why, deadline).await?;
+                }
+                Err(_) => match self.check_silence().await {
+                    Ok(()) => deadline = self.deadline(),
+                    Err(why) => self.leave(why, deadline).await?,
+                },
+            }
+        }
+    }
+
+    /// The next records from another member, after the store has failed at the one that is `known`.
+    async fn read_elsewhere(&self, known: &Welcome, failure: &Reply) -> Option<RecordBatch> {
+        let ReadOptions { records_max, bytes_max, .. } = ReadOptions::default();
+        let (log, from, level) = (self.log, self.fetch_from, ReadLevel::Local);
+        let read =
+            Operation::Read(ReadRequest { log, from, records_max, bytes_max, level, wait_ms: 0 });
+        match Box::pin(self.link.detour(known, &read, failure, self.deadline())).await? {
+            (Reply::Records(batch), _) if batch.first() == from => Some(batch),
+            _ => None,
+        }
+    }
+
+    async fn open(&self, deadline: Instant) -> Result<Stream, ClientError> {
+        let session = self.link.session(deadline).await?;
+        let (to, pushes) = mpsc::unbounded_channel();
+        let flow = Flow::default();
+        let log = self.log;
+        let follow =
+            Operation::Follow { log, from: self.fetch_from, credit_bytes: self.window_bytes };
+        let reply = ReplyTo::Follow { flow: flow.clone(), to };
+        // One that has just died is noticed where the first push is waited for.
+        let submitted = timeout_at(deadline, session.submit(follow, reply)).await;
+        if submitted.is_err() {
+            let why = format!("{} accepts no requests", session.target);
+            return Err(ClientError::Unavailable { why });
+        }
+        Ok(Stream { session, flow, pushes, owed_bytes: 0, withheld: 0 })
+    }
+
+    /// Nothing has come for a while: is the node one that would know, and does it send what it has?
+    /// A node whose disk hangs knows the tail, and never reads the records before it. (Those that
+    /// it has just learnt of may still be on their way.)
+    async fn check_silence(&mut self) -> Result<(), String> {
+        let timeout = self.link.options.operation_timeout;
+        let Some(stream) = &mut self.stream else { return Ok(()) };
+        let answer = loop {
+            let tail = Operation::Tail { log: self.log, level: ReadLevel::ReadIndex };
+            let before = stream.session.received_bytes();
+            match stream.session.call(tail, Instant::now() + timeout).await {
+                // A push that takes long on a slow network holds up the answers behind it. Left
+                // now, the follower would begin the same push again, for ever.
+                Err(lost) if lost.timed_out && stream.session.received_bytes() > before => {}
+                answer => break answer,
+            }
+        };
+        match answer {
+            Ok(Reply::Tail(tail)) => {
+                stream.withheld = if tail > self.fetch_from { stream.withheld + 1 } else { 0 };
+                if stream.withheld < self.withheld_limit {
+                    return Ok(());
+                }
+                self.withheld_limit = WITHHELD_LIMIT_MAX.min(2 * self.withheld_limit);
+                let target = &stream.session.target;
+                Err(format!("{target} does not send the records from {} on", self.fetch_from))
+            }
+            Ok(other) => Err(format!("{} answers {other:?}", stream.session.target)),
+            Err(lost) => Err(lost.why),
+        }
+    }
+
+    /// Leaves the node for another, after a pause.
+    async fn leave(&mut self, why: String, deadline: Instant) -> Result<(), ClientError> {
+        if let Some(stream) = self.stream.take() {
+            self.link.move_from(&stream.session, None);
+        }
+        match timeout_at(deadline, sleep(self.backoff.next())).await {
+            Ok(()) => Ok(()),
+            Err(_) => Err(ClientError::Unavailable { why }),
+        }
+    }
+}
