@@ -15,8 +15,8 @@ mod cluster;
 use std::time::Duration;
 
 use self::cluster::{Cluster, Coverage};
-use super::testkit::Text;
-use super::{Input, Role};
+use crate::testkit::Text;
+use crate::{Input, Role};
 use loggos_base::NodeId;
 use loggos_base::rng::Rng;
 

@@ -17,22 +17,22 @@ mod tests;
 
 use std::hash::{Hash, Hasher};
 
-use super::Value;
-use super::acceptor::{Durable, check_recovered};
-use super::candidacy::Candidacy;
-use super::config::{Config, ConfigError};
-use super::counters::CoreCounters;
-use super::effect::{Effect, Effects, Input, PersistId, Recovered, Role, Truncation};
-use super::election::ROUND_MAX;
-use super::leadership::Leadership;
-use super::lease::Granted;
-use super::message::{AcceptedSlot, Message, Release};
-use super::own_disk;
-use super::promises::PromiseReport;
-use super::replica::Replica;
-use super::status::CoreStatus;
-use super::transfer::TransferStage;
-use super::truncation::{OwnTruncation, PeerTruncation};
+use crate::Value;
+use crate::durability::acceptor::{Durable, check_recovered};
+use crate::durability::own_disk;
+use crate::durability::truncation::{OwnTruncation, PeerTruncation};
+use crate::interface::config::{Config, ConfigError};
+use crate::interface::counters::CoreCounters;
+use crate::interface::effect::{Effect, Effects, Input, PersistId, Recovered, Role, Truncation};
+use crate::interface::message::{AcceptedSlot, Message, Release};
+use crate::interface::status::CoreStatus;
+use crate::phase1::election::ROUND_MAX;
+use crate::phase1::promises::PromiseReport;
+use crate::phase1::transfer::TransferStage;
+use crate::reads::lease::Granted;
+use crate::roles::candidacy::Candidacy;
+use crate::roles::leadership::Leadership;
+use crate::roles::replica::Replica;
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 
 /// What the replica does at the moment.
@@ -284,7 +284,7 @@ impl<V: Value> Core<V> {
     /// The slot up to which a read at level `lease` that has arrived must be answered, if this
     /// replica may answer it alone: it leads, holds the lease at `now` (read after the arrival),
     /// and knows everything chosen by leaders before it. Otherwise the read needs a round
-    /// ([`super::Input::Read`]), which brings a lease for those after it.
+    /// ([`crate::Input::Read`]), which brings a lease for those after it.
     pub fn lease_index(&mut self, now: Instant) -> Option<Slot> {
         self.replica.view.advance_clock(now);
         let RoleState::Leading(leading) = &mut self.role else { return None };

@@ -1,7 +1,7 @@
 //! A hash of a replica's state that excludes time, for explorers that let any timeout fire at any
 //! moment.
 //!
-//! The explorer in `loggos-sim` calls [`super::Core::hash_state`]. Guarantee: two cores of the same
+//! The explorer in `loggos-sim` calls [`crate::Core::hash_state`]. Guarantee: two cores of the same
 //! configuration and hash respond to the same inputs with the same effects, as long as
 //! - ticks come only when every running timeout has expired, and connections neither open nor
 //!   close;
@@ -14,6 +14,6 @@
 use std::hash::Hasher;
 
 /// Hashes the state without its clock readings and without what only timers look at.
-pub(super) trait StateFingerprint {
+pub(crate) trait StateFingerprint {
     fn hash_state<H: Hasher>(&self, hasher: &mut H);
 }

@@ -25,39 +25,15 @@
 #[macro_use]
 extern crate loggos_mutants;
 
-// The interface.
-mod batch_value;
-mod config;
-mod counters;
-mod effect;
-mod message;
-mod status;
+mod durability;
+mod interface;
+mod members;
+mod phase1;
+mod phase2;
+mod reads;
+mod roles;
 
-// The protocol.
-mod acceptor;
-mod candidacy;
-mod catch_up;
 mod core;
-mod election;
-mod group_view;
-mod leadership;
-mod membership;
-mod pending_persists;
-mod promises;
-mod quorum;
-mod recovery;
-mod replica;
-mod replication;
-mod window;
-
-// Beside it: reads, transfers, damaged logs.
-mod disk_room;
-mod lease;
-mod own_disk;
-mod read_index;
-mod transfer;
-mod transfer_policy;
-mod truncation;
 
 // For tests and explorers.
 #[cfg(test)]
@@ -70,18 +46,18 @@ pub mod mutants;
 mod testkit;
 
 pub use self::core::Core;
-pub use batch_value::membership_of;
-pub use config::Config;
-pub use config::{ACCEPT_AHEAD_SLOTS_LIMIT, ConfigError};
-pub use counters::CoreCounters;
-pub use disk_room::DiskRoom;
-pub use effect::{Effect, Effects, Input, Outgoing, PersistId, Recovered, Role};
-pub use effect::{ReadId, Truncation, Write};
-pub use lease::Granted;
-pub use membership::Membership;
-pub use message::{AcceptedSlot, Fitness, Release};
-pub use message::{Message, SnapshotMessage};
-pub use transfer::TransferStage;
+pub use durability::disk_room::DiskRoom;
+pub use interface::batch_value::membership_of;
+pub use interface::config::Config;
+pub use interface::config::{ACCEPT_AHEAD_SLOTS_LIMIT, ConfigError};
+pub use interface::counters::CoreCounters;
+pub use interface::effect::{Effect, Effects, Input, Outgoing, PersistId, Recovered, Role};
+pub use interface::effect::{ReadId, Truncation, Write};
+pub use interface::message::{AcceptedSlot, Fitness, Release};
+pub use interface::message::{Message, SnapshotMessage};
+pub use members::membership::Membership;
+pub use phase1::transfer::TransferStage;
+pub use reads::lease::Granted;
 
 use loggos_base::Checksum;
 

@@ -4,18 +4,18 @@ use std::fmt;
 
 use loggos_base::Checksum;
 
-use super::Value;
+use crate::Value;
 
 /// A short text, and how large it claims to be.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) struct Text {
-    pub(super) text: String,
-    pub(super) size: usize,
+pub(crate) struct Text {
+    pub(crate) text: String,
+    pub(crate) size: usize,
 }
 
 impl Text {
     /// A text that counts for its own bytes.
-    pub(super) fn new(text: &str) -> Text {
+    pub(crate) fn new(text: &str) -> Text {
         Text { text: text.to_owned(), size: text.len() }
     }
 }
@@ -34,10 +34,10 @@ impl Value for Text {
     }
 
     /// `epoch-N` begins that epoch, with the members 1, 2 and 3.
-    fn membership(&self) -> Option<super::Membership> {
+    fn membership(&self) -> Option<crate::Membership> {
         let epoch = loggos_base::Epoch(self.text.strip_prefix("epoch-")?.parse().ok()?);
         let members = [1, 2, 3].map(loggos_base::NodeId).to_vec();
-        Some(super::Membership { epoch, ..super::Membership::of_founders(members) })
+        Some(crate::Membership { epoch, ..crate::Membership::of_founders(members) })
     }
 }
 

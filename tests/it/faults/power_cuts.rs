@@ -439,7 +439,7 @@ fn power_cuts_with_bit_rot_in_the_last_entry_of_one_lose_nothing_acknowledged() 
 
 /// Damages a sector of the last entry of a node's log: a bit flips, or all of it is something else.
 /// Whether there is an entry. (A sector that is blank looks like one that was never written: with
-/// the one node away that knows better, nothing can tell. See `paxos/truncation.rs`.)
+/// the one node away that knows better, nothing can tell. See `paxos/durability/truncation.rs`.)
 fn corrupt_last_entry(data: &Path, rng: &mut Rng) -> bool {
     let folder = std::fs::read_dir(data.join("group-0000")).expect("the power is back");
     let paths = folder.map(|entry| entry.expect("it can be listed").path());

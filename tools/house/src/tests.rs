@@ -150,7 +150,7 @@ fn arrows_against_the_map_are_found() {
     let node = "crates/loggos-node/src/node/a.rs";
     let good = [
         (node, "use crate::wire::Y;\n#[cfg(test)]\nmod tests {\n use crate::server::Z;\n}\n"),
-        ("crates/loggos-paxos/src/batch_value.rs", "use loggos_state::X;\n"),
+        ("crates/loggos-paxos/src/interface/batch_value.rs", "use loggos_state::X;\n"),
         ("crates/loggos-loadgen/Cargo.toml", "tokio.workspace = true\n"),
     ];
     assert_eq!(found("arrows", &good), [""; 0]);

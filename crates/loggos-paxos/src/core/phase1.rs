@@ -8,15 +8,16 @@ use std::time::Duration;
 use loggos_base::{Ballot, Epoch, NodeId, Slot};
 
 use super::{Core, RoleState};
-use crate::candidacy::{Candidacy, Outcome};
-use crate::catch_up::CatchUp;
-use crate::effect::{Effect, Effects};
-use crate::election::is_far_behind;
-use crate::membership::Membership;
-use crate::message::{Message, Release};
-use crate::replica::Replica;
-use crate::transfer::TransferBackoff;
-use crate::{Value, own_disk};
+use crate::Value;
+use crate::durability::own_disk;
+use crate::interface::effect::{Effect, Effects};
+use crate::interface::message::{Message, Release};
+use crate::members::membership::Membership;
+use crate::phase1::election::is_far_behind;
+use crate::phase1::transfer::TransferBackoff;
+use crate::phase2::catch_up::CatchUp;
+use crate::roles::candidacy::{Candidacy, Outcome};
+use crate::roles::replica::Replica;
 
 impl<V: Value> Core<V> {
     // ---- when to campaign ----

@@ -8,13 +8,13 @@ use loggos_base::{Ballot, Instant, NodeId, Slot};
 
 use super::{Core, RoleState};
 use crate::Value;
-use crate::acceptor::NoRoom;
-use crate::candidacy::Candidacy;
-use crate::effect::Effects;
-use crate::election::ROUND_MAX;
-use crate::leadership::Leadership;
-use crate::membership::Membership;
-use crate::recovery::Reports;
+use crate::durability::acceptor::NoRoom;
+use crate::interface::effect::Effects;
+use crate::members::membership::Membership;
+use crate::phase1::election::ROUND_MAX;
+use crate::phase1::recovery::Reports;
+use crate::roles::candidacy::Candidacy;
+use crate::roles::leadership::Leadership;
 
 impl<V: Value> Core<V> {
     // ---- the leader proposes ----

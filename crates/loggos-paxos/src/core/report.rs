@@ -4,10 +4,10 @@ use std::hash::{Hash, Hasher};
 
 use super::{Core, RoleState};
 use crate::Value;
-use crate::candidacy::Candidacy;
 use crate::fingerprint::StateFingerprint;
-use crate::replica::Replica;
-use crate::status::{CoreStatus, PeerStatus};
+use crate::interface::status::{CoreStatus, PeerStatus};
+use crate::roles::candidacy::Candidacy;
+use crate::roles::replica::Replica;
 
 /// Hashes what decides the core's answers; see `paxos/fingerprint.rs`.
 pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {

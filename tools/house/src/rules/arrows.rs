@@ -23,7 +23,7 @@ const CORE: &str = "crates/loggos-paxos/src/";
 const IMPURE: [&str; 6] =
     ["std::thread", "std::net", "std::fs", "std::time::Instant", "SystemTime", "async "];
 /// The only file of the core that knows what a value contains.
-const BATCH_VALUE: &str = "crates/loggos-paxos/src/batch_value.rs";
+const BATCH_VALUE: &str = "crates/loggos-paxos/src/interface/batch_value.rs";
 
 /// The folders that a file names: `crate::folder`, also within `use crate::{a::…, b::…}`.
 fn imports(code: &str) -> Vec<(usize, &str)> {

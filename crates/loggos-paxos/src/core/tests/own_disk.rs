@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 
+use crate::durability::own_disk;
 use crate::testkit::Text;
-use crate::{Config, Core, Effect, Fitness, Input, Message, PersistId, Recovered, Role, own_disk};
+use crate::{Config, Core, Effect, Fitness, Input, Message, PersistId, Recovered, Role};
 
 const MS: u64 = 1_000_000;
 const PEERS: [NodeId; 2] = [NodeId(2), NodeId(3)];

@@ -28,7 +28,7 @@ use crate::plan::Plan;
 /// Far more than a disk read and a send take.
 pub(super) const PUSH_MAX: Duration = Duration::from_secs(3);
 
-/// A node gives a linearizable read up after so many election timeouts (`paxos/read_index.rs`).
+/// A node gives a linearizable read up after so many election timeouts (`paxos/reads/read_index.rs`).
 const READ_TIMEOUTS: u32 = 5;
 /// Far more than the longest long poll of a client (300 ms) and the ways there and back.
 const READ_BESIDES: Duration = Duration::from_millis(800);

@@ -1,0 +1,41 @@
+//! What a replica may still write when its disk is nearly full.
+//!
+//! The caller measures it; the acceptor counts it down. Safety does not depend on it, because a
+//! replica may always decline to accept or to lead. The core uses it to keep a trim possible:
+//!
+//! - A replica declines a value that does not fit, instead of queueing it for the disk.
+//! - A leader sends a full peer only the values that cannot be chosen without it (`replication`).
+//! - A value that no accept quorum can store blocks every later slot. Its leader steps down, and
+//!   the next one replaces it with a no-op, if phase 1 proves it was never chosen (`recovery`).
+
+use crate::Value;
+
+/// The room on a disk that is nearly full.
+#[derive(Clone, Debug)]
+pub struct DiskRoom<V> {
+    /// How many of the following bytes a value takes.
+    pub cost: fn(&V) -> u64,
+    /// Values of this total can be written.
+    pub bytes: u64,
+    /// A value whose size exceeds `small_size_max` must leave this much.
+    pub kept_bytes: u64,
+    pub small_size_max: usize,
+    /// The limit for the values of earlier ballots, which a new leader writes all at once.
+    pub recovery_bytes: u64,
+    /// Values that were chosen without this replica are written until this much is used up.
+    pub learn_bytes: u64,
+}
+
+impl<V: Value> DiskRoom<V> {
+    /// How many bytes must be left for this value to be written.
+    pub(crate) fn needed_for(&self, value: &V) -> u64 {
+        (self.cost)(value) + if value.size() > self.small_size_max { self.kept_bytes } else { 0 }
+    }
+
+    pub(crate) fn take(&mut self, value: &V) {
+        let cost = (self.cost)(value);
+        self.bytes = self.bytes.saturating_sub(cost);
+        self.recovery_bytes = self.recovery_bytes.saturating_sub(cost);
+        self.learn_bytes = self.learn_bytes.saturating_sub(cost);
+    }
+}

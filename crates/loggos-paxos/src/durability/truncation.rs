@@ -1,0 +1,238 @@
+//! Truncation of a replica's log at startup, and how the replica regains its vote.
+//!
+//! `Core` calls it for its own truncation and for those that peers report.
+//!
+//! # What is lost
+//!
+//! Startup truncates the end of the log for one of two reasons ([`Truncation`]). A *torn write* was
+//! provably never durable: it was never acknowledged, nothing is lost, and the replica keeps its
+//! vote. *Damage* may have hit acknowledged entries. The replica has then forgotten acceptances
+//! that leaders may have counted, and it must not take part in phase 1 as if it had none: it starts
+//! without a vote. The record of that is durable before anything is truncated, and survives
+//! restarts.
+//!
+//! Without a vote it answers no Prepare, grants no pre-vote, does not campaign and accepts no
+//! transfer of the leadership. Everything else works normally: its new acceptances are durable, and
+//! its heartbeat replies remain true (it hears this leader and supports no other).
+//!
+//! Crash example: replicas 1, 2, 3. Leader 1 chooses slot 7 with 2, at ballot 4. The disk of 2
+//! corrupts the entry; 1 is cut off. If 2, restarted, promised 3 a ballot without reporting slot 7,
+//! 3 would put something else there.
+//!
+//! # How the vote comes back
+//!
+//! The replica tells every peer it is connected to, with an identifier of this process
+//! ([`Message::Truncation`]). A leader of ballot c that has finished phase 1 answers with the last
+//! slot that it has proposed so far ([`Message::TruncationBound`]). When the replica, whose promise
+//! was not above c then, knows every slot up to there to be chosen and holds them durably, it
+//! removes the record, durably, and votes again.
+//!
+//! Invariant: *no acceptance that was lost, and that may have helped to choose a value, is of a
+//! slot above the bound.* Proof: consider a lost acceptance of slot s at ballot b. Before an
+//! acceptance of a new ballot is answered, the promise of that ballot is in the promise file
+//! (`acceptor`), which is separate from the log and intact: so b is not above the replica's
+//! promise, and not above c.
+//! - b = c: this same leader has proposed s, before the replica lost it, and so before it heard of
+//!   the loss.
+//! - b < c: if a value was chosen in s at b, or will be, the leader's prepare quorum and the accept
+//!   quorum have a member in common that had accepted s when it promised c. It reported s, or an
+//!   older leader's proposal for s at a higher ballot, or knew s as chosen; and it is a member
+//!   whose report is complete: those without a vote report nothing, and a report of this replica
+//!   from before the loss had everything. So the leader has proposed s by the end of phase 1, or
+//!   learnt it.
+//!
+//! So once it holds the chosen value of every slot up to the bound, each lost acceptance is either
+//! of such a slot, and its promises report that slot as chosen (restarted with an older watermark:
+//! as accepted at the ballot that it was chosen at, or a higher one), or it has chosen nothing. It
+//! does not matter who had those slots chosen: leaders that came meanwhile did phase 1 without this
+//! replica. Nor does it matter that the leader which answered was deposed by then.
+//!
+//! The values must be held durably. Crash example: the record is removed, the power fails, the
+//! entries that had just been learnt are a torn write that is truncated, and the replica votes
+//! without them. The bound is also valid only for this process. A process without a vote can lose
+//! acceptances to further damage, and the bound given to the previous process may be below them.
+//! The identifier distinguishes the two.
+//!
+//! # Several at once
+//!
+//! Phase 1 needs a prepare quorum of members with a vote. If two of three members have lost their
+//! votes, a leader that has finished phase 1 keeps leading and restores both. Without such a
+//! leader, the third member waits and reports the problem, and an operator must decide. Torn writes
+//! alone, as after a cluster-wide power cut, stop no replica.
+//!
+//! # What cannot be proved
+//!
+//! If a device loses a flushed sector and leaves it blank, the sector looks unwritten, and real
+//! data loss looks like a torn write. So a replica that has truncated a torn write keeps a record
+//! as well, and reports it in each promise; a candidate with such a promise in its quorum waits up
+//! to an election timeout for promises from other members, which may hold the missing value. The
+//! record is removed by the rule above. If no other member responds, the candidate proceeds. That
+//! risks one acknowledged write on a device that loses flushed data, and is the price of recovering
+//! from a power cut without an operator.
+
+use std::hash::{Hash, Hasher};
+
+use loggos_base::{Ballot, Slot};
+
+use crate::fingerprint::StateFingerprint;
+use crate::interface::effect::Truncation;
+use crate::interface::message::Message;
+
+/// What this replica has truncated, until it is repaired.
+#[derive(Clone, Debug)]
+pub(crate) struct OwnTruncation {
+    kind: Truncation,
+    /// Drawn by each process.
+    id: u64,
+    /// Every slot up to here must be chosen and held.
+    bound: Option<Slot>,
+    /// All of that is so; the record is being removed.
+    is_repaired: bool,
+}
+
+impl OwnTruncation {
+    pub(crate) fn new(kind: Truncation, id: u64) -> OwnTruncation {
+        OwnTruncation { kind, id, bound: None, is_repaired: false }
+    }
+
+    pub(crate) fn kind(&self) -> Truncation {
+        self.kind
+    }
+
+    /// Whether this replica's promises count. Otherwise it has lost what it may have accepted.
+    pub(crate) fn has_vote(&self) -> bool {
+        self.kind != Truncation::Damaged
+    }
+
+    /// What peers are told. `sequence`: of the heartbeat whose answer follows, or 0.
+    pub(crate) fn message<V>(&self, promised: Ballot, sequence: u64) -> Message<V> {
+        let votes = self.kind == Truncation::Torn;
+        Message::Truncation { ballot: promised, sequence, id: self.id, votes }
+    }
+
+    /// A leader that has finished phase 1, and is not below the promise, had proposed every slot up
+    /// to `through` when it heard of this truncation.
+    pub(crate) fn set_bound(&mut self, id: u64, through: Slot) {
+        if self.id == id {
+            self.bound.get_or_insert(through);
+        }
+    }
+
+    /// This replica has finished phase 1 itself: it had a vote, so what it has truncated was a torn
+    /// write.
+    pub(crate) fn set_own_bound(&mut self, proposed: Slot) {
+        self.bound.get_or_insert(proposed);
+    }
+
+    /// Whether everything is repaired by now; true once. `is_pending`: whether a value of a slot up
+    /// to this one is not yet durable.
+    pub(crate) fn take_repaired(
+        &mut self,
+        chosen: Slot,
+        is_pending: impl FnOnce(Slot) -> bool,
+    ) -> bool {
+        let Some(bound) = self.bound.filter(|_| !self.is_repaired) else { return false };
+        let is_durable = !is_pending(bound);
+        self.is_repaired = chosen >= bound && is_durable;
+        self.is_repaired
+    }
+
+    /// Whether [`OwnTruncation::take_repaired`] has said so.
+    pub(crate) fn is_repaired(&self) -> bool {
+        self.is_repaired
+    }
+}
+
+/// What a peer has reported to have truncated.
+#[derive(Clone, Debug)]
+pub(crate) struct PeerTruncation {
+    id: u64,
+    has_vote: bool,
+    /// The heartbeat with whose answer it reported so last.
+    sequence: u64,
+    /// What it was answered, and at which ballot of this replica.
+    bound: Option<(Ballot, Slot)>,
+}
+
+impl PeerTruncation {
+    /// The peer's report, after `known`, the one before.
+    pub(crate) fn new(
+        (sequence, id, has_vote): (u64, u64, bool),
+        known: Option<PeerTruncation>,
+    ) -> PeerTruncation {
+        let known = known.filter(|known| known.id == id);
+        let sequence = known.as_ref().map_or(sequence, |known| known.sequence.max(sequence));
+        PeerTruncation { id, has_vote, sequence, bound: known.and_then(|known| known.bound) }
+    }
+
+    pub(crate) fn has_vote(&self) -> bool {
+        self.has_vote
+    }
+
+    /// The bound that a leader of `ballot`, which has proposed this much, answers: the same to
+    /// each repetition.
+    pub(crate) fn bound_at(&mut self, ballot: Ballot, proposed: Slot) -> Slot {
+        let bound = match self.bound {
+            Some((at, bound)) if at == ballot => bound,
+            _ => proposed,
+        };
+        self.bound = Some((ballot, bound));
+        bound
+    }
+
+    /// Whether the peer has answered this heartbeat without a word of the truncation: it is
+    /// repaired.
+    pub(crate) fn is_over(&self, answered: u64) -> bool {
+        self.sequence < answered
+    }
+}
+
+impl StateFingerprint for OwnTruncation {
+    fn hash_state<H: Hasher>(&self, hasher: &mut H) {
+        let OwnTruncation { kind, id: _, bound, is_repaired } = self;
+        (kind, bound, is_repaired).hash(hasher);
+    }
+}
+
+impl StateFingerprint for PeerTruncation {
+    fn hash_state<H: Hasher>(&self, hasher: &mut H) {
+        let PeerTruncation { id: _, has_vote, sequence: _, bound } = self;
+        (has_vote, bound).hash(hasher);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vote_returns_once_all_is_chosen_and_durable() {
+        let mut own = OwnTruncation::new(Truncation::Damaged, 7);
+        assert!(!own.has_vote());
+        assert!(!own.take_repaired(Slot(99), |_| false), "no leader has named a bound");
+        own.set_bound(6, Slot(1));
+        assert!(!own.take_repaired(Slot(99), |_| false), "a bound of another process");
+        own.set_bound(7, Slot(5));
+        own.set_bound(7, Slot(3));
+        assert!(!own.take_repaired(Slot(4), |_| false), "the first bound counts");
+        assert!(!own.take_repaired(Slot(5), |_| true), "a value is not durable yet");
+        assert!(own.take_repaired(Slot(5), |bound| bound != Slot(5)));
+        assert!(!own.take_repaired(Slot(5), |_| false), "it is said once");
+    }
+
+    #[test]
+    fn bound_stays_for_one_leadership() {
+        let ballot = Ballot { round: 3, node: loggos_base::NodeId(1) };
+        let mut peer = PeerTruncation::new((1, 7, false), None);
+        assert_eq!(peer.bound_at(ballot, Slot(5)), Slot(5));
+        let mut again = PeerTruncation::new((2, 7, false), Some(peer.clone()));
+        assert_eq!(again.bound_at(ballot, Slot(9)), Slot(5));
+        assert_eq!(again.bound_at(ballot.next_for(ballot.node), Slot(9)), Slot(9));
+        let mut restarted = PeerTruncation::new((3, 8, false), Some(peer));
+        assert_eq!(
+            restarted.bound_at(ballot, Slot(9)),
+            Slot(9),
+            "a new process may have lost more"
+        );
+    }
+}

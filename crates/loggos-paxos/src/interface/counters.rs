@@ -1,0 +1,58 @@
+//! Diagnostic counters for operators: why a leader stepped down, why replication to a peer paused,
+//! why a read failed.
+//!
+//! Counted since the process started, read through [`crate::Core::counters`]. They never affect
+//! behaviour.
+
+/// Counts of one core.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CoreCounters {
+    /// Times that phase 1 was begun.
+    pub elections: u64,
+    /// Transfers started, for any reason.
+    pub transfers: u64,
+    /// Leaderships given up because no accept quorum answered.
+    pub stepped_down_quorum_lost: u64,
+    /// Leaderships given up because the own disk completed no write.
+    pub stepped_down_disk_stalled: u64,
+    /// Transfers started because the own disk was full.
+    pub transferred_disk_full: u64,
+    /// Transfers started because the own disk was far slower than the quorum's.
+    pub transferred_disk_slow: u64,
+    /// Chosen slots that a leader let go of before every peer had answered them.
+    pub evicted_retained: u64,
+    /// Values refused because the own disk was too far behind.
+    pub rejected_disk_behind: u64,
+    /// Values refused because too much was held above a missing slot.
+    pub rejected_ahead: u64,
+    /// Times that a peer was not sent more, because too many bytes were unanswered or unsent.
+    pub blocked_full: u64,
+    /// Times that a peer was not sent more: the slot was too far above its watermark.
+    pub blocked_beyond: u64,
+    /// Times that a peer was not sent more: its oldest unanswered slot was sent alone.
+    pub blocked_probing: u64,
+    /// Values of earlier ballots that a candidate asked for once more.
+    pub recovery_asked_again: u64,
+    /// Campaigns given up because a reported value could not be had.
+    pub recovery_stuck: u64,
+    /// Campaigns that had to learn chosen slots before they could lead.
+    pub recovery_learnt_prefix: u64,
+    /// Fetches that were not answered in time.
+    pub fetches_expired: u64,
+    /// Of these, those that were sent to another peer next.
+    pub fetches_next_peer: u64,
+    /// Linearizable reads that were asked again after a change of the leader.
+    pub reads_restarted: u64,
+    /// Groups of linearizable reads that no leader confirmed in time.
+    pub reads_expired: u64,
+    /// Linearizable reads refused because too many waited.
+    pub reads_refused: u64,
+    /// Transfers refused: another one was under way.
+    pub transfers_busy: u64,
+    /// Transfers refused: the target was not connected.
+    pub transfers_disconnected: u64,
+    /// Transfers that this replica was to take over and could not.
+    pub transfers_declined: u64,
+    /// Failed transfers and leaderships lost soon after one: each doubles the back-off of its peer.
+    pub transfers_failed: u64,
+}

@@ -1,0 +1,269 @@
+//! When to campaign, with which ballot, and the pre-vote that comes first.
+//!
+//! `Core` calls it. Guarantee: a ballot to campaign with is above every ballot that this replica
+//! has promised or heard of, or is its own and nothing was proposed under it. The rest affects only
+//! performance.
+//!
+//! Source: the pre-vote of Ongaro's thesis (2014), section 9.6.
+
+use std::time::Duration;
+
+use loggos_base::rng::Rng;
+use loggos_base::{Ballot, Instant, NodeId, Slot};
+
+use crate::members::group_view::GroupView;
+use crate::members::quorum::Votes;
+
+/// Rounds above this are taken for damage and ignored: no cluster gets here by campaigning, and
+/// a ballot above every other could never be outbid.
+pub(crate) const ROUND_MAX: u64 = 1 << 62;
+
+/// How often one pre-vote is asked again at once with a higher round, because a voter had
+/// promised more than the candidate knew.
+const PRE_VOTE_RESTARTS_MAX: u32 = 3;
+
+/// How often a campaign whose pre-vote was refused by too many is tried again soon: they may be
+/// bound by a lease of the lost leader a little longer than the candidate itself.
+const PRE_VOTE_RETRIES_MAX: u32 = 10;
+
+/// The back-off between failed campaigns grows to this many election timeouts.
+const BACKOFF_TIMEOUTS_MAX: u32 = 4;
+
+/// The leader that this replica knows, and its next campaign.
+#[derive(Clone, Debug)]
+pub(crate) struct Election {
+    /// The leader heard from within the election timeout; this replica itself while it leads.
+    leader: Option<NodeId>,
+    leader_heard_at: Instant,
+    /// When to campaign (again), while not recovering or leading.
+    campaign_at: Instant,
+    /// From a leader's last message to the campaign; drawn anew at each change.
+    delay: Duration,
+    /// The highest ballot heard of, besides those promised.
+    seen: Ballot,
+    /// The ballot of a campaign of this process that has proposed nothing yet.
+    unused: Option<Ballot>,
+    /// Campaigns in a row that got past the pre-vote and failed.
+    failures: u32,
+    /// Whether it has left a campaign to others since it last heard a leader.
+    has_deferred: bool,
+    /// Pre-votes tried again soon since it last heard a leader.
+    pre_vote_retries: u32,
+}
+
+impl Election {
+    /// A replica that starts campaigns at once, unless [`Election::schedule`] says otherwise.
+    pub(crate) fn new(promised: Ballot, view: &GroupView) -> Election {
+        Election {
+            leader: None,
+            leader_heard_at: view.now(),
+            campaign_at: view.now(),
+            delay: view.config().election_timeout,
+            seen: promised.max(view.membership().ballot_floor()),
+            unused: None,
+            failures: 0,
+            has_deferred: false,
+            pre_vote_retries: 0,
+        }
+    }
+
+    // ---- the leader ----
+
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.leader
+    }
+
+    pub(crate) fn set_leader(&mut self, leader: Option<NodeId>) {
+        self.leader = leader;
+    }
+
+    /// Whether the leader was heard within the election timeout.
+    pub(crate) fn hears_leader(&self, view: &GroupView) -> bool {
+        let silence = view.now().since(self.leader_heard_at);
+        self.leader.is_some() && silence < view.config().election_timeout
+    }
+
+    /// A leader, or a candidate with a quorum of promises, is alive.
+    pub(crate) fn note_leader_heard(&mut self, now: Instant) {
+        self.leader_heard_at = now;
+        self.failures = 0;
+        self.has_deferred = false;
+        self.pre_vote_retries = 0;
+    }
+
+    /// This replica leads now.
+    pub(crate) fn won(&mut self, own: NodeId) {
+        self.leader = Some(own);
+        self.unused = None;
+        self.failures = 0;
+        self.has_deferred = false;
+    }
+
+    // ---- the time of the next campaign ----
+
+    pub(crate) fn campaign_at(&self) -> Instant {
+        self.campaign_at
+    }
+
+    /// Draws the time of the next campaign, `handicap` later than others would.
+    pub(crate) fn schedule(&mut self, handicap: Duration, view: &GroupView, rng: &mut Rng) {
+        let timeout = view.config().election_timeout;
+        let spread = 2 + self.failures.min(BACKOFF_TIMEOUTS_MAX);
+        self.delay = rng.between(timeout, timeout * spread) + handicap;
+        self.campaign_at = view.now() + self.delay;
+    }
+
+    /// The leader that was known already is alive: the delay begins anew.
+    pub(crate) fn postpone(&mut self, now: Instant) {
+        self.campaign_at = now + self.delay;
+    }
+
+    pub(crate) fn campaign_then(&mut self, at: Instant) {
+        self.campaign_at = at;
+    }
+
+    pub(crate) fn campaign_by(&mut self, at: Instant) {
+        self.campaign_at = self.campaign_at.min(at);
+    }
+
+    pub(crate) fn campaign_not_before(&mut self, at: Instant) {
+        self.campaign_at = self.campaign_at.max(at);
+    }
+
+    /// A campaign has failed: the next one waits longer.
+    pub(crate) fn note_failure(&mut self) {
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    /// Whether to leave this campaign to others. Once, until a leader is heard again.
+    pub(crate) fn defer(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_deferred, true)
+    }
+
+    /// A pre-vote was refused by too many: the next one comes soon.
+    pub(crate) fn retry_pre_vote_soon(&mut self, view: &GroupView, rng: &mut Rng) {
+        if self.pre_vote_retries < PRE_VOTE_RETRIES_MAX {
+            self.pre_vote_retries += 1;
+            let interval = view.config().heartbeat_interval;
+            self.campaign_by(view.now() + rng.between(interval / 2, interval));
+        }
+    }
+
+    // ---- ballots ----
+
+    /// A peer has reported this ballot.
+    pub(crate) fn note_ballot(&mut self, ballot: Ballot) {
+        if ballot.round < ROUND_MAX {
+            self.seen = self.seen.max(ballot);
+        }
+    }
+
+    /// The ballot to campaign with: a new one above all, unless the last campaign's ballot is
+    /// still the highest. Nothing has been proposed under that one, so that promises of it may
+    /// be collected once more; were it given up because disks are slow, rounds would run away.
+    pub(crate) fn campaign_ballot(&self, promised: Ballot, own: NodeId) -> Ballot {
+        match self.unused {
+            Some(ballot) if ballot == promised && ballot >= self.seen => ballot,
+            _ => self.seen.max(promised).next_for(own),
+        }
+    }
+
+    /// A campaign with this ballot begins.
+    pub(crate) fn note_campaign(&mut self, ballot: Ballot) {
+        self.unused = Some(ballot);
+    }
+
+    /// What decides the ballots of later campaigns. (One below the promise does not: campaigns go
+    /// above both.)
+    pub(crate) fn fingerprint(&self, promised: Ballot) -> (Ballot, Option<Ballot>) {
+        (self.seen.max(promised), self.unused.filter(|ballot| *ballot == promised))
+    }
+}
+
+/// Whether a candidate that knows `chosen` lacks much of what somebody else knows: more than what
+/// is in flight when a leader dies.
+pub(crate) fn is_far_behind(chosen: Slot, known: Slot, view: &GroupView) -> bool {
+    let few = view.config().fetch_slots_max.min(view.config().window_slots_max);
+    chosen < known && chosen.distance_to(known) > few
+}
+
+/// A pre-vote under way: would a campaign succeed?
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct PreVoteRound {
+    /// The ballot that the campaign would use.
+    ballot: Ballot,
+    grants: Votes,
+    refusals: Votes,
+    restarts: u32,
+}
+
+impl PreVoteRound {
+    /// A round with this replica's own vote.
+    pub(crate) fn new(ballot: Ballot, restarts: u32, view: &GroupView) -> PreVoteRound {
+        let grants = Votes::only(view.own());
+        PreVoteRound { ballot, grants, refusals: Votes::NONE, restarts }
+    }
+
+    pub(crate) fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    pub(crate) fn has_grant_of(&self, peer: usize) -> bool {
+        self.grants.has(peer)
+    }
+
+    pub(crate) fn add_grant(&mut self, peer: usize) {
+        self.grants.add(peer);
+    }
+
+    pub(crate) fn is_won(&self, view: &GroupView) -> bool {
+        view.is_prepare_quorum(self.grants)
+    }
+
+    /// For a voter that has promised `promised`: how many restarts there will have been with a
+    /// higher ballot, if that is why it refused and there were few.
+    pub(crate) fn restarts_above(&self, promised: Ballot) -> Option<u32> {
+        let is_outbid = promised >= self.ballot && self.restarts < PRE_VOTE_RESTARTS_MAX;
+        is_outbid.then_some(self.restarts + 1)
+    }
+
+    /// Counts a refusal. Whether it is news, and the round cannot be won any more.
+    pub(crate) fn is_lost_by_refusal(&mut self, peer: usize, view: &GroupView) -> bool {
+        let is_new = self.refusals.add(peer);
+        let mut possible = Votes::NONE;
+        for member in (0..view.member_count()).filter(|member| !self.refusals.has(*member)) {
+            possible.add(member);
+        }
+        is_new && !view.is_prepare_quorum(possible)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Config;
+
+    const OWN: NodeId = NodeId(1);
+
+    #[test]
+    fn ballot_is_repeated_only_while_it_is_the_highest() {
+        let view = GroupView::new(Config::new(OWN, [1, 2, 3].map(NodeId).to_vec()), Instant(0));
+        let mut election = Election::new(Ballot::NONE, &view);
+        let first = election.campaign_ballot(Ballot::NONE, OWN);
+        assert_eq!(first, Ballot { round: 1, node: OWN });
+        election.note_campaign(first);
+        assert_eq!(election.campaign_ballot(first, OWN), first, "nothing was proposed under it");
+        election.note_ballot(Ballot { round: 1, node: NodeId(2) });
+        assert_eq!(election.campaign_ballot(first, OWN), Ballot { round: 2, node: OWN });
+        election.won(OWN);
+        assert_eq!(election.campaign_ballot(first, OWN), Ballot { round: 2, node: OWN });
+    }
+
+    #[test]
+    fn ballot_out_of_range_is_ignored() {
+        let view = GroupView::new(Config::new(OWN, [1, 2, 3].map(NodeId).to_vec()), Instant(0));
+        let mut election = Election::new(Ballot::NONE, &view);
+        election.note_ballot(Ballot { round: ROUND_MAX, node: NodeId(2) });
+        assert_eq!(election.campaign_ballot(Ballot::NONE, OWN).round, 1);
+    }
+}

@@ -1,0 +1,158 @@
+//! Phase 1a and 1b, the candidate's side: it collects promises.
+//!
+//! `Candidacy` calls it. Guarantee: a member's promise counts once, this replica's own only once it
+//! is durable; and the promises' reports are kept in full for `recovery`.
+
+use std::hash::{Hash, Hasher};
+use std::time::Duration;
+
+use loggos_base::{Ballot, Instant, Slot};
+
+use crate::Value;
+use crate::durability::acceptor::Acceptor;
+use crate::fingerprint::StateFingerprint;
+use crate::interface::config::ACCEPT_AHEAD_SLOTS_LIMIT;
+use crate::interface::message::{AcceptedSlot, Release};
+use crate::members::group_view::GroupView;
+use crate::members::quorum::Votes;
+use crate::phase1::recovery::Reports;
+
+/// What a peer's promise says besides the ballot.
+pub(crate) struct PromiseReport {
+    pub(crate) chosen: Slot,
+    /// What it has accepted above that.
+    pub(crate) accepted: Vec<AcceptedSlot>,
+    /// Whether it has truncated a torn write at the end of its log; see `truncation`.
+    pub(crate) has_truncated: bool,
+}
+
+/// A campaign that collects promises.
+#[derive(Clone, Debug)]
+pub(crate) struct PrepareRound<V> {
+    ballot: Ballot,
+    /// Who has promised; this replica itself once its own promise is durable.
+    promises: Votes,
+    reports: Reports<V>,
+    /// The greatest watermark of those who promised.
+    target: Slot,
+    /// The leases that the leader has released that transferred its leadership here.
+    release: Release,
+    /// One of those who promised has truncated something.
+    has_truncated: bool,
+    /// It has a quorum, and waits until then for further promises.
+    wait_until: Option<Instant>,
+}
+
+/// Whether there is a prepare quorum.
+pub(crate) enum Promises<V> {
+    Missing,
+    /// There is one, but others may know what one of it has lost: they have until then.
+    AwaitOthers(Instant),
+    /// Everything up to the slot must be learnt before the reported values are proposed again.
+    Quorum(Slot, Reports<V>),
+}
+
+impl<V> PrepareRound<V> {
+    pub(crate) fn new(
+        ballot: Ballot,
+        chosen: Slot,
+        release: Release,
+        has_truncated: bool,
+    ) -> PrepareRound<V> {
+        PrepareRound {
+            ballot,
+            promises: Votes::NONE,
+            reports: Reports::default(),
+            target: chosen,
+            release,
+            has_truncated,
+            wait_until: None,
+        }
+    }
+
+    pub(crate) fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    pub(crate) fn release(&self) -> Release {
+        self.release
+    }
+
+    pub(crate) fn wait_until(&self) -> Option<Instant> {
+        self.wait_until
+    }
+
+    pub(crate) fn has_promise_of(&self, peer: usize) -> bool {
+        self.promises.has(peer)
+    }
+
+    /// This replica's own promise is durable.
+    pub(crate) fn add_own_promise(&mut self, own: usize) {
+        self.promises.add(own);
+    }
+
+    /// Takes in a peer's promise; false when there is nothing new in it.
+    pub(crate) fn add_promise(&mut self, peer: usize, report: &PromiseReport) -> bool {
+        if !is_plausible(self.ballot, report) || !self.promises.add(peer) {
+            return false;
+        }
+        self.reports.merge(peer, &report.accepted);
+        self.target = self.target.max(report.chosen);
+        self.has_truncated |= report.has_truncated;
+        true
+    }
+
+    /// Hands out the reports once a quorum has promised. `wait` is how long others get to promise
+    /// as well where one of the quorum has truncated something, or where their promises may spare
+    /// full disks a value.
+    pub(crate) fn count_promises(
+        &mut self,
+        wait: Duration,
+        acceptor: &Acceptor<V>,
+        view: &GroupView,
+    ) -> Promises<V>
+    where
+        V: Value,
+    {
+        if !view.is_prepare_quorum(self.promises) {
+            return Promises::Missing;
+        }
+        // After a truncation or `loggos recover`, a chosen value may have fewer copies than usual.
+        let config = view.config();
+        let discards = view.needs_reserves()
+            && !self.has_truncated
+            && !config.abandonment.concerns(&config.members)
+            && acceptor.last_accepted().max(self.reports.last()) > Some(self.target);
+        if (self.has_truncated || discards) && !view.is_unanimous(self.promises) {
+            let until = *self.wait_until.get_or_insert(view.now() + wait);
+            if view.now() < until {
+                return Promises::AwaitOthers(until);
+            }
+        }
+        if discards {
+            self.reports.discard_unchosen(self.promises, self.target, acceptor, view);
+        }
+        Promises::Quorum(self.target, std::mem::take(&mut self.reports))
+    }
+}
+
+/// Whether an honest acceptor can have sent this with its promise.
+fn is_plausible(ballot: Ballot, report: &PromiseReport) -> bool {
+    let mut last = report.chosen;
+    for accepted in &report.accepted {
+        if accepted.slot <= last || accepted.ballot >= ballot {
+            return false;
+        }
+        last = accepted.slot;
+    }
+    report.chosen.distance_to(last) <= ACCEPT_AHEAD_SLOTS_LIMIT
+}
+
+impl<V: Hash> StateFingerprint for PrepareRound<V> {
+    fn hash_state<H: Hasher>(&self, hasher: &mut H) {
+        let PrepareRound { ballot, promises, reports, target, release, has_truncated, wait_until } =
+            self;
+        (ballot, promises, target, release, has_truncated, wait_until.is_some()).hash(hasher);
+        reports.hash_state(hasher);
+    }
+}

@@ -1,0 +1,368 @@
+//! The second half of phase 1: which value a new leader proposes in every slot that earlier
+//! ballots may have touched.
+//!
+//! `Candidacy` calls it once a prepare quorum has promised. First the prefix that a member of the
+//! quorum knows to be chosen is learnt. Then, for every slot up to the greatest that any of them
+//! reports, the value of the highest ballot is taken (and fetched, where only its checksum is
+//! known); where none is reported nothing can have been chosen, and a no-op is used. All of these
+//! are proposed under the new ballot before any client's value (*Paxos Made Simple*, sections 2.2
+//! and 3).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
+
+use loggos_base::{Ballot, Checksum, Instant, Slot};
+
+use crate::Value;
+use crate::durability::acceptor::Acceptor;
+use crate::fingerprint::StateFingerprint;
+use crate::interface::counters::CoreCounters;
+use crate::interface::message::AcceptedSlot;
+use crate::members::group_view::GroupView;
+use crate::members::quorum::Votes;
+
+/// Election timeouts without any progress after which a candidate gives up: who reported a value
+/// may be gone, and new promises come from those who are there.
+const STUCK_TIMEOUTS: u32 = 2;
+
+/// What the promises report of one slot.
+#[derive(Clone, Debug)]
+struct Report<V> {
+    /// The highest ballot reported.
+    ballot: Ballot,
+    checksum: Checksum,
+    /// Who reported that ballot.
+    reporters: Votes,
+    /// Who reported any ballot.
+    holders: Votes,
+    value: Option<V>,
+    asked_at: Option<Instant>,
+    asks_count: usize,
+}
+
+/// What the promises of a prepare quorum report, by slot.
+#[derive(Clone, Debug)]
+pub(crate) struct Reports<V> {
+    slots: BTreeMap<Slot, Report<V>>,
+    /// Slots that get a no-op, although some member has accepted a value.
+    discarded: BTreeSet<Slot>,
+}
+
+impl<V> Default for Reports<V> {
+    fn default() -> Reports<V> {
+        Reports { slots: BTreeMap::new(), discarded: BTreeSet::new() }
+    }
+}
+
+impl<V> Reports<V> {
+    /// Takes in one member's promise: per slot the highest ballot remains.
+    pub(crate) fn merge(&mut self, peer: usize, accepted: &[AcceptedSlot]) {
+        for reported in accepted {
+            let fresh = Report {
+                ballot: reported.ballot,
+                checksum: reported.checksum,
+                reporters: Votes::only(peer),
+                holders: Votes::only(peer),
+                value: None,
+                asked_at: None,
+                asks_count: 0,
+            };
+            let Some(report) = self.slots.get_mut(&reported.slot) else {
+                self.slots.insert(reported.slot, fresh);
+                continue;
+            };
+            report.holders.add(peer);
+            if reported.ballot > report.ballot {
+                *report = Report { holders: report.holders, ..fresh };
+            } else if reported.ballot == report.ballot {
+                report.add_reporter(peer, reported);
+            }
+        }
+    }
+
+    /// A promise that came after the quorum: one more to ask for the values it holds.
+    fn add_reporter(&mut self, peer: usize, accepted: &[AcceptedSlot]) {
+        for reported in accepted {
+            if let Some(report) = self.slots.get_mut(&reported.slot)
+                && reported.ballot == report.ballot
+            {
+                report.add_reporter(peer, reported);
+            }
+        }
+    }
+
+    /// The greatest slot reported.
+    pub(crate) fn last(&self) -> Option<Slot> {
+        self.slots.last_key_value().map(|(slot, _)| *slot).max(self.discarded.last().copied())
+    }
+
+    /// The value to propose again in `slot`, given what this replica holds there itself; none where
+    /// nothing can have been chosen. Every value that is needed has been fetched.
+    pub(crate) fn take_value(&mut self, slot: Slot, own: Option<(Ballot, V)>) -> Option<V>
+    where
+        V: Value,
+    {
+        if self.discarded.contains(&slot) {
+            return None;
+        }
+        let Some(report) = self.slots.remove(&slot) else { return own.map(|(_, value)| value) };
+        match own {
+            Some((ballot, value)) if ballot >= report.ballot => {
+                if ballot == report.ballot {
+                    let checksum = value.checksum();
+                    assert_eq!(report.checksum, checksum, "one value at ballot {ballot}");
+                }
+                Some(value)
+            }
+            _ => Some(report.value.expect("nothing is missing")),
+        }
+    }
+}
+
+impl<V: Value> Reports<V> {
+    /// Discards the values above `target` that cannot have been chosen, so that they need no disk
+    /// space. No member among the `promises` may know a slot above `target` as chosen.
+    ///
+    /// Each slot is a Paxos instance of its own, whose phase 1 may use any prepare quorum. If those
+    /// who promised and report nothing for a slot are such a quorum, any value may be proposed.
+    pub(crate) fn discard_unchosen(
+        &mut self,
+        promises: Votes,
+        target: Slot,
+        acceptor: &Acceptor<V>,
+        view: &GroupView,
+    ) {
+        let own = acceptor.report().into_iter().map(|accepted| accepted.slot);
+        // The first slot is kept for the founding of the cluster.
+        let above = target.max(acceptor.chosen()).max(Slot(1));
+        let is_unchosen = |slot: &Slot| {
+            let mut holders = self.slots.get(slot).map_or(Votes::NONE, |report| report.holders);
+            if acceptor.accepted_ballot(*slot).is_some() {
+                holders.add(view.own());
+            }
+            let without = view.votes_where(|member| promises.has(member) && !holders.has(member));
+            *slot > above && view.is_prepare_quorum(without)
+        };
+        self.discarded = self.slots.keys().copied().chain(own).filter(is_unchosen).collect();
+        self.slots.retain(|slot, _| !self.discarded.contains(slot));
+    }
+
+    /// Whether the disk has room to propose all values again. Every value has been fetched.
+    pub(crate) fn fit_disk(&self, acceptor: &Acceptor<V>) -> bool {
+        let Some(room) = acceptor.room() else { return true };
+        let last = acceptor.last_accepted().max(self.last()).unwrap_or(Slot::NONE);
+        let mut reports = self.clone();
+        let costs = (acceptor.chosen().next().0..=last.0).map(Slot).map(|slot| {
+            let value = reports.take_value(slot, acceptor.accepted_value(slot));
+            (room.cost)(&value.unwrap_or_else(V::noop))
+        });
+        costs.sum::<u64>() <= room.recovery_bytes
+    }
+}
+
+impl<V> Report<V> {
+    fn add_reporter(&mut self, peer: usize, reported: &AcceptedSlot) {
+        let AcceptedSlot { slot, ballot, checksum } = reported;
+        assert_eq!(self.checksum, *checksum, "slot {slot} has one value at ballot {ballot}");
+        self.reporters.add(peer);
+    }
+
+    /// Whether its value must be fetched from a peer.
+    fn lacks_value(&self, own: Option<Ballot>) -> bool {
+        self.value.is_none() && own.is_none_or(|own| own < self.ballot)
+    }
+}
+
+/// What a candidate with a quorum of promises still needs before it leads.
+pub(crate) enum Needs<V> {
+    /// Chosen slots that a member of its quorum knows.
+    ChosenPrefix,
+    /// Values that others have accepted.
+    Values,
+    /// Nothing: these are proposed again.
+    Nothing(Reports<V>),
+}
+
+/// A candidate with a quorum of promises.
+#[derive(Clone, Debug)]
+pub(crate) struct Recovery<V> {
+    ballot: Ballot,
+    reports: Reports<V>,
+    /// The greatest watermark among the quorum: to be learnt before anything is proposed.
+    target: Slot,
+    /// No value is missing before this slot. Members that are behind may report tens of thousands,
+    /// each of which is fetched: they are not to be gone through from the beginning each time.
+    lacking_from: Slot,
+    heartbeat_at: Instant,
+    progress_at: Instant,
+}
+
+impl<V: Value> Recovery<V> {
+    pub(crate) fn new(
+        ballot: Ballot,
+        target: Slot,
+        reports: Reports<V>,
+        view: &GroupView,
+    ) -> Recovery<V> {
+        let heartbeat_at = view.now() + view.config().heartbeat_interval;
+        let lacking_from = Slot::NONE;
+        Recovery { ballot, reports, target, lacking_from, heartbeat_at, progress_at: view.now() }
+    }
+
+    pub(crate) fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    pub(crate) fn heartbeat_at(&self) -> Instant {
+        self.heartbeat_at
+    }
+
+    /// Whether heartbeats are due; the next ones are an interval later.
+    pub(crate) fn take_heartbeat(&mut self, view: &GroupView) -> bool {
+        let is_due = view.now() >= self.heartbeat_at;
+        if is_due {
+            self.heartbeat_at = view.now() + view.config().heartbeat_interval;
+        }
+        is_due
+    }
+
+    pub(crate) fn note_progress(&mut self, now: Instant) {
+        self.progress_at = now;
+    }
+
+    pub(crate) fn is_stuck(&self, view: &GroupView) -> bool {
+        let timeout = view.config().election_timeout * STUCK_TIMEOUTS;
+        view.now().since(self.progress_at) >= timeout
+    }
+
+    /// A promise that came after the quorum.
+    pub(crate) fn add_promise(&mut self, peer: usize, accepted: &[AcceptedSlot]) {
+        self.reports.add_reporter(peer, accepted);
+    }
+
+    pub(crate) fn needs(&mut self, acceptor: &Acceptor<V>) -> Needs<V> {
+        let chosen = acceptor.chosen();
+        self.reports.slots = self.reports.slots.split_off(&chosen.next());
+        if chosen < self.target {
+            return Needs::ChosenPrefix;
+        }
+        let mut rest = self.reports.slots.range(self.lacking_from..);
+        let lacking =
+            rest.find(|(slot, report)| report.lacks_value(acceptor.accepted_ballot(**slot)));
+        if let Some((slot, _)) = lacking {
+            self.lacking_from = *slot;
+            return Needs::Values;
+        }
+        Needs::Nothing(std::mem::take(&mut self.reports))
+    }
+
+    /// Whom to ask for which slot's value: a bounded number at a time, the reporters in turn.
+    pub(crate) fn next_fetches(
+        &mut self,
+        acceptor: &Acceptor<V>,
+        view: &GroupView,
+        counters: &mut CoreCounters,
+    ) -> Vec<(usize, Slot)> {
+        let (mut fetches, mut inflight_count) = (Vec::new(), 0);
+        for (slot, report) in self.reports.slots.range_mut(self.lacking_from..) {
+            if !report.lacks_value(acceptor.accepted_ballot(*slot)) {
+                continue;
+            }
+            if inflight_count == view.config().recovery_fetches_max {
+                break;
+            }
+            inflight_count += 1;
+            let is_awaited = report
+                .asked_at
+                .is_some_and(|asked_at| view.now().since(asked_at) < view.config().resend_timeout);
+            if is_awaited {
+                continue;
+            }
+            let turn = report.asks_count % report.reporters.count();
+            let peer = report.reporters.iter().nth(turn).expect("a report has a reporter");
+            counters.recovery_asked_again += u64::from(report.asked_at.is_some());
+            report.asked_at = Some(view.now());
+            report.asks_count += 1;
+            fetches.push((peer, *slot));
+        }
+        fetches
+    }
+
+    /// A peer has sent the value that it accepted for `slot` at ballot `accepted`.
+    pub(crate) fn add_value(&mut self, slot: Slot, accepted: Ballot, value: V, now: Instant) {
+        if let Some(report) = self.reports.slots.get_mut(&slot)
+            && report.ballot == accepted
+            && report.value.is_none()
+        {
+            let (reported, sent) = (report.checksum, value.checksum());
+            assert_eq!(reported, sent, "slot {slot} has one value at ballot {accepted}");
+            report.value = Some(value);
+            self.progress_at = now;
+        }
+    }
+}
+
+impl<V: Hash> StateFingerprint for Reports<V> {
+    fn hash_state<H: Hasher>(&self, hasher: &mut H) {
+        // `discarded` and `holders` matter only on full disks, which are not explored.
+        let Reports { slots, discarded: _ } = self;
+        slots.len().hash(hasher);
+        for (slot, report) in slots {
+            let Report { ballot, checksum, reporters, holders: _, value, asked_at, asks_count } =
+                report;
+            (slot, ballot, checksum, reporters, value).hash(hasher);
+            (asked_at.is_some(), asks_count).hash(hasher);
+        }
+    }
+}
+
+impl<V: Hash> StateFingerprint for Recovery<V> {
+    fn hash_state<H: Hasher>(&self, hasher: &mut H) {
+        // (From where on values are missing follows from the reports and the values held.)
+        let Recovery { ballot, reports, target, lacking_from: _, heartbeat_at: _, progress_at: _ } =
+            self;
+        (ballot, target).hash(hasher);
+        reports.hash_state(hasher);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::NodeId;
+
+    use super::*;
+    use crate::testkit::Text;
+
+    fn ballot(round: u64) -> Ballot {
+        Ballot { round, node: NodeId(1) }
+    }
+
+    fn accepted(slot: u64, round: u64, text: &str) -> AcceptedSlot {
+        AcceptedSlot {
+            slot: Slot(slot),
+            ballot: ballot(round),
+            checksum: Text::new(text).checksum(),
+        }
+    }
+
+    #[test]
+    fn highest_ballot_is_proposed_again() {
+        let mut reports = Reports::<Text>::default();
+        reports.merge(1, &[accepted(1, 1, "old"), accepted(2, 3, "new")]);
+        reports.merge(2, &[accepted(1, 2, "mid"), accepted(2, 1, "old")]);
+        assert_eq!(reports.last(), Some(Slot(2)));
+        let own = |round, text| Some((ballot(round), Text::new(text)));
+        assert_eq!(reports.take_value(Slot(1), own(2, "mid")), Some(Text::new("mid")));
+        assert_eq!(reports.take_value(Slot(2), own(4, "own")), Some(Text::new("own")));
+        assert_eq!(reports.take_value(Slot(3), own(1, "own")), Some(Text::new("own")));
+        assert_eq!(reports.take_value(Slot(4), None), None, "nothing can have been chosen there");
+    }
+
+    #[test]
+    #[should_panic(expected = "has one value at ballot")]
+    fn two_values_at_one_ballot_panic() {
+        let mut reports = Reports::<Text>::default();
+        reports.merge(1, &[accepted(1, 1, "one")]);
+        reports.merge(2, &[accepted(1, 1, "two")]);
+    }
+}

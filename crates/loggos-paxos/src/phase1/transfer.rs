@@ -1,0 +1,236 @@
+//! Leadership transfer, to a specified member or to one that is better suited to lead.
+//!
+//! `Leadership` calls it, and `transfer_policy` selects the targets of automatic transfers. Safety
+//! does not depend on this module: the target campaigns with its own ballot, as any replica may at
+//! any time. These stages make the transfer fast and invisible to clients:
+//!
+//! 1. *Catching up*: the leader continues normally until the target is close behind, and free to
+//!    lead: one that has just started honours the leases that it may have granted before.
+//! 2. *Draining*: it proposes nothing new until everything proposed is chosen, and accepted by the
+//!    target or known there. So no append is left with an unknown outcome, and the target has
+//!    nothing to fetch.
+//! 3. *TimeoutNow sent*: it permanently gives up its leases ([`crate::Release`]), and then sends
+//!    `TimeoutNow`. The target campaigns without a pre-vote, which the others would refuse as long
+//!    as they hear the leader, and presents the release, without which the grantors would wait for
+//!    their grants to expire. The leader keeps sending heartbeats, so that nobody else campaigns,
+//!    and steps down when it is asked for its promise like everybody else.
+//!
+//! Each stage is bounded. On a timeout (the message is lost, the target dies or does not win) the
+//! leader resumes at the same ballot, with new leases, which the old release does not cover. Should
+//! the target campaign after that, the grantors wait as for any other candidate.
+//!
+//! Priority must not keep giving the leadership to a member that fails repeatedly or accepts no
+//! transfer. Each replica counts the failed transfers to each peer that it observes, either as the
+//! leader that attempted one or as the peer's successor. Each consecutive failure doubles the delay
+//! before the next attempt, until the peer has led for a long time. The count is kept in memory and
+//! affects only timing. Giving up the leadership voluntarily is not a failure, unless the reason is
+//! a slow disk. The disk may be slow only under a leader's load, and without the backoff the
+//! leadership would keep returning to it.
+//!
+//! Source: Ongaro's thesis (2014), section 3.10.
+
+use std::hash::{Hash, Hasher};
+use std::time::Duration;
+
+use loggos_base::Instant;
+
+use crate::fingerprint::StateFingerprint;
+use crate::interface::counters::CoreCounters;
+use crate::members::group_view::GroupView;
+
+/// Election timeouts for which the target may take to catch up.
+const CATCHING_UP_TIMEOUTS_MAX: u32 = 5;
+
+/// A leadership stays for so many election timeouts before it is transferred for a priority, and
+/// as long after a transfer that failed; twice as long for each failed transfer to the target.
+pub(crate) const PRIORITY_BACKOFF_TIMEOUTS: u32 = 10;
+
+/// How far a transfer is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum TransferStage {
+    /// The target catches up.
+    CatchingUp,
+    /// Nothing new is proposed until the target holds everything.
+    Draining,
+    /// The target has been told to campaign.
+    TimeoutNowSent,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Attempt {
+    target: usize,
+    stage: TransferStage,
+    /// The leader goes on as it was after this.
+    until: Instant,
+}
+
+/// A leader's transfer, if one is in progress.
+#[derive(Clone, Debug)]
+pub(crate) struct Transfer {
+    attempt: Option<Attempt>,
+    /// Since when this leader, or its last transfer, has been here: the back-off counts from then.
+    backoff_since: Instant,
+}
+
+impl Transfer {
+    /// For a leadership that begins.
+    pub(crate) fn new(now: Instant) -> Transfer {
+        Transfer { attempt: None, backoff_since: now }
+    }
+
+    pub(crate) fn target(&self) -> Option<usize> {
+        self.attempt.map(|attempt| attempt.target)
+    }
+
+    pub(crate) fn stage(&self) -> Option<TransferStage> {
+        self.attempt.map(|attempt| attempt.stage)
+    }
+
+    /// Whether new proposals wait for the transfer to end.
+    pub(crate) fn holds_proposals(&self) -> bool {
+        self.stage().is_some_and(|stage| stage != TransferStage::CatchingUp)
+    }
+
+    /// Whether the target has been told to campaign: no lease is asked for meanwhile.
+    pub(crate) fn is_timeout_now_sent(&self) -> bool {
+        self.stage() == Some(TransferStage::TimeoutNowSent)
+    }
+
+    pub(crate) fn backoff_since(&self) -> Instant {
+        self.backoff_since
+    }
+
+    pub(crate) fn start(&mut self, target: usize, view: &GroupView) {
+        let until = view.now() + view.config().election_timeout * CATCHING_UP_TIMEOUTS_MAX;
+        self.attempt = Some(Attempt { target, stage: TransferStage::CatchingUp, until });
+    }
+
+    pub(crate) fn enter(&mut self, stage: TransferStage, view: &GroupView) {
+        if let Some(attempt) = &mut self.attempt {
+            attempt.stage = stage;
+            attempt.until = view.now() + view.config().election_timeout;
+        }
+    }
+
+    pub(crate) fn is_overdue(&self, now: Instant) -> bool {
+        self.attempt.is_some_and(|attempt| now >= attempt.until)
+    }
+
+    /// Ends the transfer that is in progress. Returns its target.
+    pub(crate) fn end(&mut self, now: Instant) -> Option<usize> {
+        let attempt = self.attempt.take()?;
+        self.backoff_since = now;
+        Some(attempt.target)
+    }
+}
+
+impl StateFingerprint for Transfer {
+    fn hash_state<H: Hasher>(&self, hasher: &mut H) {
+        let Transfer { attempt, backoff_since: _ } = self;
+        let attempt = attempt.map(|Attempt { target, stage, until: _ }| (target, stage));
+        attempt.hash(hasher);
+    }
+}
+
+/// How long a peer has led without another leader in between.
+#[derive(Clone, Copy, Debug)]
+struct LeaderTenure {
+    peer: usize,
+    /// Up to `heard_at`. Of each silence an election timeout counts at most: who is silent for
+    /// longer is not known to lead.
+    led: Duration,
+    /// When it was heard last.
+    heard_at: Instant,
+}
+
+impl LeaderTenure {
+    fn led_by(&self, view: &GroupView) -> Duration {
+        let silence = view.now().since(self.heard_at);
+        self.led + silence.min(view.config().election_timeout)
+    }
+}
+
+/// How often transfers to each peer have failed in a row, as far as this replica has seen.
+#[derive(Clone, Debug)]
+pub(crate) struct TransferBackoff {
+    /// By member index; the own place is unused.
+    failed: Vec<u32>,
+    /// Of the peer that was heard to lead last; none while this replica leads.
+    tenure: Option<LeaderTenure>,
+}
+
+impl TransferBackoff {
+    pub(crate) fn new(member_count: usize) -> TransferBackoff {
+        TransferBackoff { failed: vec![0; member_count], tenure: None }
+    }
+
+    /// Failed transfers to the peer, in a row.
+    pub(crate) fn failed(&self, peer: usize) -> u32 {
+        self.failed[peer]
+    }
+
+    /// How long to wait before the peer gets the leadership (again), where one that has never
+    /// failed waits for `timeouts` election timeouts.
+    pub(crate) fn wait(&self, peer: usize, timeouts: u32, view: &GroupView) -> Duration {
+        view.config().election_timeout * (timeouts << self.failed[peer])
+    }
+
+    /// A transfer to the peer has failed, or it has lost the leadership soon after one.
+    pub(crate) fn note_failed(
+        &mut self,
+        peer: usize,
+        view: &GroupView,
+        counters: &mut CoreCounters,
+    ) {
+        counters.transfers_failed += 1;
+        self.failed[peer] = (self.failed[peer] + 1).min(view.config().failed_transfers_max);
+    }
+
+    /// The peer is heard to lead.
+    pub(crate) fn note_leader(&mut self, peer: usize, view: &GroupView) {
+        let led = match self.tenure {
+            Some(tenure) if tenure.peer == peer => tenure.led_by(view),
+            _ => {
+                self.reset_settled(view);
+                Duration::ZERO
+            }
+        };
+        self.tenure = Some(LeaderTenure { peer, led, heard_at: view.now() });
+    }
+
+    /// This replica leads now: who led before it has lost the leadership.
+    pub(crate) fn note_own_leadership(&mut self, view: &GroupView, counters: &mut CoreCounters) {
+        let is_settled = self.reset_settled(view);
+        if let Some(tenure) = self.tenure.take().filter(|_| !is_settled) {
+            self.note_failed(tenure.peer, view, counters);
+        }
+    }
+
+    /// The peer transfers its leadership to this replica, perhaps because its disk is `slow`.
+    pub(crate) fn note_given_away(
+        &mut self,
+        peer: usize,
+        slow: bool,
+        view: &GroupView,
+        counters: &mut CoreCounters,
+    ) {
+        let is_settled = self.reset_settled(view);
+        self.tenure = None;
+        if slow && !is_settled {
+            self.note_failed(peer, view, counters);
+        }
+    }
+
+    /// A peer that has led for as long as the longest back-off counts as one that never failed, and
+    /// does not fail by losing the leadership after that. Returns whether the last leader has.
+    fn reset_settled(&mut self, view: &GroupView) -> bool {
+        let Some(tenure) = self.tenure else { return false };
+        let config = view.config();
+        let longest = PRIORITY_BACKOFF_TIMEOUTS << config.failed_transfers_max;
+        let is_settled = tenure.led_by(view) >= config.election_timeout * longest;
+        if is_settled {
+            self.failed[tenure.peer] = 0;
+        }
+        is_settled
+    }
+}

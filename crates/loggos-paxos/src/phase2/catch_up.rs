@@ -1,0 +1,379 @@
+//! Learning chosen slots that a replica missed, from any member that knows them.
+//!
+//! `Core` calls it whenever a peer's watermark is above its own, and on its timer. One member is
+//! asked at a time, for at most `fetch_slots_max` slots, and for more as soon as half of them have
+//! arrived, so that it always has something to read. A learnt value is a chosen value, whoever
+//! sends it: nothing here can harm agreement.
+//!
+//! *A replica catches up even under sustained load*, provided that its disk writes faster than
+//! values are chosen. A leader has at most one window in flight, for at least a round trip and a
+//! write. Learnt values have their own budget of two windows in the disk queue, which values
+//! accepted above the gap do not consume. More are requested before the queue drops below one
+//! window, so the disk always has as much to write as the leader has in flight. With a shared
+//! budget, accepted values would fill it for as long as the load lasted, and nothing would be
+//! fetched. The same ratio applies to slot counts: `fetch_slots_max` is twice `window_slots_max`.
+
+use std::hash::{Hash, Hasher};
+
+use loggos_base::{Instant, Slot};
+
+use crate::Value;
+use crate::durability::acceptor::Acceptor;
+use crate::fingerprint::StateFingerprint;
+use crate::interface::config::Config;
+use crate::interface::counters::CoreCounters;
+use crate::interface::effect::Effects;
+use crate::interface::message::Message;
+use crate::members::group_view::GroupView;
+
+/// How often the time for which an answer is awaited is doubled, at most: while nobody answers,
+/// each question that is repeated adds to what holds the answers up.
+const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
+
+/// After so many unanswered questions for a slot, a peer that has dropped it is asked for a
+/// snapshot.
+const UNANSWERED_BEFORE_SNAPSHOT: u32 = 3;
+
+/// The fetch that is outstanding.
+#[derive(Clone, Debug)]
+struct Fetch {
+    peer: usize,
+    /// The last slot asked for.
+    last: Slot,
+    deadline: Instant,
+    /// Whether a part of the answer has come.
+    has_progressed: bool,
+    /// Questions in a row, this one included, to which no answer has come.
+    unanswered: u32,
+}
+
+/// What this replica does about the chosen slots that it lacks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CatchUp {
+    fetch: Option<Fetch>,
+    /// Bytes of the value that was learnt last.
+    learnt_size: usize,
+    /// No peer can send the next slot. This one has dropped it, and knows most.
+    snapshot_source: Option<usize>,
+    /// A slot that some peer has dropped, and how often the others were asked for it in vain.
+    withheld: (Slot, u32),
+}
+
+impl CatchUp {
+    /// Asks for missing chosen slots, of `prefer` if it has them, unless an answer is awaited.
+    pub(crate) fn start<V: Value>(
+        &mut self,
+        prefer: Option<usize>,
+        acceptor: &Acceptor<V>,
+        view: &GroupView,
+        fx: &mut Effects<V>,
+    ) {
+        if self.fetch.is_some() || !may_fetch(acceptor, view.config()) {
+            return;
+        }
+        let next = acceptor.chosen().next();
+        self.snapshot_source = self.find_snapshot_source(next, view);
+        if self.snapshot_source.is_some() {
+            return;
+        }
+        let has_next = |peer: &usize| view.peer(*peer).has_slot(next);
+        let found = prefer.filter(has_next);
+        let found = found.or_else(|| furthest(view.peer_indices().filter(has_next), view));
+        if let Some(peer) = found {
+            self.ask(peer, view.peer(peer).chosen(), 0, acceptor, view, fx);
+        }
+    }
+
+    /// Asks `peer` for the slots after the watermark, as far as somebody `known` to have them has.
+    fn ask<V: Value>(
+        &mut self,
+        peer: usize,
+        known: Slot,
+        unanswered: u32,
+        acceptor: &Acceptor<V>,
+        view: &GroupView,
+        fx: &mut Effects<V>,
+    ) {
+        self.snapshot_source = None;
+        let first = acceptor.chosen().next();
+        let last = known.min(self.last_wanted(acceptor, view.config()));
+        let doublings = unanswered.min(TIMEOUT_DOUBLINGS_MAX);
+        let deadline = view.now() + view.config().resend_timeout * (1 << doublings);
+        let (has_progressed, unanswered) = (false, unanswered + 1);
+        self.fetch = Some(Fetch { peer, last, deadline, has_progressed, unanswered });
+        view.send(peer, Message::Fetch { first, last }, fx);
+    }
+
+    /// How many slots after the watermark may be asked for: as many as the disk's queue has room
+    /// for, if they are like the one learnt last. What finds no room is dropped, and was sent in
+    /// vain.
+    fn slots_wanted<V: Value>(&self, acceptor: &Acceptor<V>, config: &Config) -> u64 {
+        let queued = acceptor.persists().learnt().bytes;
+        let room = learnt_bytes_max(config).saturating_sub(queued);
+        let slots = room / self.learnt_size.max(1);
+        (slots as u64).clamp(1, config.fetch_slots_max)
+    }
+
+    fn last_wanted<V: Value>(&self, acceptor: &Acceptor<V>, config: &Config) -> Slot {
+        let slots = self.slots_wanted(acceptor, config);
+        Slot(acceptor.chosen().0.saturating_add(slots))
+    }
+
+    /// Whether a value that has come can be written. If not, it is asked for again once a write
+    /// completes.
+    pub(crate) fn accepts_value<V: Value>(
+        &mut self,
+        size: usize,
+        acceptor: &Acceptor<V>,
+        config: &Config,
+    ) -> bool {
+        if acceptor.persists().learnt().bytes >= learnt_bytes_max(config) {
+            self.fetch = None;
+            return false;
+        }
+        self.learnt_size = size;
+        true
+    }
+
+    /// The peer has sent a chosen value, which is known here by now: asks it for more once half of
+    /// what was asked for has come.
+    pub(crate) fn note_answer<V: Value>(
+        &mut self,
+        peer: usize,
+        acceptor: &Acceptor<V>,
+        view: &GroupView,
+        fx: &mut Effects<V>,
+    ) {
+        if let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.peer == peer) {
+            // The peer may answer a part only: when the stream falls silent, the rest is asked for
+            // without waiting as long as for a first answer.
+            let silence = view.config().heartbeat_interval.min(view.config().resend_timeout);
+            (fetch.has_progressed, fetch.unanswered) = (true, 0);
+            fetch.deadline = view.now() + silence;
+        }
+        self.note_chosen(acceptor.chosen());
+        self.ask_for_more(acceptor, view, fx);
+    }
+
+    fn ask_for_more<V: Value>(
+        &mut self,
+        acceptor: &Acceptor<V>,
+        view: &GroupView,
+        fx: &mut Effects<V>,
+    ) {
+        let slots = self.slots_wanted(acceptor, view.config());
+        let last_wanted = self.last_wanted(acceptor, view.config());
+        let Some(fetch) = &mut self.fetch else { return };
+        let awaited = acceptor.chosen().distance_to(fetch.last);
+        if !may_fetch(acceptor, view.config()) || awaited > slots / 2 {
+            return;
+        }
+        let (peer, first) = (fetch.peer, fetch.last.next());
+        let last = view.peer(peer).chosen().min(last_wanted);
+        if first <= last {
+            fetch.last = last;
+            view.send(peer, Message::Fetch { first, last }, fx);
+        }
+    }
+
+    /// Forgets the fetch whose last slot is chosen here.
+    pub(crate) fn note_chosen(&mut self, chosen: Slot) {
+        _ = self.fetch.take_if(|fetch| chosen >= fetch.last);
+    }
+
+    /// What is asked for is not awaited any more.
+    pub(crate) fn cancel(&mut self) {
+        self.fetch = None;
+    }
+
+    /// The connection with the peer came or went: what was asked of it may be lost. Whether
+    /// anything was.
+    pub(crate) fn cancel_of(&mut self, peer: usize) -> bool {
+        _ = self.snapshot_source.take_if(|source| *source == peer);
+        self.fetch.take_if(|fetch| fetch.peer == peer).is_some()
+    }
+
+    /// The peer to ask for a snapshot, if no peer can send the next slot.
+    pub(crate) fn snapshot_source(&self) -> Option<usize> {
+        self.snapshot_source.filter(|_| self.fetch.is_none())
+    }
+
+    /// A peer whose disk hangs stays connected, and never sends the slot that it alone still has.
+    /// Waiting for it would stop a quorum that needs this replica.
+    fn find_snapshot_source(&self, next: Slot, view: &GroupView) -> Option<usize> {
+        let is_withheld = self.times_withheld(next) >= UNANSWERED_BEFORE_SNAPSHOT;
+        snapshot_source(next, view).or_else(|| is_withheld.then(|| heard_without(next, view))?)
+    }
+
+    fn times_withheld(&self, slot: Slot) -> u32 {
+        if self.withheld.0 == slot { self.withheld.1 } else { 0 }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.fetch.as_ref().map(|fetch| fetch.deadline)
+    }
+
+    /// Asks again, or somebody else, when the answer is overdue.
+    pub(crate) fn tick<V: Value>(
+        &mut self,
+        acceptor: &Acceptor<V>,
+        view: &GroupView,
+        counters: &mut CoreCounters,
+        fx: &mut Effects<V>,
+    ) {
+        let Some(fetch) = self.fetch.take_if(|fetch| view.now() >= fetch.deadline) else { return };
+        counters.fetches_expired += 1;
+        let wanted = acceptor.chosen().next();
+        if !fetch.has_progressed && heard_without(wanted, view).is_some() {
+            self.withheld = (wanted, self.times_withheld(wanted) + 1);
+        }
+        if fetch.has_progressed || self.find_snapshot_source(wanted, view).is_some() {
+            return self.start(Some(fetch.peer), acceptor, view, fx);
+        }
+        // The peer may not be able to read what it holds. Anybody else may have it, reported or
+        // not: a follower hears only its leader's watermark.
+        let (count, chosen) = (view.member_count(), acceptor.chosen());
+        let next = (1..count)
+            .map(|step| (fetch.peer + step) % count)
+            .filter(|peer| *peer != view.own() && !view.peer(*peer).lacks_slot(chosen.next()))
+            .find(|peer| view.peer(*peer).is_connected() || view.peer(*peer).chosen() > chosen);
+        let known = view.peer_indices().map(|peer| view.peer(peer).chosen()).max();
+        match (next, known) {
+            (Some(peer), Some(known)) if may_fetch(acceptor, view.config()) && known > chosen => {
+                counters.fetches_next_peer += u64::from(peer != fetch.peer);
+                self.ask(peer, known, fetch.unanswered, acceptor, view, fx);
+            }
+            _ => self.start(Some(fetch.peer), acceptor, view, fx),
+        }
+    }
+}
+
+/// The peer that knows most. A silent one is asked last, however far it is: each question to it
+/// would cost a timeout.
+fn furthest(peers: impl Iterator<Item = usize>, view: &GroupView) -> Option<usize> {
+    peers.max_by_key(|peer| (view.was_heard_lately(*peer), view.peer(*peer).chosen()))
+}
+
+/// Whom to ask for a snapshot: those who can be asked know the slot `next` as chosen, and have all
+/// dropped it. One that is gone may have it, and may never come back.
+fn snapshot_source(next: Slot, view: &GroupView) -> Option<usize> {
+    let knows_next =
+        |peer: &usize| view.peer(*peer).is_connected() && view.peer(*peer).chosen() >= next;
+    let knowing = || view.peer_indices().filter(knows_next);
+    let is_dropped = knowing().all(|peer| view.peer(peer).lacks_slot(next));
+    if is_dropped { furthest(knowing(), view) } else { None }
+}
+
+/// A peer that is heard, knows the slot as chosen, and has dropped it.
+fn heard_without(slot: Slot, view: &GroupView) -> Option<usize> {
+    let has_dropped = |index: &usize| {
+        let peer = view.peer(*index);
+        peer.is_connected() && peer.chosen() >= slot && peer.lacks_slot(slot)
+    };
+    furthest(view.peer_indices().filter(has_dropped), view)
+        .filter(|peer| view.was_heard_lately(*peer))
+}
+
+/// Whether more may be asked for: half of the disk's queue is left for the answers to what was
+/// asked already. Otherwise it is tried again once a write completes.
+fn may_fetch<V: Value>(acceptor: &Acceptor<V>, config: &Config) -> bool {
+    let learnt = acceptor.persists().learnt();
+    learnt.bytes < learnt_bytes_max(config) / 2
+        && learnt.count < config.retained_slots_max
+        && !acceptor.lacks_room_to_learn()
+}
+
+/// The most bytes of learnt values that may wait for the own disk before no more are taken in.
+fn learnt_bytes_max(config: &Config) -> usize {
+    config.retained_bytes_max.max(config.window_bytes_max * 2)
+}
+
+impl StateFingerprint for CatchUp {
+    fn hash_state<H: Hasher>(&self, hasher: &mut H) {
+        let CatchUp { fetch, learnt_size: _, snapshot_source, withheld } = self;
+        (snapshot_source, withheld).hash(hasher);
+        fetch.is_some().hash(hasher);
+        if let Some(fetch) = fetch {
+            let Fetch { peer, last, deadline: _, has_progressed, unanswered } = fetch;
+            (peer, last, has_progressed, unanswered).hash(hasher);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::{Ballot, NodeId};
+
+    use super::*;
+    use crate::interface::effect::Effect;
+    use crate::testkit::Text;
+
+    fn behind_two_peers(connected: &[usize]) -> (GroupView, Acceptor<Text>) {
+        let members = [1, 2, 3].map(NodeId);
+        let mut view = GroupView::new(Config::new(members[0], members.to_vec()), Instant(1));
+        connected.iter().for_each(|peer| view.connected(*peer));
+        (1..3).for_each(|peer| view.note_chosen(peer, Slot(20)));
+        (view, Acceptor::new(Ballot::NONE, Slot::NONE, Vec::new()))
+    }
+
+    /// A member that is gone may have the next slot, and all others have dropped it: a replica
+    /// must not ask it forever, but request a snapshot.
+    #[test]
+    fn absent_peer_holds_up_no_snapshot() {
+        let (mut view, acceptor) = behind_two_peers(&[1]);
+        let timeout = view.config().resend_timeout;
+        let (mut catch_up, mut fx) = (CatchUp::default(), Vec::new());
+        catch_up.start(None, &acceptor, &view, &mut fx);
+        assert_eq!((fx.len(), catch_up.snapshot_source()), (1, None), "it may have the slot");
+        view.note_trimmed(1, Slot(9));
+        for _ in 0..3 {
+            view.advance_clock(view.now() + timeout * 8);
+            catch_up.tick(&acceptor, &view, &mut CoreCounters::default(), &mut fx);
+            assert_eq!((fx.len(), catch_up.snapshot_source()), (1, Some(1)));
+        }
+    }
+
+    /// The leader had dropped the next slot, and the disk of the only other member hung. A replica
+    /// asked that member for ever, and appends stopped once it had no room above its gap.
+    #[test]
+    fn peer_that_withholds_a_slot_holds_up_no_snapshot() {
+        let (mut view, acceptor) = behind_two_peers(&[1, 2]);
+        let (mut catch_up, mut fx) = (CatchUp::default(), Vec::new());
+        view.note_trimmed(1, Slot(9));
+        catch_up.start(None, &acceptor, &view, &mut fx);
+        for asked in 1..=UNANSWERED_BEFORE_SNAPSHOT as usize {
+            assert_eq!((fx.len(), catch_up.snapshot_source()), (asked, None));
+            view.advance_clock(catch_up.deadline().expect("an answer is awaited"));
+            view.note_contact(1);
+            catch_up.tick(&acceptor, &view, &mut CoreCounters::default(), &mut fx);
+        }
+        assert_eq!(catch_up.snapshot_source(), Some(1));
+    }
+
+    /// A member that was far ahead and is gone must not be asked for each slot, a timeout each.
+    #[test]
+    fn silent_peer_is_asked_last() {
+        let members = [1, 2, 3].map(NodeId);
+        let config = Config::new(members[0], members.to_vec());
+        let (timeout, start) = (config.election_timeout, Instant(1));
+        let mut view = GroupView::new(config, start);
+        let acceptor = Acceptor::<Text>::new(Ballot::NONE, Slot::NONE, Vec::new());
+        let mut asked_after = |now: Instant, peer: usize, chosen| {
+            view.advance_clock(now);
+            view.note_contact(peer);
+            view.note_chosen(peer, Slot(chosen));
+            let mut fx = Vec::new();
+            CatchUp::default().start(None, &acceptor, &view, &mut fx);
+            let fetches = fx.into_iter().filter_map(|effect| match effect {
+                Effect::Send(out) if matches!(out.message, Message::Fetch { .. }) => Some(out.to),
+                _ => None,
+            });
+            fetches.collect::<Vec<_>>()
+        };
+        assert_eq!(asked_after(start, 2, 20), [members[2]]);
+        assert_eq!(asked_after(start, 1, 9), [members[2]], "both are heard: who knows most");
+        let later = start + timeout;
+        assert_eq!(asked_after(later, 1, 9), [members[1]]);
+        assert_eq!(asked_after(later + timeout, 2, 20), [members[2]], "back again");
+    }
+}

@@ -1,0 +1,540 @@
+//! Phase 2, the leader's side: its proposals, their votes, and the stream to each peer at its own
+//! pace.
+//!
+//! Each `Leadership` owns one. Guarantee: one value per slot at this ballot; a slot is chosen when
+//! an accept quorum has it on disk, each member counted once.
+
+use std::collections::VecDeque;
+use std::hash::{Hash, Hasher};
+use std::time::Duration;
+
+use loggos_base::{Ballot, Instant, Slot};
+
+use crate::Value;
+use crate::fingerprint::StateFingerprint;
+use crate::interface::counters::CoreCounters;
+use crate::interface::effect::Effects;
+use crate::interface::message::Message;
+use crate::members::group_view::GroupView;
+use crate::members::quorum::Votes;
+
+/// How far one peer is in this leader's stream.
+#[derive(Clone, Debug)]
+struct Progress {
+    /// The next slot to send.
+    next: Slot,
+    /// Every slot up to here is answered, or left to the peer's own fetches.
+    acked: Slot,
+    /// Bytes sent in `(acked, next)` and not answered.
+    inflight_bytes: usize,
+    /// Slots sent there and not answered.
+    inflight_slots: u64,
+    /// The peer had no room lately: at most so many slots are in flight, one more with each answer.
+    inflight_slots_max: Option<u64>,
+    /// The greatest chosen watermark sent on this connection.
+    advertised_chosen: Slot,
+    /// The stream is unbroken from here on.
+    stream_first: Slot,
+    /// The oldest unanswered slot is sent alone, until it is answered.
+    is_probing: bool,
+    /// The peer has no room for `next`: with each answer to a heartbeat one slot is tried.
+    is_blocked: bool,
+    /// When `acked` last moved, or the slot behind it was sent first.
+    progress_at: Instant,
+}
+
+impl Progress {
+    fn new(chosen: Slot, now: Instant) -> Progress {
+        Progress {
+            next: chosen.next(),
+            acked: chosen,
+            inflight_bytes: 0,
+            inflight_slots: 0,
+            inflight_slots_max: None,
+            advertised_chosen: Slot::NONE,
+            stream_first: chosen.next(),
+            is_probing: false,
+            is_blocked: false,
+            progress_at: now,
+        }
+    }
+
+    /// The peer's watermark, as far as the leader can tell between its heartbeat replies: what was
+    /// advertised to it and it has accepted, if nothing is missing before.
+    fn chosen_estimate(&self, reported: Slot) -> Slot {
+        if reported.next() < self.stream_first {
+            return reported;
+        }
+        reported.max(self.advertised_chosen.min(self.acked))
+    }
+
+    fn rewind(&mut self) {
+        self.next = self.acked.next();
+        (self.inflight_bytes, self.inflight_slots) = (0, 0);
+    }
+
+    /// The peer has no room.
+    fn block(&mut self) {
+        (self.is_blocked, self.inflight_slots_max) = (true, Some(1));
+    }
+
+    /// One of the slots that were sent needs no answer any more.
+    fn answered(&mut self, size: usize) {
+        self.inflight_bytes -= size;
+        self.inflight_slots -= 1;
+    }
+}
+
+/// How long it takes from a proposal to its being chosen: of one slot at a time, the older ones
+/// weighing less and less.
+#[derive(Clone, Copy, Debug, Default)]
+struct CommitLatency {
+    timed: Option<(Slot, Instant)>,
+    mean: Duration,
+}
+
+impl CommitLatency {
+    fn proposed(&mut self, slot: Slot, now: Instant) {
+        self.timed.get_or_insert((slot, now));
+    }
+
+    fn chosen(&mut self, chosen: Slot, now: Instant) {
+        let Some((_, since)) = self.timed.take_if(|(timed, _)| *timed <= chosen) else { return };
+        let took = now.since(since);
+        self.mean = if self.mean.is_zero() { took } else { (self.mean * 7 + took) / 8 };
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Proposal<V> {
+    value: V,
+    /// Who has it on disk.
+    votes: Votes,
+}
+
+/// The proposals of one leadership.
+#[derive(Clone, Debug)]
+pub(crate) struct Replication<V> {
+    ballot: Ballot,
+    /// The slot of the first of `proposals`.
+    first: Slot,
+    /// Those not yet chosen, and the chosen ones kept for peers that have not answered them.
+    proposals: VecDeque<Proposal<V>>,
+    /// Bytes of the slots proposed and not yet chosen.
+    inflight_bytes: usize,
+    /// Bytes of the chosen slots that are kept.
+    retained_bytes: usize,
+    /// By member index; the own place is unused.
+    progress: Vec<Progress>,
+    latency: CommitLatency,
+}
+
+impl<V: Value> Replication<V> {
+    /// A leadership whose first proposal will follow `chosen`.
+    pub(crate) fn new(ballot: Ballot, chosen: Slot, view: &GroupView) -> Replication<V> {
+        Replication {
+            ballot,
+            first: chosen.next(),
+            proposals: VecDeque::new(),
+            inflight_bytes: 0,
+            retained_bytes: 0,
+            progress: vec![Progress::new(chosen, view.now()); view.member_count()],
+            latency: CommitLatency::default(),
+        }
+    }
+
+    pub(crate) fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    fn get(&self, slot: Slot) -> Option<&Proposal<V>> {
+        self.proposals.get(slot.0.checked_sub(self.first.0)? as usize)
+    }
+
+    // ---- proposing and choosing ----
+
+    /// The greatest slot proposed; the watermark of the beginning, if none is.
+    pub(crate) fn last(&self) -> Slot {
+        Slot(self.first.0 + self.proposals.len() as u64 - 1)
+    }
+
+    /// Whether the window has room for one more value. The bytes in flight may exceed
+    /// `window_bytes_max` by the one value that is let in last.
+    pub(crate) fn has_room(&self, chosen: Slot, view: &GroupView) -> bool {
+        chosen.distance_to(self.last()) < view.config().window_slots_max
+            && self.inflight_bytes < view.config().window_bytes_max
+    }
+
+    /// Whether every proposal has been sent to an accept quorum.
+    pub(crate) fn is_all_sent(&self, view: &GroupView) -> bool {
+        view.has_accept_quorum(|peer| self.progress[peer].next > self.last())
+    }
+
+    /// Proposes `value` in the next slot; [`Replication::stream`] sends it.
+    pub(crate) fn propose(&mut self, value: V, now: Instant) -> Slot {
+        self.inflight_bytes += value.size();
+        self.proposals.push_back(Proposal { value, votes: Votes::NONE });
+        let slot = self.last();
+        self.latency.proposed(slot, now);
+        slot
+    }
+
+    /// The member has the slot's proposal on disk.
+    pub(crate) fn add_vote(&mut self, slot: Slot, member: usize) {
+        let index = slot.0.checked_sub(self.first.0).map(|index| index as usize);
+        if let Some(proposal) = index.and_then(|index| self.proposals.get_mut(index)) {
+            proposal.votes.add(member);
+        }
+    }
+
+    /// Whether an accept quorum has the slot after `chosen` on disk.
+    pub(crate) fn is_next_chosen(&self, chosen: Slot, view: &GroupView) -> bool {
+        let has_quorum = |slot: Slot| {
+            self.get(slot).is_some_and(|proposal| view.is_accept_quorum(proposal.votes))
+        };
+        let next = chosen.next();
+        next <= self.last() && has_quorum(next)
+    }
+
+    /// The slot is now chosen: it is kept for slow peers only.
+    pub(crate) fn note_chosen(&mut self, slot: Slot) {
+        let size = self.get(slot).expect("a leader has proposed what is chosen").value.size();
+        self.inflight_bytes -= size;
+        self.retained_bytes += size;
+    }
+
+    /// Votes have moved the chosen watermark up to here.
+    pub(crate) fn note_committed(&mut self, chosen: Slot, now: Instant) {
+        self.latency.chosen(chosen, now);
+    }
+
+    /// How long it takes from a proposal to its being chosen.
+    pub(crate) fn commit_latency(&self) -> Duration {
+        self.latency.mean
+    }
+
+    // ---- what peers answer ----
+
+    /// The peer has accepted the slot.
+    ///
+    /// That tells of its room also if the slot is not kept any more. Under load every answer of a
+    /// peer that is behind is so late: it is sent the oldest slot, which the next commit drops.
+    /// Were those ignored, its stream would rest, and it would stay that far behind for ever.
+    pub(crate) fn note_accepted(&mut self, peer: usize, slot: Slot, view: &GroupView) {
+        let index = slot.0.checked_sub(self.first.0);
+        let proposal = index.and_then(|index| self.proposals.get_mut(index as usize));
+        let progress = &mut self.progress[peer];
+        if proposal.is_none() && slot >= progress.stream_first {
+            return;
+        }
+        progress.is_blocked = false;
+        if let Some(proposal) = proposal {
+            if !proposal.votes.add(peer) || slot <= progress.acked || slot >= progress.next {
+                return;
+            }
+            progress.answered(proposal.value.size());
+        } else {
+            progress.is_probing = false;
+        }
+        let more = progress.inflight_slots_max.map(|count| count + 1);
+        progress.inflight_slots_max = more.filter(|count| *count <= view.config().window_slots_max);
+    }
+
+    /// The peer has no room and has dropped what it was sent for this slot. The stream goes back to
+    /// there and rests until the peer is heard again; then it begins with one slot, and sends one
+    /// more with each answer: what is sent beyond the peer's room is sent in vain, time and again.
+    pub(crate) fn note_rejected(&mut self, peer: usize, slot: Slot) {
+        let waits = |slot| self.get(slot).filter(|proposal| !proposal.votes.has(peer));
+        let progress = &self.progress[peer];
+        if slot < progress.stream_first {
+            return self.progress[peer].block();
+        }
+        if slot <= progress.acked || slot >= progress.next || waits(slot).is_none() {
+            return;
+        }
+        let dropped = (slot.0..progress.next.0).filter_map(|slot| waits(Slot(slot)));
+        let (slots, bytes) = dropped
+            .fold((0, 0), |(slots, bytes), proposal| (slots + 1, bytes + proposal.value.size()));
+        let progress = &mut self.progress[peer];
+        progress.inflight_slots -= slots;
+        progress.inflight_bytes -= bytes;
+        progress.next = slot;
+        progress.block();
+    }
+
+    /// The peer knows every slot up to here to be chosen, and so does this replica: they need no
+    /// answer any more.
+    pub(crate) fn settle(&mut self, peer: usize, chosen: Slot, now: Instant) {
+        while self.progress[peer].acked < chosen {
+            let slot = self.progress[peer].acked.next();
+            let waits = self.get(slot).filter(|proposal| !proposal.votes.has(peer));
+            let size = waits.map(|proposal| proposal.value.size());
+            let progress = &mut self.progress[peer];
+            if let Some(size) = size.filter(|_| slot < progress.next) {
+                progress.answered(size);
+            }
+            progress.acked = slot;
+            progress.progress_at = now;
+        }
+    }
+
+    /// Moves the peer's watermark of answers over every slot that it has accepted.
+    pub(crate) fn advance(&mut self, peer: usize, now: Instant) {
+        while self
+            .get(self.progress[peer].acked.next())
+            .is_some_and(|proposal| proposal.votes.has(peer))
+        {
+            let progress = &mut self.progress[peer];
+            progress.acked = progress.acked.next();
+            (progress.is_probing, progress.progress_at) = (false, now);
+        }
+        let progress = &mut self.progress[peer];
+        progress.next = progress.next.max(progress.acked.next());
+    }
+
+    /// Drops chosen slots that every peer has answered, or for which there is no room: a peer that
+    /// lacks them fetches them. Returns how many were dropped for want of room.
+    pub(crate) fn release_chosen(&mut self, chosen: Slot, view: &GroupView) -> u64 {
+        let mut evicted_count = 0;
+        while self.first <= chosen {
+            let slot = self.first;
+            let slots = slot.distance_to(chosen) + 1;
+            let is_over = self.retained_bytes > view.config().retained_bytes_max
+                || slots > view.config().retained_slots_max;
+            let is_answered = view.peer_indices().all(|peer| self.progress[peer].acked >= slot);
+            if !is_answered && !is_over {
+                break;
+            }
+            evicted_count += u64::from(!is_answered);
+            let proposal = self.proposals.pop_front().expect("a leader holds what it has proposed");
+            self.first = slot.next();
+            let size = proposal.value.size();
+            self.retained_bytes -= size;
+            for peer in view.peer_indices() {
+                let progress = &mut self.progress[peer];
+                if progress.acked >= slot {
+                    continue;
+                }
+                if progress.next > slot && !proposal.votes.has(peer) {
+                    progress.answered(size);
+                }
+                progress.acked = slot;
+                progress.next = progress.next.max(slot.next());
+                progress.stream_first = slot.next();
+            }
+        }
+        if evicted_count > 0 {
+            view.peer_indices().for_each(|peer| self.advance(peer, view.now()));
+        }
+        evicted_count
+    }
+
+    // ---- the stream to each peer ----
+
+    /// The peer had no room lately; see [`Replication::note_rejected`].
+    pub(crate) fn is_blocked(&self, peer: usize) -> bool {
+        self.progress[peer].is_blocked
+    }
+
+    /// Sends the peer what it has room for, at most `count` slots.
+    pub(crate) fn stream(
+        &mut self,
+        peer: usize,
+        count: usize,
+        chosen: Slot,
+        view: &GroupView,
+        counters: &mut CoreCounters,
+        fx: &mut Effects<V>,
+    ) {
+        if view.peer(peer).is_full() {
+            self.skip_chosen(peer, chosen, view.now());
+            if !view.needs_reserves() {
+                return;
+            }
+        }
+        if view.peer(peer).is_congested() {
+            counters.blocked_full += 1;
+            return;
+        }
+        let (last, ballot) = (self.last(), self.ballot);
+        let progress = &mut self.progress[peer];
+        let mut sent_count = 0;
+        while progress.next <= last && sent_count < count {
+            let slot = progress.next;
+            let index = slot.0.checked_sub(self.first.0).map(|index| index as usize);
+            let proposal = index.and_then(|index| self.proposals.get(index));
+            let proposal = proposal.expect("what is proposed and unanswered is held");
+            if proposal.votes.has(peer) {
+                progress.next = slot.next();
+                continue;
+            }
+            let bytes = progress.inflight_bytes + proposal.value.size();
+            let is_full = progress.inflight_bytes > 0 && bytes > view.config().peer_bytes_max;
+            let is_limited =
+                progress.inflight_slots_max.is_some_and(|max| progress.inflight_slots >= max);
+            let is_probing = progress.is_probing && slot > progress.acked.next();
+            // The peer would refuse it: it first has to fetch what lies before.
+            let estimate = progress.chosen_estimate(view.peer(peer).chosen());
+            let is_beyond = estimate.distance_to(slot) > view.config().accept_ahead_slots_max;
+            if is_full || is_limited || is_probing || is_beyond {
+                counters.blocked_full += u64::from(is_full);
+                counters.blocked_probing += u64::from(is_probing);
+                counters.blocked_beyond += u64::from(is_beyond);
+                break;
+            }
+            if slot == progress.acked.next() {
+                progress.progress_at = view.now();
+            }
+            let chosen = chosen.min(Slot(slot.0 - 1));
+            let value = proposal.value.clone();
+            view.send(peer, Message::Accept { ballot, slot, chosen, value }, fx);
+            progress.advertised_chosen = progress.advertised_chosen.max(chosen);
+            progress.inflight_bytes = bytes;
+            progress.inflight_slots += 1;
+            progress.next = slot.next();
+            sent_count += 1;
+        }
+    }
+
+    /// Leaves the chosen slots to the peer's own fetches, which stop before its reserve is spent.
+    #[cold]
+    fn skip_chosen(&mut self, peer: usize, chosen: Slot, now: Instant) {
+        if self.progress[peer].acked < chosen {
+            self.settle(peer, chosen, now);
+            self.advance(peer, now);
+            self.progress[peer].stream_first = chosen.next();
+        }
+    }
+
+    /// Whether full peers hold up the slot after `chosen`, and are so many that a new phase 1 could
+    /// replace its value with a no-op.
+    pub(crate) fn is_next_declined(&self, chosen: Slot, view: &GroupView) -> bool {
+        let next = self.get(chosen.next()).filter(|next| next.value.size() > 0);
+        next.is_some_and(|next| {
+            view.is_prepare_quorum(view.votes_where(|member| {
+                let peer = view.peer(member);
+                let may_prove = view.is_available(member) && peer.truncation().is_none();
+                peer.is_full() && may_prove && !next.votes.has(member)
+            }))
+        })
+    }
+
+    /// Goes back to the oldest unanswered slot when that has not been answered for too long,
+    /// whatever has been answered behind it.
+    ///
+    /// A peer may have dropped it alone. Example: a follower that catches up has no room for the
+    /// first slot of a new leader, and some milliseconds later it has, for those that follow. They
+    /// are answered, one every few milliseconds; without the first none of them is ever chosen.
+    pub(crate) fn resend(&mut self, peer: usize, view: &GroupView) {
+        let progress = &mut self.progress[peer];
+        let waits = progress.acked.next() < progress.next;
+        if waits && view.now().since(progress.progress_at) >= view.config().resend_timeout {
+            progress.rewind();
+            (progress.is_probing, progress.is_blocked) = (true, false);
+            progress.progress_at = view.now();
+        }
+    }
+
+    pub(crate) fn postpone_resend(&mut self, peer: usize, now: Instant) {
+        self.progress[peer].progress_at = now;
+    }
+
+    /// A new connection to the peer stands: what is unanswered may be lost.
+    pub(crate) fn reconnect(&mut self, peer: usize) {
+        let progress = &mut self.progress[peer];
+        progress.rewind();
+        (progress.is_probing, progress.is_blocked) = (false, false);
+        progress.inflight_slots_max = None;
+        progress.advertised_chosen = Slot::NONE;
+    }
+
+    /// The watermark that the peer may be sent: not beyond what has been sent to it, so that
+    /// whatever is missing below is lost, not late.
+    fn watermark_for(&self, peer: usize, chosen: Slot) -> Slot {
+        chosen.min(Slot(self.progress[peer].next.0 - 1))
+    }
+
+    /// Whether the peer has not been sent the watermark that it may be sent.
+    pub(crate) fn lacks_watermark(&self, peer: usize, chosen: Slot) -> bool {
+        self.progress[peer].advertised_chosen < self.watermark_for(peer, chosen)
+    }
+
+    /// Sends a heartbeat, with a sequence if it is to be answered.
+    pub(crate) fn heartbeat(
+        &mut self,
+        peer: usize,
+        chosen: Slot,
+        (sequence, lease_ms): (u64, u32),
+        view: &GroupView,
+        fx: &mut Effects<V>,
+    ) {
+        let (ballot, chosen) = (self.ballot, self.watermark_for(peer, chosen));
+        view.send(peer, Message::Heartbeat { ballot, chosen, sequence, lease_ms }, fx);
+        self.progress[peer].advertised_chosen = chosen;
+    }
+
+    // ---- how far the peers are ----
+
+    /// Every slot up to here is answered by the peer, or left to its own fetches.
+    pub(crate) fn acked(&self, peer: usize) -> Slot {
+        self.progress[peer].acked
+    }
+
+    /// The proposals after [`Replication::acked`].
+    pub(crate) fn unacknowledged(&self, peer: usize) -> impl Iterator<Item = &V> {
+        let acked = self.progress[peer].acked.next().0.saturating_sub(self.first.0);
+        self.proposals.iter().skip(acked as usize).map(|proposal| &proposal.value)
+    }
+
+    /// Whether a peer that knows the slots up to `chosen` lacks nothing before the stream to it.
+    fn joins(&self, peer: usize, chosen: Slot) -> bool {
+        chosen.next() >= self.progress[peer].stream_first
+    }
+
+    /// Up to which slot the peer has answered, if nothing below is missing there that it would
+    /// have to fetch. One that has truncated its log may lack what it answered before.
+    pub(crate) fn acked_without_gap(&self, peer: usize, view: &GroupView) -> Option<Slot> {
+        let state = view.peer(peer);
+        let is_whole = state.truncation().is_none() && self.joins(peer, state.chosen());
+        is_whole.then_some(self.progress[peer].acked)
+    }
+
+    /// What the watermark that a member has reported decides.
+    pub(crate) fn joins_stream(&self, member: usize, view: &GroupView) -> bool {
+        self.joins(member, view.peer(member).chosen())
+    }
+}
+
+impl<V: Hash> StateFingerprint for Replication<V> {
+    fn hash_state<H: Hasher>(&self, hasher: &mut H) {
+        let Replication {
+            ballot,
+            first,
+            proposals,
+            inflight_bytes,
+            retained_bytes,
+            progress,
+            latency: _,
+        } = self;
+        (ballot, first, proposals.len(), inflight_bytes, retained_bytes).hash(hasher);
+        for Proposal { value, votes } in proposals {
+            (value, votes).hash(hasher);
+        }
+        for progress in progress {
+            let Progress {
+                next,
+                acked,
+                inflight_bytes,
+                inflight_slots,
+                inflight_slots_max,
+                advertised_chosen,
+                stream_first,
+                is_probing,
+                is_blocked,
+                progress_at: _,
+            } = progress;
+            (next, acked, inflight_bytes, advertised_chosen, stream_first).hash(hasher);
+            (inflight_slots, inflight_slots_max, is_probing, is_blocked).hash(hasher);
+        }
+    }
+}

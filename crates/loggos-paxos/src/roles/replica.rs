@@ -1,0 +1,256 @@
+//! The state that a replica keeps in every role, and the steps that do not depend on its role.
+//!
+//! `Core` owns it beside the role. Nothing here changes the role, or moves the chosen watermark.
+
+use std::time::Duration;
+
+use loggos_base::rng::Rng;
+use loggos_base::{Ballot, Epoch, Instant, NodeId, Slot};
+
+use crate::Value;
+use crate::durability::acceptor::Acceptor;
+use crate::durability::own_disk;
+use crate::durability::truncation::OwnTruncation;
+use crate::interface::config::Config;
+use crate::interface::counters::CoreCounters;
+use crate::interface::effect::{Effect, Effects, ReadId, Recovered};
+use crate::interface::message::{Message, Release};
+use crate::members::group_view::GroupView;
+use crate::members::membership::Membership;
+use crate::phase1::election::Election;
+use crate::phase1::transfer::TransferBackoff;
+use crate::phase2::catch_up::CatchUp;
+use crate::reads::lease::LeaseGrantor;
+use crate::reads::read_index::ReadIndex;
+
+/// The parts of a core that outlive its changes of role.
+#[derive(Clone)]
+pub(crate) struct Replica<V: Value> {
+    pub(crate) view: GroupView,
+    pub(crate) rng: Rng,
+    pub(crate) acceptor: Acceptor<V>,
+    pub(crate) election: Election,
+    pub(crate) catch_up: CatchUp,
+    /// The last heartbeat's sequence.
+    pub(crate) heartbeat_sequence: u64,
+    pub(crate) lease_grantor: LeaseGrantor,
+    pub(crate) read_index: ReadIndex,
+    pub(crate) transfer_backoff: TransferBackoff,
+    /// It is about to stop; see `transfer_policy`.
+    pub(crate) is_retiring: bool,
+    /// Its disk is full, and completes nothing.
+    pub(crate) is_disk_hung: bool,
+    /// What was truncated at the end of its log and is not repaired yet.
+    pub(crate) own_truncation: Option<OwnTruncation>,
+    pub(crate) counters: CoreCounters,
+}
+
+impl<V: Value> Replica<V> {
+    /// `config` and `recovered` have been validated.
+    pub(crate) fn new(config: Config, recovered: Recovered<V>, now: Instant, seed: u64) -> Self {
+        let Recovered { promised, chosen, accepted, truncation } = recovered;
+        let mut rng = Rng::new(seed ^ (u64::from(config.id.0) << 48));
+        // A cluster of one waits for nobody.
+        let is_alone = config.members.len() == 1;
+        let lease = if is_alone { Duration::ZERO } else { config.lease };
+        let view = GroupView::new(config, now);
+        let read_index = ReadIndex::new(rng.next_u64());
+        let own_truncation =
+            truncation.map(|truncation| OwnTruncation::new(truncation, rng.next_u64()));
+        let mut replica = Replica {
+            acceptor: Acceptor::new(promised, chosen, accepted),
+            election: Election::new(promised, &view),
+            catch_up: CatchUp::default(),
+            heartbeat_sequence: 0,
+            lease_grantor: LeaseGrantor::new(now, lease),
+            read_index,
+            transfer_backoff: TransferBackoff::new(view.member_count()),
+            is_retiring: false,
+            is_disk_hung: false,
+            own_truncation,
+            counters: CoreCounters::default(),
+            view,
+            rng,
+        };
+        if !is_alone {
+            replica.schedule_election();
+        }
+        replica
+    }
+
+    // ---- questions ----
+
+    pub(crate) fn promised(&self) -> Ballot {
+        self.acceptor.promised()
+    }
+
+    pub(crate) fn chosen(&self) -> Slot {
+        self.acceptor.chosen()
+    }
+
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.view.membership().epoch
+    }
+
+    /// Whether this replica's promises count. Otherwise it has lost what it may have accepted.
+    pub(crate) fn has_vote(&self) -> bool {
+        self.own_truncation.as_ref().is_none_or(OwnTruncation::has_vote)
+    }
+
+    /// The peer to ask for a snapshot, if no peer that knows the next slot still has it in its log.
+    pub(crate) fn snapshot_source(&self) -> Option<NodeId> {
+        let source = self.catch_up.snapshot_source()?;
+        (self.view.peer(source).chosen() > self.chosen()).then(|| self.view.id_of(source))
+    }
+
+    /// Whether the disk does not complete writes that have space, or anything at all.
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        let timeout = self.view.config().disk_stall_timeout;
+        self.is_disk_hung || self.acceptor.persists().is_stalled(self.view.now(), timeout)
+    }
+
+    /// The membership that this value brings if it is chosen in the present epoch. One that was
+    /// proposed in an earlier epoch brings none.
+    pub(crate) fn membership_after(&self, value: &V) -> Option<Membership> {
+        value.membership().filter(|next| next.epoch.0 == self.epoch().0 + 1)
+    }
+
+    // ---- the next campaign ----
+
+    /// Draws the time of the next campaign.
+    pub(crate) fn schedule_election(&mut self) {
+        let handicap = own_disk::election_handicap(self.acceptor.persists(), &self.view);
+        self.election.schedule(handicap, &self.view, &mut self.rng);
+    }
+
+    /// From now on it may campaign: `soon`, at once, or as if it had just heard a leader.
+    pub(crate) fn permit_campaign(&mut self, soon: bool) {
+        let is_new = self.view.permit_campaign();
+        if soon {
+            self.election.campaign_then(self.view.now());
+        } else if is_new && self.view.member_count() > 1 {
+            self.schedule_election();
+        }
+    }
+
+    pub(crate) fn campaign_ballot(&self) -> Ballot {
+        self.election.campaign_ballot(self.promised(), self.view.config().id)
+    }
+
+    pub(crate) fn ask_for_pre_votes(&self, ballot: Ballot, fx: &mut Effects<V>) {
+        let chosen = self.chosen();
+        for peer in self.view.peer_indices() {
+            self.view.send(peer, Message::PreVote { ballot, chosen }, fx);
+        }
+    }
+
+    // ---- requests that are handled alike in every role ----
+
+    pub(crate) fn nack(&self, peer: usize, ballot: Ballot, fx: &mut Effects<V>) {
+        self.view.send(peer, Message::Nack { ballot, promised: self.promised() }, fx);
+    }
+
+    pub(crate) fn on_fetch_accepted(
+        &mut self,
+        peer: usize,
+        ballot: Ballot,
+        slot: Slot,
+        fx: &mut Effects<V>,
+    ) {
+        if ballot < self.promised() {
+            return self.nack(peer, ballot, fx);
+        }
+        if slot <= self.chosen() {
+            // Chosen since the promise: the candidate may as well learn it.
+            return self.on_fetch(self.view.id_of(peer), slot, slot, fx);
+        }
+        if let Some((accepted, value)) = self.acceptor.accepted_value(slot) {
+            let message = Message::AcceptedValue { ballot, slot, accepted, value };
+            self.view.send(peer, message, fx);
+        }
+    }
+
+    pub(crate) fn on_fetch(&self, to: NodeId, first: Slot, last: Slot, fx: &mut Effects<V>) {
+        if first == Slot::NONE || first > last || first > self.chosen() {
+            return;
+        }
+        let bound = Slot(first.0.saturating_add(self.view.config().fetch_answer_slots_max - 1));
+        let last = last.min(self.chosen()).min(bound);
+        fx.push(Effect::SendChosen { to, first, last });
+    }
+
+    pub(crate) fn read(&mut self, id: ReadId, by_lease: bool, fx: &mut Effects<V>) {
+        if !self.read_index.add_own(id, by_lease, &self.view) {
+            self.counters.reads_refused += 1;
+            fx.push(Effect::ReadFailed { first: id, last: id });
+        }
+    }
+
+    /// Answers a heartbeat that asks for an answer, and grants the lease if it may.
+    pub(crate) fn answer_heartbeat(
+        &mut self,
+        peer: usize,
+        ballot: Ballot,
+        (sequence, lease_ms): (u64, u32),
+        fx: &mut Effects<V>,
+    ) {
+        let (now, chosen) = (self.view.now(), self.chosen());
+        let asked = Release { ballot, sequence };
+        let granted = self.lease_grantor.grant(ballot.node, asked, lease_ms, &self.view);
+        self.report_truncation(peer, sequence, fx);
+        let flags = (self.is_retiring, self.lease_grantor.is_bound_by_restart(now));
+        let fitness = own_disk::fitness(self.acceptor.persists(), &self.view, flags);
+        let priority = self.view.config().priority;
+        let reply =
+            Message::HeartbeatReply { ballot, sequence, chosen, granted, priority, fitness };
+        self.view.send(peer, reply, fx);
+    }
+
+    // ---- what was truncated from the own log; see `truncation` ----
+
+    /// Tells the peer what was truncated here, if anything was. `sequence`: of the heartbeat whose
+    /// answer follows, or 0.
+    pub(crate) fn report_truncation(&self, peer: usize, sequence: u64, fx: &mut Effects<V>) {
+        if let Some(truncation) = &self.own_truncation {
+            self.view.send(peer, truncation.message(self.promised(), sequence), fx);
+        }
+    }
+
+    pub(crate) fn on_truncation_bound(
+        &mut self,
+        peer: usize,
+        ballot: Ballot,
+        id: u64,
+        through: Slot,
+        fx: &mut Effects<V>,
+    ) {
+        if ballot < self.promised() {
+            return self.nack(peer, ballot, fx);
+        }
+        if let Some(truncation) = &mut self.own_truncation {
+            truncation.set_bound(id, through);
+        }
+        self.remove_repaired_truncation(fx);
+    }
+
+    /// Has the record removed once everything is repaired. To be called when slots have been chosen
+    /// or become durable.
+    pub(crate) fn remove_repaired_truncation(&mut self, fx: &mut Effects<V>) {
+        let (chosen, persists) = (self.acceptor.chosen(), self.acceptor.persists());
+        if let Some(truncation) = &mut self.own_truncation
+            && truncation.take_repaired(chosen, |bound| persists.has_entry_through(bound))
+        {
+            fx.push(Effect::RemoveTruncationRecord);
+        }
+    }
+
+    /// The record is gone, durably.
+    pub(crate) fn truncation_record_removed(&mut self) {
+        let truncation = self.own_truncation.take();
+        assert!(
+            truncation.is_some_and(|truncation| truncation.is_repaired()),
+            "only what is repaired is forgotten"
+        );
+        self.schedule_election();
+    }
+}
