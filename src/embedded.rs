@@ -13,6 +13,7 @@ use loggos_io::tier::TierPort;
 use loggos_log::DataDir;
 use loggos_node::node::{COMPACTION_SLACK_BYTES, Node};
 use loggos_reactor::{Bind, FileBudget, Host, NodePlan, RunError, RunningNode};
+use loggos_stores::tier::TierThreads;
 use loggos_sys::shared::{DirectStorage, Waker, lock_data_dir};
 use loggos_sys::uring::host::require_real_disk;
 
@@ -21,7 +22,6 @@ use crate::cli::node::{backend, bootstrap, format, resources};
 use crate::cli::options::{
     FormatOptions, HELD_BYTES_DEFAULT, preallocate_bytes_default, segment_bytes_default,
 };
-use crate::tier::TierThreads;
 
 /// The settings of an [`EmbeddedNode`]. The cluster, node, members and groups are used only to
 /// format an empty directory.

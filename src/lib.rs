@@ -10,16 +10,10 @@
 // `cli/output.rs` do not.
 #![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
 
-mod backup;
-#[cfg(any(feature = "object-storage", test))]
-mod buckets;
 pub mod cli;
 #[deprecated(note = "use the crate `loggos-client`; see docs/upgrading.md")]
 pub mod client;
-mod directory;
 pub mod embedded;
-mod migrate;
-mod tier;
 
 #[doc(hidden)]
 pub use loggos_io::delegate_storage;

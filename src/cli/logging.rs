@@ -59,6 +59,9 @@ const MOVED: &[(&str, &str)] = &[
     ("loggos_gateway::follow", "loggos_gateway::json::follow"),
     ("loggos_gateway::refusals", "loggos_gateway::serving::refusals"),
     ("loggos_gateway::server", "loggos_gateway::serving::server"),
+    ("loggos::backup", "loggos_backup"),
+    ("loggos::buckets", "loggos_stores::buckets"),
+    ("loggos::tier", "loggos_stores::tier"),
 ];
 
 /// Starts logging, with the `default` filter unless the environment has one.

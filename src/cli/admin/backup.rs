@@ -5,6 +5,10 @@ mod from_tier;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use loggos_backup::{
+    BackupError, Contents, Point, RestorePlan, RestoreTarget, Selection, Store, load_points,
+    take_point,
+};
 use loggos_base::LogId;
 use loggos_client::blocking::Client;
 use loggos_io::tier::{TierError, TierErrorKind};
@@ -12,10 +16,6 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::status::write_rows;
-use crate::backup::{
-    BackupError, Contents, Point, RestorePlan, RestoreTarget, Selection, Store, load_points,
-    take_point,
-};
 use crate::cli::args::{BackupArgs, RestoreArgs, TargetArgs};
 use crate::cli::client::confirm;
 use crate::cli::client::logs::utc;

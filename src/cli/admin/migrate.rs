@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use loggos_migrate::{MigrateError, Source, Target};
 use serde_json::json;
 
 use super::status::write_rows;
@@ -9,7 +10,6 @@ use crate::cli::args::{MigrateArgs, TargetArgs};
 use crate::cli::client::targets::connect;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
-use crate::migrate::{MigrateError, Source, Target};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 

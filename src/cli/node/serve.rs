@@ -13,6 +13,7 @@ use loggos_reactor::{
     BackendOptions, Bind, FileBudget, Host, NodePlan, Pipes, RunError, RunningNode,
 };
 use loggos_security::Reloader;
+use loggos_stores::tier::TierThreads;
 use loggos_sys::shared::{DirectStorage, Waker, lock_data_dir};
 use loggos_sys::uring::host::require_real_disk;
 use sd_notify::NotifyState;
@@ -29,7 +30,6 @@ use crate::cli::args::NodeSecurityArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::options::{ServeOptions, preallocate_bytes_default};
 use crate::cli::output::Output;
-use crate::tier::TierThreads;
 
 /// Prints the settings, if a node could start with them. It changes nothing, so one may be running.
 pub(crate) fn check(

@@ -52,7 +52,7 @@ mod tests {
     fn the_checked_in_document_is_up_to_date() {
         let generated = format!("{:#}\n", generate::document());
         if std::env::var_os("LOGGOS_REWRITE").is_some_and(|value| value == "1") {
-            let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/openapi.json");
+            let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/json/openapi.json");
             std::fs::write(path, generated).expect("openapi.json is writable");
         } else {
             assert!(

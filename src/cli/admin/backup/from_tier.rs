@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use loggos_backup::{Contents, StoredTier};
 use serde::Serialize;
 use serde_json::json;
 
 use super::{check_target, connect_to_target, failed, progress, write_plan};
-use crate::backup::{Contents, StoredTier};
 use crate::cli::admin::status::write_rows;
 use crate::cli::args::RestoreArgs;
 use crate::cli::error::{CliError, Exit};

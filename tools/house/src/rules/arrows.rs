@@ -9,9 +9,9 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("crates/loggos-node/src/wire/", &["node", "server"]),
     ("crates/loggos-node/src/node/", &["server"]),
     ("crates/loggos-sys/src/uring/", &["posix"]),
-    ("src/backup/", &["cli"]),
-    ("src/migrate/", &["cli"]),
-    ("src/tier/", &["cli"]),
+    ("crates/loggos-gateway/src/common/", &["etcd", "json", "s2"]),
+    ("crates/loggos-gateway/src/etcd/", &["json", "s2"]),
+    ("crates/loggos-gateway/src/s2/", &["etcd", "json"]),
 ];
 
 /// The crates on the path of an append, and what none of them may depend on.

@@ -1,0 +1,91 @@
+//! Backup and restore errors. Each message says what the operator can do.
+
+use loggos_client::kv::KvError;
+use loggos_client::{AppendError, ClientError};
+use loggos_io::tier::TierError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    #[error("{name}: {source}")]
+    Store { name: String, source: std::io::Error },
+    #[error("the set is damaged: {name} {why}; an earlier --point may be intact")]
+    Damaged { name: String, why: &'static str },
+    #[error("{0} has a format that only a newer version can read")]
+    NewerVersion(String),
+    #[error("the set belongs to a different cluster, {0}: begin a new set")]
+    OtherCluster(String),
+    #[error(
+        "the log {0:?} does not continue the one in the set, so the disks were rolled back or a \
+         copy of the cluster has written to the set: begin a new set"
+    )]
+    OtherHistory(String),
+    #[error("the set has no such point")]
+    NoPoint,
+    #[error("the cluster has been used, see {0}: restore to a new one")]
+    Used(String),
+    #[error("the cluster has been used by a restore that is unfinished: finish it with --resume")]
+    Unfinished,
+    #[error("the cluster has been used: it is the one that wrote this data; restore to a new one")]
+    SameCluster,
+    #[error(
+        "{0}; make room, or have the cluster tier as it goes with `loggos cluster set --tier URL \
+         --local-retention-bytes BYTES`, and check `loggos tier status`"
+    )]
+    DiskFull(String),
+    #[error("the log {0:?} is not what was restored: has another client written to the cluster?")]
+    Differs(String),
+    #[error("the retention of the log {0:?} is not what was restored")]
+    RetentionDiffers(String),
+    #[error("the log {0:?} has no record at position {1}, below its tail")]
+    MissingRecord(String, u64),
+    #[error(
+        "no point was written: in each of {attempts} attempts, a log was trimmed or deleted \
+         before it was copied, most recently {log:?}; raise --bytes-per-s or --attempts, or keep \
+         that log's records for longer"
+    )]
+    Overtaken { log: String, attempts: u32 },
+    #[error(
+        "no point was written: in each of {attempts} attempts, the key space {space:?} was \
+         compacted while it was read; keep more history with `loggos kv space --history-revisions`"
+    )]
+    Compacted { space: String, attempts: u32 },
+    #[error("the key space {0:?} is not what was restored: has another client written to it?")]
+    KeysDiffer(String),
+    #[error("the cluster has another access token named {0:?}: revoke it, or add --without-tokens")]
+    TokenDiffers(String),
+    #[error("the cluster lacks the access token {0:?}")]
+    TokenMissing(String),
+    #[error("the cluster has no room for the log {0:?}: restore to one with more groups")]
+    NoRoom(String),
+    #[error(
+        "at its feature level, this cluster cannot keep the timestamps of the records; upgrade \
+         its nodes and run `loggos cluster upgrade --finalize`"
+    )]
+    TimestampsNeedUpgrade,
+    #[error(
+        "restored records have lost their timestamps, because the cluster committed something \
+         else before them: restore to a new cluster that runs this version"
+    )]
+    TimestampsLost,
+    #[error("all logs were written, but Kafka's topics and offsets cannot be checked: {0}")]
+    Kafka(String),
+    /// The store cannot copy the tier's objects. Reading through the nodes may still work.
+    #[error("{0}")]
+    TierCopy(String),
+    #[error("{0} is the cluster's own tier: restore to a new cluster with another tier, or none")]
+    OwnTier(String),
+    #[error(transparent)]
+    Tier(#[from] TierError),
+    #[error(transparent)]
+    Keys(#[from] KvError),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error(transparent)]
+    Fence(#[from] AppendError),
+}
+
+impl BackupError {
+    pub(crate) fn damaged(name: &str, why: &'static str) -> BackupError {
+        BackupError::Damaged { name: name.to_owned(), why }
+    }
+}

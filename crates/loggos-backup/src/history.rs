@@ -1,0 +1,55 @@
+//! Checks that a cluster continues the history in a set.
+//!
+//! Disks that were rolled back or copied keep their cluster id, and reuse positions for other
+//! records. A backup copies only what follows the last point, so it would join two histories. If
+//! they differ in any record that the set has and the cluster retains, they differ in the newest.
+
+use std::collections::BTreeMap;
+
+use loggos_client::blocking::Client;
+use loggos_client::{LOST_HEADER, LogId, Position, ReadLevel};
+
+use super::error::BackupError;
+use super::point::Point;
+
+/// How many logs of each group and point have their last saved record compared, and how many may be
+/// read for that.
+const COMPARED_MAX: usize = 3;
+const READS_MAX: usize = 6;
+
+/// Compares each log with the last point that has its number. That need not be the last of all: a
+/// rollback brings deleted logs back, and gives the numbers of newer ones away again.
+pub(crate) fn check_history(client: &Client, points: &[Point]) -> Result<(), BackupError> {
+    let present = client.list_logs(ReadLevel::ReadIndex)?;
+    let mut unchecked = BTreeMap::from_iter(present.iter().map(|log| (log.log, log)));
+    for point in points.iter().rev() {
+        let mut retained = Vec::new();
+        for saved in &point.logs {
+            let Some(log) = unchecked.remove(&saved.log) else { continue };
+            if log.name != saved.name || log.first < saved.first || log.tail < saved.tail {
+                return Err(BackupError::OtherHistory(log.name.clone()));
+            }
+            let record =
+                point.last_records.get(&log.log).filter(|(position, _)| *position >= log.first);
+            retained.extend(record.map(|record| (LogId(log.log), *record, &log.name)));
+        }
+        retained.sort_by_key(|(log, (_, timestamp_ms), _)| (log.group(), *timestamp_ms));
+        for of_group in retained.chunk_by(|one, next| one.0.group() == next.0.group()) {
+            let newest = of_group.iter().rev().take(READS_MAX);
+            let compared = newest.filter_map(|&(log, (position, saved_ms), name)| {
+                Some((name, read_timestamp(client, log, Position(position))? == saved_ms))
+            });
+            if let Some((name, _)) = compared.take(COMPARED_MAX).find(|(_, is_same)| !is_same) {
+                return Err(BackupError::OtherHistory(name.clone()));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A record that was just trimmed, was abandoned, or is in a tier that is down stops no backup.
+fn read_timestamp(client: &Client, log: LogId, position: Position) -> Option<u64> {
+    let batch = client.of_log(log).read(position, Default::default()).ok()?;
+    let record = batch.iter().next()?;
+    record.headers.get(LOST_HEADER).is_none().then_some(record.timestamp_ms)
+}

@@ -1,0 +1,22 @@
+//! Restores to a cluster without user data, which may have different members and a different group
+//! count.
+//!
+//! A [`selection`] of a set's points, or a [`stored_tier`], gives a [`plan`]. Once that is verified
+//! and the cluster has passed the [`vacancy`] check, the [`target`] applies it through a [`writer`]
+//! for each group.
+
+mod plan;
+mod read_back;
+mod selection;
+mod stored_tier;
+mod target;
+mod vacancy;
+mod writer;
+
+pub use plan::{Contents, RestorePlan};
+pub use selection::Selection;
+pub use stored_tier::StoredTier;
+pub use target::RestoreTarget;
+
+const KAFKA_CATALOG: &str = "loggos/kafka/topics";
+const KAFKA_GROUPS_PREFIX: &str = "loggos/kafka/groups/";

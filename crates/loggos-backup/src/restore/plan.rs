@@ -1,0 +1,184 @@
+//! Describes a restore independently of its source, and verifies that no record is missing.
+
+use std::collections::BTreeMap;
+
+use loggos_base::limits::RECORD_BYTES_MAX;
+use loggos_base::records::Records;
+use loggos_client::{LogConfig, LogStatus};
+use loggos_protocol::internal_logs::{
+    KAFKA_BROKERS_PREFIX, RESTORE_MARKER, fence_max, is_internal,
+};
+use loggos_protocol::tier::LocalRetention;
+use serde::Serialize;
+
+use crate::error::BackupError;
+use crate::keys::SavedSpace;
+use crate::runs::{Run, RunSource, is_misdated, merge};
+use crate::store::Store;
+use crate::take::now_ms;
+use crate::tokens::SavedToken;
+
+/// The logs with the addresses and leader epochs of a cluster's Kafka brokers. The new cluster's
+/// gateways keep their own, and would change or delete these in the middle of the restore.
+const BROKER_PREFIXES: [&str; 2] = [KAFKA_BROKERS_PREFIX, "loggos/kafka/leaders/"];
+
+/// Drops the settings that would ruin an internal log. Earlier versions accepted them.
+fn without_harmful_settings(log: LogStatus) -> LogStatus {
+    if !is_internal(&log.name) {
+        return log;
+    }
+    let LogConfig { record_bytes_max, retention, .. } = LogConfig::named(&log.name);
+    LogStatus { record_bytes_max, retention, fence: log.fence.min(fence_max(&log.name)), ..log }
+}
+
+/// Where the records of a restore come from.
+pub(super) trait Source {
+    /// The cluster that wrote the records.
+    fn cluster_id(&self) -> &str;
+
+    /// One new reader for each of that cluster's groups.
+    fn readers(&self) -> Vec<Box<dyn RunSource + '_>>;
+}
+
+/// What a plan will restore, after it was verified.
+pub struct Contents {
+    pub logs: Vec<LogStatus>,
+    pub key_spaces: Vec<SpaceContents>,
+    pub access_tokens: usize,
+    /// How many records are dated in the future.
+    pub misdated_records: u64,
+}
+
+/// A key space as it will be restored.
+#[derive(Serialize)]
+pub struct SpaceContents {
+    pub name: String,
+    pub revision: u64,
+    pub keys: usize,
+    pub leases: usize,
+}
+
+impl Contents {
+    pub fn records(&self) -> u64 {
+        self.logs.iter().map(|log| log.tail - log.first).sum()
+    }
+
+    pub fn keys(&self) -> usize {
+        self.key_spaces.iter().map(|space| space.keys).sum()
+    }
+}
+
+/// What is to be restored.
+pub struct RestorePlan<'a> {
+    pub(super) source: &'a dyn Source,
+    /// By their numbers in the source, each from its `first` up to its `tail` at most.
+    pub(super) logs: BTreeMap<u32, LogStatus>,
+    /// Each with the store that holds its keys.
+    pub(super) key_spaces: Vec<(&'a SavedSpace, &'a Store)>,
+    /// Key spaces continue at this revision or above. By default it is the time in microseconds,
+    /// which exceeds every revision of the old cluster and of earlier restores, so that a watch
+    /// which resumes from one of those fails instead of missing events.
+    pub(super) revision_min: u64,
+    pub(super) access_tokens: &'a [SavedToken],
+    /// When the plan was made. Records from the future are restored with this timestamp.
+    pub(super) now_ms: u64,
+    pub(super) until_ms: Option<u64>,
+    /// By the logs' numbers in the source.
+    pub(super) local_retentions: BTreeMap<u32, LocalRetention>,
+}
+
+impl<'a> RestorePlan<'a> {
+    /// A plan for all records of these logs, without keys or access tokens.
+    pub(super) fn new(
+        source: &'a dyn Source,
+        logs: impl Iterator<Item = LogStatus>,
+    ) -> RestorePlan<'a> {
+        let logs =
+            logs.filter(|log| !BROKER_PREFIXES.iter().any(|prefix| log.name.starts_with(prefix)));
+        let logs = logs.filter(|log| log.name != RESTORE_MARKER);
+        RestorePlan {
+            source,
+            logs: logs.map(|log| (log.log, without_harmful_settings(log))).collect(),
+            key_spaces: Vec::new(),
+            local_retentions: BTreeMap::new(),
+            revision_min: now_ms() * 1000,
+            access_tokens: &[],
+            now_ms: now_ms(),
+            until_ms: None,
+        }
+    }
+
+    pub(super) fn has_key_space(&self, name: &str) -> bool {
+        self.key_spaces.iter().any(|(space, _)| space.name == name)
+    }
+
+    /// The same plan, which restores no access token.
+    pub fn without_tokens(self) -> RestorePlan<'a> {
+        RestorePlan { access_tokens: &[], ..self }
+    }
+
+    /// Reads every object, and checks that no record is missing.
+    pub fn verify(&self, on_read: impl FnMut(u64)) -> Result<Contents, BackupError> {
+        let (logs, misdated_records) = self.verify_logs(on_read)?;
+        let key_spaces = self.key_spaces.iter().map(|(space, store)| {
+            let (name, keys) = (space.name.clone(), space.read_keys(store)?.len());
+            Ok(SpaceContents { name, revision: space.revision, keys, leases: space.leases.len() })
+        });
+        let key_spaces = key_spaces.collect::<Result<_, BackupError>>()?;
+        Ok(Contents { logs, key_spaces, access_tokens: self.access_tokens.len(), misdated_records })
+    }
+
+    /// Returns the logs as they will be, and how many of their records are dated in the future.
+    fn verify_logs(&self, on_read: impl FnMut(u64)) -> Result<(Vec<LogStatus>, u64), BackupError> {
+        let mut misdated = 0;
+        let mut tails = self.logs.values().map(|log| (log.log, log.first)).collect();
+        // What stands for a lost record may be over the limit of its log, which is raised then.
+        let mut limits: BTreeMap<_, _> =
+            self.logs.values().map(|log| (log.log, log.record_bytes_max)).collect();
+        self.for_each_run(&mut tails, on_read, |run| {
+            misdated +=
+                if is_misdated(run.timestamp_ms, self.now_ms) { u64::from(run.records) } else { 0 };
+            let limit = limits.entry(run.log).or_default();
+            let records = Records::new(&run.block).map_while(Result::ok);
+            // The default limit also admits oversize records.
+            let limit_max = if run.is_indivisible() { usize::MAX } else { RECORD_BYTES_MAX };
+            let sizes = records.map(|record| record.size().min(limit_max) as u32);
+            *limit = sizes.fold(*limit, u32::max);
+            Ok(())
+        })?;
+        let is_short = |log: &&LogStatus| self.until_ms.is_none() && tails[&log.log] != log.tail;
+        if let Some(log) = self.logs.values().find(is_short) {
+            return Err(BackupError::MissingRecord(log.name.clone(), tails[&log.log]));
+        }
+        let logs = self.logs.values().map(|log| LogStatus {
+            tail: tails[&log.log],
+            record_bytes_max: limits[&log.log],
+            ..log.clone()
+        });
+        Ok((logs.collect(), misdated))
+    }
+
+    /// Hands `take` the records from each log's tail on, and moves the tails.
+    pub(super) fn for_each_run(
+        &self,
+        tails: &mut BTreeMap<u32, u64>,
+        mut on_read: impl FnMut(u64),
+        mut take: impl FnMut(Run) -> Result<(), BackupError>,
+    ) -> Result<(), BackupError> {
+        merge(&mut self.source.readers(), |mut run| {
+            on_read(run.block.len() as u64);
+            let Some((log, tail)) = self.logs.get(&run.log).zip(tails.get_mut(&run.log)) else {
+                return Ok(());
+            };
+            let is_late = self.until_ms.is_some_and(|ms| run.timestamp_ms > ms);
+            if is_late || run.end() <= *tail || run.first >= log.tail {
+                return Ok(());
+            }
+            if run.first > *tail {
+                return Err(BackupError::MissingRecord(log.name.clone(), *tail));
+            }
+            run.skip_to(std::mem::replace(tail, run.end()));
+            take(run)
+        })
+    }
+}

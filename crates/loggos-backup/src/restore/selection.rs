@@ -1,0 +1,167 @@
+//! Selects the logs, key spaces and access tokens of a set that belong to a point or to a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_client::LogStatus;
+use loggos_client::kv::DEFAULT_SPACE;
+
+use super::KAFKA_CATALOG;
+use super::plan::{Contents, RestorePlan, Source};
+use crate::error::BackupError;
+use crate::keys::SavedSpace;
+use crate::point::Point;
+use crate::reader::GroupReader;
+use crate::runs::RunSource;
+use crate::store::Store;
+use crate::tokens::SavedToken;
+
+/// The part of a set that is to be restored.
+pub struct Selection<'a> {
+    store: &'a Store,
+    points: &'a [Point],
+    /// By their numbers in the set, each from its `first` up to its `tail` at most.
+    logs: BTreeMap<u32, LogStatus>,
+    key_spaces: BTreeMap<String, SavedSpace>,
+    /// Those of the newest point, whatever the target time: a revoked token must stay revoked.
+    access_tokens: &'a [SavedToken],
+    has_revision_bump: bool,
+    until_ms: Option<u64>,
+    /// The last point that was complete by `until_ms`.
+    base: Option<&'a Point>,
+    /// The logs that may lack records which they had at `until_ms`.
+    incomplete: BTreeSet<&'a str>,
+}
+
+impl<'a> Selection<'a> {
+    /// The last of these points, or the records that had arrived by `until_ms`.
+    ///
+    /// A time lies between two points. The logs of the earlier one are restored even if they were
+    /// trimmed or deleted since: that is mostly why a time is given. Keys are those of the
+    /// earlier point too. Their revisions go on from the later one, whose fences hold, plus
+    /// `revision_bump`.
+    pub fn new(
+        store: &'a Store,
+        points: &'a [Point],
+        until_ms: Option<u64>,
+        revision_bump: Option<u64>,
+    ) -> Result<Selection<'a>, BackupError> {
+        let access_tokens = points.last().map_or(&[][..], |newest| &newest.access_tokens);
+        let has_passed = |ms: u64| until_ms.is_none_or(|until_ms| ms <= until_ms);
+        let passed = points.partition_point(|point| has_passed(point.ended_ms));
+        let under_way = points[passed..].iter().take_while(|of| has_passed(of.began_ms)).count();
+        let points = &points[..points.len().min(passed + under_way + 1)];
+        let base = points[..passed].last();
+        base.or(points.first()).ok_or(BackupError::NoPoint)?;
+        let earlier = base.iter().flat_map(|point| &point.logs);
+        let mut names: BTreeSet<&str> = earlier.clone().map(|log| log.name.as_str()).collect();
+        let mut logs: BTreeMap<_, _> = earlier.map(|log| (log.log, log.clone())).collect();
+        let mut incomplete = BTreeSet::new();
+        for later in points[passed..].iter().flat_map(|point| &point.logs) {
+            let has_gap = match logs.get_mut(&later.log) {
+                Some(log) if later.first <= log.tail => {
+                    (log.tail, log.fence) = (later.tail, later.fence);
+                    false
+                }
+                Some(_) => true,
+                None if names.insert(&later.name) => {
+                    logs.insert(later.log, later.clone());
+                    later.first > 0
+                }
+                None => false,
+            };
+            incomplete.extend(has_gap.then_some(later.name.as_str()));
+        }
+        let saved = base.iter().flat_map(|point| &point.key_spaces);
+        let mut key_spaces: BTreeMap<_, _> =
+            saved.map(|space| (space.name.clone(), space.clone())).collect();
+        for later in points[passed..].iter().flat_map(|point| &point.key_spaces) {
+            let space = key_spaces.entry(later.name.clone());
+            space.or_insert_with(|| later.without_contents()).revision = later.revision;
+        }
+        if let Some(revision_bump @ 1..) = revision_bump {
+            let default = key_spaces.entry(DEFAULT_SPACE.to_owned());
+            default.or_insert_with(|| SavedSpace::unused(DEFAULT_SPACE));
+            key_spaces.values_mut().for_each(|space| space.revision += revision_bump);
+        }
+        Ok(Selection {
+            store,
+            points,
+            logs,
+            key_spaces,
+            access_tokens,
+            has_revision_bump: revision_bump.is_some(),
+            until_ms,
+            base,
+            incomplete,
+        })
+    }
+
+    pub fn plan(&self) -> RestorePlan<'_> {
+        let plan = RestorePlan::new(self, self.logs.values().cloned());
+        RestorePlan {
+            key_spaces: self.key_spaces.values().map(|space| (space, self.store)).collect(),
+            access_tokens: self.access_tokens,
+            revision_min: if self.has_revision_bump { 0 } else { plan.revision_min },
+            local_retentions: self.last_point().local_retentions.clone(),
+            until_ms: self.until_ms,
+            ..plan
+        }
+    }
+
+    /// The last point that the plan uses.
+    pub fn last_point(&self) -> &Point {
+        self.points.last().expect("a plan has a point")
+    }
+
+    /// Whether the target time is so early that the set has nothing of it.
+    pub fn is_too_early(&self, contents: &Contents) -> bool {
+        let has_logs = self.base.is_some_and(|base| base.logs.iter().any(|log| log.log != 0));
+        self.until_ms.is_some() && !has_logs && contents.records() == 0 && contents.keys() == 0
+    }
+
+    /// Sentences that name the state which the restore will not bring back.
+    pub fn omissions(&self) -> Vec<String> {
+        const NAMED_MAX: usize = 10;
+        let mut lines = self.base.unwrap_or(self.last_point()).omissions();
+        if !self.incomplete.is_empty() {
+            let names = Vec::from_iter(self.incomplete.iter().copied().take(NAMED_MAX)).join(", ");
+            let more = match self.incomplete.len().saturating_sub(NAMED_MAX) {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
+            lines.push(format!(
+                "these logs may lack records of the target time, which were trimmed before a \
+                 backup copied them: {names}{more}"
+            ));
+        }
+        if self.until_ms.is_some() && self.logs.values().any(|log| log.name == KAFKA_CATALOG) {
+            let why = "Kafka's topics and offsets may not match their logs between two points";
+            lines.push(format!("{why}; prefer --point"));
+        }
+        let last = self.last_point();
+        match self.base.map(|base| base.number) {
+            _ if last.key_spaces.is_empty() => {}
+            Some(base) if base == last.number => {}
+            Some(base) => lines.push(format!(
+                "keys and leases are restored as of point {base}, not as of the target time"
+            )),
+            None => lines.push(
+                "no keys or leases are restored: no point was complete by the target time".into(),
+            ),
+        }
+        lines
+    }
+}
+
+impl Source for Selection<'_> {
+    fn cluster_id(&self) -> &str {
+        &self.points[0].cluster_id
+    }
+
+    fn readers(&self) -> Vec<Box<dyn RunSource + '_>> {
+        let objects = self.points.iter().flat_map(Point::record_objects);
+        let groups: BTreeSet<u16> = objects.map(|object| object.group).collect();
+        let reader = |group| Box::new(GroupReader::new(self.store, self.points, group)) as _;
+        groups.into_iter().map(reader).collect()
+    }
+}

@@ -1,0 +1,197 @@
+//! The tier of a cluster whose disks are lost, as the source of a restore.
+//!
+//! Guarantees: the store is only read. Records that it has lost become placeholders only in the
+//! ranges that [`StoredTier::freeze_gaps`] has reported.
+
+mod reader;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::io;
+use std::rc::Rc;
+
+use loggos_base::limits::GROUPS_MAX;
+use loggos_base::{GroupId, LogId};
+use loggos_client::LogStatus;
+use loggos_client::blocking::Client;
+use loggos_io::tier::{ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind};
+use loggos_protocol::Token;
+use loggos_protocol::tier;
+use loggos_stores::tier::{OWNER, open_without_deadline};
+use loggos_tier::{Store, StoredGroup, decode_intact_blocks, object_name, read_stored_group};
+use serde::Serialize;
+use tokio::runtime::{Builder, Runtime};
+
+use self::reader::StoredRuns;
+use super::plan::{RestorePlan, Source};
+use crate::error::BackupError;
+use crate::runs::RunSource;
+
+/// Positions of a log whose objects are missing or damaged.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Gap {
+    pub log: String,
+    pub first: u64,
+    pub end: u64,
+}
+
+pub struct StoredTier {
+    url: String,
+    store: Rc<dyn Store>,
+    runtime: Runtime,
+    pub cluster_id: String,
+    groups: Vec<StoredGroup>,
+    gaps: RefCell<BTreeSet<Gap>>,
+    are_gaps_frozen: Cell<bool>,
+}
+
+impl StoredTier {
+    /// Reads the description of every group.
+    pub fn open(url: &str, allows_gaps: bool) -> Result<StoredTier, BackupError> {
+        let failed = |source| BackupError::Store { name: url.to_owned(), source };
+        let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let store = runtime.block_on(async { open_without_deadline(url) }).map_err(failed)?;
+        // Once a directory's mark has been read, a lost mount is not mistaken for lost objects. The
+        // restore itself does not need the mark.
+        _ = runtime.block_on(store.get(OWNER, None));
+        let read = |group| {
+            runtime.block_on(read_stored_group(store.clone(), url, GroupId(group), allows_gaps))
+        };
+        let mut groups = read_groups(read)?;
+        // As in a backup, the new cluster starts its own audit log.
+        for group in &mut groups {
+            group.logs.retain(|log| !log.config.name.starts_with(Token::AUDIT_PREFIX));
+        }
+        // Only group 0 has the log `default`.
+        for group in &mut groups[1..] {
+            group.logs.retain(|log| log.log != LogId(0));
+        }
+        let (cluster_id, (gaps, are_gaps_frozen)) =
+            (groups[0].cluster.to_string(), Default::default());
+        Ok(StoredTier {
+            url: url.to_owned(),
+            store,
+            runtime,
+            cluster_id,
+            groups,
+            gaps,
+            are_gaps_frozen,
+        })
+    }
+
+    /// Every log, with the number that clients knew it by.
+    pub fn logs(&self) -> impl Iterator<Item = (u32, &StoredLog)> {
+        self.groups.iter().zip(0..).flat_map(|(stored, group)| {
+            stored.logs.iter().map(move |log| (LogId::of_group(GroupId(group), log.log).0, log))
+        })
+    }
+
+    pub fn plan(&self) -> RestorePlan<'_> {
+        let logs = self.logs().map(|(log, stored)| LogStatus {
+            log,
+            name: stored.config.name.clone(),
+            first: stored.first.0,
+            tail: stored.tiered_end.0,
+            fence: stored.fence.0,
+            record_bytes_max: stored.config.record_bytes_max,
+            retention: stored.config.retention,
+            ..LogStatus::default()
+        });
+        RestorePlan::new(self, logs)
+    }
+
+    /// The reasons why the description of the tier may be incomplete.
+    pub fn damage(&self) -> Vec<&String> {
+        self.groups.iter().flat_map(|group| &group.damage).collect()
+    }
+
+    /// How many objects are newer than the heads, and have records that are not restored.
+    pub fn unplaced_objects(&self) -> usize {
+        self.groups.iter().map(|group| group.unplaced_objects).sum()
+    }
+
+    /// The gaps that the verification of a plan has found. From now on, any other gap is an error.
+    pub fn freeze_gaps(&self) -> Vec<Gap> {
+        self.are_gaps_frozen.set(true);
+        self.gaps.borrow().iter().cloned().collect()
+    }
+
+    /// Fails if the cluster has this tier, since it would then write to the only copy.
+    pub fn check_foreign_to(&self, client: &Client) -> Result<(), BackupError> {
+        let directory = |url: &str| std::fs::canonicalize(url.strip_prefix("file://")?).ok();
+        let is_source = |url: &str| {
+            url.trim_end_matches('/') == self.url
+                || directory(url).is_some_and(|own| Some(own) == directory(&self.url))
+        };
+        for group in (0..client.group_count()?).map(GroupId) {
+            let client = client.of_group(group);
+            if client.status()?.feature_level >= tier::FEATURE_LEVEL {
+                let status = client.block_on(async |client| client.tier().status().await)?;
+                if status.settings.is_some_and(|settings| is_source(&settings.url)) {
+                    return Err(BackupError::OwnTier(self.url.clone()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves out the blocks that are missing or damaged, so the logs that need them get gaps.
+    fn read_blocks(
+        &self,
+        group: GroupId,
+        object: ObjectId,
+    ) -> Result<Vec<RecordBlock>, BackupError> {
+        let name = object_name(group, object);
+        match self.runtime.block_on(self.store.get(&name, None)) {
+            Ok(bytes) => Ok(decode_intact_blocks(object, &bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            Err(source) => Err(BackupError::Store { name: format!("{}/{name}", self.url), source }),
+        }
+    }
+
+    fn note_gap(&self, gap: Gap) -> Result<(), BackupError> {
+        let mut gaps = self.gaps.borrow_mut();
+        if self.are_gaps_frozen.get() && !gaps.contains(&gap) {
+            return Err(BackupError::MissingRecord(gap.log, gap.first));
+        }
+        gaps.insert(gap);
+        Ok(())
+    }
+}
+
+/// A group that has lost all its heads becomes an empty one, so that the others can be restored.
+fn read_groups(
+    read: impl Fn(u16) -> Result<StoredGroup, TierError>,
+) -> Result<Vec<StoredGroup>, TierError> {
+    let (mut results, mut identity) = (Vec::new(), None);
+    while results.len() < identity.map_or(GROUPS_MAX, |(_, count)| usize::from(count)) {
+        let result = match read(results.len() as u16) {
+            Err(error) if error.kind == TierErrorKind::Unavailable => return Err(error),
+            result => result,
+        };
+        identity =
+            identity.or(result.as_ref().ok().map(|group| (group.cluster, group.group_count)));
+        results.push(result);
+    }
+    let lost = |group: usize, error: TierError| {
+        let damage = vec![format!("all logs of group {group} are left out: {error}")];
+        let ((cluster, group_count), (logs, objects, copies)) =
+            (identity.ok_or(error)?, Default::default());
+        Ok(StoredGroup { cluster, group_count, logs, objects, copies, damage, unplaced_objects: 0 })
+    };
+    let results = results.into_iter().enumerate();
+    results.map(|(group, result)| result.or_else(|error| lost(group, error))).collect()
+}
+
+impl Source for StoredTier {
+    fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
+    fn readers(&self) -> Vec<Box<dyn RunSource + '_>> {
+        let groups = self.groups.iter().zip(0..);
+        groups
+            .map(|(stored, group)| Box::new(StoredRuns::new(self, GroupId(group), stored)) as _)
+            .collect()
+    }
+}

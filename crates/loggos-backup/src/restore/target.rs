@@ -1,0 +1,429 @@
+//! Writes a verified plan to a cluster.
+//!
+//! The restore builds batches itself, so that each carries the timestamp of its records. Every
+//! append specifies its position, so duplicates have no effect and a restore can be resumed.
+//! Fencing tokens and retention are set last, because they would reject or trim the appends. Keys
+//! come after the records, because changing a key moves its group's timestamp to the present.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use loggos_base::records::push_record_parts;
+use loggos_base::{FenceToken, GroupId, LogConfig, LogId, Position, Retention};
+use loggos_client::blocking::Client;
+use loggos_client::kv::DEFAULT_SPACE;
+use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
+use loggos_kafka::groups::rewind_offsets;
+use loggos_protocol::internal_logs::{RESTORE_MARKER, is_internal};
+use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX};
+use loggos_state::{Command, CommandKind};
+
+use super::plan::{Contents, RestorePlan};
+use super::read_back::ExpectedRecords;
+use super::vacancy::{Task, choose_task};
+use super::writer::GroupWriter;
+use super::{KAFKA_CATALOG, KAFKA_GROUPS_PREFIX};
+use crate::error::BackupError;
+use crate::keys::{advance_unused_default, compare_space, restore_space, set_revision_floor};
+use crate::runs::{Run, expanded, is_misdated};
+use crate::tokens::SavedToken;
+
+/// The feature level at which a group holds more than 65,536 logs.
+const MANY_LOGS_FEATURE_LEVEL: u16 = 1;
+const REWIND_ATTEMPTS: usize = 5;
+/// How long raising the feature level may take.
+const UPGRADE_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// Whether every group can backdate its batches, or has no time of its own yet.
+fn can_keep_timestamps(client: &Client) -> Result<bool, BackupError> {
+    for group in (0..client.group_count()?).map(GroupId) {
+        let status = client.of_group(group).status()?;
+        if status.feature_level < Command::BACKDATE_FEATURE_LEVEL && status.timestamp_ms > 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The retention under which the `restored` log keeps the same records as the `saved` one.
+///
+/// Clients that predate stored batches save them uncompressed, so a partition can be many times
+/// larger after a restore. Its size limit then grows by the difference.
+fn equivalent_retention(saved: &LogStatus, restored: &LogStatus) -> Retention {
+    // A tier does not record the size of a log, and holds batches as they were sent.
+    let may_have_grown = saved.name.starts_with("kafka/") && saved.bytes > 0;
+    let growth = if may_have_grown { restored.bytes.saturating_sub(saved.bytes) } else { 0 };
+    // A batch that a trim has cut is encoded again, which changes the size slightly.
+    let growth = if growth > saved.bytes / 16 { growth } else { 0 };
+    let bytes = saved.retention.bytes.map(|limit| limit.saturating_add(growth));
+    Retention { bytes, ..saved.retention }
+}
+
+/// A cluster that may be restored to.
+pub struct RestoreTarget {
+    client: Client,
+    groups: Vec<GroupWriter>,
+    task: Task,
+    stall_timeout: Duration,
+}
+
+impl RestoreTarget {
+    /// Checks that the cluster holds no user data, or with `resumes` only a part of the plan. On
+    /// full disks, the restore waits for `stall_timeout` after the tier has last advanced.
+    pub fn new(
+        client: Client,
+        plan: &RestorePlan<'_>,
+        resumes: bool,
+        stall_timeout: Duration,
+    ) -> Result<RestoreTarget, BackupError> {
+        let task = client.block_on(async |client| choose_task(client, plan, resumes).await)?;
+        if !resumes && !can_keep_timestamps(&client)? {
+            // A new cluster stays at level 0 until it needs a feature.
+            client.block_on(async |client| client.raise_to_founders_level().await)?;
+            if !can_keep_timestamps(&client)? {
+                return Err(BackupError::TimestampsNeedUpgrade);
+            }
+        }
+        Ok(RestoreTarget { client, groups: Vec::new(), task, stall_timeout })
+    }
+
+    /// Whether there is no restore to resume, so that nothing will be written.
+    pub fn only_compares(&self) -> bool {
+        self.task == Task::Compare
+    }
+
+    /// Writes the plan. `contents`: what [`RestorePlan::verify`] has returned.
+    pub fn restore(
+        mut self,
+        plan: &RestorePlan<'_>,
+        contents: &Contents,
+        on_read: impl FnMut(u64),
+    ) -> Result<(), BackupError> {
+        if self.only_compares() {
+            return self.compare(plan, contents, on_read);
+        }
+        let logs = &contents.logs;
+        self.client.block_on(async |to| to.raise_to_founders_level().await)?;
+        let has_misdated = contents.misdated_records > 0;
+        for group in (0..self.client.group_count()?).map(GroupId) {
+            self.groups.push(GroupWriter::new(
+                self.client.of_group(group),
+                has_misdated,
+                self.stall_timeout,
+            )?);
+        }
+        // The marker keeps gateways away from their internal logs, and permits `--resume`.
+        self.push_creation(&LogConfig::named(RESTORE_MARKER))?;
+        self.groups.iter_mut().try_for_each(GroupWriter::send)?;
+        if logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX) {
+            self.permit_batches()?;
+        }
+        self.prepare_existing_logs(logs)?;
+        let made = match self.create_logs(logs) {
+            Err(BackupError::NoRoom(_)) => {
+                // This cannot be undone, so it waits until a group is full.
+                self.raise_feature_level(MANY_LOGS_FEATURE_LEVEL)?;
+                self.create_logs(logs)?
+            }
+            made => made?,
+        };
+        let id_of = |log: u32| LogId(made[&log].log);
+        for log in logs.iter().filter(|log| log.first > 0) {
+            self.push_plain(CommandKind::StartAt, id_of(log.log), &log.first.to_le_bytes())?;
+        }
+        if !plan.local_retentions.is_empty() && self.groups[0].tiered_bytes()?.is_some() {
+            for (log, local) in
+                plan.local_retentions.iter().filter(|(log, _)| made.contains_key(log))
+            {
+                self.client.block_on(async |to| {
+                    to.tier().set_local_retention(id_of(*log), Some(*local)).await
+                })?;
+            }
+        }
+        let written = self.write_records(plan, contents, &made, on_read)?;
+        self.groups.iter().try_for_each(GroupWriter::check_timestamps)?;
+        for (space, store) in &plan.key_spaces {
+            let keys = space.read_keys(store)?;
+            self.client
+                .block_on(async |to| restore_space(to, space, &keys, plan.revision_min).await)?;
+        }
+        if !plan.has_key_space(DEFAULT_SPACE) {
+            self.client.block_on(async |to| advance_unused_default(to, plan.revision_min).await)?;
+        }
+        self.client.block_on(async |to| set_revision_floor(to, plan.revision_min).await)?;
+        self.restore_tokens(plan.access_tokens)?;
+        for log in logs {
+            let client = self.client.of_log(id_of(log.log));
+            if log.fence > written[&log.log].fence {
+                client.fence(FenceToken(log.fence))?;
+            }
+            let retention = equivalent_retention(log, &written[&log.log]);
+            if retention != log.retention {
+                tracing::warn!(
+                    log = log.name,
+                    limit = retention.bytes,
+                    "raised the size limit, because the records are larger than in the source; \
+                     the next change to the topic applies its retention.bytes again"
+                );
+            }
+            if retention != written[&log.log].retention {
+                client.set_retention(retention)?;
+            }
+        }
+        if logs.iter().any(|log| log.name == KAFKA_CATALOG) {
+            let rewind = || self.client.block_on(async |to| rewind_offsets(to).await);
+            let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
+            rewound.map_err(|error| BackupError::Kafka(error.to_string()))?;
+        }
+        if let Some(marker) = self.client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex)? {
+            self.client.delete_log(LogId(marker.log))?;
+        }
+        self.client.close();
+        Ok(())
+    }
+
+    /// Succeeds if an earlier run has restored the plan.
+    fn compare(
+        mut self,
+        plan: &RestorePlan<'_>,
+        contents: &Contents,
+        on_read: impl FnMut(u64),
+    ) -> Result<(), BackupError> {
+        let found = self.flush_and_find(&contents.logs, BackupError::Differs)?;
+        for log in &contents.logs {
+            let LogStatus { tail, fence, retention, .. } = found[&log.log];
+            if tail < log.tail || fence < log.fence {
+                return Err(BackupError::Differs(log.name.clone()));
+            }
+            if ![log.retention, equivalent_retention(log, &found[&log.log])].contains(&retention) {
+                return Err(BackupError::RetentionDiffers(log.name.clone()));
+            }
+        }
+        self.check_tokens(plan.access_tokens, BackupError::TokenMissing)?;
+        // No log lacks a record, so this only checks them.
+        self.write_records(plan, contents, &found, on_read)?;
+        plan.key_spaces.iter().try_for_each(|(space, store)| {
+            let keys = space.read_keys(store)?;
+            self.client.block_on(async |to| compare_space(to, space, &keys).await)
+        })
+    }
+
+    /// Appends the records that the logs in `made` lack, checks the logs, and returns them.
+    fn write_records(
+        &mut self,
+        plan: &RestorePlan<'_>,
+        contents: &Contents,
+        made: &BTreeMap<u32, LogStatus>,
+        on_read: impl FnMut(u64),
+    ) -> Result<BTreeMap<u32, LogStatus>, BackupError> {
+        let (logs, has_misdated) = (&contents.logs, contents.misdated_records > 0);
+        // One record before each tail: it tells a restore that was cut short from other appends.
+        // Internal logs are compared in full.
+        let from = |log: &LogStatus| {
+            if is_internal(&log.name) {
+                log.first
+            } else {
+                made[&log.log].tail.saturating_sub(1).max(log.first)
+            }
+        };
+        let mut internal = BTreeMap::<u32, ExpectedRecords>::new();
+        let mut tails = logs.iter().map(|log| (log.log, from(log))).collect();
+        plan.for_each_run(&mut tails, on_read, |mut run| {
+            let log = &made[&run.log];
+            if is_internal(&log.name) {
+                internal.entry(run.log).or_default().add(&run);
+                if run.end() < log.tail || log.tail >= plan.logs[&run.log].tail {
+                    return Ok(());
+                }
+                run.skip_to(log.tail.saturating_sub(1));
+            }
+            self.skip_written(&mut run, log, has_misdated)?;
+            if run.records == 0 {
+                return Ok(());
+            }
+            if run.is_indivisible() {
+                self.permit_batches()?;
+            }
+            if is_misdated(run.timestamp_ms, plan.now_ms) {
+                run.timestamp_ms = plan.now_ms;
+            }
+            self.writer_of(LogId(log.log)).push_run(LogId(log.log), &run)
+        })?;
+        let written = self.flush_and_find(logs, BackupError::Differs)?;
+        for log in logs {
+            let found = &written[&log.log];
+            // An earlier attempt may have appended rewound offsets.
+            let is_rewound = self.task != Task::Begin
+                && log.name.starts_with(KAFKA_GROUPS_PREFIX)
+                && found.tail > log.tail;
+            if found.tail != log.tail && !is_rewound {
+                return Err(BackupError::Differs(log.name.clone()));
+            }
+            if let Some(expected) = internal.get(&log.log) {
+                expected.check(&self.client.of_log(LogId(found.log)), log)?;
+            }
+        }
+        Ok(written)
+    }
+
+    /// Logs that were created ahead of the restore must neither reject nor trim its records.
+    fn prepare_existing_logs(&self, logs: &[LogStatus]) -> Result<(), BackupError> {
+        let planned: BTreeMap<_, _> = logs.iter().map(|log| (&log.name, log)).collect();
+        for found in self.client.list_logs(ReadLevel::ReadIndex)? {
+            let Some(log) = planned.get(&found.name) else { continue };
+            let id = LogId(found.log);
+            if found.tail == 0 && found.log != 0 && found.record_bytes_max != log.record_bytes_max {
+                // The limit is fixed when a log is created.
+                self.client.delete_log(id)?;
+            } else if found.tail == 0 && found.retention != Retention::default() {
+                self.client.of_log(id).set_retention(Retention::default())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the logs that do not exist yet, and returns all of them by their numbers in the set.
+    fn create_logs(&mut self, logs: &[LogStatus]) -> Result<BTreeMap<u32, LogStatus>, BackupError> {
+        for log in logs.iter().filter(|log| log.log != 0) {
+            let config =
+                LogConfig { record_bytes_max: log.record_bytes_max, ..LogConfig::named(&log.name) };
+            self.push_creation(&config)?;
+        }
+        self.flush_and_find(logs, BackupError::NoRoom)
+    }
+
+    /// Creates the access tokens in every group.
+    fn restore_tokens(&mut self, tokens: &[SavedToken]) -> Result<(), BackupError> {
+        if tokens.is_empty() {
+            return Ok(());
+        }
+        self.raise_feature_level(Token::FEATURE_LEVEL)?;
+        for group in &mut self.groups {
+            for SavedToken(stored) in tokens {
+                group.push(&Command::new(CommandKind::CreateToken, LogId(0), &stored.encode()))?;
+            }
+            group.send()?;
+        }
+        self.check_tokens(tokens, BackupError::TokenDiffers)
+    }
+
+    /// `missing` makes the error for a token that the cluster does not have.
+    fn check_tokens(
+        &self,
+        tokens: &[SavedToken],
+        missing: fn(String) -> BackupError,
+    ) -> Result<(), BackupError> {
+        if tokens.is_empty() {
+            return Ok(());
+        }
+        let found = self.client.block_on(async |client| client.export_tokens().await)?;
+        match tokens.iter().find(|SavedToken(stored)| !found.contains(stored)) {
+            Some(SavedToken(other)) => Err(missing(other.token.name.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Raises the feature level for Kafka batches and huge records. It also permits backdating.
+    fn permit_batches(&mut self) -> Result<(), BackupError> {
+        const { assert!(HUGE_FEATURE_LEVEL == Command::BACKDATE_FEATURE_LEVEL) };
+        if !self.groups.iter().all(|group| group.backdates) {
+            self.groups.iter_mut().try_for_each(GroupWriter::send)?;
+            self.raise_feature_level(HUGE_FEATURE_LEVEL)?;
+            self.groups.iter_mut().for_each(|group| group.backdates = true);
+        }
+        Ok(())
+    }
+
+    fn raise_feature_level(&self, level: u16) -> Result<(), BackupError> {
+        let options = ChangeOptions { if_epoch: None, wait: UPGRADE_TIME_MAX };
+        self.client.change_members(
+            &[MemberChange::RaiseFeatureLevel(level)],
+            options,
+            |_, _| {},
+        )?;
+        Ok(())
+    }
+
+    /// Takes off the run what the log has already, which must be the same.
+    fn skip_written(
+        &self,
+        run: &mut Run,
+        log: &LogStatus,
+        has_misdated: bool,
+    ) -> Result<(), BackupError> {
+        if (log.first..log.tail).contains(&run.first) {
+            let client = self.client.of_log(LogId(log.log));
+            let (read, mut block) = (client.read(Position(run.first), Default::default())?, vec![]);
+            read.iter()
+                .take(1)
+                .for_each(|record| push_record_parts(&mut block, &record.as_record()));
+            if !expanded(run).starts_with(&block) {
+                return Err(BackupError::Differs(log.name.clone()));
+            }
+            let is_redated =
+                read.iter().take(1).any(|record| record.timestamp_ms != run.timestamp_ms);
+            if is_redated && !has_misdated {
+                // The gateways of two clusters may write identical records.
+                if is_internal(&log.name) {
+                    return Err(BackupError::Differs(log.name.clone()));
+                }
+                return Err(BackupError::TimestampsLost);
+            }
+        }
+        run.skip_to(log.tail);
+        Ok(())
+    }
+
+    fn push_creation(&mut self, config: &LogConfig) -> Result<(), BackupError> {
+        let group = GroupId::of_log_name(&config.name, self.groups.len() as u16);
+        self.push_plain(CommandKind::CreateLog, LogId::of_group(group, LogId(0)), &config.encode())
+    }
+
+    fn push_plain(
+        &mut self,
+        kind: CommandKind,
+        log: LogId,
+        block: &[u8],
+    ) -> Result<(), BackupError> {
+        self.writer_of(log).push(&Command::new(kind, log.within_group(), block))
+    }
+
+    fn writer_of(&mut self, log: LogId) -> &mut GroupWriter {
+        &mut self.groups[usize::from(log.group().0)]
+    }
+
+    /// Sends what is left. Returns how these logs are in the cluster, by their numbers in the set.
+    /// `missing` makes the error for a log that is not there.
+    fn flush_and_find(
+        &mut self,
+        logs: &[LogStatus],
+        missing: fn(String) -> BackupError,
+    ) -> Result<BTreeMap<u32, LogStatus>, BackupError> {
+        self.groups.iter_mut().try_for_each(GroupWriter::send)?;
+        let listed = self.client.list_logs(ReadLevel::ReadIndex)?;
+        let find = |log: &LogStatus| match listed.binary_search_by(|of| of.name.cmp(&log.name)) {
+            Ok(at) => Ok((log.log, listed[at].clone())),
+            Err(_) => Err(missing(log.name.clone())),
+        };
+        logs.iter().map(find).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_limit_grows_only_with_a_partition_that_was_saved_uncompressed() {
+        let limit = |name: &str, saved_bytes, restored_bytes| {
+            let retention = Retention { bytes: Some(1000), ..Retention::default() };
+            let log =
+                |bytes| LogStatus { name: name.into(), bytes, retention, ..Default::default() };
+            equivalent_retention(&log(saved_bytes), &log(restored_bytes)).bytes.unwrap()
+        };
+        assert_eq!(limit("kafka/t/0", 400, 8000), 8600);
+        assert_eq!(limit("kafka/t/0", 1100, 1110), 1000);
+        assert_eq!(limit("kafka/t/0", 0, 8000), 1000);
+        assert_eq!(limit("orders", 400, 8000), 1000);
+    }
+}

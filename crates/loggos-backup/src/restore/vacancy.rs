@@ -1,0 +1,75 @@
+//! Decides whether a cluster may be restored to.
+//!
+//! Only user data stands in the way. A tier, access tokens, audit records, empty logs and the
+//! bookkeeping of running gateways do not.
+
+use std::collections::BTreeSet;
+
+use loggos_client::kv::KeySpace;
+use loggos_client::{Client, ReadLevel};
+use loggos_protocol::internal_logs::RESTORE_MARKER;
+use loggos_protocol::tier::is_catalog;
+
+use super::plan::RestorePlan;
+use crate::error::BackupError;
+use crate::keys::list_spaces;
+
+/// What a restore may do with a cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Task {
+    Begin,
+    Resume,
+    /// The cluster has data but no unfinished restore, so it may be in service. Writing the plan
+    /// again would bring back deleted logs, old retentions and revoked tokens.
+    Compare,
+}
+
+pub(super) async fn choose_task(
+    client: &Client,
+    plan: &RestorePlan<'_>,
+    resumes: bool,
+) -> Result<Task, BackupError> {
+    let used = match check_vacant(client, plan, false).await {
+        Err(used @ BackupError::Used(_)) => used,
+        vacant => return vacant.map(|()| Task::Begin),
+    };
+    let is_unfinished = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await?.is_some();
+    if !resumes {
+        return Err(if is_unfinished { BackupError::Unfinished } else { used });
+    }
+    check_vacant(client, plan, true).await?;
+    Ok(if is_unfinished { Task::Resume } else { Task::Compare })
+}
+
+/// With `resumes`, the cluster may hold a part of the plan.
+async fn check_vacant(
+    client: &Client,
+    plan: &RestorePlan<'_>,
+    resumes: bool,
+) -> Result<(), BackupError> {
+    if client.status().await?.cluster_id.as_deref() == Some(plan.source.cluster_id()) {
+        return Err(BackupError::SameCluster);
+    }
+    let planned: BTreeSet<_> = plan.logs.values().map(|log| &log.name).collect();
+    for log in client.list_logs(ReadLevel::ReadIndex).await? {
+        let is_used = if planned.contains(&log.name) {
+            // A log never reuses a position or lowers its fence, even after a trim.
+            !resumes && (log.tail > 0 || log.fence > 0)
+        } else {
+            log.first < log.tail && !is_catalog(&log.name)
+        };
+        if is_used {
+            return Err(BackupError::Used(format!("the log {:?}", log.name)));
+        }
+    }
+    if resumes {
+        return Ok(());
+    }
+    for name in list_spaces(client).await?.0 {
+        let status = KeySpace::open(client, &name).await?.status().await?;
+        if status.value.keys > 0 || status.value.leases > 0 {
+            return Err(BackupError::Used(format!("the key space {name:?}")));
+        }
+    }
+    Ok(())
+}

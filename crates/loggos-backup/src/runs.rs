@@ -1,0 +1,116 @@
+//! Merges the runs of records that a restore reads from several objects.
+
+use bytes::Bytes;
+use loggos_base::limits::{APPEND_RECORDS_MAX, KIB, RESTORE_AHEAD_MS_MAX};
+use loggos_base::records::{CompressedBlock, Records};
+use loggos_base::{GroupId, LogId};
+use loggos_client::copy::Heads;
+pub(crate) use loggos_client::copy::Run;
+use loggos_io::tier::RecordBlock;
+use loggos_protocol::kafka::StoredBatch;
+
+use super::error::BackupError;
+
+/// The largest run with more than one record. Those that are read through the nodes keep to it too.
+const RUN_BYTES_MAX: usize = 512 * KIB;
+
+/// The runs in a block of a tier. They may be compressed.
+pub(crate) fn runs_of(group: GroupId, block: &RecordBlock) -> impl Iterator<Item = Run> {
+    block.iter().map(move |(first, arrival, data)| Run {
+        timestamp_ms: arrival.timestamp_ms,
+        log: LogId::of_group(group, block.log).0,
+        first: first.0,
+        records: arrival.records,
+        block: block.data.slice_ref(data),
+    })
+}
+
+/// Leaves an uncompressed run or a Kafka batch as it is. Returns `None` if the run is invalid.
+pub(crate) fn decompress(run: &mut Run) -> Option<()> {
+    if CompressedBlock::begins(&run.block) && !run.is_indivisible() {
+        let mut plain = Vec::new();
+        CompressedBlock::parse(&run.block).ok()?.decompress(&mut plain).ok()?;
+        run.block = plain.into();
+    }
+    Some(())
+}
+
+/// The records of an uncompressed run or a Kafka batch, as a reader sees them.
+pub(crate) fn expanded(run: &Run) -> Bytes {
+    let Some(batch) = StoredBatch::parse(&run.block) else { return run.block.clone() };
+    let mut plain = Vec::new();
+    batch.expand(&mut plain);
+    plain.into()
+}
+
+/// Shortens an uncompressed run to what a restore can append at once, and returns the rest.
+pub(crate) fn split_off_excess(run: &mut Run) -> Option<Run> {
+    let (mut records, mut bytes) = (0, 0);
+    for record in Records::new(&run.block).map_while(Result::ok) {
+        let size = record.framed().len();
+        if records as usize == APPEND_RECORDS_MAX || (records > 0 && bytes + size > RUN_BYTES_MAX) {
+            let rest = std::mem::replace(&mut run.records, records) - records;
+            return Some(Run {
+                first: run.end(),
+                records: rest,
+                block: run.block.split_off(bytes),
+                ..*run
+            });
+        }
+        (records, bytes) = (records + 1, bytes + size);
+    }
+    None
+}
+
+/// Whether wrong clocks have dated a record in the future, further than a node accepts.
+pub(crate) fn is_misdated(timestamp_ms: u64, now_ms: u64) -> bool {
+    timestamp_ms > now_ms.saturating_add(RESTORE_AHEAD_MS_MAX)
+}
+
+/// Gives runs in the order of their timestamps.
+pub(crate) trait RunSource {
+    fn next_run(&mut self) -> Result<Option<Run>, BackupError>;
+}
+
+/// Hands `take` the runs of all sources, in the order of their timestamps.
+pub(crate) fn merge(
+    sources: &mut [Box<dyn RunSource + '_>],
+    mut take: impl FnMut(Run) -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
+    let mut heads = Heads::default();
+    for (index, source) in sources.iter_mut().enumerate() {
+        heads.push(index, source.next_run()?);
+    }
+    while let Some((index, run)) = heads.pop() {
+        take(run)?;
+        heads.push(index, sources[index].next_run()?);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::{check_record_block, push_record};
+
+    use super::*;
+
+    #[test]
+    fn large_runs_are_split_into_appends() {
+        let cases: [(_, _, &[u32]); 3] =
+            [(20_000, 1, &[16_384, 3616]), (5, 200 * KIB, &[2, 2, 1]), (2, 1024 * KIB, &[1, 1])];
+        for (records, size, expected) in cases {
+            let mut block = Vec::new();
+            (0..records).for_each(|_| push_record(&mut block, &vec![7; size]));
+            let mut next =
+                Some(Run { timestamp_ms: 1, log: 0, first: 0, records, block: block.into() });
+            let mut counts = Vec::new();
+            while let Some(mut run) = next {
+                next = split_off_excess(&mut run);
+                check_record_block(&run.block, run.records).unwrap();
+                assert_eq!(run.first as u32, counts.iter().sum::<u32>());
+                counts.push(run.records);
+            }
+            assert_eq!(counts, expected);
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Takes a backup: copies the records that the set lacks ([`LogCopier`]), then the keys and the
+//! access tokens, and writes the point.
+
+use std::collections::BTreeSet;
+use std::time::UNIX_EPOCH;
+
+use loggos_base::GroupId;
+use loggos_client::blocking::Client;
+use loggos_client::copy::{Copied, CopyError, LogCopier};
+use loggos_client::{ClientError, ErrorCode, ReadLevel};
+use loggos_protocol::internal_logs::{KAFKA_TOPICS, S2_CATALOG};
+use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX, tier};
+
+use super::error::BackupError;
+use super::history::check_history;
+use super::keys::{list_spaces, save_space};
+use super::object::{OBJECT_BYTES, Object};
+use super::point::{
+    FORMAT_OF_LOGS, FORMAT_WITH_BATCHES, FORMAT_WITH_KEYS, FORMAT_WITH_LARGE_VALUES,
+    FORMAT_WITH_TIERED, LeftOut, Point, load_points,
+};
+use super::runs::Run;
+use super::store::Store;
+use super::tiered::TierCopy;
+use super::tokens::save_tokens;
+
+/// Adds a point to the set, in at most `attempts` attempts. `on_copied` is called with the number
+/// of bytes copied, and may wait. With `on_copied_in_store`, which counts those bytes, the store
+/// copies tiered records itself where it can.
+pub fn take_point(
+    client: &Client,
+    store: &Store,
+    attempts: u32,
+    mut on_copied: impl FnMut(u64),
+    on_copied_in_store: Option<&mut dyn FnMut(u64)>,
+) -> Result<Point, BackupError> {
+    let status = client.status()?;
+    let cluster_id = status.cluster_id.unwrap_or_default();
+    let points = load_points(store, None)?;
+    if let Some(other) = points.last().filter(|last| last.cluster_id != cluster_id) {
+        return Err(BackupError::OtherCluster(other.cluster_id.clone()));
+    }
+    check_history(client, &points)?;
+    let last = points.into_iter().next_back();
+    let (number, ended_ms) = last.as_ref().map_or((1, 0), |last| (last.number + 1, last.ended_ms));
+    let mut point = Point {
+        format: FORMAT_OF_LOGS,
+        number,
+        cluster_id,
+        began_ms: now_ms(),
+        ended_ms,
+        logs: Vec::new(),
+        last_records: last.as_ref().map(|last| last.last_records.clone()).unwrap_or_default(),
+        local_retentions: Default::default(),
+        objects: Vec::new(),
+        tiered: Vec::new(),
+        key_spaces: Vec::new(),
+        access_tokens: Vec::new(),
+        left_out: None,
+    };
+    let mut tier_copy = TierCopy::new(number, last.as_ref().map_or(&[], |last| &last.logs));
+    if let Some(on_copied) =
+        on_copied_in_store.filter(|_| status.feature_level >= tier::FEATURE_LEVEL)
+    {
+        tier_copy.run(client, store, on_copied)?;
+    }
+    point.last_records.extend(&tier_copy.last_records);
+    let before = &tier_copy.logs();
+    let mut copier = client.block_on(async |client| LogCopier::new(client, before, attempts));
+    let mut writer = ObjectWriter::new(store, &mut point);
+    let logs = loop {
+        match client.block_on(async |_| copier.step().await) {
+            Ok(Copied::Run(group, run)) => {
+                on_copied(run.block.len() as u64);
+                tier_copy.check_order(&run)?;
+                writer.push(group, &run)?;
+            }
+            Ok(Copied::Point(logs)) => break logs,
+            Err(CopyError::Overtaken(log)) => return Err(BackupError::Overtaken { log, attempts }),
+            Err(CopyError::MissingRecord(log, position)) => {
+                return Err(BackupError::MissingRecord(log, position));
+            }
+            Err(CopyError::Client(error)) => return Err(error.into()),
+        }
+    };
+    writer.flush()?;
+    tier_copy.last_records.values().for_each(|(_, ms)| point.extend_to(*ms, now_ms()));
+    let numbers = BTreeSet::from_iter(logs.iter().map(|log| log.log));
+    point.last_records.retain(|log, _| numbers.contains(log));
+    (point.logs, point.tiered) = (logs, tier_copy.objects);
+    if point.logs.iter().any(|log| log.name == KAFKA_TOPICS) {
+        // A catalog that cannot be read must not prevent the backup of the records.
+        match client.block_on(loggos_kafka::local_retentions) {
+            Ok(logs) => {
+                point.local_retentions.extend(logs.iter().map(|(log, local)| (log.0, *local)))
+            }
+            Err(error) => tracing::warn!(%error, "cannot read the local retention of topics"),
+        }
+    }
+    // Keys come after logs: a lock's fencing token is a revision, so no fence that came from a lock
+    // is above the saved revision of its key space.
+    let (names, is_complete) = client.block_on(list_spaces)?;
+    for (index, name) in names.iter().enumerate() {
+        let before = last.iter().flat_map(|last| &last.key_spaces).find(|of| of.name == *name);
+        let place = (store, &*format!("keys-{number:06}-{index:05}"));
+        point.key_spaces.extend(save_space(client, name, before, place, attempts, &mut on_copied)?);
+    }
+    // Objects that the store has copied may hold batches too.
+    let has_batches = point.format == FORMAT_WITH_BATCHES
+        || (!point.tiered.is_empty() && status.feature_level >= HUGE_FEATURE_LEVEL);
+    if has_batches || point.logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX)
+    {
+        point.format = FORMAT_WITH_BATCHES;
+    } else if !point.tiered.is_empty() {
+        point.format = FORMAT_WITH_TIERED;
+    } else if point.key_spaces.iter().any(|space| space.has_large_values) {
+        point.format = FORMAT_WITH_LARGE_VALUES;
+    } else if !point.key_spaces.is_empty() {
+        point.format = FORMAT_WITH_KEYS;
+    }
+    let tokens = client.block_on(save_tokens)?;
+    point.left_out = Some(LeftOut {
+        access_tokens: if tokens.is_some() { 0 } else { status.security.tokens },
+        audit_log: status.security.requires_token,
+        other_key_spaces: !is_complete,
+        gateway_logs: [S2_CATALOG, KAFKA_TOPICS].iter().any(|name| is_hidden(client, name)),
+    });
+    point.access_tokens = tokens.unwrap_or_default();
+    point.ended_ms = point.ended_ms.max(now_ms());
+    point.write(store)?;
+    Ok(point)
+}
+
+/// The pattern `*` of an access token does not cover the gateways' logs.
+fn is_hidden(client: &Client, log: &str) -> bool {
+    matches!(
+        client.find_log(log, ReadLevel::Local),
+        Err(ClientError::Server { code: ErrorCode::Denied, .. })
+    )
+}
+
+pub(crate) fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+/// Collects runs in the objects of a point. Each object has the runs of one group.
+struct ObjectWriter<'a> {
+    store: &'a Store,
+    point: &'a mut Point,
+    group: u16,
+    bytes: Vec<u8>,
+    records: u64,
+}
+
+impl<'a> ObjectWriter<'a> {
+    fn new(store: &'a Store, point: &'a mut Point) -> ObjectWriter<'a> {
+        ObjectWriter { store, point, group: 0, bytes: Vec::new(), records: 0 }
+    }
+
+    fn push(&mut self, GroupId(group): GroupId, run: &Run) -> Result<(), BackupError> {
+        if group != self.group {
+            self.flush()?;
+            self.group = group;
+        }
+        if run.is_indivisible() {
+            self.point.format = FORMAT_WITH_BATCHES;
+        }
+        run.write(&mut self.bytes);
+        self.records += u64::from(run.records);
+        self.point.last_records.insert(run.log, (run.end() - 1, run.timestamp_ms));
+        self.point.extend_to(run.timestamp_ms, now_ms());
+        if self.bytes.len() >= OBJECT_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<(), BackupError> {
+        if self.bytes.is_empty() {
+            return Ok(());
+        }
+        let (content, records) =
+            (std::mem::take(&mut self.bytes), std::mem::take(&mut self.records));
+        let stem = format!("records-{:06}-{:07}", self.point.number, self.point.objects.len());
+        self.point.objects.push(Object::write(self.store, &stem, self.group, records, content)?);
+        Ok(())
+    }
+}
