@@ -33,7 +33,7 @@ fn folder() -> Result<PathBuf, CliError> {
 fn path_of(name: &str) -> Result<PathBuf, CliError> {
     if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c)) {
         return Err(CliError::usage(format!(
-            "{name:?} is no profile name: use letters, digits, `-`, `_` and `.`"
+            "{name:?} is not a valid profile name: use letters, digits, `-`, `_` and `.`"
         )));
     }
     Ok(folder()?.join(format!("{name}.toml")))

@@ -32,9 +32,9 @@ pub enum BackupError {
          --local-retention-bytes BYTES`, and check `loggos tier status`"
     )]
     DiskFull(String),
-    #[error("the log {0:?} is not what was restored: has another client written to the cluster?")]
+    #[error("the log {0:?} differs from the backup: has another client written to the cluster?")]
     Differs(String),
-    #[error("the retention of the log {0:?} is not what was restored")]
+    #[error("the retention of the log {0:?} differs from the backup")]
     RetentionDiffers(String),
     #[error("the log {0:?} has no record at position {1}, below its tail")]
     MissingRecord(String, u64),
@@ -49,7 +49,7 @@ pub enum BackupError {
          compacted while it was read; keep more history with `loggos kv space --history-revisions`"
     )]
     Compacted { space: String, attempts: u32 },
-    #[error("the key space {0:?} is not what was restored: has another client written to it?")]
+    #[error("the key space {0:?} differs from the backup: has another client written to it?")]
     KeysDiffer(String),
     #[error("the cluster has another access token named {0:?}: revoke it, or add --without-tokens")]
     TokenDiffers(String),

@@ -115,7 +115,9 @@ impl Point {
         };
         let mut lines = Vec::new();
         if self.logs.iter().any(|log| log.name == RESTORE_MARKER) {
-            lines.push(format!("point {number} is of a cluster that was only partly restored"));
+            lines.push(format!(
+                "point {number} was taken from a cluster that was only partly restored"
+            ));
         }
         if gateway_logs {
             lines.push(format!(

@@ -232,7 +232,7 @@ pub fn verify_over(entry: &[u8], value_size: usize, is_old: IsOld<'_>) -> EntryI
         match &entry[start..start + SECTOR_SIZE] {
             sector if is_zero(sector) => {}
             sector if is_old(start, sector) => torn = Some("the padding is not written".into()),
-            _ => return EntryIntegrity::Damaged("the padding behind the value is not zero".into()),
+            _ => return EntryIntegrity::Damaged("the padding after the value is not zero".into()),
         }
     }
     torn.map_or(EntryIntegrity::Intact, EntryIntegrity::Torn)

@@ -113,7 +113,7 @@ pub enum AppendError {
         tail: Position,
     },
     /// The log has accepted a higher fencing token: another writer has taken over. No effect.
-    #[error("the log has taken the fencing token {token}, which is higher")]
+    #[error("the log is fenced with the higher token {token}")]
     Fenced {
         /// The log's current fencing token.
         token: FenceToken,

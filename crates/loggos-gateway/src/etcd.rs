@@ -151,7 +151,7 @@ async fn scrape(app: State<Arc<App>>, head: Parts) -> Result<Response, ApiError>
 async fn serve(port: Arc<Port>, request: Request) -> Response {
     let Some((name, format)) = method_of(request.uri().path()) else {
         let is_json = request.uri().path().starts_with("/v3/");
-        let why = format!("Loggos does not have {}", request.uri().path());
+        let why = format!("Loggos does not support {}", request.uri().path());
         return (if is_json { Format::Json } else { Format::Grpc })
             .error(Status::unimplemented(why));
     };

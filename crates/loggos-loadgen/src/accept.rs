@@ -69,7 +69,7 @@ impl<'a, N: Fn(&str)> Acceptor<'a, N> {
             match accepted {
                 Ok(accepted) => {
                     if std::mem::take(&mut self.exhausted) {
-                        (self.note)("connections are taken again");
+                        (self.note)("accepting connections again");
                     }
                     return Ok(Some(accepted));
                 }
@@ -86,12 +86,12 @@ impl<'a, N: Fn(&str)> Acceptor<'a, N> {
         match Failure::of(&error) {
             Failure::Listener => Err(error),
             Failure::Peer => {
-                (self.note)(&format!("a connection was not taken: {error}"));
+                (self.note)(&format!("failed to accept a connection: {error}"));
                 Ok(())
             }
             Failure::Exhausted => {
                 if !std::mem::replace(&mut self.exhausted, true) {
-                    (self.note)(&format!("no connection can be taken for now: {error}"));
+                    (self.note)(&format!("cannot accept connections at the moment: {error}"));
                 }
                 std::thread::sleep(EXHAUSTED_PAUSE);
                 Ok(())
@@ -126,7 +126,9 @@ mod tests {
         acceptor.failed(error(Errno::NOMEM)).unwrap();
         let notes = notes.borrow();
         assert_eq!(notes.len(), 3, "{notes:?}");
-        for (line, word) in notes.iter().zip(["no connection", "taken again", "no connection"]) {
+        for (line, word) in
+            notes.iter().zip(["cannot accept", "connections again", "cannot accept"])
+        {
             assert!(line.contains(word), "{notes:?}");
         }
     }

@@ -133,7 +133,7 @@ pub enum FrameError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// It does not begin as a message does.
-    #[error("what came is not a message of a bench")]
+    #[error("the data received is not a benchmark message")]
     Magic,
     /// Something is over its limit.
     #[error("a message of {size} bytes is over the limit of {limit}")]
@@ -234,14 +234,14 @@ impl WireSnapshot {
         for (size, histogram) in self.parts.into_iter().zip(&mut found) {
             let (part, behind) = rest
                 .split_at_checked(size as usize)
-                .ok_or(FrameError::Unexpected("histograms that are cut off"))?;
+                .ok_or(FrameError::Unexpected("the histograms are truncated"))?;
             rest = behind;
             if size > 0 {
                 *histogram = Some(Box::new(Latencies::from_interchange(part)?));
             }
         }
         if !rest.is_empty() {
-            return Err(FrameError::Unexpected("bytes behind the histograms"));
+            return Err(FrameError::Unexpected("unexpected bytes follow the histograms"));
         }
         let [measured, other, reads_measured, reads_other, lag] = found;
         Ok(Snapshot {

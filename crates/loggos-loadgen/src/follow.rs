@@ -179,7 +179,7 @@ async fn run(mut plan: FollowPlan) -> FollowReport {
     let drained = timeout(DRAIN_TIMEOUT, async { while tasks.join_next().await.is_some() {} });
     if drained.await.is_err() {
         late = tasks.len();
-        tracing::warn!(late, "followers have not got everything in time");
+        tracing::warn!(late, "some subscribers did not receive all records in time");
     }
     tasks.shutdown().await;
     let tally = tally.lock().expect("no follower panics with it");
@@ -232,7 +232,7 @@ enum Lost {
     Socket(#[from] io::Error),
     #[error(transparent)]
     Protocol(#[from] LinkError),
-    #[error("the node ends it: {0}")]
+    #[error("the node ended the subscription: {0}")]
     Ended(String),
 }
 
@@ -326,7 +326,7 @@ impl Follower {
                 }
             };
             if let Err(error) = given.and(moved) {
-                tracing::info!(%error, "a follower changes its node");
+                tracing::info!(%error, "a subscriber is reconnecting to another node");
                 stream = self.connect().await;
             }
         }
@@ -349,7 +349,7 @@ impl Follower {
                 response: Response::Records { first, records, block, .. }, ..
             } => {
                 if ended.is_none() && Some(first) != *next {
-                    ended = Some(format!("records from {first} where {next:?} is next"));
+                    ended = Some(format!("received records from {first}, but expected {next:?}"));
                 }
                 if ended.is_none() {
                     *next = Some(first.plus(u64::from(records)));
@@ -358,7 +358,7 @@ impl Follower {
                 }
             }
             Incoming::Reply { response, .. } => ended = Some(format!("{response:?}")),
-            _ => ended = Some("an answer to nothing that was asked".to_owned()),
+            _ => ended = Some("received a reply that matches no request".to_owned()),
         });
         received.map_err(LinkError::from)?;
         ended.map_or(Ok(()), |why| Err(Lost::Ended(why)))

@@ -164,7 +164,7 @@ impl LocalCluster {
                 Err(LocalError::Ended { why, .. })
                     if why.contains("in use") && attempt < START_ATTEMPTS_MAX =>
                 {
-                    tracing::info!(why, "a port was taken meanwhile; starting again");
+                    tracing::info!(why, "another process took a port; retrying with new ports");
                     attempt += 1;
                 }
                 result => return result,
@@ -352,7 +352,7 @@ impl Drop for LocalCluster {
     fn drop(&mut self) {
         self.end_nodes();
         if let Err(error) = self.dispose() {
-            tracing::warn!(%error, "the data of the embedded cluster stays");
+            tracing::warn!(%error, "failed to remove the data of the embedded cluster");
         }
     }
 }

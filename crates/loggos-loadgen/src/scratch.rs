@@ -57,7 +57,8 @@ impl Scratch {
             .process_group(0)
             .spawn();
         if let Err(error) = &janitor {
-            tracing::warn!(%error, "no janitor: were this process killed, its data would stay");
+            tracing::warn!(%error, "failed to start the clean-up process; if this benchmark is killed, its data will \
+                 remain");
         }
         Ok(Scratch { folder, _owner: owner, janitor: janitor.ok() })
     }
@@ -107,9 +108,11 @@ fn clear_dead(parent: &Path) {
         }
         let path = entry.path();
         match std::fs::remove_dir_all(&path) {
-            Ok(()) => tracing::info!(path = %path.display(), "removed what a killed bench left"),
+            Ok(()) => {
+                tracing::info!(path = %path.display(), "removed the data that a killed benchmark left behind")
+            }
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "a killed bench left data here");
+                tracing::warn!(path = %path.display(), %error, "failed to remove the data that a killed benchmark left behind");
             }
         }
     }
@@ -152,7 +155,7 @@ pub fn watch(folder: &Path, mut owner_alive: impl Read, try_for: Duration) -> io
         std::thread::sleep(REMOVE_RETRY);
     }
     if folder.join(OWNER).exists() {
-        Err(io::Error::other(format!("{} is in use, or stays", folder.display())))
+        Err(io::Error::other(format!("{} is in use or cannot be removed", folder.display())))
     } else {
         Ok(())
     }

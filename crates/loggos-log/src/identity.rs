@@ -320,9 +320,11 @@ impl DataDir {
         for copy in bad_copies {
             let (file, why) = (copy.name, copy.reason());
             match copy.rewrite(storage) {
-                Ok(()) => warn!(file, %why, "one of two copies is written again from the other"),
+                Ok(()) => {
+                    warn!(file, %why, "restoring a damaged copy of a file from its intact copy")
+                }
                 Err(error) if error.is_shortage() => {
-                    warn!(file, %why, %error, "one of two copies cannot be written again now");
+                    warn!(file, %why, %error, "failed to restore a damaged copy of a file from its intact copy");
                 }
                 Err(error) => return Err(error),
             }
@@ -418,17 +420,17 @@ fn check_request(request: &FormatRequest) -> Result<Identity, IdentityError> {
     let problem = if request.cluster.is_empty() {
         "the cluster needs a name"
     } else if !distinct || unnamed {
-        "the members need different ids from 1"
+        "the members need distinct ids of at least 1"
     } else if !named {
         "the node is not among the members"
     } else if request.incarnation == Incarnation::NONE {
-        "the incarnation must be drawn"
+        "the incarnation must not be zero"
     } else if members.len() > MEMBERS_MAX {
         "there are too many members"
     } else if segments_per_group(request) > PREALLOCATED_SEGMENTS_MAX {
         "too many segments would be preallocated: give fewer bytes, or larger segments"
     } else if !(1..=GROUPS_MAX).contains(&usize::from(request.group_count)) {
-        "there are 1 to 64 groups"
+        "the number of groups must be from 1 to 64"
     } else {
         return Ok(Identity {
             cluster: request.cluster.clone(),

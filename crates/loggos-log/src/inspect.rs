@@ -86,7 +86,7 @@ pub fn inspect(
             Some(identity)
         }
         Err(IdentityError::Unformatted) if !folders.is_empty() => {
-            let why = "it is missing, but there are logs beside it".to_owned();
+            let why = "it is missing, but the directory contains logs".to_owned();
             report.damage.push(Damage::new(IDENTITY_FILE, 0, None, why));
             None
         }

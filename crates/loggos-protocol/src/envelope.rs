@@ -183,7 +183,7 @@ impl<'a> RecordParts<'a> {
             0 => (None, rest),
             FLAG_TIMESTAMP => {
                 let split =
-                    rest.split_first_chunk().ok_or(EnvelopeError("its timestamp is cut"))?;
+                    rest.split_first_chunk().ok_or(EnvelopeError("its timestamp is truncated"))?;
                 (Some(u64::from_le_bytes(*split.0)), split.1)
             }
             _ => return Err(EnvelopeError("its flags are unknown")),
@@ -195,7 +195,8 @@ impl<'a> RecordParts<'a> {
 fn check_headers(mut headers: &[u8]) -> Result<(), EnvelopeError> {
     while !headers.is_empty() {
         let split = split_header(headers);
-        (_, headers) = split.ok_or(EnvelopeError("a header is cut, or its name is not UTF-8"))?;
+        (_, headers) =
+            split.ok_or(EnvelopeError("a header is truncated, or its name is not UTF-8"))?;
     }
     Ok(())
 }
@@ -264,9 +265,9 @@ mod tests {
         assert_eq!(with(3, 0xff), refused("it is longer than the record"));
         assert_eq!(with(4, 2), refused("its version is unknown"));
         assert_eq!(with(5, 3), refused("its flags are unknown"));
-        let cut = refused("a header is cut, or its name is not UTF-8");
+        let cut = refused("a header is truncated, or its name is not UTF-8");
         assert_eq!((with(17, 0xff), with(18, 0xff)), (cut, cut));
         assert_eq!(read(&[6, 0, 0, 0, 1, 0, b'x']), refused("it is empty"));
-        assert_eq!(read(&[6, 0, 0, 0, 1, 1, b'x']), refused("its timestamp is cut"));
+        assert_eq!(read(&[6, 0, 0, 0, 1, 1, b'x']), refused("its timestamp is truncated"));
     }
 }

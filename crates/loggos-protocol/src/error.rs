@@ -10,7 +10,7 @@ pub enum WireError {
     #[error("this is not the loggos protocol (a frame begins with other bytes)")]
     BadMagic,
     /// The frame layout has an unsupported version.
-    #[error("the frame version is {found}, this side reads {FRAME_VERSION}")]
+    #[error("the frame version is {found}, but this side supports {FRAME_VERSION}")]
     BadVersion {
         /// The version in the frame's header.
         found: u8,

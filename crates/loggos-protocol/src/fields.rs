@@ -116,7 +116,7 @@ impl<'a> FieldReader<'a> {
     pub fn bytes(&mut self) -> Result<&'a [u8], WireError> {
         let length = self.u16()? as usize;
         let Some((bytes, rest)) = self.rest.split_at_checked(length) else {
-            return Err(self.malformed("bytes are longer than the frame"));
+            return Err(self.malformed("a byte string is longer than the frame"));
         };
         self.rest = rest;
         Ok(bytes)

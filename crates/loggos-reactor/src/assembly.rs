@@ -103,7 +103,7 @@ impl Assembly {
             plan.group_connections_max = share_of_thread;
             let clients_max =
                 ConnectionLimits::within(share_of_thread, plan.identity.members.len()).clients_max;
-            tracing::warn!(clients_max, "many groups share a core, so each takes fewer clients");
+            tracing::warn!(clients_max, "many groups share a core, so each accepts fewer clients");
         }
         let memory = MemoryBudget::new(plan.memory_bytes, group_count);
         Ok(Assembly {

@@ -15,8 +15,8 @@ pub enum RunError {
     #[error("the thread of group {0} panicked: see above")]
     Panicked(GroupId),
     #[error(
-        "asked to stop, ended without what hangs in the kernel ({0}): what was acknowledged is \
-         durable; check the disk"
+        "the node exited without waiting for I/O that hangs in the kernel ({0}); acknowledged \
+         records are durable, but check the disk"
     )]
     Hung(String),
 }

@@ -36,7 +36,7 @@ impl FileBudget {
             let raised = wanted.min(limit.maximum.unwrap_or(u64::MAX));
             match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), ..limit }) {
                 Ok(()) => files = raised,
-                Err(error) => warn!(%error, "the limit of open files stays as it is"),
+                Err(error) => warn!(%error, "failed to raise the limit of open files"),
             }
         }
         let least = files_least(groups, members);
@@ -61,8 +61,8 @@ impl FileBudget {
                 files,
                 wanted,
                 clients_max,
-                "few files may be open, so each group takes few clients: raise the hard limit \
-                 (ulimit -Hn)"
+                "the limit of open files is low, so each group accepts few clients: raise the \
+                 hard limit (ulimit -Hn)"
             );
         }
         connections_max

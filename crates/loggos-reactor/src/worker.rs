@@ -94,7 +94,7 @@ impl<'a, B: Backend> Worker<'a, B> {
         if let Some(&core) = plan.pin.get(usize::from(thread))
             && !core_affinity::set_for_current(core_affinity::CoreId { id: core })
         {
-            warn!(core, thread, "cannot pin a thread: it runs on any core");
+            warn!(core, thread, "failed to pin a thread to its core; it will run on any core");
         }
         let unopened = VecDeque::from_iter(layout.groups_of(thread));
         let (io, waker, drain_status) = B::start(BackendSetup {
@@ -169,7 +169,7 @@ impl<'a, B: Backend> Worker<'a, B> {
         match self.unopened.len() + self.opening.len() {
             0 => {}
             opening => {
-                info!(opening, "some groups still open their logs: they end with the process")
+                info!(opening, "exiting while some groups are still opening their logs")
             }
         }
         Ok(())
@@ -221,6 +221,6 @@ impl<'a, B: Backend> Worker<'a, B> {
 
 #[cold]
 fn failed(group: GroupId, failure: NodeFailure) -> RunError {
-    error!(%group, %failure, "the node stops; what it had not answered is unknown to its clients");
+    error!(%group, %failure, "the node is stopping; the outcome of unanswered requests is unknown to their clients");
     RunError::Group(group, failure)
 }

@@ -15,7 +15,7 @@ use loggos_tls::{Certificates, Destination};
 /// When the system gives no random bytes.
 pub fn random_secret() -> io::Result<Secret> {
     let random = ring::rand::generate(&ring::rand::SystemRandom::new());
-    let random = random.map_err(|_| io::Error::other("the system gives no random bytes"))?;
+    let random = random.map_err(|_| io::Error::other("cannot get random bytes from the OS"))?;
     Ok(Secret::of_random(random.expose()))
 }
 

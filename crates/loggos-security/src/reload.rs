@@ -88,7 +88,10 @@ impl Watched {
                 Err(error) => {
                     // From the second look on, and then once an hour.
                     if is_asked || failures % 3600 == 1 {
-                        warn!("the certificates stay as they were: {error}");
+                        warn!(
+                            "failed to reload the certificates, so the previous ones stay in use: \
+                             {error}"
+                        );
                     }
                     failures += 1;
                 }

@@ -407,7 +407,7 @@ impl Sessions {
             let (timeout_ms, window) = (from.u32()?, from.u32()?);
             let owner = (window & HAS_OWNER != 0).then(|| from.u64()).transpose()?.map(TokenId);
             if owner == Some(TokenId::NONE) {
-                return wrong("a session's owner is none");
+                return wrong("a session has an invalid owner");
             }
             let has_parts = window & HAS_PARTS != 0;
             let (owner, window, nonce) =

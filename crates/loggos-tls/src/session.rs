@@ -165,7 +165,10 @@ impl Session {
     pub fn decrypt(&mut self, mut input: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
         while !input.is_empty() {
             if self.0.read_tls(&mut input)? == 0 {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "TLS: bytes after the end"));
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "TLS: received data after the connection was closed",
+                ));
             }
             let state = self.0.process_new_packets().map_err(|error| failure(&error))?;
             let end = plain.len() + state.plaintext_bytes_to_read();

@@ -12,7 +12,7 @@ use crate::cli::output::Output;
 /// next one is asked only when nothing answered at the one before.
 pub(crate) fn run(args: &InitArgs) -> Result<(), CliError> {
     let client = connect_to_blank(&args.target)?;
-    let mut result = Err(ClientError::Unavailable { why: "no target is given".to_owned() });
+    let mut result = Err(ClientError::Unavailable { why: "no target was given".to_owned() });
     for target in &args.target.target {
         let (target, level_max) = (target.to_string(), args.feature_level_max.unwrap_or(0));
         result = client.block_on(async |client| client.init_at_level(&target, level_max).await);

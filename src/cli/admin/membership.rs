@@ -321,7 +321,7 @@ pub(crate) fn join_in_background(
 ) -> Result<(), CliError> {
     let (identity, joined) = (identity.clone(), data.join(JOINED));
     if joined.exists() {
-        info!("this node has joined before, and does not ask again");
+        info!("this node has already joined the cluster");
         return Ok(());
     }
     let attempts = move || {
@@ -339,7 +339,7 @@ pub(crate) fn join_in_background(
             }
             std::thread::sleep(JOIN_RETRY_INTERVAL);
         }
-        error!("this node stops asking to join: add it with `loggos member add`");
+        error!("this node has stopped trying to join: add it with `loggos member add`");
     };
     let thread = std::thread::Builder::new().name("loggos-join".to_owned()).spawn(attempts);
     thread.map(drop).map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))

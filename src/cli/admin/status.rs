@@ -120,8 +120,8 @@ fn table(cluster: &ClusterStatus) -> String {
         }
         if let Some(SpaceHeldStatus { by, from_slot, bytes }) = status.space_held {
             text.push_str(&format!(
-                "\n{node}: keeps {} MiB that no record needs, because node {by} may ask for slots \
-                 from {from_slot} on\n",
+                "\n{node}: keeps {} MiB that no record needs, because node {by} may still fetch \
+                 slots from {from_slot} on\n",
                 bytes >> 20,
             ));
         }
@@ -234,7 +234,7 @@ fn quorum_steps(group: &GroupStatus) -> Vec<String> {
             None if voting + to_start.len() < *majority => {
                 format!("repair node {nodes}: see votes-lost in docs/failure-modes.md")
             }
-            _ => format!("node {nodes} gets its vote back from the others"),
+            _ => format!("node {nodes} will vote again once it has caught up"),
         });
     }
     steps
@@ -262,8 +262,8 @@ fn write_damage(groups: &[GroupStatus], text: &mut String) {
             continue;
         }
         text.push_str(&format!(
-            "\n{node}: found {found} damaged places since it started; {repaired_slots} slots \
-             were repaired from its peers, {unrepaired_slots} wait for that; look at its disk\n"
+            "\n{node}: found {found} damaged places since it started; {repaired_slots} slots were \
+             repaired from its peers, {unrepaired_slots} still need repair; check its disk\n"
         ));
     }
 }
@@ -277,7 +277,10 @@ fn write_lost(group: &GroupStatus, text: &mut String) {
     text.push_str("\nno member that answers has these records:\n");
     lost.iter().for_each(|lost| text.push_str(&format!("  {}\n", describe(lost))));
     let command = command_for(group, &lost);
-    text.push_str(&format!("start the members that are down, or give them up: {command}\n"));
+    text.push_str(&format!(
+        "Start any stopped members. Only if no copy is left, discard these records for good with: \
+         {command}\n"
+    ));
 }
 
 /// The nodes that run without io_uring.
@@ -309,7 +312,8 @@ fn write_standing(groups: &[GroupStatus], text: &mut String) {
         let advice = match cluster_id(group) {
             None => "the cluster is not yet founded: run `loggos init`",
             Some(_) => {
-                "not part of the cluster: see what its peers say, or wait until it has learnt"
+                "not part of the cluster yet: wait for it to catch up, or check the logs of its \
+                 peers"
             }
         };
         text.push_str(&format!("\nblank: node {}; {advice}\n", blank.join(", ")));
@@ -498,8 +502,8 @@ mod tests {
         assert_eq!(line(&[], &[], Some(1)), "quorum healthy: 3 of 3 votes, 1 more member may fail");
         assert_eq!(
             line(&[2], &[], Some(1)),
-            "quorum degraded: 2 of 3 votes, no other member may fail; node 2 gets its vote back \
-             from the others"
+            "quorum degraded: 2 of 3 votes, no other member may fail; node 2 \
+             will vote again once it has caught up"
         );
         assert_eq!(
             line(&[2, 3], &[], Some(1)),
@@ -508,8 +512,8 @@ mod tests {
         );
         assert_eq!(
             line(&[2], &[3], None),
-            "quorum votes-lost: 1 of 3 votes, appends wait; start node 3; node 2 gets its vote \
-             back from the others"
+            "quorum votes-lost: 1 of 3 votes, appends wait; start node 3; node 2 \
+             will vote again once it has caught up"
         );
         assert_eq!(
             line(&[2, 3], &[], None),
@@ -540,7 +544,7 @@ mod tests {
         assert!(text.contains("2 of 2 votes, but appends wait because disks are full"), "{text}");
         assert!(text.contains("\nnode 2: its disk is full"), "{text}");
         assert!(text.contains("\nnode 2: keeps 192 MiB"), "{text}");
-        assert!(text.contains("because node 3 may ask for slots from 41 on"), "{text}");
+        assert!(text.contains("because node 3 may still fetch slots from 41 on"), "{text}");
         assert!(text.contains("node 2: receives a snapshot, 30 of 90 bytes"), "{text}");
     }
 

@@ -89,7 +89,7 @@ fn wait_until_it_leads(
         }
         if Instant::now() >= deadline {
             let text =
-                format!("node {} was told to take over, but is not the leader yet", status.node);
+                format!("node {} was asked to take over, but is not the leader yet", status.node);
             return Err(CliError::unknown(text));
         }
         std::thread::sleep(ASK_INTERVAL);

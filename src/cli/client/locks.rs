@@ -69,7 +69,7 @@ async fn lost(lock: &Lock, lease: &Lease) {
 /// Ends the lease, and with it the lock or the place in its queue.
 async fn release(lease: Lease) {
     if let Err(error) = lease.revoke().await {
-        warn!(%error, "the lease cannot be revoked, and will run out");
+        warn!(%error, "failed to revoke the lease; it will expire by itself");
     }
 }
 

@@ -91,7 +91,7 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
                 }
                 checked => checked?,
             }
-            output.set_effect(format!("there is a log {:?} now", config.name));
+            output.set_effect(format!("the log {:?} was created", config.name));
             output.line(&log.to_string())?;
         }
         LogCommand::Set { name, target, retention, local, inherit_local_retention, yes, json } => {

@@ -107,15 +107,21 @@ fn examine(host: &HostReport, io: IoBackend) -> Vec<Finding> {
         None => {}
     }
     if let Some(filesystem) = host.filesystem.as_ref().filter(|filesystem| filesystem.in_memory) {
-        let text = format!("the folder is on {}, in memory: choose a real disk", filesystem.kind);
+        let text = format!(
+            "the directory is on {}, which is held in memory: choose a real disk",
+            filesystem.kind
+        );
         add(Severity::Fatal, text);
     } else if host.direct_io_works == Some(false) {
         let kind = host.filesystem.as_ref().map_or("the file system", |f| f.kind.as_str());
-        let text = format!("{kind} does not take O_DIRECT: choose a folder on ext4 or xfs");
+        let text = format!("{kind} does not support O_DIRECT: choose a directory on ext4 or xfs");
         add(Severity::Fatal, text);
     }
     if host.direct_io.is_some_and(|alignment| alignment.exceeds(BLOCK_SIZE)) {
-        let text = format!("the disk asks for an alignment that {BLOCK_SIZE}-byte blocks break");
+        let text = format!(
+            "the disk needs a larger alignment than the log's {BLOCK_SIZE}-byte blocks: choose \
+             another disk"
+        );
         add(Severity::Fatal, text);
     }
     add_advice(host, &mut add);
@@ -137,7 +143,9 @@ fn add_advice(host: &HostReport, add: &mut impl FnMut(Severity, String)) {
     if let Some(source) = host.clock_source.as_deref()
         && matches!(source, "hpet" | "acpi_pm")
     {
-        advise(format!("the clock source is {source}, slow to read: use tsc if the host has it"));
+        advise(format!(
+            "the clock source is {source}, which is slow to read: use tsc if the host has it"
+        ));
     }
     if let Some(limit) = host.memlock_bytes.filter(|limit| *limit < MEMLOCK_BYTES_MIN) {
         advise(format!("locked memory is limited to {limit} bytes: raise it (ulimit -l 8192)"));
@@ -149,18 +157,23 @@ fn add_advice(host: &HostReport, add: &mut impl FnMut(Severity, String)) {
     let wanted = files_wanted(1);
     if let Some(limit) = host.open_files_hard.filter(|limit| *limit < wanted) {
         advise(format!(
-            "a node may open no more than {limit} files, and takes fewer clients: for all of them \
-             a group needs {wanted}; raise the hard limit (ulimit -Hn 65536)"
+            "a node can open only {limit} files, so it accepts fewer clients; each group can use \
+             {wanted}: raise the hard limit (ulimit -Hn 65536)"
         ));
     }
     if host.cpus < 2 {
         advise(
-            "one processor: the node, its clients and the disk's interrupts share it".to_owned(),
+            "the host has only one processor, which the node must share with its clients and with \
+             disk interrupts"
+                .to_owned(),
         );
     }
     if let Some(device) = &host.device {
         if device.rotational == Some(true) {
-            advise(format!("{} says that it turns: every commit waits for it", device.name));
+            advise(format!(
+                "{} is a rotational disk, so commits will be slow; use an SSD",
+                device.name
+            ));
         }
         let volatile = device.write_cache.as_deref() == Some("write back");
         if volatile && device.fua == Some(false) {

@@ -147,7 +147,10 @@ fn verdict(report: &InspectReport) -> Result<(), (Exit, String)> {
         return Err((Exit::Found, format!("damaged: {first}{}", more(rest.len()))));
     }
     if let [first, rest @ ..] = &report.not_read[..] {
-        return Err((Exit::Failed, format!("not all of it was read: {first}{}", more(rest.len()))));
+        return Err((
+            Exit::Failed,
+            format!("some files could not be read: {first}{}", more(rest.len())),
+        ));
     }
     Ok(())
 }

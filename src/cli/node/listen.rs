@@ -102,7 +102,7 @@ impl ListenAddress {
             ListenAddress::Named(name) => match look_up(name) {
                 Ok(addresses) => match first_bindable(bind, &addresses) {
                     Some(listening) => listening,
-                    None => everywhere(bind, name, "means no address of this host"),
+                    None => everywhere(bind, name, "does not resolve to an address of this host"),
                 },
                 Err(why) => everywhere(bind, name, &format!("cannot be resolved ({why})")),
             },
@@ -160,8 +160,8 @@ fn first_free(bind: &mut Bind<'_>, addresses: &[SocketAddr]) -> Result<SocketAdd
 fn everywhere(bind: &mut Bind<'_>, name: &HostPort, why: &str) -> Result<SocketAddr, CliError> {
     let port = name.port();
     warn!(
-        "this node's own name {name} {why}: listening on port {port} of all addresses; --listen \
-         says where else"
+        "this node's own name {name} {why}: listening on port {port} of all addresses; use \
+         --listen to choose one"
     );
     let addresses: [SocketAddr; 2] =
         [(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()];

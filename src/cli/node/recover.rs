@@ -33,10 +33,9 @@ const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps the reco
     may be assigned a second time, and fencing tokens and trims may be rolled back. Never start an \
     abandoned member again.";
 
-const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them. \
-                           Unless another survivor has them, they cannot be read, and no member \
-                           can be added until you give them up. Once the survivors run, `loggos \
-                           status` prints the command for that.";
+const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them. Unless another \
+     survivor has them, they cannot be read, and no member can be added until you discard them. \
+     Once the survivors run, `loggos status` prints the command for that.";
 
 /// How far a log is known as chosen on one survivor.
 #[derive(Debug, Serialize)]

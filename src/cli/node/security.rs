@@ -97,9 +97,11 @@ pub(crate) fn check_exposure(
 ) -> Result<(), CliError> {
     let (lacks, risk) = match (has_tls, has_tokens) {
         (true, true) => return Ok(()),
-        (true, false) => ("tokens", "whoever reaches it can do everything"),
-        (false, true) => ("TLS", "whoever reaches it can read tokens, or claim to be a member"),
-        (false, false) => ("TLS or tokens", "whoever reaches it can do everything"),
+        (true, false) => ("tokens", "anyone who can connect has full access"),
+        (false, true) => {
+            ("TLS", "anyone on the network can read access tokens or pose as a member")
+        }
+        (false, false) => ("TLS or tokens", "anyone who can connect has full access"),
     };
     if require_auth {
         return Err(CliError::usage(format!(

@@ -68,7 +68,7 @@ fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u6
     let data = options.data.display();
     if !options.data.is_dir() {
         return Err(CliError::usage(format!(
-            "{data} is not a directory: make it with `loggos format --data {data} …`"
+            "{data} is not a directory: create it with `loggos format --data {data} …`"
         )));
     }
     let filesystem = require_real_disk(&options.data).map_err(CliError::usage)?;
@@ -206,7 +206,7 @@ fn supervise(
 /// Does nothing unless systemd has started the process, with `Type=notify`.
 fn notify_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        warn!(%error, "systemd cannot be told how the node is");
+        warn!(%error, "failed to notify systemd");
     }
 }
 

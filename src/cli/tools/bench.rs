@@ -419,7 +419,7 @@ fn permit_files(followers: usize) {
     if limit.current.is_some_and(|current| current < wanted) {
         let current = limit.maximum.map_or(Some(wanted), |maximum| Some(wanted.min(maximum)));
         if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
-            tracing::warn!(%error, wanted, "the limit of open files stays below what is needed");
+            tracing::warn!(%error, wanted, "failed to raise the limit of open files far enough");
         }
     }
 }
@@ -534,7 +534,7 @@ fn doubts(run: &RunResult, workload: &Workload) -> Vec<String> {
     let stalled = (backlog * 100 > run.appends.ok + reads.ok).then(|| {
         format!("the warm-up left a backlog of {backlog} operations, which the rates omit")
     });
-    let error = run.first_error.as_ref().map(|error| format!("the first error met: {error}"));
+    let error = run.first_error.as_ref().map(|error| format!("the first error was: {error}"));
     [behind, stalled, error].into_iter().flatten().collect()
 }
 

@@ -111,7 +111,7 @@ fn the_habits_of_other_tools_work() {
         (r"printf '\377\376a\0' | loggos append --text", 2, "UTF-16"),
         ("loggos read a --log a", 2, "cannot be used with"),
         ("loggos read --profile p", 2, "no profile"),
-        ("loggos profile delete ../q", 2, "no profile name"),
+        ("loggos profile delete ../q", 2, "not a valid profile name"),
         ("export LOGGOS_PROFILE=q; loggos restore --from set", 2, "--target"),
         ("loggos serve --config /dev/zero", 2, "over the limit"),
         (

@@ -441,7 +441,7 @@ fn damage_that_a_running_node_finds_keeps_it_away_until_it_is_mended() {
         let node = &mut cluster.nodes[0];
         assert_eq!(node.wait().code(), Some(6), "{}", node.log());
         assert_eq!(served(node.log()), 2, "{}", node.log());
-        assert!(node.log().contains("damage was found while the log ran") && flag.exists());
+        assert!(node.log().contains("damage was found during the previous run") && flag.exists());
     }
     // The operator has brought the bytes back.
     segment.write_all_at(&byte, offset).expect("it can be written");

@@ -186,11 +186,11 @@ fn without_descriptors_nobody_spins_and_connections_are_taken_afterwards() {
         };
         let connect = || TcpStream::connect(&role.address).expect("the queue has room");
         let crowd: Vec<TcpStream> = (0..32).map(|_| connect()).collect();
-        next("no connection can be taken for now");
+        next("cannot accept connections");
         drop(crowd);
         // However many tries that took, they are told of in no line.
-        let said = next("connections are taken again");
-        assert!(!said.iter().any(|line| line.contains("no connection")), "{what}: {said:?}");
+        let said = next("accepting connections again");
+        assert!(!said.iter().any(|line| line.contains("cannot accept")), "{what}: {said:?}");
         if what == "null" {
             let args = ["bench", "--target", &role.address, "--connections", "1"];
             assert!(stdout(&run(&[&args[..], &SHORT[..]].concat())).contains("a null server"));

@@ -152,7 +152,7 @@ fn a_write_that_fails_in_one_group_ends_the_node_and_loses_nothing_acknowledged(
     last.of_log(log).append(&[b"never"]).expect_err("its write fails");
     assert_eq!(cluster.nodes[0].wait().code(), Some(5), "{}", cluster.nodes[0].log());
     let text = cluster.nodes[0].log();
-    let reasons = text.lines().filter(|line| line.contains("the node stops"));
+    let reasons = text.lines().filter(|line| line.contains("the node is stopping"));
     let reasons: Vec<&str> = reasons.collect();
     assert_eq!(reasons.len(), 1, "{text}");
     assert!(reasons[0].contains("group=1") && reasons[0].contains("group-0001/"), "{reasons:?}");

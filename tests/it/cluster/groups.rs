@@ -239,7 +239,7 @@ fn unknown_groups_other_group_counts_and_damage_in_one_group_are_refused() {
     cluster.nodes[1].data = data;
     (0..2).for_each(|index| cluster.start_node(index));
     wait_for("they refuse each other", || {
-        let refused = "groups where this has";
+        let refused = "groups, but this node has";
         cluster.nodes.iter().all(|node| node.log().contains(refused)).then_some(())
     });
     assert_eq!(cluster.leader(), None, "neither has a quorum");

@@ -111,7 +111,7 @@ fn host_that_lost_its_disk_comes_back_by_itself() {
     cluster.kill_node(index);
     cluster.start_node_with(index, &["--join-as", "voter"]);
     wait_for("it asks only once", || {
-        cluster.nodes[index].log().contains("joined before").then_some(())
+        cluster.nodes[index].log().contains("already joined").then_some(())
     });
 }
 
@@ -253,14 +253,14 @@ fn refused_change_says_why_and_changes_nothing() {
     other.wait_for_leader();
     cluster.kill_node(2);
     for (line, why) in [
-        ("member remove 2".to_owned(), "1 of the voters would answer"),
+        ("member remove 2".to_owned(), "only 1 of the voters"),
         ("member remove 44".to_owned(), "never been a node 44"),
         ("member remove 3 --if-epoch 7".to_owned(), "the epoch is 0"),
-        ("member promote 5".to_owned(), "is no member"),
+        ("member promote 5".to_owned(), "is not a member"),
         ("cluster set --accept-quorum 4".to_owned(), "the number of voters"),
         (format!("member add 4={} --timeout 2", free_address()), "does not answer"),
         (format!("member add 4={}", cluster.nodes[0].address), "is node 1, not node 4"),
-        (format!("member add 4={}", other.targets()), "not made for this cluster"),
+        (format!("member add 4={}", other.targets()), "not formatted for this cluster"),
     ] {
         let (code, text) = command(&cluster.targets(), &line).expect_err(&line);
         assert!(code == 3 && text.contains(why), "{line}: {code}, {text}");

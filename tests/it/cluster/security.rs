@@ -181,9 +181,9 @@ fn strangers_are_refused_in_words() {
     let wrong_ca = format!("{good} --tls-ca {}", foreign.file("ca.pem"));
     fails(command(&cluster, None, &wrong_ca), 2, "not issued by a trusted");
     fails(command(&cluster, Some(foreign.root().expose()), &good), 2, "is not known");
-    fails(command(&cluster, Some(""), &good), 2, "asks for a token");
+    fails(command(&cluster, Some(""), &good), 2, "requires an access token");
     secure::choose(None);
-    fails(command(&cluster, Some(keys.root().expose()), "tail"), 2, "TLS only");
+    fails(command(&cluster, Some(keys.root().expose()), "tail"), 2, "only TLS");
     secure::choose(Some(&keys));
 
     let address = &cluster.nodes[0].address;
@@ -226,7 +226,7 @@ fn certificates_and_their_authority_are_replaced_under_load() {
 
     std::fs::copy(keys.file("node-2.pem"), keys.file("node-1.pem")).expect("it is ours");
     wait_for("the wrong file is told", || {
-        cluster.nodes[0].log().contains("stay as they were").then_some(())
+        cluster.nodes[0].log().contains("previous ones stay in use").then_some(())
     });
     assert_eq!(
         cluster.nodes[0].status().map(|status| status.node),
@@ -295,7 +295,7 @@ fn tls_and_tokens_are_turned_on_without_a_pause() {
         // Clients change once every node allows it.
         client = Client::connect(cluster.addresses(), keys.options()).expect("TLS is spoken");
     }
-    fails(command(&cluster, None, "tail"), 2, "TLS only");
+    fails(command(&cluster, None, "tail"), 2, "only TLS");
     secure::choose(Some(&keys));
     check_cluster(&cluster, &history);
 }

@@ -168,7 +168,7 @@ impl Client {
                     let client = self.of_group(group);
                     let asked = member_status(client.link(), known, member, self.deadline());
                     timeout(silence_max, asked).await.unwrap_or_else(|_| {
-                        Err(format!("it has said nothing for {} ms", silence_max.as_millis()))
+                        Err(format!("it has not responded for {} ms", silence_max.as_millis()))
                     })
                 }
             };
@@ -230,8 +230,8 @@ impl Client {
         let (cluster, found) =
             (first.status().await?, first.await_node(node, address, deadline).await?);
         if found.cluster_id != cluster.cluster_id {
-            let text = format!("the node at {address} was not made for this cluster");
-            return Err(refused(format!("{text}: make it with `loggos format --join`")));
+            let text = format!("the node at {address} was not formatted for this cluster");
+            return Err(refused(format!("{text}: create it with `loggos format --join`")));
         }
         if found.node != node.0 {
             return Err(refused(format!("{address} is node {}, not node {node}", found.node)));

@@ -249,7 +249,11 @@ fn part_error((code, detail): (ErrorCode, u64)) -> AppendError {
         ErrorCode::NoSuchLog => "there is no such log".to_owned(),
         ErrorCode::Denied => "the token does not permit that on this log".to_owned(),
         ErrorCode::TooLarge => format!("the log takes records of at most {detail} bytes"),
-        _ => return AppendError::OutcomeUnknown { why: "its run has no result for it".to_owned() },
+        _ => {
+            return AppendError::OutcomeUnknown {
+                why: "the reply to the merged request has no result for this append".to_owned(),
+            };
+        }
     };
     AppendError::Rejected { code, text }
 }

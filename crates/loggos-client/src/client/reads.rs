@@ -132,7 +132,7 @@ impl Client {
         })?;
         match T::of(answer) {
             Ok((Some(first), _)) if first != from => {
-                let why = format!("records from {first} where {from} was asked for");
+                let why = format!("it sent records from {first}, but {from} was requested");
                 Err(ReadError::Other(ClientError::BadAnswer { target, why }))
             }
             Ok((_, records)) => Ok(records),

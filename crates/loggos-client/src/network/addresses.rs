@@ -65,8 +65,8 @@ impl AddressBook {
             (Some(used), Some(found)) if used != found => Err(OpenError::Refused {
                 reason: RefuseReason::OtherCluster,
                 text: format!(
-                    "it is cluster {found}, and this client has used {used}: positions may have \
-                     gone back, so only a new client connects"
+                    "it belongs to cluster {found}, but this client was connected to {used}; \
+                     positions may have gone back, so create a new client"
                 ),
             }),
             // A node on a wrong disk finds no leader, and must not bind the client.

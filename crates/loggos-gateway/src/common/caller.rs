@@ -214,7 +214,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Caller, ApiError> {
         let caller = parts.extensions.get().cloned();
-        caller.ok_or_else(|| ApiError::unauthenticated("this path is open, and has no caller"))
+        caller
+            .ok_or_else(|| ApiError::unauthenticated("this path does not authenticate its callers"))
     }
 }
 

@@ -147,7 +147,7 @@ impl ApiError {
     }
 
     pub(crate) fn fenced(fence: u64) -> ApiError {
-        let message = format!("the log has taken the fencing token {fence}, which is higher");
+        let message = format!("the log is fenced with the higher token {fence}");
         ApiError::new(StatusCode::CONFLICT, ApiCode::Fenced, message).with_current(fence)
     }
 
@@ -158,7 +158,7 @@ impl ApiError {
 
     /// `mod_revision`: that of the key, or 0 if it does not exist.
     pub(crate) fn compare_failed(mod_revision: u64) -> ApiError {
-        let message = "the key is not as the condition wants it";
+        let message = "the key does not meet the condition";
         ApiError::new(StatusCode::PRECONDITION_FAILED, ApiCode::CompareFailed, message)
             .with_current(mod_revision)
     }
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     fn key_errors_report_the_current_revision() {
-        let message = "the key is not as the condition wants it";
+        let message = "the key does not meet the condition";
         let expected = json!({"code": "compare_failed", "message": message, "mod_revision": 0});
         assert_eq!(ApiError::compare_failed(0).to_json(), json!({"error": expected}));
         assert_eq!(ApiError::compacted(4).to_json()["error"]["first"], 4);

@@ -228,9 +228,7 @@ impl Call {
                 let values = serde_json::Deserializer::from_slice(&body).into_iter::<Value>();
                 let message = |value: Result<Value, _>| {
                     let decoded = value.ok().and_then(|value| Q::from_json(&value, &[]));
-                    decoded.ok_or_else(|| {
-                        EtcdError::invalid("the body has something else than requests")
-                    })
+                    decoded.ok_or_else(|| EtcdError::invalid("the body must contain only requests"))
                 };
                 stream::iter(values.map(message).collect::<Result<Vec<Q>, _>>()?).map(Ok).boxed()
             }

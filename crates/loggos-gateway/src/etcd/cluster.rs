@@ -35,7 +35,9 @@ pub(super) async fn list(at: Context, _: Empty) -> Result<MemberListResponse, Et
 }
 
 fn address_of(urls: &[String]) -> Result<&str, EtcdError> {
-    let [url] = urls else { return Err(EtcdError::invalid("a member has one peer URL")) };
+    let [url] = urls else {
+        return Err(EtcdError::invalid("a member must have exactly one peer URL"));
+    };
     Ok(url.split_once("://").map_or(&**url, |(_, address)| address).trim_end_matches('/'))
 }
 

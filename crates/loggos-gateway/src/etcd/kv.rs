@@ -170,7 +170,9 @@ fn op_of(op: RequestOp) -> Result<Op, EtcdError> {
         (None, None, None, Some(txn)) => txn_of(txn).map(Op::Txn),
         // This is etcd's error for an empty operation.
         (None, None, None, None) => Err(Rejection::KeyNotFound.into()),
-        _ => Err(EtcdError::invalid("an operation is one range, put, deletion or transaction")),
+        _ => Err(EtcdError::invalid(
+            "an operation must be exactly one range, put, deletion or transaction",
+        )),
     }
 }
 

@@ -246,7 +246,7 @@ impl ChangeBody {
         }
         let done = match (self.client_id, self.sequence) {
             _ if self.keep_s.is_some_and(|keep_s| !(1..=KEEP_S).contains(&keep_s)) => {
-                return Err(ApiError::bad_request("`keep_s` is from 1 to 3600"));
+                return Err(ApiError::bad_request("`keep_s` must be from 1 to 3600"));
             }
             (None, None) if self.keep_s.is_some() => {
                 return Err(ApiError::bad_request("`keep_s` needs `client_id` and `sequence`"));

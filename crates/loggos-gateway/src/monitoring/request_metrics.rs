@@ -50,12 +50,12 @@ impl Default for RequestMetrics {
         let latency = Family::new_with_constructor(constructor);
         let in_flight = Gauge::default();
         registry.register("requests", "Requests answered, by route and status", answered.clone());
-        let help = "From a request's header to its response's";
+        let help = "Time from receiving a request's header to sending the response's header";
         registry.register("request_duration_seconds", help, latency.clone());
         registry.register("requests_in_flight", "Requests without a response", in_flight.clone());
         let [authentication_failures, tls_failures, throttles] = [
             ("authentication_failures", "Requests refused for their token or their connection"),
-            ("tls_failures", "Handshakes of TLS that have failed"),
+            ("tls_failures", "Failed TLS handshakes"),
             ("throttles", "Times that a client of S2 was slowed down by its quota"),
         ]
         .map(|(name, help)| {

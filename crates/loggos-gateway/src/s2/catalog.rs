@@ -271,7 +271,10 @@ impl Catalog {
                 return Ok(result);
             }
         }
-        Err(S2Error::new(ErrorCode::TransactionConflict, "other gateways change the catalog"))
+        Err(S2Error::new(
+            ErrorCode::TransactionConflict,
+            "other gateways keep changing the catalog; try again",
+        ))
     }
 
     async fn lock(&self) -> S2Result<tokio::sync::MutexGuard<'_, CatalogLog>> {
@@ -355,7 +358,9 @@ impl Catalog {
         if first > log.trimmed.plus(SLACK_RECORDS) {
             match client.trim(first, Some(FENCE)).await {
                 Ok(first) => log.trimmed = first,
-                Err(error) => tracing::warn!(%error, "the next change trims the catalog"),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to trim the S2 catalog; the next change will retry")
+                }
             }
         }
         Ok(true)

@@ -42,7 +42,7 @@ impl S2Error {
     }
 
     pub(super) fn draining() -> S2Error {
-        S2Error::new(ErrorCode::ServerDraining, "the gateway is ending")
+        S2Error::new(ErrorCode::ServerDraining, "the gateway is shutting down")
     }
 
     pub(super) fn no_stream() -> S2Error {

@@ -85,7 +85,7 @@ pub(super) async fn unpacked_body(
     mut admit: impl FnMut(usize) -> Result<(), ApiError>,
 ) -> S2Result<Bytes> {
     let body = read_body(headers, body, bytes_max, &mut admit).await?;
-    let broken = |error| S2Error::invalid(format!("the body cannot be unpacked: {error}"));
+    let broken = |error| S2Error::invalid(format!("the body cannot be decompressed: {error}"));
     let encoding = headers.get(header::CONTENT_ENCODING).filter(|_| !body.is_empty());
     let reader: Box<dyn Read> = match encoding.map(|name| name.as_bytes()) {
         None | Some(b"identity") => return Ok(body.clone()),
@@ -100,7 +100,7 @@ pub(super) async fn unpacked_body(
     let mut unpacked = Vec::new();
     if reader.take(bytes_max as u64 + 1).read_to_end(&mut unpacked).map_err(broken)? > bytes_max {
         return Err(S2Error::invalid(format!(
-            "unpacked, the body has more than {bytes_max} bytes"
+            "the decompressed body has more than {bytes_max} bytes"
         )));
     }
     admit(unpacked.len())?;

@@ -96,7 +96,7 @@ impl Sequencers {
         let bytes = inputs.iter().map(|input| input.bytes + size_of_val(&input.records[..]));
         let room = self.room.clone().acquire_many_owned(bytes.sum::<usize>() as u32 + JOB_BYTES);
         let Ok(Ok(_permit)) = timeout(OPERATION_TIME_MAX, room).await else {
-            return Err(S2Error::new(ErrorCode::RateLimited, "too many other appends wait"));
+            return Err(S2Error::new(ErrorCode::RateLimited, "too many appends are waiting"));
         };
         let (reply, outcome) = oneshot::channel();
         let job = Job { inputs, deadline: Instant::now() + OPERATION_TIME_MAX, reply, _permit };
@@ -157,7 +157,7 @@ impl Sequencer {
         let late = waiting.iter().take_while(|job| job.deadline <= now).count();
         // Here and below: a client that has left takes no answer.
         for job in waiting.drain(..late) {
-            let why = "the append has not had its turn in time";
+            let why = "the append timed out while waiting behind others";
             _ = job.reply.send(Err(S2Error::new(ErrorCode::TransactionConflict, why)));
         }
         waiting.retain(|job| !job.reply.is_closed());
@@ -288,7 +288,7 @@ impl Sequencer {
             },
         };
         if let Some(error) = finished.err().filter(|error| !error.is_gone()) {
-            tracing::warn!(?error, "the end of an idle S2 stream is not saved");
+            tracing::warn!(?error, "failed to save the end of an idle S2 stream");
         }
     }
 }

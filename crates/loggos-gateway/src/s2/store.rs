@@ -311,5 +311,5 @@ impl Store {
 }
 
 fn changes_too_often() -> S2Error {
-    S2Error::new(ErrorCode::Unavailable, "others change the stream again and again")
+    S2Error::new(ErrorCode::Unavailable, "other requests keep changing the stream; try again")
 }

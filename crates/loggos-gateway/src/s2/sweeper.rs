@@ -57,7 +57,11 @@ async fn sweep(store: &Store, entries: Vec<(String, Entry)>) {
             }
         };
         if let Some(error) = swept.err().filter(|error| !error.is_gone()) {
-            tracing::warn!(key, ?error, "an entry of the S2 catalog is left to the next sweep");
+            tracing::warn!(
+                key,
+                ?error,
+                "failed to clean up an entry of the S2 catalog; the next sweep will retry"
+            );
         }
     }
 }

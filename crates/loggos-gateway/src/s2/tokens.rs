@@ -24,7 +24,7 @@ use super::service::{date, page};
 /// A token that nobody would ask for would only seem to guard something.
 async fn client(grant: &Grant) -> S2Result<Client> {
     if grant.caller.app.options.client.token.is_none() {
-        let why = "this gateway asks for no tokens: start it with one";
+        let why = "this gateway does not use access tokens: start it with --token-file";
         return Err(S2Error::new(ErrorCode::NotImplemented, why));
     }
     Ok(grant.caller.app.client().await?)

@@ -187,7 +187,7 @@ async fn serve(
             )),
             Ok(stream) => refusals.refuse(stream).await,
             Err(error) => {
-                tracing::warn!(%error, "the HTTP gateway cannot take a connection");
+                tracing::warn!(%error, "the HTTP gateway failed to accept a connection");
                 sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -195,7 +195,10 @@ async fn serve(
     drop(listener);
     let left = connections.count();
     if timeout(DRAIN_TIME_MAX, connections.shutdown()).await.is_err() {
-        tracing::warn!(left, "the HTTP gateway ends without some of its clients");
+        tracing::warn!(
+            left,
+            "the HTTP gateway is stopping although some clients are still connected"
+        );
     }
     None
 }

@@ -133,7 +133,7 @@ fn check_count(agents: &[String], connections: usize) -> Result<(), AgentError> 
     let text = if unique.len() < agents.len() {
         "an agent is named twice".to_owned()
     } else if agents.len() > AGENTS_MAX {
-        format!("{} agents; at most {AGENTS_MAX} take part", agents.len())
+        format!("{} agents exceed the limit of {AGENTS_MAX}", agents.len())
     } else if agents.len() > connections {
         format!("{connections} connections for {} agents; each needs one", agents.len())
     } else {
@@ -282,7 +282,7 @@ impl Sums {
         self.counts.merge(&snapshot.reads.counts);
         self.latencies = self.latencies.saturating_add(snapshot.latency_count());
         if self.counts.all().into_iter().chain([self.latencies]).any(|sum| sum > COUNT_MAX) {
-            Err(FrameError::Unexpected("counts beyond what anybody can have done"))
+            Err(FrameError::Unexpected("it reported impossibly high counts"))
         } else {
             Ok(())
         }
@@ -317,20 +317,23 @@ fn listen(
         }
         match message {
             Message::Interval { .. } if left == 0 => {
-                return Err(of_agent(FrameError::Unexpected("more intervals than the run has")));
+                return Err(of_agent(FrameError::Unexpected(
+                    "it sent more intervals than the run has",
+                )));
             }
             Message::Interval { end_ns, snapshot } => {
                 left -= 1;
                 let snapshot = snapshot.into_snapshot(&blob).map_err(of_agent)?;
                 add(&snapshot)?;
-                let end = interval_end(phases, end_ns)
-                    .ok_or_else(|| of_agent(FrameError::Unexpected("a time out of the run")))?;
+                let end = interval_end(phases, end_ns).ok_or_else(|| {
+                    of_agent(FrameError::Unexpected("it reported a time outside the run"))
+                })?;
                 if intervals.send(WorkerInterval { end, snapshot }).is_err() {
                     tracing::debug!("the run has been given up");
                 }
             }
             Message::Done(done) if done.unsent <= COUNT_MAX => break (done, blob),
-            _ => return Err(of_agent(FrameError::Unexpected("it is not counting"))),
+            _ => return Err(of_agent(FrameError::Unexpected("it sent no valid statistics"))),
         }
     };
     let (mut done, blob) = done;

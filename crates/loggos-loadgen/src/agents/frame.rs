@@ -46,7 +46,7 @@ impl Timed<'_> {
 }
 
 fn late() -> io::Error {
-    io::Error::new(ErrorKind::TimedOut, "a message was not over in time")
+    io::Error::new(ErrorKind::TimedOut, "timed out in the middle of a message")
 }
 
 /// A socket says that it would block when its time is over.

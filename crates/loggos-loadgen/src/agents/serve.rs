@@ -59,7 +59,9 @@ pub fn serve(
     while let Some((stream, peer)) = acceptor.next()? {
         if agent.guests.fetch_add(1, Ordering::SeqCst) >= GUESTS_MAX {
             agent.guests.fetch_sub(1, Ordering::SeqCst);
-            (agent.note)(&format!("{peer} was sent away: {GUESTS_MAX} others are connected"));
+            (agent.note)(&format!(
+                "{peer} was rejected, because {GUESTS_MAX} others are connected"
+            ));
             continue;
         }
         let guest = Guest(Arc::clone(&agent));
@@ -107,7 +109,7 @@ impl Agent {
     fn meet(&self, stream: &TcpStream) -> Result<(), FrameError> {
         stream.set_nodelay(true)?;
         let Message::Hello { version } = read(stream, HANDSHAKE, HELLO_TIMEOUT)? else {
-            return Err(FrameError::Unexpected("a bench begins with a hello"));
+            return Err(FrameError::Unexpected("the first message must be a hello"));
         };
         if version != VERSION {
             let text = format!("the agent speaks version {VERSION}, not {version}");
@@ -118,14 +120,18 @@ impl Agent {
             return refuse(stream, Rejection::Token, text);
         }
         if self.busy.swap(true, Ordering::SeqCst) {
-            return refuse(stream, Rejection::Busy, "it takes part in another bench".to_owned());
+            return refuse(
+                stream,
+                Rejection::Busy,
+                "the agent is busy with another benchmark".to_owned(),
+            );
         }
         let busy = Busy(&self.busy);
         let build = env!("CARGO_PKG_VERSION").to_owned();
         let welcome = Message::Welcome { version: VERSION, build, cpus: self.cpus };
         write_within(stream, &welcome, &[], SEND_TIMEOUT)?;
         let Message::Run(part) = read(stream, PART, READY_TIMEOUT)? else {
-            return Err(FrameError::Unexpected("behind the hello comes a run"));
+            return Err(FrameError::Unexpected("expected a run after the hello"));
         };
         let part = match part.checked() {
             Ok(part) => part,
@@ -147,7 +153,7 @@ impl Agent {
         let nonce = random_secret()?.expose().to_owned();
         write_within(stream, &Message::Challenge { nonce: nonce.clone() }, &[], SEND_TIMEOUT)?;
         let Message::Proof { tag } = read(stream, HANDSHAKE, HELLO_TIMEOUT)? else {
-            return Err(FrameError::Unexpected("behind the challenge comes a proof"));
+            return Err(FrameError::Unexpected("expected a proof after the challenge"));
         };
         Ok(ring::hmac::verify(&super::proof_key(token), nonce.as_bytes(), &tag).is_ok())
     }
@@ -173,7 +179,7 @@ impl Agent {
         let ready = Message::Ready { workers: pool.threads.len() };
         write_within(stream, &ready, &[], SEND_TIMEOUT)?;
         let Message::Start { delay_us } = read(stream, HANDSHAKE, START_TIMEOUT)? else {
-            return Err(FrameError::Unexpected("behind the run comes its start"));
+            return Err(FrameError::Unexpected("expected a start message after the run"));
         };
         let delay = Duration::from_micros(delay_us).min(DELAY_MAX);
         let start = Nanos::now().plus(delay.as_nanos() as u64);
@@ -202,7 +208,7 @@ impl Agent {
         }
         (self.note)(match &result {
             Ok(_) => "the run is over",
-            Err(_) => "the run was given up: its coordinator has gone",
+            Err(_) => "the run was cancelled because its coordinator disconnected",
         });
         result.map(Ok)
     }
@@ -295,7 +301,7 @@ impl Part {
             return Err(format!("{} logs", logs.len()));
         }
         if workload.history || workload.follow > 0 {
-            Err("an agent records no history and has no followers".to_owned())
+            Err("agents support neither --history nor --follow".to_owned())
         } else {
             Ok(self)
         }

@@ -243,7 +243,7 @@ fn an_agent_refuses_what_it_does_not_understand() {
     let endless = [&b"LGB1"[..], &u32::MAX.to_le_bytes(), &0u32.to_le_bytes()].concat();
     let not_json = [&b"LGB1"[..], &4u32.to_le_bytes(), &0u32.to_le_bytes(), b"what"].concat();
     for (bytes, word) in [
-        (&b"GET / HTTP/1.1\r\nHost: agent\r\n\r\n"[..], "not a message"),
+        (&b"GET / HTTP/1.1\r\nHost: agent\r\n\r\n"[..], "not a benchmark message"),
         (&endless, "over the limit"),
         (&not_json, "cannot be read"),
     ] {
@@ -315,7 +315,7 @@ fn an_agent_that_dies_in_the_run_ends_it_without_a_report() {
         AgentError::Lost { agent, .. } => assert_eq!(*agent, address),
         _ => panic!("{error}"),
     }
-    good.noted("given up");
+    good.noted("cancelled");
 }
 
 #[test]
@@ -376,10 +376,10 @@ fn interval(end_ns: i64, snapshot: &Snapshot) -> (Message, Vec<u8>) {
 #[test]
 fn what_an_agent_cannot_have_counted_is_refused() {
     let said = said_of(1, vec![interval(i64::MAX, &Snapshot::default())]);
-    assert!(said.contains("a time out of the run"), "{said}");
+    assert!(said.contains("it reported a time outside the run"), "{said}");
     // 1.3 seconds are at most three intervals of each worker.
     let said = said_of(2, (0..7).map(|_| interval(0, &Snapshot::default())).collect());
-    assert!(said.contains("more intervals than the run has"), "{said}");
+    assert!(said.contains("it sent more intervals than the run has"), "{said}");
     for workers in [0, 6, usize::MAX] {
         let said = said_of(workers, Vec::new());
         assert!(said.contains("it is not ready"), "{workers}: {said}");
@@ -389,10 +389,10 @@ fn what_an_agent_cannot_have_counted_is_refused() {
     many.appends.counts.bytes_in_window = COUNT_MAX;
     many.reads.counts.bytes_in_window = 1;
     let said = said_of(1, vec![interval(0, &many)]);
-    assert!(said.contains("counts beyond"), "{said}");
+    assert!(said.contains("impossibly high"), "{said}");
     let done = Done { unsent: COUNT_MAX + 1, ..Done::default() };
     let said = said_of(1, vec![(Message::Done(Box::new(done)), Vec::new())]);
-    assert!(said.contains("it is not counting"), "{said}");
+    assert!(said.contains("it sent no valid statistics"), "{said}");
 }
 
 #[test]
@@ -402,5 +402,5 @@ fn a_wish_to_stop_lets_the_agents_go() {
     let long = Workload { duration: Duration::from_secs(3600), ..workload() };
     let error = run_with(&[&agent.address], &server, long, &stop).unwrap_err();
     assert!(error.to_string().contains("interrupted"), "{error}");
-    agent.noted("given up");
+    agent.noted("cancelled");
 }

@@ -82,7 +82,7 @@ fn end(child: &mut Child) -> io::Result<ExitStatus> {
 impl Drop for NullProcess {
     fn drop(&mut self) {
         if let Err(error) = end(&mut self.child) {
-            tracing::warn!(%error, "the null server could not be ended");
+            tracing::warn!(%error, "failed to stop the null server");
         }
     }
 }

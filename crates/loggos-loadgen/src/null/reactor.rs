@@ -155,7 +155,7 @@ fn accept(listener: &TcpListener, inboxes: &[Arc<Inbox>], stopping: &AtomicBool)
             Ok(Some((stream, _))) => stream,
             Ok(None) => return,
             Err(error) => {
-                tracing::error!(%error, "the null server can take no connections any more");
+                tracing::error!(%error, "the null server can no longer accept connections");
                 // Whoever waits for its end is to hear of it.
                 stopping.store(true, Ordering::SeqCst);
                 return inboxes.iter().for_each(|inbox| inbox.wake());
@@ -170,7 +170,7 @@ fn accept(listener: &TcpListener, inboxes: &[Arc<Inbox>], stopping: &AtomicBool)
                 let inbox = inboxes.iter().min_by_key(|inbox| held(inbox));
                 inbox.expect("there is a thread").put(stream);
             }
-            Err(error) => tracing::warn!(%error, "a connection was not taken"),
+            Err(error) => tracing::warn!(%error, "failed to accept a connection"),
         }
     }
 }
@@ -343,7 +343,7 @@ impl Reactor {
             match epoll::add(&self.epoll, &stream, EventData::new_u64(number), EventFlags::IN) {
                 Ok(()) => drop(self.guests.insert(number, Guest::new(stream))),
                 Err(error) => {
-                    tracing::warn!(%error, "a connection was not taken");
+                    tracing::warn!(%error, "failed to accept a connection");
                     self.inbox.held.fetch_sub(1, Ordering::Relaxed);
                 }
             }

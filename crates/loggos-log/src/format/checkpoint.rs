@@ -144,7 +144,7 @@ impl CheckpointHeader {
         if (self.first_sequence, self.previous) == (first_sequence, previous) {
             Ok(())
         } else {
-            Err("it belongs to another log than the one in this folder".into())
+            Err("it belongs to a different log from the one in this directory".into())
         }
     }
 }

@@ -257,7 +257,9 @@ pub(crate) fn value_digest(value: &[u8]) -> u64 {
 pub(crate) fn check_version(bytes: &[u8]) -> Result<(), String> {
     match get_u16(bytes, 4) {
         FORMAT_VERSION => Ok(()),
-        other => Err(format!("format version {other}, where {FORMAT_VERSION} is known")),
+        other => {
+            Err(format!("the format version is {other}, but this version reads {FORMAT_VERSION}"))
+        }
     }
 }
 
@@ -276,7 +278,7 @@ pub(crate) fn check_location(found: &BlockLocation, wanted: &BlockLocation) -> R
     }
     if found.generation != wanted.generation {
         let (found, wanted) = (found.generation, wanted.generation);
-        return Err(format!("it has generation {found}, where {wanted} is current"));
+        return Err(format!("it has generation {found} instead of {wanted}"));
     }
     Ok(())
 }
@@ -308,7 +310,7 @@ impl SegmentHeader {
         }
         check_version(bytes)?;
         if !is_zero(rest) {
-            return Err("the block behind the segment header is not zero".into());
+            return Err("the block after the segment header is not zero".into());
         }
         Ok(SegmentHeader {
             location: get_location(bytes),

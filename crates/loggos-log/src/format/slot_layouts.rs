@@ -121,7 +121,7 @@ pub(crate) fn decode_spans(bytes: &[u8]) -> impl Iterator<Item = Span> + Clone {
 
 /// Decodes what [`encode_layout`] has written.
 pub fn decode_layout(bytes: &[u8]) -> Result<SlotLayout, &'static str> {
-    const CUT_OFF: &str = "the layout has another size than it says";
+    const CUT_OFF: &str = "the layout's size differs from its declared size";
     let (head, rest) = bytes.split_at_checked(SENT_HEAD_SIZE).ok_or(CUT_OFF)?;
     let (spans, refused) = (get_u32(head, 8) as usize, get_u32(head, 12) as usize);
     let (spans, rest) = rest.split_at_checked(spans.saturating_mul(SPAN_SIZE)).ok_or(CUT_OFF)?;

@@ -316,7 +316,7 @@ impl<'a> GroupInspection<'a> {
         if self.start != LogStart::FIRST && !self.report.checkpoints.iter().any(is_usable) {
             let trimmed = self.start.trimmed;
             let why =
-                format!("the slots up to {trimmed} are in checkpoints only, and none is usable");
+                format!("the slots up to {trimmed} exist only in checkpoints, and none is usable");
             self.damage.push(Damage::new(&self.report.folder, 0, None, why));
         }
     }
@@ -385,7 +385,7 @@ impl<'a> GroupInspection<'a> {
         let (removed, numbers) = numbers.split_at(first);
         for number in removed {
             let name = join(folder, &segment_name(*number));
-            let why = "the log begins behind it: it is to be removed".to_owned();
+            let why = "the log begins after this segment, which will be removed".to_owned();
             self.mended.push(Damage::new(&name, 0, None, why));
         }
         if let Err(gap) = check_numbers(folder, self.start.segment, numbers) {

@@ -180,7 +180,7 @@ fn open_skipping(
         warn!(
             folder,
             damage = %what,
-            "damage was found while the log ran; this start verifies everything"
+            "damage was found during the previous run; this start verifies everything"
         );
         options.verify_at_start = true;
     }
@@ -464,7 +464,7 @@ impl Recovery<'_> {
                         end = Some((number, ChainEnd { offset: 0, slot: None, why, kind }));
                         break;
                     };
-                    warn!(file = reader.name, %why, "the scrub will write a segment header again");
+                    warn!(file = reader.name, %why, "the scrub will rewrite a damaged segment header");
                     drop(reader);
                     self.close(number);
                     end = Some((number, segment_end));
@@ -561,7 +561,7 @@ impl Recovery<'_> {
                     self.add_by_footer(&trailer, &rows, false, start);
                     return Ok(end);
                 }
-                Some("it lists other entries than the segment has".to_owned())
+                Some("the entries that it lists differ from those in the segment".to_owned())
             }
         };
         if let Some(why) = damage {

@@ -170,7 +170,7 @@ impl Expected {
             // The read may have met a write.
             Expected::Promise(record) if promises.at_rest() != Some(*record) => Ok(true),
             Expected::Promise(record) if PromiseRecord::decode(bytes)? == *record => Ok(true),
-            Expected::Promise(_) => Err("it holds another promise than the last one".to_owned()),
+            Expected::Promise(_) => Err("it does not hold the latest promise".to_owned()),
             Expected::CheckpointHeader => {
                 let header = CheckpointHeader::decode_block(bytes)?;
                 let (left, summed) = (header.body_bytes(), RunningChecksum::default());

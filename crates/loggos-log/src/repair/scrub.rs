@@ -319,7 +319,7 @@ impl Scrubber {
             return Ok(());
         }
         if current.stage == ScrubStage::RewriteHeader {
-            warn!(segment = current.number, "a damaged segment header is written again");
+            warn!(segment = current.number, "rewriting a damaged segment header");
             (current.stage, current.offset) = (ScrubStage::Entries, BLOCK_SIZE as u64);
             self.current = Some(current);
             return Ok(());

@@ -521,7 +521,10 @@ impl SegmentAllocator {
             }
         } else if lacks_space {
             let source = io::ErrorKind::StorageFull.into();
-            let error = DiskError { what: "the rest is for checkpoints".to_owned(), source };
+            let error = DiskError {
+                what: "the remaining space is reserved for checkpoints".to_owned(),
+                source,
+            };
             return self.wait(now, "preallocating segments", &error, shared, None, disk);
         }
         let is_costly =

@@ -336,7 +336,11 @@ impl Reclaimer {
             && let Some(number) = self.removing.pop_front()
         {
             self.removed += 1;
-            info!(segment = number, folder = shared.folder, "removed a segment that nobody needs");
+            info!(
+                segment = number,
+                folder = shared.folder,
+                "removed a segment that is no longer needed"
+            );
         }
         Ok(())
     }

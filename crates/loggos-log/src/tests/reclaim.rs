@@ -156,7 +156,7 @@ fn interrupted_removals_lose_nothing() {
                 fixture.power_loss(&mut rng)
             }
             let report = fixture.inspect();
-            let interrupted = "it is to be removed";
+            let interrupted = "will be removed";
             leftovers +=
                 u32::from(report.mended_at_start.iter().any(|what| what.why.contains(interrupted)));
             fixture.recover().unwrap_or_else(|e| panic!("event {events}, seed {seed}: {e}"));
@@ -272,7 +272,7 @@ fn start_without_needed_checkpoints_is_refused() {
     for _ in 0..2 {
         let opened = Log::open_from(&mut fixture.disk, &folder(), options(), refuse).map(drop);
         let Err(LogError::Corrupt(damage)) = opened else { panic!("{opened:?}") };
-        assert!(damage.why.contains("in checkpoints only"), "{damage}");
+        assert!(damage.why.contains("only in checkpoints"), "{damage}");
     }
     assert_eq!(fixture.disk.list(&folder()).unwrap(), before, "nothing was removed");
     fixture.recover().expect("they are intact");

@@ -50,7 +50,7 @@ impl AccessOptions {
     pub(super) fn check_channel(&self, channel: Channel, role: &HelloRole) -> Option<HelloReply> {
         let (reason, text) = match (channel, role) {
             (Channel::Plain, _) if self.requires_tls => {
-                (RefuseReason::TlsRequired, "this node takes TLS only: give --tls-ca".to_owned())
+                (RefuseReason::TlsRequired, "this node accepts only TLS: use --tls-ca".to_owned())
             }
             (Channel::Plain, HelloRole::Peer { .. }) => return None,
             (_, HelloRole::Peer { node, .. }) if channel != Channel::Node(*node) => {

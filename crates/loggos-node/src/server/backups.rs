@@ -33,7 +33,7 @@ impl Listing {
         count: usize,
     ) -> Result<Vec<LogStatus>, RequestError> {
         let Some((_, logs)) = self.0.as_ref().filter(|(of, _)| *of == conn) else {
-            return Err(invalid_argument("the listing was interrupted: begin again"));
+            return Err(invalid_argument("the listing was interrupted: start it again"));
         };
         let first = logs.partition_point(|log| log.name.as_str() <= after);
         let page: Vec<_> = logs[first..].iter().take(count).cloned().collect();
@@ -63,7 +63,7 @@ pub(super) struct RestoreLimits {
 impl RestoreLimits {
     /// Splits a request's bytes into values, and checks each.
     pub(super) fn check<'a>(&self, mut bytes: &'a [u8]) -> Result<Vec<&'a [u8]>, RequestError> {
-        let malformed = || invalid_argument("these are not the values of a restore");
+        let malformed = || invalid_argument("the restore request is malformed");
         let mut values = Vec::new();
         while !bytes.is_empty() {
             let (size, rest) = bytes.split_first_chunk().ok_or_else(malformed)?;
@@ -84,7 +84,9 @@ impl RestoreLimits {
                 return Err(malformed());
             }
             if batch.timestamp_ms() > self.time_of_day_ms + RESTORE_AHEAD_MS_MAX {
-                return Err(invalid_argument("the records are from the future: set the clocks"));
+                return Err(invalid_argument(
+                    "the records are dated in the future: correct the clocks",
+                ));
             }
             values.push(value);
             bytes = rest;

@@ -67,7 +67,7 @@ impl ClientHello {
 
     /// The refusal of this client by a node that requires a token.
     pub(super) fn unauthenticated(&self) -> HelloReply {
-        let advice = "this node asks for a token: give --token-file, or set LOGGOS_TOKEN";
+        let advice = "this node requires an access token: use --token-file, or set LOGGOS_TOKEN";
         let text = match (&self.hello.token, &self.origin.subject) {
             (Some(_), _) => "the token is not known, was revoked, or has expired".to_owned(),
             (None, Some(subject)) => {

@@ -324,7 +324,7 @@ impl Clients {
     ) -> Option<HelloReply> {
         let clients_max = self.admission.clients_max();
         let text = if self.admission.clients() + relayed >= clients_max {
-            format!("{clients_max} clients are connected, as many as this node takes")
+            format!("{clients_max} clients are connected, which is this node's limit")
         } else if !self.accounts.has_room(principal, quota) {
             "this client has as many connections as its quota permits".to_owned()
         } else {

@@ -22,8 +22,8 @@ pub(super) fn invalid_argument(fault: &'static str) -> RequestError {
     RequestError::new(ErrorCode::BadRequest, fault)
 }
 
-const LOGS_FULL: &str = "the limit `logs` is reached: there are as many logs as a group holds, \
-                         65,536, or 1,048,576 after `loggos cluster upgrade --finalize`";
+const LOGS_FULL: &str = "the limit `logs` is reached: a group holds at most 65,536 logs, or 1,048,576 after `loggos \
+     cluster upgrade --finalize`";
 
 /// Why a log was not created.
 pub(super) fn no_room_for_log(machine: &StateMachine) -> RequestError {
@@ -71,7 +71,7 @@ pub(super) fn outcome_response(
         }
         CommandOutcome::LogRefused => limit(LOGS_FULL),
         CommandOutcome::Token(TokenOutcome::TooMany) => {
-            limit("the limit `access_tokens` is reached: there are as many tokens as may be")
+            limit("the limit `access_tokens` is reached: revoke a token first")
         }
         CommandOutcome::Token(TokenOutcome::Unknown) => Err(RequestError::no_such_token()),
         CommandOutcome::Token(TokenOutcome::Exists) => {
@@ -98,7 +98,7 @@ pub(super) fn append_error(refusal: AppendRejection, numbers: LogNumbers) -> Req
             (ErrorCode::TailMoved, tail.0, format!("the tail is at {tail}").into())
         }
         AppendRejection::Fenced { token } => {
-            (ErrorCode::Fenced, token.0, format!("the log has taken the token {token}").into())
+            (ErrorCode::Fenced, token.0, format!("the log is fenced with token {token}").into())
         }
         AppendRejection::RecordTooLarge { limit } => {
             let text = format!("the log takes records of at most {limit} bytes");
@@ -112,7 +112,7 @@ pub(super) fn append_error(refusal: AppendRejection, numbers: LogNumbers) -> Req
             (ErrorCode::OutOfOrder, expected.0, text.into())
         }
         AppendRejection::Forgotten => {
-            (ErrorCode::Forgotten, 0, "the client has had the result before".into())
+            (ErrorCode::Forgotten, 0, "the client has already acknowledged this result".into())
         }
         AppendRejection::Producer(rejection) => {
             (ErrorCode::BadRequest, rejection as u64, rejection.to_string().into())
@@ -136,9 +136,13 @@ pub(super) fn change_response(
     let (is_proposed, text) = match step? {
         ChangeStep::Done => return Ok(Response::Done { request }),
         ChangeStep::Propose(next) => (true, format!("epoch {} is proposed", next.epoch)),
-        ChangeStep::Transfer(to) => (false, format!("the leadership goes to node {to} first")),
+        ChangeStep::Transfer(to) => {
+            (false, format!("the leadership must first be transferred to node {to}"))
+        }
         ChangeStep::AwaitLearner(node) => (false, format!("node {node} has to catch up")),
-        ChangeStep::AwaitQuorum => (false, "an accept quorum has to hold the epoch".to_owned()),
+        ChangeStep::AwaitQuorum => {
+            (false, "an accept quorum has yet to store the current configuration".to_owned())
+        }
     };
     Err(RequestError::new(ErrorCode::ChangePending, text).with_detail(u64::from(is_proposed)))
 }

@@ -81,11 +81,11 @@ impl From<Rejection> for RequestError {
             }
             Rejection::DiskFull => RequestError::new(
                 ErrorCode::DiskFull,
-                "the leader's disk is full, or it may open no more files, or the same is true of \
-                 members that it needs for a quorum",
+                "the leader, or a member that it needs for a quorum, cannot write: its disk is \
+                 full, or it has reached its limit of open files",
             ),
             Rejection::Overloaded => {
-                RequestError::new(ErrorCode::Overloaded, "too much is under way")
+                RequestError::new(ErrorCode::Overloaded, "too many requests are in progress")
             }
             Rejection::Change(why) => RequestError::new(ErrorCode::BadRequest, why.to_string()),
             Rejection::NotStored(text) => RequestError::new(ErrorCode::Unavailable, text),

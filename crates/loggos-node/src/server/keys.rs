@@ -55,7 +55,7 @@ pub(super) fn check_change(
     block: &[u8],
 ) -> Result<(), RequestError> {
     let request = SpaceRequest::from_block(block).filter(|of| of.validate().is_ok());
-    let request = request.ok_or_else(|| invalid_argument("this is no valid change of keys"))?;
+    let request = request.ok_or_else(|| invalid_argument("the change of keys is malformed"))?;
     check_space(node, &request.space, token.is_none_or(|token| permits_change(token, &request)))?;
     if block.len() > node.options().large_append_bytes_max() {
         return Err(RequestError::new(ErrorCode::TooLarge, "the change is over this node's limit"));
@@ -100,7 +100,7 @@ pub(super) fn check_query(
     bytes: &[u8],
 ) -> Result<QueryRequest, RequestError> {
     let request = QueryRequest::decode(bytes).filter(|of| of.validate().is_ok());
-    let request = request.ok_or_else(|| invalid_argument("this is no valid query of keys"))?;
+    let request = request.ok_or_else(|| invalid_argument("the query of keys is malformed"))?;
     let may_read = |token| permits(token, Action::Read, &request.space);
     check_space(node, &request.space, token.is_none_or(may_read))?;
     Ok(request)

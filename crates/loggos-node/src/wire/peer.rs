@@ -362,7 +362,7 @@ impl Resources {
             1 => RoomLevel::Trims,
             2 => RoomLevel::Copies,
             3 => RoomLevel::Appends,
-            _ => return Err(fields.malformed("the level of room is unknown")),
+            _ => return Err(fields.malformed("its disk space level is unknown")),
         };
         // Unknown flags are ignored, so that later versions can add some.
         let flags = fields.u8()?;
@@ -415,7 +415,7 @@ pub(crate) fn encode_alive(
 pub fn decode_alive(frame: &Frame<'_>) -> Result<Alive, WireError> {
     let kind = frame.kind;
     if kind != FrameKind::Alive {
-        return Err(WireError::UnexpectedKind { kind, expected: "a word of being alive" });
+        return Err(WireError::UnexpectedKind { kind, expected: "a liveness message" });
     }
     if !frame.payload().is_empty() {
         return Err(WireError::Malformed { kind, why: "it carries a payload" });
@@ -425,7 +425,7 @@ pub fn decode_alive(frame: &Frame<'_>) -> Result<Alive, WireError> {
     let time_of_day_ms = fields.u64()?;
     let count = usize::from(fields.u16()?);
     if count > MEMBERS_MAX {
-        return Err(WireError::Malformed { kind, why: "it tells of too many members" });
+        return Err(WireError::Malformed { kind, why: "it lists too many members" });
     }
     let mut extents = Vec::with_capacity(count);
     for _ in 0..count {
@@ -602,7 +602,7 @@ fn accepted_slots(payload: &[u8]) -> Result<Vec<AcceptedSlot>, WireError> {
             checksum: Checksum(fields.u32()?),
         };
         if accepted.last().is_some_and(|last| last.slot >= entry.slot) {
-            return Err(fields.malformed("its slots do not rise"));
+            return Err(fields.malformed("its slots are not in ascending order"));
         }
         accepted.push(entry);
     }

@@ -336,11 +336,11 @@ pub fn decode_response<'f, B: PayloadBuffer>(
             let (records, size) = (fields.u32()?, fields.u32()? as usize);
             let block_size = frame.payload().len().checked_sub(size);
             let block_size =
-                block_size.ok_or_else(|| fields.malformed("its timestamps are cut"))?;
+                block_size.ok_or_else(|| fields.malformed("its timestamps are truncated"))?;
             let (block, timestamps) = frame.payload().split_at(block_size);
             let timestamps = Timestamps::new(timestamps);
             if timestamps.bytes().len() != size {
-                return Err(fields.malformed("its timestamps are cut"));
+                return Err(fields.malformed("its timestamps are truncated"));
             }
             Response::Records { request, first, records, tail, block, timestamps }
         }

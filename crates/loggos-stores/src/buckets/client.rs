@@ -148,6 +148,10 @@ fn build(url: &Url, options: &Options, tuning: &Tuning) -> Result<Rc<dyn ObjectS
         ObjectStoreScheme::GoogleCloudStorage => build!(GoogleCloudStorageBuilder::new()),
         ObjectStoreScheme::MicrosoftAzure => build!(MicrosoftAzureBuilder::new()),
         // Among these is `memory://`, which would accept a backup and lose it at once.
-        _ => return Err(Error::NotSupported { source: "it is no URL of S3, GCS or Azure".into() }),
+        _ => {
+            return Err(Error::NotSupported {
+                source: "it is not a URL of S3, GCS or Azure".into(),
+            });
+        }
     })
 }

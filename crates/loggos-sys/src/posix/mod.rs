@@ -161,7 +161,7 @@ impl Posix {
     /// When the data directory cannot be opened for O_DIRECT in the log's blocks, or the process
     /// has no descriptors or threads left.
     pub fn new(data_dir: Option<&Path>, options: PosixOptions) -> Result<Posix, PosixError> {
-        let waker = Waker::new().map_err(setup("cannot make an eventfd"))?;
+        let waker = Waker::new().map_err(setup("cannot create an eventfd"))?;
         #[cfg(test)]
         let faults = Arc::new(tests::Faults::default());
         let context = Context {
@@ -182,7 +182,8 @@ impl Posix {
             }
         };
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC);
-        let epoll = epoll.map_err(|errno| setup("cannot make an epoll object")(errno.into()))?;
+        let epoll =
+            epoll.map_err(|errno| setup("cannot create an epoll instance")(errno.into()))?;
         epoll::add(&epoll, waker.fd(), EventData::new_u64(WAKER), EventFlags::IN)
             .map_err(|errno| setup("cannot watch an eventfd")(errno.into()))?;
         Ok(Posix {

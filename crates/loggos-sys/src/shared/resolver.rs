@@ -121,7 +121,10 @@ impl Resolver {
             if others.len() < WAITING_MAX {
                 others.push(waiting);
             } else {
-                mailbox.put(lookup, Err("too many wait for this name".to_owned()));
+                mailbox.put(
+                    lookup,
+                    Err("too many connections are waiting for this name to be resolved".to_owned()),
+                );
             }
             return;
         }

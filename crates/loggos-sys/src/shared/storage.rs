@@ -182,7 +182,8 @@ pub(crate) fn file_mode() -> Mode {
 /// A system without O_DIRECT reports only "invalid argument": explains that error.
 pub(crate) fn explain_open(error: io::Error) -> io::Error {
     if error.raw_os_error() == Some(libc::EINVAL) {
-        let text = "the file system has no O_DIRECT; put the data directory on a real disk";
+        let text =
+            "the file system does not support O_DIRECT; put the data directory on a real disk";
         return io::Error::new(io::ErrorKind::Unsupported, text);
     }
     error
@@ -300,7 +301,10 @@ impl Storage for DirectStorage {
                 Ok("." | "..") => {}
                 Ok(name) => names.push(name.to_owned()),
                 Err(_) => {
-                    let text = format!("{:?} is not a name of ours", entry.file_name());
+                    let text = format!(
+                        "{:?} is not a valid file name for a data directory",
+                        entry.file_name()
+                    );
                     return Err(io::Error::new(io::ErrorKind::InvalidData, text));
                 }
             }

@@ -167,8 +167,8 @@ impl Filesystem {
     /// A warning for operators who want to keep data here.
     pub fn warning(&self) -> Option<&'static str> {
         self.in_container.then_some(
-            "the data is on overlayfs, a container's own layer, and goes when the container is \
-             removed: put it on a volume",
+            "the data is on overlayfs, so it is lost when the container is removed: put it on a \
+             volume",
         )
     }
 }
@@ -183,8 +183,8 @@ pub fn require_real_disk(path: &Path) -> io::Result<Filesystem> {
         return Err(io::Error::new(
             io::ErrorKind::Unsupported,
             format!(
-                "{} is on {}, which lives in memory: a flush costs and keeps nothing there; \
-                 choose a folder on a real disk",
+                "{} is on {}, which lives in memory, so nothing written there is durable; choose \
+                 a directory on a real disk",
                 path.display(),
                 filesystem.kind
             ),

@@ -196,7 +196,7 @@ impl Ring {
                 return Ok(());
             }
         }
-        Err(io::Error::other("the kernel takes no more submissions"))
+        Err(io::Error::other("the kernel accepts no more submissions"))
     }
 
     /// One `io_uring_enter`: submits what is in the queue, runs deferred task work, and sleeps up

@@ -24,7 +24,7 @@ pub(crate) fn encode_block(block: &RecordBlock, out: &mut Vec<u8>) {
 pub(crate) fn decode_block(entry: &Entry, bytes: &Bytes) -> Result<RecordBlock, Flaw> {
     let block = parse_block(bytes).ok_or("a block of records is invalid")?;
     if entry.start != (block.log, block.first) || entry.end != (block.log, block.end()) {
-        return Err("a block holds other records than the manifest says");
+        return Err("a block's records differ from those that the manifest lists");
     }
     Ok(block)
 }

@@ -69,7 +69,7 @@ pub(super) fn run(
     let start_per_s = match workload.pacing {
         Pacing::Open { rate_per_s } => rate_per_s,
         Pacing::Closed => {
-            note!("a closed loop first, to know where to begin");
+            note!("running a closed loop first, to choose the starting rate");
             let report = bench.measure_whole(workload)?;
             START_PART * operations(&report).answered_per_s * batch
         }

@@ -93,7 +93,7 @@ impl<'a> Watch<'a> {
         let groups = (0..self.groups).map(|group| client.of_group(GroupId(group)));
         let leaders: Result<Vec<_>, _> = groups.map(|client| client.status()).collect();
         let leaders = leaders.map_err(|error| {
-            tracing::warn!(%error, "a leader does not tell its counters");
+            tracing::warn!(%error, "failed to read a leader's counters");
         });
         let usage = match self.cluster {
             Some(cluster) => Some(cluster.usage()),

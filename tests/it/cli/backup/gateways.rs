@@ -59,5 +59,5 @@ fn restore_notices_a_foreign_record_in_a_catalog_of_the_right_length() {
     backup(&source, &set);
     create(&target.client(), "s2/catalog").append(&["a", "foreign", "c"]).unwrap();
     let said = messages(&command(&target, &["restore", "--from", &set, "--resume"]), 4);
-    assert!(said.contains("is not what was restored") && !said.contains("--resume"), "{said}");
+    assert!(said.contains("differs from the backup") && !said.contains("--resume"), "{said}");
 }

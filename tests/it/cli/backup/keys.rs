@@ -195,7 +195,7 @@ fn restore_is_not_resumed_over_other_keys() {
         (0..puts).for_each(|_| _ = in_space(&target, "default", async |to| to.put("b", "").await));
         let before = state(&target, "default");
         let resumed = command(&target, &["restore", "--from", &folder(&source), "--resume"]);
-        assert!(messages(&resumed, 4).contains("is not what was restored"));
+        assert!(messages(&resumed, 4).contains("differs from the backup"));
         assert_eq!(state(&target, "default"), before);
     }
 }

@@ -31,7 +31,9 @@ const GAUGES: &[(&str, &str, OfGroup)] = &[
     ("applied_slot", "Every slot up to here is applied", |s| Some(s.applied as f64)),
     ("durable_slot", "Every slot up to here is on the node's disk", |s| Some(s.durable as f64)),
     ("trimmed_slot", "Slots up to here are no longer kept", |s| Some(s.trimmed as f64)),
-    ("disk_full", "Whether the node takes no appends for want of space", |s| flag(s.disk_full)),
+    ("disk_full", "Whether the node rejects appends because its disk is full", |s| {
+        flag(s.disk_full)
+    }),
     ("clock_jump_seconds", "A jump of the clocks that retention does not follow yet", |s| {
         Some(s.clock.jump_ms as f64 / 1e3)
     }),
@@ -47,28 +49,28 @@ const GAUGES: &[(&str, &str, OfGroup)] = &[
     }),
     ("log_bytes", "Bytes of the log's segments on the disk", |s| Some(s.log_bytes as f64)),
     ("segments", "Segment files", |s| Some(s.log_bytes.checked_div(s.segment_bytes)? as f64)),
-    ("spare_bytes", "Bytes of segments that are prepared ahead", |s| Some(s.spare_bytes as f64)),
+    ("spare_bytes", "Bytes of preallocated segments", |s| Some(s.spare_bytes as f64)),
     ("space_held_bytes", "Disk space kept only for a member that is behind", |s| {
         Some(s.space_held.map_or(0, |held| held.bytes) as f64)
     }),
     ("compaction_running", "Whether the node leads a compaction", |s| flag(s.compaction.running)),
-    ("lease_remaining_seconds", "What is left of the leader's lease", |s| {
+    ("lease_remaining_seconds", "Time until the leader lease expires", |s| {
         s.lease.map(|lease| lease.remaining_ms as f64 / 1e3)
     }),
     ("backpressured_clients", "Clients whose input is held back", |s| {
         Some(s.activity.backpressured_clients as f64)
     }),
-    ("waiting_readers", "Followers, and reads that wait for new records", |s| {
+    ("waiting_readers", "Subscribers, and reads that wait for new records", |s| {
         Some(s.activity.waiting_readers as f64)
     }),
     ("sessions", "Open sessions of clients", |s| Some(s.sessions.open as f64)),
-    ("session_results", "Results of appends held for repetitions", |s| {
+    ("session_results", "Results of appends that are kept for retries", |s| {
         Some(s.sessions.results as f64)
     }),
     ("client_connections", "Connections of clients", |s| {
         Some(s.resources.client_connections.into())
     }),
-    ("tokens", "Tokens beside the root token", |s| Some(s.security.tokens.into())),
+    ("tokens", "Access tokens other than the root token", |s| Some(s.security.tokens.into())),
 ];
 
 /// Of each group of each node, since the node started.
@@ -84,15 +86,15 @@ const COUNTERS: &[(&str, &str, OfGroup)] = &[
     ("compaction_written_bytes", "Bytes that this node's compactions have added to the log", |s| {
         Some(s.compaction.written_bytes as f64)
     }),
-    ("elections", "Times that the node asked for promises", |s| Some(s.activity.elections as f64)),
-    ("transfers", "Transfers of the leadership begun", |s| Some(s.activity.transfers as f64)),
-    ("step_downs", "Leaderships given up: no quorum, or a hung disk", |s| {
+    ("elections", "Elections that the node has started", |s| Some(s.activity.elections as f64)),
+    ("transfers", "Leadership transfers started", |s| Some(s.activity.transfers as f64)),
+    ("step_downs", "Times that the leader stepped down for a lost quorum or a hung disk", |s| {
         Some(s.activity.step_downs as f64)
     }),
     ("retention_trims", "Trims proposed for retention", |s| {
         Some(s.activity.retention_trims as f64)
     }),
-    ("reclaimed_segments", "Segments removed or used again", |s| {
+    ("reclaimed_segments", "Segments removed or recycled", |s| {
         Some(s.activity.reclaimed_segments as f64)
     }),
     ("checkpoints", "Checkpoints written", |s| Some(s.activity.checkpoints as f64)),
@@ -102,21 +104,21 @@ const COUNTERS: &[(&str, &str, OfGroup)] = &[
     ("cache_misses", "Slots read from the disk for clients", |s| {
         Some(s.activity.cache_misses as f64)
     }),
-    ("client_pauses", "Times that a client did not take its replies", |s| {
+    ("client_pauses", "Times that a client did not read its replies fast enough", |s| {
         Some(s.activity.client_pauses as f64)
     }),
-    ("peer_pauses", "Times that a peer had too much unanswered", |s| {
+    ("peer_pauses", "Times that a peer had too much unacknowledged data", |s| {
         Some(s.activity.peer_pauses as f64)
     }),
     ("sessions_opened", "Sessions opened", |s| Some(s.sessions.opened as f64)),
-    ("sessions_refused", "Sessions refused for want of space", |s| Some(s.sessions.refused as f64)),
+    ("sessions_refused", "Sessions rejected because the session table was full", |s| {
+        Some(s.sessions.refused as f64)
+    }),
     ("sessions_expired", "Sessions ended by their time-out", |s| Some(s.sessions.expired as f64)),
     ("authentication_failures", "Connections refused for their token or certificate", |s| {
         Some(s.security.authentication_failures as f64)
     }),
-    ("tls_failures", "Handshakes of TLS that have failed", |s| {
-        Some(s.security.tls_failures as f64)
-    }),
+    ("tls_failures", "Failed TLS handshakes", |s| Some(s.security.tls_failures as f64)),
     ("throttles", "Times that a quota slowed a client down", |s| Some(s.security.throttles as f64)),
 ];
 
@@ -135,7 +137,7 @@ const PROCESS_GAUGES: &[(&str, &str, OfGroup)] = &[
 
 const PROCESS_COUNTERS: &[(&str, &str, OfGroup)] = &[
     ("cpu_seconds", "CPU time used, user and system", |s| Some(s.resources.cpu_us as f64 / 1e6)),
-    ("log_lines_dropped", "Lines that standard error did not take", |s| {
+    ("log_lines_dropped", "Log lines dropped because standard error was blocked or closed", |s| {
         Some(s.resources.log_lines_dropped as f64)
     }),
 ];
@@ -185,7 +187,7 @@ impl Nodes {
         };
         let connected =
             members().map(|(_, member, labels)| (labels, u8::from(member.connected).into()));
-        let what = ("peer_connected", "Whether a connection to the peer stands");
+        let what = ("peer_connected", "Whether the node is connected to the peer");
         write(encoder, what, MetricType::Gauge, connected)?;
         let lags = members().filter_map(|(status, member, labels)| {
             Some((labels, status.chosen.saturating_sub(member.chosen?) as f64))
@@ -259,7 +261,7 @@ impl Nodes {
         };
         let sums =
             stages().map(|(stage, labels)| (labels, stage.us_mean * stage.count as f64 / 1e6));
-        let what = ("stage_seconds", "Time spent in a stage of a slot's way; write is the disk's");
+        let what = ("stage_seconds", "Time that slots have spent in each stage of a commit");
         write(encoder, what, MetricType::Counter, sums)?;
         let counts = stages().map(|(stage, labels)| (labels, stage.count as f64));
         let what = ("stage_passes", "How often the stage was passed");

@@ -117,7 +117,7 @@ impl<'a> Checkpoints<'a> {
                 return Err(LogError::NewerVersion { file: file.to_owned(), why });
             }
             Unusable::Unread(error) => {
-                warn!(file, %error, "cannot read a checkpoint; this start does without it");
+                warn!(file, %error, "cannot read a checkpoint; starting without it");
                 Unusable::Unread(error)
             }
             // Only new checkpoints take its place, one after the other, so that two of them exist
@@ -205,7 +205,7 @@ impl<'a> Checkpoints<'a> {
                 let place = (found, start);
                 if let Ok(restored) = self.restore_one(storage, name, header, place, true, restore)
                 {
-                    warn!(file = name, %why, "slots that this checkpoint covers come from peers");
+                    warn!(file = name, %why, "damaged slots that this checkpoint covers will be fetched from peers");
                     return Ok(Some(restored));
                 }
             }
@@ -218,7 +218,7 @@ impl<'a> Checkpoints<'a> {
 
     /// The slots that only a checkpoint covers are lost, at least for this start.
     fn none_usable(&mut self, start: &LogStart) -> LogError {
-        let needed = format!("the slots up to {} are in checkpoints only", start.trimmed);
+        let needed = format!("the slots up to {} exist only in checkpoints", start.trimmed);
         match self.dismissed.take() {
             Some((file, Unusable::Unread(error))) => {
                 LogError::io(format!("reading {file}, which the start needs"))(error)

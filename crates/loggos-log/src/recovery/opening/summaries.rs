@@ -120,7 +120,7 @@ fn read_outlines(
     let mut outlines = decode_outlines(&bytes, options.segment_bytes).map_err(io::Error::other)?;
     outlines.retain(|outline| outline.number >= start);
     if !outlines.iter().map(|outline| outline.number).eq(id.segments_from(start)) {
-        return Err(io::Error::other("it outlines other segments than it covers"));
+        return Err(io::Error::other("its outlines do not match the segments that it covers"));
     }
     Ok(outlines)
 }

@@ -219,7 +219,7 @@ impl Backfill {
             }
         }
         if log.missing_from(slot).is_none() {
-            info!(%slot, "every kept record is here again");
+            info!(%slot, "this replica has fetched all of its missing records");
         }
     }
 

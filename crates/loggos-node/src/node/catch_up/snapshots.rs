@@ -408,7 +408,7 @@ impl Snapshots {
                 Stage::Received { state: Box::new(state), bytes }
             }
             Err(error) => {
-                warn!(%slot, %error, "a snapshot is unusable; it is asked for again");
+                warn!(%slot, %error, "received an unusable snapshot; requesting it again");
                 self.counters.given_up += 1;
                 let ask_at = now + self.answer_timeout;
                 Stage::Receiving { state: None, ask_at, is_asked: false }

@@ -26,35 +26,43 @@ const LAG_SLOTS_MAX: u64 = 100;
 /// Why a change is not made, and what helps.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefusal {
-    #[error("the epoch is {0} by now: look at `loggos member list` again")]
+    #[error("the epoch has changed to {0}: check `loggos member list` again")]
     EpochMoved(Epoch),
-    #[error("node {0} is no member: `loggos member list` shows who is")]
+    #[error("node {0} is not a member: see `loggos member list`")]
     NoMember(NodeId),
-    #[error("the id {0} was used before: `loggos format --join` without --node takes a new one")]
+    #[error(
+        "the id {0} was used before: run `loggos format --join` without --node to get a new one"
+    )]
     IdUsed(NodeId),
     #[error("node {0} was added as another kind of member: only a new node can take its place")]
     OtherKind(NodeId),
     #[error("{0:?} is not an address: give HOST:PORT, without a scheme or a path")]
     NoAddress(String),
-    #[error("the leader runs with another address of node {0} in --addresses: restart it without")]
+    #[error(
+        "the leader's --addresses overrides the address of node {0}: restart the leader without \
+         that flag"
+    )]
     AddressGiven(NodeId),
     #[error("a cluster has {MEMBERS_MAX} members at most: remove one first")]
     TooMany,
     #[error("node {0} still votes: demote it first")]
     StillVotes(NodeId),
-    #[error("node {0} cannot take its own place")]
+    #[error("node {0} cannot replace itself")]
     OwnPlace(NodeId),
     #[error("no voter would be left that keeps the records: add or promote another one first")]
     LastVoter,
     #[error("witnesses alone would be an accept quorum: add a voter, or remove a witness first")]
     TooManyWitnesses,
-    #[error("an accept quorum is from 2 to the number of voters, which is {0}")]
+    #[error("an accept quorum must be from 2 to the number of voters, which is {0}")]
     QuorumSize(usize),
     #[error("node {0} does not answer, and the feature level needs every member: start it first")]
     Silent(NodeId),
-    #[error("node {0} does not know that feature level: upgrade it first")]
+    #[error("node {0} does not support that feature level: upgrade it first")]
     OldVersion(NodeId),
-    #[error("{answering} of the voters would answer, and {needed} must: start the others first")]
+    #[error(
+        "only {answering} of the voters would be reachable, but {needed} are needed: start the \
+         others first"
+    )]
     NoQuorum { answering: usize, needed: usize },
 }
 

@@ -84,7 +84,7 @@ impl ClusterFounding {
         }
         self.waiting.push((handle, deadline));
         if identity.pending.is_none() && !self.is_asking {
-            info!("asked to found the cluster: asking every member");
+            info!("received a request to found the cluster; checking that every member is blank");
             self.is_asking = true;
             self.must_redial = true;
         }
@@ -142,7 +142,7 @@ impl ClusterFounding {
     pub(crate) fn retry_later(&mut self, now: Instant, founding: Founding, error: &IdentityError) {
         self.chosen = Some(founding);
         if self.retry_at.replace(now + RESOURCE_RETRY_INTERVAL).is_none() {
-            warn!(%error, "cannot write the founding yet: this node stays blank, and tries again");
+            warn!(%error, "failed to store the founding record; this node stays blank and will retry");
         }
     }
 
@@ -198,8 +198,8 @@ impl ClusterFounding {
     /// The founding that all members agree on; `None` while some have not answered.
     fn agree(&self, identity: &NodeIdentity, peers: &Peers) -> Result<Option<Founding>, String> {
         if identity.is_used {
-            let text = "this node holds entries of a cluster that was founded without its \
-                        knowledge: start that cluster's members, it learns from them";
+            let text = "this node holds entries of a cluster whose founding it has not seen: start that \
+                 cluster's other members, so that it can catch up";
             return Err(text.to_owned());
         }
         let mut members = vec![(identity.node, identity.incarnation)];
@@ -215,7 +215,7 @@ impl ClusterFounding {
                 PeerState::Open(standing, _) if standing.cluster.is_some() => return Ok(None),
                 PeerState::Open(standing, _) if standing.is_used => {
                     return Err(format!(
-                        "{member} holds entries of a cluster that was founded without its knowledge"
+                        "{member} holds entries of a cluster whose founding it has not seen"
                     ));
                 }
                 PeerState::Open(standing, accepted) => {

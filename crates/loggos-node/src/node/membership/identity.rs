@@ -16,9 +16,8 @@ use crate::wire::{
 };
 
 /// The remedy for a member that runs from another directory than the one it was founded with.
-const REMEDY: &str = "it was formatted again, or another disk is in its place: put back the disk \
-                      that it was founded with, or give its place to a new node with `loggos \
-                      member replace`";
+const REMEDY: &str = "it was formatted again, or another disk is in its place: put back the disk that it was \
+     founded with, or replace the node with `loggos member replace`";
 
 /// What `format` has written to the data directory, and the founding of the cluster since.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -235,7 +234,7 @@ impl NodeIdentity {
     fn check_hello(&self, hello: &Hello, group: GroupId) -> Result<(), (RefuseReason, String)> {
         if hello.protocol_version != PROTOCOL_VERSION {
             let text = format!(
-                "protocol version {} where this node speaks {PROTOCOL_VERSION}",
+                "protocol version {} is not supported; this node speaks {PROTOCOL_VERSION}",
                 hello.protocol_version
             );
             return Err((RefuseReason::OtherVersion, text));
@@ -381,7 +380,10 @@ impl NodeIdentity {
             return Err((RefuseReason::MembersMismatch, text.to_owned()));
         }
         if group_count != self.group_count {
-            let text = format!("{} groups where this has {}", group_count, self.group_count);
+            let text = format!(
+                "the peer has {} groups, but this node has {}",
+                group_count, self.group_count
+            );
             return Err((RefuseReason::GroupCountMismatch, text));
         }
         Ok(())

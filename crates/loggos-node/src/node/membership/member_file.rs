@@ -70,7 +70,7 @@ impl MemberFile {
             Ok(()) => (self.written, self.due_at) = (reachability(identity), None),
             Err(error) if error.is_shortage() => {
                 if self.due_at.replace(io.now() + RESOURCE_RETRY_INTERVAL) == Some(Instant(0)) {
-                    warn!(%error, "cannot write the members yet: it is tried again");
+                    warn!(%error, "failed to store the member list; retrying");
                 }
             }
             Err(error) => return Err(error),

@@ -270,7 +270,7 @@ impl Outbound {
         match &self.dial {
             Dial::Idle { retry_at } if *retry_at <= now && is_needed => {
                 if self.current.is_some() && !std::mem::replace(&mut self.silence_logged, true) {
-                    info!(peer = %self.id, "the connection is silent: dialling a new one");
+                    info!(peer = %self.id, "the connection is silent; opening a new one");
                 }
                 self.start_dial(io);
             }

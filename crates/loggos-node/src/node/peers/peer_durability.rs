@@ -32,9 +32,8 @@ use tracing::error;
 use crate::wire::{RefuseReason, Standing};
 
 /// The remedy for a member that runs from an older copy.
-const REMEDY: &str = "it runs from an older copy of its disk, or the disk has lost what it had \
-                      written: put back the disk as it was last, or give its place to a new node \
-                      with `loggos member replace`";
+const REMEDY: &str = "it runs from an older copy of its disk, or the disk has lost writes: put back the latest \
+     disk, or replace the node with `loggos member replace`";
 
 /// How far the members' disks had come, as far as one node knows.
 #[derive(Debug)]
@@ -97,14 +96,17 @@ impl PeerDurability {
     ) -> Result<(), (RefuseReason, String)> {
         let known = self.known(node);
         if self.runs_from_older_copy || is_overtaken(&self.initial, &theirs.remembers) {
-            let text = format!("node {} holds less than it had told: {REMEDY}", self.node);
+            let text = format!(
+                "node {} has lost data that it had reported as durable: {REMEDY}",
+                self.node
+            );
             return Err((RefuseReason::RunsFromOlderCopy, text));
         }
         if is_overtaken(&theirs.holds, &known) {
             let Extent { promises, entries, .. } = theirs.holds;
             let text = format!(
-                "node {node} holds {promises} promises and {entries} entries of its log, and had \
-                 told of {} and {}: {REMEDY}",
+                "node {node} holds {promises} promises and {entries} entries of its log, but had \
+                 reported {} and {}: {REMEDY}",
                 known.promises, known.entries
             );
             return Err((RefuseReason::OlderCopy, text));
@@ -152,7 +154,7 @@ impl PeerDurability {
     pub(crate) fn on_refused(&mut self) {
         if !std::mem::replace(&mut self.runs_from_older_copy, true) {
             self.has_changed = true;
-            error!("this node holds less than it had told its peers: {REMEDY}");
+            error!("this node has lost data that it had reported as durable: {REMEDY}");
         }
     }
 

@@ -179,7 +179,7 @@ impl Compaction {
     pub(crate) fn abandon(&mut self, slot: Slot) {
         if self.abandoned.insert(slot) {
             self.scanned = Slot::NONE;
-            warn!(%slot, "the records of a lost slot are given up");
+            warn!(%slot, "discarding the records of a lost slot");
         }
     }
 
@@ -348,7 +348,9 @@ impl Compaction {
                     self.resume_at = now + BUSY_PAUSE;
                     CompactionStep::Scanning(round)
                 }
-                Err(NotStored::Missing) => self.end_early(now, round, "the slot has gone"),
+                Err(NotStored::Missing) => {
+                    self.end_early(now, round, "the slot is no longer in the log")
+                }
             },
             ScanStep::Missing => {
                 let (slot, logs) = (round.cursor(), machine.logs());

@@ -95,12 +95,12 @@ impl ReadService {
         }
         if self.followers.count() >= self.limits.followers_max {
             self.counters.followers_refused += 1;
-            let text = "as many followers as a node serves are there";
+            let text = "this node has reached its limit of subscribers";
             let error = RequestError::new(ErrorCode::LimitReached, text);
             return at.clients.fail(conn, request, error);
         }
         if self.followers.all.contains_key(&key) {
-            let text = "a follower has this number already";
+            let text = "this subscription id is already in use";
             let error = RequestError::new(ErrorCode::BadRequest, text);
             return at.clients.fail(conn, request, error);
         }

@@ -61,7 +61,7 @@ impl Server {
             }
             Input::Decode => self.decode(io, conn, bytes, limit),
             Input::TooMuch => {
-                return self.clients.reject(io, conn, "it sends too much with its handshake");
+                return self.clients.reject(io, conn, "it sent too much data with its handshake");
             }
             Input::Done => return self.relays.on_received(io, conn, bytes),
         };
@@ -355,7 +355,7 @@ impl Server {
             return (io.channel(conn) != Channel::Plain)
                 .then(|| refusal(RefuseReason::Starting, text));
         }
-        let text = format!("the node is starting: group {} still opens its log", hello.group);
+        let text = format!("the node is starting: group {} is still opening its log", hello.group);
         Some(refusal(RefuseReason::Starting, text))
     }
 }

@@ -153,7 +153,7 @@ impl Server {
             Request::Abandon { request, slot } => match self.node.abandon(Slot(slot)) {
                 Ok(true) => self.clients.respond(conn, &Response::Done { request }),
                 Ok(false) => {
-                    let error = invalid_argument("the leader does not know this slot as lost");
+                    let error = invalid_argument("the leader does not consider this slot lost");
                     self.clients.fail(conn, id, error);
                 }
                 Err(rejection) => self.clients.fail(conn, id, rejection),
@@ -243,7 +243,9 @@ impl Server {
             _ => false,
         };
         if is_reserved {
-            return Err(invalid_argument("an audit log is not created, fenced or deleted by hand"));
+            return Err(invalid_argument(
+                "an audit log cannot be created, fenced or deleted by hand",
+            ));
         }
         protect_internal_logs(node, request)?;
         authorizer.audit((node, clients), caller, request)

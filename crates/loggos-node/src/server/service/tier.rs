@@ -22,7 +22,7 @@ use crate::server::read_index::AwaitingReadIndex;
 use crate::wire::{ErrorCode, ReadLevel, RequestId, Response};
 
 fn unknown_request() -> RequestError {
-    RequestError::new(ErrorCode::Unsupported, "this node does not know that request about the tier")
+    RequestError::new(ErrorCode::Unsupported, "this node does not support that tier request")
 }
 
 fn refusal(text: String) -> RequestError {
