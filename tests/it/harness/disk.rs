@@ -19,7 +19,6 @@ pub(crate) mod cache;
 mod fuse;
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
@@ -29,10 +28,6 @@ use loggos::base::rng::Rng;
 use rustix::io::Errno;
 
 use cache::{Cache, Ino, Loss};
-use fuse::{Ask, Request};
-
-/// Threads of each disk: operations that it works on at the same time.
-const THREADS: usize = 8;
 
 /// What the operations of a healthy disk take: about as much as a fast one's with a volatile cache.
 const READ_TIME: Duration = Duration::from_micros(50);
@@ -147,12 +142,7 @@ impl Disk {
         let (state, changed) = (Mutex::new(state), Condvar::new());
         let shared = Arc::new(Shared { mains: mains.clone(), state, changed });
         mains.disks.lock().expect("no holder panics").push(Arc::downgrade(&shared));
-        let device = Arc::new(device);
-        for _ in 0..THREADS {
-            let (shared, device) = (shared.clone(), device.clone());
-            // They end when it is unmounted, or with the process.
-            std::thread::spawn(move || serve(&shared, &device));
-        }
+        fuse::serve(shared.clone(), device).expect("the kernel starts the session");
         Disk { shared, mount_point, _scratch: scratch }
     }
 
@@ -228,21 +218,6 @@ impl Drop for Disk {
     }
 }
 
-type Reply = Result<Vec<u8>, Errno>;
-
-fn serve(shared: &Shared, device: &File) {
-    let mut buffer = fuse::request_buffer();
-    while let Some(length) = fuse::receive(device, &mut buffer).expect("the device can be read") {
-        let request = fuse::parse(&buffer[..length]);
-        let id = request.id;
-        if matches!(request.ask, Ask::Notice) {
-            continue;
-        }
-        let result = shared.handle(request);
-        fuse::answer(device, id, &result).expect("the device takes answers");
-    }
-}
-
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no holder panics")
@@ -269,45 +244,23 @@ impl Shared {
         }
     }
 
-    fn handle(&self, request: Request<'_>) -> Reply {
-        let Request { ino, ask, .. } = request;
-        let state = self.lock();
-        if state.is_off {
-            return match ask {
-                Ask::Close => close(state, ino),
-                Ask::CloseFolder { handle } => close_folder(state, handle),
-                Ask::Init { minor, flags } => Ok(fuse::init_answer(minor, flags)),
-                _ => Err(Errno::IO),
-            };
-        }
-        match ask {
-            Ask::Read { offset, length } => {
-                self.take(state, READ_TIME)?.cache.read(ino, offset, length)
-            }
-            Ask::Write { offset, bytes, durable } => self.write(state, ino, offset, bytes, durable),
-            Ask::Flush => {
-                let up_to = state.cache.now();
-                let mut state = self.flush(state)?;
-                if !state.lies {
-                    state.cache.flush(ino, up_to)?;
-                }
-                Ok(Vec::new())
-            }
-            Ask::Close => close(state, ino),
-            Ask::CloseFolder { handle } => close_folder(state, handle),
-            ask => name_operation(state, ino, ask),
-        }
+    fn powered(&self) -> Result<MutexGuard<'_, State>, Errno> {
+        Some(self.lock()).filter(|state| !state.is_off).ok_or(Errno::IO)
     }
 
-    fn write(
-        &self,
-        state: MutexGuard<'_, State>,
-        ino: Ino,
-        offset: u64,
-        bytes: &[u8],
-        durable: bool,
-    ) -> Reply {
-        let mut state = self.take(state, WRITE_TIME)?;
+    fn read(&self, ino: Ino, offset: u64, length: usize) -> Result<Vec<u8>, Errno> {
+        self.take(self.powered()?, READ_TIME)?.cache.read(ino, offset, length)
+    }
+
+    fn sync(&self, ino: Ino) -> Result<(), Errno> {
+        let state = self.powered()?;
+        let up_to = state.cache.now();
+        let mut state = self.flush(state)?;
+        if state.lies { Ok(()) } else { state.cache.flush(ino, up_to) }
+    }
+
+    fn write(&self, ino: Ino, offset: u64, bytes: &[u8], durable: bool) -> Result<(), Errno> {
+        let mut state = self.take(self.powered()?, WRITE_TIME)?;
         state.cache.write(ino, offset, bytes)?;
         if durable {
             let up_to = state.cache.now();
@@ -318,7 +271,7 @@ impl Shared {
         } else {
             drop(self.change(state)?);
         }
-        Ok(fuse::write_answer(bytes.len()))
+        Ok(())
     }
 
     /// A flush begins and takes its time, or the power goes meanwhile.
@@ -343,75 +296,5 @@ impl Shared {
             return Err(Errno::IO);
         }
         Ok(state)
-    }
-}
-
-fn close(mut state: MutexGuard<'_, State>, ino: Ino) -> Reply {
-    state.cache.close(ino)?;
-    Ok(Vec::new())
-}
-
-fn close_folder(mut state: MutexGuard<'_, State>, handle: u64) -> Reply {
-    state.listings.remove(&handle);
-    Ok(Vec::new())
-}
-
-/// What takes no time: it is done in the cache.
-fn name_operation(mut state: MutexGuard<'_, State>, ino: Ino, ask: Ask<'_>) -> Reply {
-    let state = &mut *state;
-    let cache = &mut state.cache;
-    let entry = |cache: &Cache, ino| Ok(fuse::entry_answer(cache.attributes(ino)?));
-    match ask {
-        Ask::Init { minor, flags } => Ok(fuse::init_answer(minor, flags)),
-        Ask::LookUp { name } => {
-            let found = cache.look_up(ino, name)?;
-            entry(cache, found)
-        }
-        Ask::Attributes => Ok(fuse::attributes_answer(cache.attributes(ino)?)),
-        Ask::SetAttributes { length } => {
-            if let Some(length) = length {
-                cache.resize(ino, length)?;
-            }
-            Ok(fuse::attributes_answer(cache.attributes(ino)?))
-        }
-        Ask::MakeFolder { name } => {
-            let made = cache.make_folder(ino, name)?;
-            entry(cache, made)
-        }
-        Ask::Remove { name } => cache.remove(ino, name).map(|()| Vec::new()),
-        // The data directory has no reason to, and two folders would have to be changed at once.
-        Ask::Rename { folder, .. } if folder != ino => Err(Errno::XDEV),
-        Ask::Rename { from, to, .. } => cache.rename(ino, from, to).map(|()| Vec::new()),
-        Ask::Create { name } => {
-            let made = cache.create(ino, name)?;
-            cache.open(made)?;
-            Ok(fuse::create_answer(cache.attributes(made)?))
-        }
-        Ask::Open { cut_off } => {
-            if cut_off {
-                cache.resize(ino, 0)?;
-            }
-            cache.open(ino)?;
-            Ok(fuse::open_answer(ino))
-        }
-        // Holes are zeros, so that room is there as soon as the length is.
-        Ask::Allocate { offset, length, mode: 0 } => {
-            let length = (offset + length).max(cache.attributes(ino)?.length);
-            cache.resize(ino, length).map(|()| Vec::new())
-        }
-        Ask::Allocate { .. } => Err(Errno::OPNOTSUPP),
-        Ask::OpenFolder => {
-            let handle = state.next_handle;
-            state.next_handle += 1;
-            state.listings.insert(handle, cache.list(ino)?);
-            Ok(fuse::open_folder_answer(handle))
-        }
-        Ask::ReadFolder { handle, offset, length } => {
-            let listing = state.listings.get(&handle).ok_or(Errno::BADF)?;
-            Ok(fuse::folder_answer(listing, offset, length))
-        }
-        Ask::Space => Ok(fuse::space_answer()),
-        Ask::Nothing => Ok(Vec::new()),
-        _ => Err(Errno::NOSYS),
     }
 }

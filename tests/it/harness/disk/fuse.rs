@@ -1,119 +1,38 @@
-//! The kernel's side of a file system in user space, over /dev/fuse: mounting, requests, answers.
-//!
-//! As much of the protocol (version 7.31, `linux/fuse.h`) as a data directory needs. Little-endian
-//! hosts only, like the log itself.
+//! Mounts a test disk, and translates the kernel's requests into its operations.
 
+use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use fuser::*;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
 
-use super::cache::Attributes;
+use super::Shared;
+use super::cache::{Attributes, Cache, Ino};
 
-/// The most bytes in one write; the kernel splits larger ones.
+/// How many operations a disk works on at the same time.
+const THREADS: usize = 8;
+/// The kernel splits larger writes.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
-/// The kernel refuses to fill a smaller buffer than one for the largest write and its headers.
-const REQUEST_BYTES_MAX: usize = WRITE_BYTES_MAX as usize + 64 * 1024;
-const HEADER_BYTES: usize = 40;
-/// Requests that wait on the device at once, of those that have no thread of their own.
 const BACKGROUND_MAX: u16 = 256;
+/// The kernel must not cache names: after a power cut, one may lead to another file.
+const TTL: Duration = Duration::ZERO;
+/// The page cache is bypassed, and concurrent writes stay concurrent.
+const DIRECT: FopenFlags =
+    FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);
 
-const ASYNC_READ: u32 = 1 << 0;
-const BIG_WRITES: u32 = 1 << 5;
-const ASYNC_DIO: u32 = 1 << 15;
-const PARALLEL_DIROPS: u32 = 1 << 18;
-const MAX_PAGES: u32 = 1 << 22;
-
-/// Nothing of the file is kept in the kernel's page cache, whatever flags it is opened with, and
-/// writes side by side stay so.
-const DIRECT_IO: u32 = 1 << 0;
-const PARALLEL_DIRECT_WRITES: u32 = 1 << 6;
-
-const FOLDER_MODE: u32 = 0o040_750;
-const FILE_MODE: u32 = 0o100_640;
-
-/// What the kernel asks for.
-#[derive(Debug)]
-pub(super) enum Ask<'a> {
-    Init {
-        minor: u32,
-        flags: u32,
-    },
-    LookUp {
-        name: &'a str,
-    },
-    Attributes,
-    SetAttributes {
-        length: Option<u64>,
-    },
-    MakeFolder {
-        name: &'a str,
-    },
-    Remove {
-        name: &'a str,
-    },
-    Rename {
-        folder: u64,
-        from: &'a str,
-        to: &'a str,
-    },
-    Create {
-        name: &'a str,
-    },
-    Open {
-        cut_off: bool,
-    },
-    Read {
-        offset: u64,
-        length: usize,
-    },
-    Write {
-        offset: u64,
-        bytes: &'a [u8],
-        durable: bool,
-    },
-    Allocate {
-        offset: u64,
-        length: u64,
-        mode: u32,
-    },
-    Flush,
-    Close,
-    OpenFolder,
-    ReadFolder {
-        handle: u64,
-        offset: u64,
-        length: usize,
-    },
-    CloseFolder {
-        handle: u64,
-    },
-    Space,
-    /// What needs no answer.
-    Notice,
-    /// What may succeed with nothing done.
-    Nothing,
-    Unknown,
-}
-
-/// A request of the kernel.
-#[derive(Debug)]
-pub(super) struct Request<'a> {
-    pub id: u64,
-    pub ino: u64,
-    pub ask: Ask<'a>,
-}
-
-/// What this host lacks for a mount, or why it refuses.
+/// Mounting is kept apart from serving, so that a disk can be detached while requests still hang.
 pub(super) fn mount(at: &Path) -> io::Result<File> {
     let device = File::options().read(true).write(true).open("/dev/fuse")?;
     let options = format!(
         "fd={},rootmode={:o},user_id=0,group_id=0,allow_other",
         device.as_raw_fd(),
-        FOLDER_MODE & 0o170_000
+        libc::S_IFDIR
     );
     let options = std::ffi::CString::new(options)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
@@ -125,219 +44,315 @@ pub(super) fn unmount(at: &Path) -> io::Result<()> {
     Ok(rustix::mount::unmount(at, UnmountFlags::DETACH)?)
 }
 
-/// Room for a request.
-pub(super) fn request_buffer() -> Vec<u8> {
-    vec![0; REQUEST_BYTES_MAX]
+/// Serves the mount in the background until it is unmounted.
+pub(super) fn serve(shared: Arc<Shared>, device: File) -> io::Result<()> {
+    let mut config = Config::default();
+    config.n_threads = Some(THREADS);
+    let session = Session::from_fd(Driver(shared), device.into(), SessionACL::All, config)?;
+    std::thread::spawn(move || session.run());
+    Ok(())
 }
 
-/// Waits for the next request and returns its length; `None` once it is unmounted.
-pub(super) fn receive(mut device: &File, buffer: &mut [u8]) -> io::Result<Option<usize>> {
-    loop {
-        match device.read(buffer) {
-            Ok(length) => return Ok(Some(length)),
-            Err(error) if error.raw_os_error() == Some(Errno::NODEV.raw_os_error()) => {
-                return Ok(None);
+/// Sends the error, or evaluates `$success` with the value.
+macro_rules! respond {
+    ($reply:ident, $result:expr, |$value:pat_param| $success:expr) => {
+        match $result {
+            Ok($value) => $success,
+            Err(errno) => $reply.error(fuser::Errno::from_i32(Errno::raw_os_error(errno))),
+        }
+    };
+}
+
+fn finish(reply: ReplyEmpty, result: Result<(), Errno>) {
+    respond!(reply, result, |()| reply.ok());
+}
+
+fn text(name: &OsStr) -> &str {
+    name.to_str().expect("the tests use names in UTF-8")
+}
+
+fn file_attributes(Attributes { ino, is_folder, length }: Attributes) -> FileAttr {
+    let (kind, perm, nlink) =
+        if is_folder { (FileType::Directory, 0o750, 2) } else { (FileType::RegularFile, 0o640, 1) };
+    FileAttr {
+        ino: INodeNo(ino),
+        size: length,
+        blocks: length.div_ceil(512),
+        atime: UNIX_EPOCH,
+        mtime: UNIX_EPOCH,
+        ctime: UNIX_EPOCH,
+        crtime: UNIX_EPOCH,
+        kind,
+        perm,
+        nlink,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        blksize: 4096,
+        flags: 0,
+    }
+}
+
+struct Driver(Arc<Shared>);
+
+impl Driver {
+    /// Operations on names and sizes take no time, but fail while the power is off.
+    fn cache<T>(&self, act: impl FnOnce(&mut Cache) -> Result<T, Errno>) -> Result<T, Errno> {
+        act(&mut self.0.powered()?.cache)
+    }
+
+    /// Returns the attributes of the file that `act` finds or creates.
+    fn file(&self, act: impl FnOnce(&mut Cache) -> Result<Ino, Errno>) -> Result<FileAttr, Errno> {
+        self.cache(|cache| act(cache).and_then(|ino| cache.attributes(ino))).map(file_attributes)
+    }
+}
+
+impl Filesystem for Driver {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        let concurrency = InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_PARALLEL_DIROPS;
+        config.add_capabilities(concurrency).expect("Linux 6.1 has both");
+        config.set_max_write(WRITE_BYTES_MAX).expect("the size is valid");
+        config.set_max_background(BACKGROUND_MAX).expect("it is above zero");
+        config.set_congestion_threshold(BACKGROUND_MAX).expect("it is above zero");
+        Ok(())
+    }
+
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let found = self.file(|cache| cache.look_up(parent.0, text(name)));
+        respond!(reply, found, |file| reply.entry(&TTL, &file, Generation(0)));
+    }
+
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        respond!(reply, self.file(|_| Ok(ino.0)), |file| reply.attr(&TTL, &file));
+    }
+
+    fn setattr(
+        &self,
+        _: &Request,
+        INodeNo(ino): INodeNo,
+        _: Option<u32>,
+        _: Option<u32>,
+        _: Option<u32>,
+        size: Option<u64>,
+        _: Option<TimeOrNow>,
+        _: Option<TimeOrNow>,
+        _: Option<SystemTime>,
+        _: Option<FileHandle>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        _: bool,
+        reply: ReplyAttr,
+    ) {
+        let resized =
+            self.file(|cache| size.map_or(Ok(()), |size| cache.resize(ino, size)).map(|()| ino));
+        respond!(reply, resized, |file| reply.attr(&TTL, &file));
+    }
+
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: u32,
+        _: u32,
+        _: Owner,
+        reply: ReplyEntry,
+    ) {
+        let created = self.file(|cache| cache.make_folder(parent.0, text(name)));
+        respond!(reply, created, |file| reply.entry(&TTL, &file, Generation(0)));
+    }
+
+    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        finish(reply, self.cache(|cache| cache.remove(parent.0, text(name))));
+    }
+
+    fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.unlink(request, parent, name, reply);
+    }
+
+    fn rename(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        from: &OsStr,
+        new_parent: INodeNo,
+        to: &OsStr,
+        flags: RenameFlags,
+        _: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        let renamed = self.cache(|cache| {
+            if !flags.is_empty() {
+                Err(Errno::NOSYS)
+            } else if new_parent != parent {
+                // A node never does this, and two folders would have to change at once.
+                Err(Errno::XDEV)
+            } else {
+                cache.rename(parent.0, text(from), text(to))
             }
-            // A request that was taken back before it could be read.
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Answers a request.
-pub(super) fn answer(
-    mut device: &File,
-    id: u64,
-    result: &Result<Vec<u8>, Errno>,
-) -> io::Result<()> {
-    let (error, body) = match result {
-        Ok(body) => (0, body.as_slice()),
-        Err(errno) => (-errno.raw_os_error(), [].as_slice()),
-    };
-    let mut out = Fields::default();
-    out.u32(16 + body.len() as u32).u32(error as u32).u64(id);
-    out.0.extend_from_slice(body);
-    match device.write(&out.0) {
-        // Nobody waits for it any more, or the mount is gone.
-        Err(e) if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => Ok(()),
-        other => other.map(drop),
-    }
-}
-
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    bytes.get(at..at + 4).map_or(0, |b| u32::from_le_bytes(b.try_into().expect("four bytes")))
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    bytes.get(at..at + 8).map_or(0, |b| u64::from_le_bytes(b.try_into().expect("eight bytes")))
-}
-
-/// The name that begins at `at`, up to its zero.
-fn name_at(bytes: &[u8], at: usize) -> &str {
-    let name = bytes.get(at..).unwrap_or_default();
-    let end = name.iter().position(|byte| *byte == 0).unwrap_or(name.len());
-    // The tests have no other names; an empty one is found nowhere.
-    std::str::from_utf8(&name[..end]).unwrap_or_default()
-}
-
-/// Takes a request apart.
-pub(super) fn parse(bytes: &[u8]) -> Request<'_> {
-    let (operation, id, ino) = (u32_at(bytes, 4), u64_at(bytes, 8), u64_at(bytes, 16));
-    let body = &bytes[HEADER_BYTES.min(bytes.len())..];
-    let rename = |at: usize| {
-        let from = name_at(body, at);
-        Ask::Rename { folder: u64_at(body, 0), from, to: name_at(body, at + from.len() + 1) }
-    };
-    let durable_flags = (libc::O_DSYNC | libc::O_SYNC) as u32;
-    let ask = match operation {
-        1 => Ask::LookUp { name: name_at(body, 0) },
-        // Forgotten numbers, singly and many; an interrupted request: it is answered all the same.
-        2 | 36 | 42 => Ask::Notice,
-        3 => Ask::Attributes,
-        4 => {
-            let with_length = u32_at(body, 0) & (1 << 3) != 0;
-            Ask::SetAttributes { length: with_length.then(|| u64_at(body, 16)) }
-        }
-        9 => Ask::MakeFolder { name: name_at(body, 8) },
-        10 | 11 => Ask::Remove { name: name_at(body, 0) },
-        12 => rename(8),
-        45 if u32_at(body, 8) == 0 => rename(16),
-        14 => Ask::Open { cut_off: u32_at(body, 0) & libc::O_TRUNC as u32 != 0 },
-        15 => Ask::Read { offset: u64_at(body, 8), length: u32_at(body, 16) as usize },
-        16 => Ask::Write {
-            offset: u64_at(body, 8),
-            bytes: &body[40..][..u32_at(body, 16) as usize],
-            durable: u32_at(body, 32) & durable_flags != 0,
-        },
-        17 => Ask::Space,
-        18 => Ask::Close,
-        20 | 30 => Ask::Flush,
-        // A close of one of several descriptors; the end of the mount.
-        25 | 38 => Ask::Nothing,
-        26 => Ask::Init { minor: u32_at(body, 4), flags: u32_at(body, 12) },
-        27 => Ask::OpenFolder,
-        28 => Ask::ReadFolder {
-            handle: u64_at(body, 0),
-            offset: u64_at(body, 8),
-            length: u32_at(body, 16) as usize,
-        },
-        29 => Ask::CloseFolder { handle: u64_at(body, 0) },
-        35 => Ask::Create { name: name_at(body, 16) },
-        43 => Ask::Allocate {
-            offset: u64_at(body, 8),
-            length: u64_at(body, 16),
-            mode: u32_at(body, 24),
-        },
-        _ => Ask::Unknown,
-    };
-    Request { id, ino, ask }
-}
-
-/// Builds an answer's body.
-#[derive(Debug, Default)]
-pub(super) struct Fields(pub Vec<u8>);
-
-impl Fields {
-    fn u16(&mut self, value: u16) -> &mut Fields {
-        self.0.extend_from_slice(&value.to_le_bytes());
-        self
+        });
+        finish(reply, renamed);
     }
 
-    fn u32(&mut self, value: u32) -> &mut Fields {
-        self.0.extend_from_slice(&value.to_le_bytes());
-        self
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: u32,
+        _: u32,
+        _: i32,
+        _: bool,
+        _: Owner,
+        reply: ReplyCreate,
+    ) {
+        let created = self.file(|cache| {
+            let ino = cache.create(parent.0, text(name))?;
+            cache.open(ino).map(|()| ino)
+        });
+        respond!(reply, created, |file| reply.created(
+            &TTL,
+            &file,
+            Generation(0),
+            FileHandle(0),
+            DIRECT
+        ));
     }
 
-    fn u64(&mut self, value: u64) -> &mut Fields {
-        self.0.extend_from_slice(&value.to_le_bytes());
-        self
+    /// For `O_TRUNC`, the kernel sends a separate request to set the size.
+    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        respond!(reply, self.cache(|cache| cache.open(ino.0)), |()| reply
+            .opened(FileHandle(0), DIRECT));
     }
 
-    fn zeros(&mut self, count: usize) -> &mut Fields {
-        self.0.resize(self.0.len() + count, 0);
-        self
+    fn read(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        respond!(reply, self.0.read(ino.0, offset, size as usize), |bytes| reply.data(&bytes));
     }
 
-    fn attributes(&mut self, of: Attributes) -> &mut Fields {
-        let Attributes { ino, is_folder, length } = of;
-        let mode = if is_folder { FOLDER_MODE } else { FILE_MODE };
-        self.u64(ino).u64(length).u64(length.div_ceil(512));
-        // No times: three of seconds, three of nanoseconds.
-        self.zeros(3 * 8 + 3 * 4);
-        let links = if is_folder { 2 } else { 1 };
-        // Owner, group and device are 0.
-        self.u32(mode).u32(links).zeros(3 * 4).u32(4096).u32(0)
+    fn write(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        bytes: &[u8],
+        _: WriteFlags,
+        flags: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let written =
+            self.0.write(ino.0, offset, bytes, flags.0 & (libc::O_DSYNC | libc::O_SYNC) != 0);
+        respond!(reply, written, |()| reply.written(bytes.len() as u32));
     }
-}
 
-pub(super) fn init_answer(minor: u32, flags: u32) -> Vec<u8> {
-    let wanted = ASYNC_READ | BIG_WRITES | ASYNC_DIO | PARALLEL_DIROPS | MAX_PAGES;
-    let mut out = Fields::default();
-    out.u32(7).u32(minor.min(31)).u32(0).u32(flags & wanted);
-    out.u16(BACKGROUND_MAX).u16(BACKGROUND_MAX).u32(WRITE_BYTES_MAX).u32(1);
-    out.u16((WRITE_BYTES_MAX / 4096) as u16).zeros(64 - 30);
-    out.0
-}
-
-/// What a name leads to. The kernel asks again each time: after a power cut it may be another file.
-pub(super) fn entry_answer(of: Attributes) -> Vec<u8> {
-    let mut out = Fields::default();
-    out.u64(of.ino).zeros(32).attributes(of);
-    out.0
-}
-
-pub(super) fn attributes_answer(of: Attributes) -> Vec<u8> {
-    let mut out = Fields::default();
-    out.zeros(16).attributes(of);
-    out.0
-}
-
-pub(super) fn open_answer(handle: u64) -> Vec<u8> {
-    let mut out = Fields::default();
-    out.u64(handle).u32(DIRECT_IO | PARALLEL_DIRECT_WRITES).u32(0);
-    out.0
-}
-
-pub(super) fn open_folder_answer(handle: u64) -> Vec<u8> {
-    let mut out = Fields::default();
-    out.u64(handle).zeros(8);
-    out.0
-}
-
-pub(super) fn create_answer(of: Attributes) -> Vec<u8> {
-    let mut out = entry_answer(of);
-    out.extend(open_answer(of.ino));
-    out
-}
-
-pub(super) fn write_answer(count: usize) -> Vec<u8> {
-    let mut out = Fields::default();
-    out.u32(count as u32).u32(0);
-    out.0
-}
-
-/// A disk with plenty of room.
-pub(super) fn space_answer() -> Vec<u8> {
-    let blocks = 1 << 24;
-    let mut out = Fields::default();
-    out.u64(blocks).u64(blocks).u64(blocks).u64(1 << 20).u64(1 << 20);
-    out.u32(4096).u32(255).u32(4096).zeros(28);
-    out.0
-}
-
-/// As many of `names`, from place `offset` on, as fit `length` bytes.
-pub(super) fn folder_answer(names: &[(String, u64)], offset: u64, length: usize) -> Vec<u8> {
-    let mut out = Fields::default();
-    for (index, (name, ino)) in names.iter().enumerate().skip(offset as usize) {
-        let padded = (24 + name.len()).next_multiple_of(8);
-        if out.0.len() + padded > length {
-            break;
-        }
-        out.u64(*ino).u64(index as u64 + 1).u32(name.len() as u32).u32(0);
-        out.0.extend_from_slice(name.as_bytes());
-        out.zeros(padded - 24 - name.len());
+    fn fallocate(
+        &self,
+        _: &Request,
+        INodeNo(ino): INodeNo,
+        _: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        // Holes read as zeros, so it is enough to extend the file.
+        let extended = self.cache(|cache| match mode {
+            0 => cache.resize(ino, (offset + length).max(cache.attributes(ino)?.length)),
+            _ => Err(Errno::OPNOTSUPP),
+        });
+        finish(reply, extended);
     }
-    out.0
+
+    fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        finish(reply, self.0.sync(ino.0));
+    }
+
+    fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        finish(reply, self.0.sync(ino.0));
+    }
+
+    /// This only reports that a descriptor was closed, and makes nothing durable.
+    fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+        finish(reply, self.0.powered().map(drop));
+    }
+
+    fn release(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        finish(reply, self.0.lock().cache.close(ino.0));
+    }
+
+    fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        let opened = self.0.powered().and_then(|mut state| {
+            let (handle, listing) = (state.next_handle, state.cache.list(ino.0)?);
+            state.next_handle += 1;
+            state.listings.insert(handle, listing);
+            Ok(FileHandle(handle))
+        });
+        respond!(reply, opened, |handle| reply.opened(handle, FopenFlags::empty()));
+    }
+
+    fn readdir(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
+        let listed = self.0.powered().and_then(|state| {
+            let listing = state.listings.get(&handle.0).ok_or(Errno::BADF)?;
+            for (next, (name, ino)) in (1..).zip(listing).skip(offset as usize) {
+                let kind = state
+                    .cache
+                    .attributes(*ino)
+                    .map_or(FileType::RegularFile, |found| file_attributes(found).kind);
+                if reply.add(INodeNo(*ino), next, kind, name) {
+                    break;
+                }
+            }
+            Ok(())
+        });
+        respond!(reply, listed, |()| reply.ok());
+    }
+
+    fn releasedir(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        self.0.lock().listings.remove(&handle.0);
+        reply.ok();
+    }
+
+    /// The disk always has plenty of room.
+    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
+        let (blocks, files) = (1 << 24, 1 << 20);
+        respond!(reply, self.0.powered(), |_| {
+            reply.statfs(blocks, blocks, blocks, files, files, 4096, 255, 4096)
+        });
+    }
 }
