@@ -42,7 +42,7 @@ house *flags:
 
 # Flags in the documents; the documentation of the crates
 docs:
-    cargo test --locked --test it documents
+    cargo test --locked -p loggos --lib reference
     cargo doc --no-deps --locked
 
 # Licences, sources and advisories of the dependencies (cargo install cargo-deny)

@@ -20,6 +20,8 @@ mod member;
 mod migrate;
 mod node;
 mod profile;
+#[cfg(all(test, feature = "sim"))]
+mod reference;
 mod security;
 #[cfg(feature = "sim")]
 mod sim;

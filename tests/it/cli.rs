@@ -6,7 +6,6 @@ mod bad_input;
 mod bench;
 mod commands;
 mod comparisons;
-mod documents;
 mod erasing;
 mod first_start;
 mod key_spaces;
