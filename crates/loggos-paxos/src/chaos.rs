@@ -26,10 +26,10 @@ const LEASE_RUNS: u64 = 500;
 const TRANSFER_RUNS: u64 = 200;
 /// Virtual time within which a healed cluster must have chosen new values everywhere.
 const HEALED_WITHIN_MS: u64 = 20_000;
-/// So many values are proposed after the healing.
+/// How many values must be chosen after the cluster is healed.
 const HEALED_VALUES: u64 = 12;
 
-/// Proposes wherever it is possible; returns the last value proposed.
+/// Proposes a new value on this node if it can propose, and returns the value.
 fn propose(cluster: &mut Cluster, proposed: &mut u64, node: usize) -> Option<Text> {
     if !cluster.can_propose(node) {
         return None;
@@ -43,7 +43,7 @@ fn propose(cluster: &mut Cluster, proposed: &mut u64, node: usize) -> Option<Tex
 fn inject_fault(cluster: &mut Cluster) {
     let count = cluster.count() as u64;
     let mut node = cluster.rng.below(count) as usize;
-    // Leaders are where it hurts.
+    // Prefer the leader, where faults do the most harm.
     if cluster.rng.below(2) == 0 {
         node = (0..cluster.count()).find(|node| cluster.can_propose(*node)).unwrap_or(node);
     }
@@ -75,7 +75,7 @@ fn inject_fault(cluster: &mut Cluster) {
         12 | 13 => {
             let time = Duration::from_millis(cluster.rng.below(2000));
             cluster.pause(node, time);
-            // What was on its way still arrives; then, perhaps, nothing does any more.
+            // Sometimes isolate the node too, after letting messages in flight arrive.
             if cluster.rng.below(2) == 0 {
                 let soon = cluster.rng.below(60) * MS;
                 cluster.run_until(cluster.now + soon);
@@ -86,7 +86,8 @@ fn inject_fault(cluster: &mut Cluster) {
             }
         }
         14 => {
-            // Cut one off, leader or not, and restart the others: what they granted it still runs.
+            // Isolate one node and restart the others, while any leases they granted it are still
+            // valid.
             for other in (0..cluster.count()).filter(|other| *other != node) {
                 cluster.blocked[node][other] = true;
                 cluster.blocked[other][node] = true;
@@ -96,7 +97,7 @@ fn inject_fault(cluster: &mut Cluster) {
                 cluster.start(other);
             }
         }
-        // To itself: it keeps the leadership after all.
+        // Start a transfer, and sometimes cancel it with a transfer to the leader itself.
         15..=18 => {
             cluster.step(node, Input::TransferTo(NodeId(peer as u16 + 1)));
             if cluster.rng.below(3) == 0 {
@@ -113,7 +114,7 @@ fn inject_fault(cluster: &mut Cluster) {
     }
 }
 
-/// Heals a random majority fully; what is outside stays down, cut off, or half connected.
+/// Heals a random majority fully; the other nodes stay down, cut off, or half connected.
 fn heal(cluster: &mut Cluster) -> Vec<usize> {
     let count = cluster.count();
     let size = count / 2 + 1 + cluster.rng.below((count - count / 2) as u64) as usize;
@@ -178,8 +179,8 @@ fn run(seed: u64, trace: bool) -> Coverage {
     cluster.coverage.clone()
 }
 
-/// Leases alone: the leader is cut off or paused again and again while it serves reads, the others
-/// are told of its loss at once, and some of them restart.
+/// Tests leases by repeatedly isolating or pausing the leader while it serves reads. The other
+/// nodes are notified of its loss immediately, or are restarted.
 fn run_leases(seed: u64, trace: bool) -> Coverage {
     let mut rng = Rng::new(seed ^ 0x1ea5e);
     let count = [3, 3, 5][rng.below(3) as usize];
@@ -190,7 +191,8 @@ fn run_leases(seed: u64, trace: bool) -> Coverage {
     });
     let lease_ms = 3 * cluster.lease().as_millis() as u64;
     cluster.faults.loss_percent = 0;
-    // Much faster than the timeouts, or else everything runs out before anybody is elected.
+    // Keep delays far below the timeouts, or all leases would expire before a new leader is
+    // elected.
     cluster.faults.delay_max = Duration::from_millis(1);
     cluster.faults.disk_delay_max = Duration::from_millis(1);
     let mut proposed = 0;
@@ -236,8 +238,8 @@ fn run_leases(seed: u64, trace: bool) -> Coverage {
     cluster.coverage.clone()
 }
 
-/// Leases and transfers: the leadership goes round while reads by lease arrive everywhere;
-/// `TimeoutNow` arrives in time, late, or never; the leader may hear nothing of what follows.
+/// Transfers the leadership repeatedly while all nodes serve lease reads. `TimeoutNow` arrives on
+/// time, late or never, and the old leader may not learn the outcome.
 fn run_transfers(seed: u64, trace: bool) -> Coverage {
     let mut rng = Rng::new(seed ^ 0x7a4e);
     let count = [3, 3, 5][rng.below(3) as usize];
@@ -252,7 +254,7 @@ fn run_transfers(seed: u64, trace: bool) -> Coverage {
         let leader = (0..count).find(|node| cluster.can_propose(*node)).unwrap_or(0);
         let to = NodeId(rng.below(count as u64) as u16 + 1);
         cluster.step(leader, Input::TransferTo(to));
-        // The leader may hear nothing of what comes of it.
+        // Sometimes block all messages to the leader, so that it does not learn the outcome.
         let deaf = rng.below(2) == 0;
         if deaf {
             let soon = rng.below(4 * MS);
@@ -277,8 +279,8 @@ fn run_transfers(seed: u64, trace: bool) -> Coverage {
     cluster.coverage.clone()
 }
 
-/// The target of a transfer sleeps until the leader has gone on, with new leases. Then it campaigns
-/// with the release of the old ones, and the leader hears nothing of that.
+/// Pauses a transfer's target until the leader has resumed with new leases. The target then
+/// campaigns with the release of the old leases, while the leader is isolated.
 fn run_late_transfer(seed: u64, trace: bool) -> Coverage {
     let mut cluster = with_long_leases(seed, 3, trace);
     cluster.faults.delay_max = Duration::from_millis(1);
@@ -295,7 +297,7 @@ fn run_late_transfer(seed: u64, trace: bool) -> Coverage {
     cluster.coverage.clone()
 }
 
-/// A cluster that loses nothing, and whose leases outlast an election timeout.
+/// A cluster without message loss, whose leases outlast an election timeout.
 fn with_long_leases(seed: u64, count: usize, trace: bool) -> Cluster {
     let mut cluster = Cluster::with(seed, count, trace, |config| {
         config.heartbeat_interval = Duration::from_millis(5);
@@ -318,7 +320,7 @@ fn propose_and_read(cluster: &mut Cluster, proposed: &mut u64, span_ms: u64) {
     }
 }
 
-/// New values are chosen, and everybody in `all` gets to know them.
+/// Asserts that new values are chosen, and that every node in `all` learns them.
 fn require_progress(cluster: &mut Cluster, proposed: &mut u64, proposers: &[usize], all: &[usize]) {
     let until = cluster.now + HEALED_WITHIN_MS * MS;
     let mut missing = HEALED_VALUES;
@@ -468,7 +470,7 @@ impl Coverage {
     }
 }
 
-// ---- partial connections that stay ----
+// ---- lasting partial partitions ----
 
 /// A cluster that has a leader and some chosen values, without loss.
 fn settled(seed: u64, count: usize) -> (Cluster, u64, usize) {
@@ -496,7 +498,7 @@ fn keep_only(cluster: &mut Cluster, links: &[(usize, usize)]) {
     }
 }
 
-/// The rounds may grow by a few elections, not with time.
+/// Asserts that the cluster makes progress and does not keep holding elections.
 fn require_calm(cluster: &mut Cluster, proposed: &mut u64, nodes: &[usize]) {
     let everybody: Vec<usize> = (0..cluster.count()).collect();
     require_progress(cluster, proposed, &everybody, nodes);
@@ -523,7 +525,7 @@ fn only_electable_replica_is_behind() {
     for seed in 0..20 {
         let (mut cluster, mut proposed, leader) = settled(seed, 5);
         let hub = (leader + 1) % 5;
-        // The later hub misses some slots first.
+        // First make the future hub miss some slots.
         for node in 0..5 {
             cluster.blocked[node][hub] = true;
             cluster.blocked[hub][node] = true;
@@ -600,7 +602,7 @@ fn leader_with_a_full_disk_needs_a_successor() {
         let core = cluster.nodes[leader].core.as_ref().unwrap();
         assert_ne!(core.role(), Role::Leader);
 
-        // Where no disk has room the same one leads on, to say so and to serve reads.
+        // If every disk is full, the leader stays, so that it can report the error and serve reads.
         others.iter().for_each(|node| cluster.nodes[*node].disk_full = true);
         let round = cluster.round_max();
         for _ in 0..100 {

@@ -35,7 +35,7 @@ use crate::roles::leadership::Leadership;
 use crate::roles::replica::Replica;
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 
-/// What the replica does at the moment.
+/// The replica's current role, with the state specific to that role.
 #[derive(Clone)]
 #[expect(clippy::large_enum_variant, reason = "one for each replica")]
 enum RoleState<V> {
@@ -56,17 +56,17 @@ impl<V> RoleState<V> {
     }
 }
 
-/// One replica's Multi-Paxos state machine. See the module `paxos` for what it guarantees.
+/// One replica's Multi-Paxos state machine. See the crate documentation for its guarantees.
 #[derive(Clone)]
 pub struct Core<V: Value> {
     role: RoleState<V>,
     replica: Replica<V>,
-    /// The role that the caller has been told.
+    /// The role last reported to the caller.
     reported_role: Role,
 }
 
 impl<V: Value> Core<V> {
-    /// A replica that starts with what its disk holds.
+    /// Creates a replica from the state recovered from its disk.
     ///
     /// # Errors
     /// When the configuration cannot work or `recovered` contradicts itself.
@@ -88,8 +88,8 @@ impl<V: Value> Core<V> {
     /// Handles one input and appends what the caller must do, in order, to `effects`.
     ///
     /// # Panics
-    /// When the caller breaks its side (a proposal that was not permitted, a completion of no
-    /// write), or when an invariant of the protocol is found broken: the process must stop
+    /// When the caller violates the contract (a proposal that was not permitted, a completion of an
+    /// unknown write), or when an invariant of the protocol is found broken: the process must stop
     /// before it harms data.
     pub fn step(&mut self, now: Instant, input: Input<V>, effects: &mut Effects<V>) {
         self.replica.view.advance_clock(now);
@@ -192,9 +192,10 @@ impl<V: Value> Core<V> {
                 self.on_truncation(peer, ballot, (sequence, id, votes), fx)
             }
             Message::SlotsTrimmed { through } => self.on_slots_trimmed(peer, through, fx),
-            // The node's own.
+            // The node handles these messages, not the core.
             Message::Snapshot(_) | Message::StateHash { .. } => {}
-            // A ballot that is not the sender's own, or out of range: damage or a foreign build.
+            // Ignore a ballot that is out of range or not the sender's own. It indicates corruption
+            // or an incompatible build.
             Message::PreVote { .. }
             | Message::Prepare { .. }
             | Message::Accept { .. }
@@ -281,35 +282,35 @@ impl<V: Value> Core<V> {
 
     // ---- reads ----
 
-    /// The slot up to which a read at level `lease` that has arrived must be answered, if this
-    /// replica may answer it alone: it leads, holds the lease at `now` (read after the arrival),
-    /// and knows everything chosen by leaders before it. Otherwise the read needs a round
-    /// ([`crate::Input::Read`]), which brings a lease for those after it.
+    /// The read index for a read at level `lease`, if this replica can serve it without its peers.
+    /// That requires it to lead, to hold the lease at `now`, and to know every slot chosen by
+    /// earlier leaders. `now` must be sampled after the read arrived. On `None`, the read needs a
+    /// round ([`super::Input::Read`]), which also obtains a lease for later reads.
     pub fn lease_index(&mut self, now: Instant) -> Option<Slot> {
         self.replica.view.advance_clock(now);
         let RoleState::Leading(leading) = &mut self.role else { return None };
         leading.lease_index(&self.replica)
     }
 
-    /// Whether another [`Input::Read`] may wait. One that may not fails.
+    /// Whether another [`Input::Read`] can be queued. If not, the read would fail immediately.
     pub fn has_room_for_read(&self, by_lease: bool) -> bool {
         self.replica.read_index.has_room(by_lease, &self.replica.view)
     }
 
-    /// Until when the lease is held, while one is.
+    /// When the leader lease expires, if one is held.
     pub fn lease_until(&self) -> Option<Instant> {
         self.role.leading()?.lease.held_until(self.replica.view.now())
     }
 
-    /// The lease that this replica has granted, while it binds it.
+    /// The unexpired lease that this replica has granted, if any.
     pub fn granted(&self) -> Option<Granted> {
         self.replica.lease_grantor.granted(self.replica.view.now())
     }
 
     // ---- transfers: the leader; see `transfer` ----
 
-    /// Whether a replica that is about to stop holds a leadership, or is about to get one, and
-    /// another member may yet get that.
+    /// Whether a stopping replica should wait for a transfer: it leads or may be about to, and
+    /// another member may still take over.
     pub fn can_transfer(&self) -> bool {
         match &self.role {
             RoleState::Following | RoleState::Campaigning(Candidacy::PreVoting(_)) => false,
@@ -318,7 +319,7 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// Ends a transfer that is in progress: `by` leads now, or is about to.
+    /// Ends any transfer in progress. `by` is the member that is taking over, if known.
     fn end_transfer(&mut self, by: Option<NodeId>, fx: &mut Effects<V>) {
         if let RoleState::Leading(leading) = &mut self.role {
             leading.end_transfer(by, &self.replica, fx);
@@ -339,8 +340,8 @@ impl<V: Value> Core<V> {
         if ballot < self.promised() {
             return self.replica.nack(peer, ballot, fx);
         }
-        // A later grant, or what it may have granted before a restart, still binds it: this came
-        // too late or too early, and the leader will go on.
+        // The replica may still be bound by a grant newer than the release, or by one from before a
+        // restart. It then declines, and the leader resumes after a timeout.
         let is_bound = self.replica.lease_grantor.is_bound_against(None, release, now);
         let is_unfit =
             self.replica.is_disk_stalled() || !self.config().may_campaign || !self.has_vote();
@@ -370,7 +371,7 @@ impl<V: Value> Core<V> {
     ) {
         let mut truncation =
             PeerTruncation::new(report, self.replica.view.truncation_mut(peer).take());
-        // A leader has finished phase 1: it has proposed all that was reported in the very step in
+        // Any leader can give a bound, because it proposed all recovered values in the same step in
         // which it began to lead.
         if let RoleState::Leading(leading) = &self.role
             && !leading.is_ending
@@ -383,23 +384,24 @@ impl<V: Value> Core<V> {
         *self.replica.view.truncation_mut(peer) = Some(truncation);
     }
 
-    // ---- the own disk, and stopping ----
+    // ---- the local disk, and shutdown ----
 
-    /// Notes whether the log has no space for a value of any size; what follows: `transfer_policy`.
+    /// Records whether the log is out of space for values. See `transfer_policy` for the
+    /// consequences.
     pub fn set_disk_full(&mut self, now: Instant, is_full: bool) {
         self.replica.view.advance_clock(now);
         self.replica.acceptor.set_disk_full(self.replica.view.now(), is_full);
     }
 
     /// Notes whether a full disk has completed nothing for `disk_stall_timeout`. The core cannot
-    /// tell: it takes its pending values for waiting for space.
+    /// detect this itself, because it assumes that its pending values are waiting for space.
     pub fn set_disk_hung(&mut self, is_hung: bool) {
         self.replica.is_disk_hung = is_hung;
     }
 
-    /// When a value that has been open since then may be proposed although the own log is busy: the
-    /// accept quorum waits for it, and the own disk is far behind (see `own_disk`). `None` while
-    /// the quorum is at work.
+    /// The time at which a batch opened at `open_since` may be proposed without waiting for a
+    /// lagging local disk (see `own_disk`). `None` unless this replica leads and all its proposals
+    /// are chosen.
     pub fn overtakes_own_disk_at(&self, open_since: Instant) -> Option<Instant> {
         let RoleState::Leading(leading) = &self.role else { return None };
         let latency = leading.replication.commit_latency();
@@ -407,13 +409,13 @@ impl<V: Value> Core<V> {
             .then(|| own_disk::overtake_at(open_since, latency, self.replica.acceptor.persists()))
     }
 
-    /// This replica is about to stop: it transfers its leadership, now and whenever it should get
-    /// one, and does not campaign by itself any more.
+    /// Prepares for shutdown. From now on the replica transfers any leadership that it holds or
+    /// gains, and starts no campaign of its own.
     pub fn retire(&mut self) {
         self.replica.is_retiring = true;
     }
 
-    // ---- questions ----
+    // ---- accessors ----
 
     /// When the core wants an [`Input::Tick`], if ever.
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -429,7 +431,7 @@ impl<V: Value> Core<V> {
         Instant::earliest([role, self.replica.catch_up.deadline(), reads])
     }
 
-    /// What the replica is.
+    /// The replica's current role.
     pub fn role(&self) -> Role {
         match &self.role {
             RoleState::Following => Role::Follower { leader: self.leader() },
@@ -438,52 +440,53 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// Whether it has a quorum's promises, and lacks values that they report.
+    /// Whether this replica has a quorum of promises and is still fetching the values they report.
     pub fn is_recovering(&self) -> bool {
         matches!(self.role, RoleState::Campaigning(Candidacy::Recovering(_)))
     }
 
-    /// The leader it knows; itself while it leads.
+    /// The known leader, which may be this replica.
     pub fn leader(&self) -> Option<NodeId> {
         self.replica.election.leader()
     }
 
-    /// The ballot it has promised (its own while it campaigns or leads).
+    /// The promised ballot, which is the replica's own while it campaigns or leads.
     pub fn promised(&self) -> Ballot {
         self.replica.promised()
     }
 
-    /// Every slot up to here is chosen, and its [`Effect::Chosen`] has been given.
+    /// Every slot up to here is chosen, and its [`Effect::Chosen`] has been emitted.
     pub fn chosen(&self) -> Slot {
         self.replica.chosen()
     }
 
-    /// The greatest slot proposed, while it leads; the chosen watermark otherwise.
+    /// The greatest slot proposed, on a leader; the chosen watermark otherwise.
     fn proposed(&self) -> Slot {
         self.role.leading().map_or(self.chosen(), |leading| leading.replication.last())
     }
 
-    /// The slot that the next [`Input::Propose`] gets, while it leads.
+    /// On a leader, the slot that the next [`Input::Propose`] gets.
     pub fn next_slot(&self) -> Slot {
         self.proposed().next()
     }
 
-    /// The ballot it leads with, or else the one it has promised.
+    /// The leadership's ballot on a leader; otherwise the promised ballot.
     pub fn ballot(&self) -> Ballot {
         self.role.leading().map_or(self.promised(), Leadership::ballot)
     }
 
-    /// Whether this replica's promises count. Otherwise it has lost what it may have accepted.
+    /// Whether this replica may take part in phase 1. False while accepted values may be missing
+    /// from its log because of damage.
     pub fn has_vote(&self) -> bool {
         self.replica.has_vote()
     }
 
-    /// What was truncated at the end of the log and is not repaired yet.
+    /// The unrepaired truncation at the end of the log, if any.
     pub fn truncation(&self) -> Option<Truncation> {
         self.replica.own_truncation.as_ref().map(OwnTruncation::kind)
     }
 
-    /// How far the transfer is that is in progress, if one is.
+    /// The stage of the leadership transfer in progress, if any.
     pub fn transfer_stage(&self) -> Option<TransferStage> {
         self.role.leading()?.transfer.stage()
     }
@@ -493,7 +496,7 @@ impl<V: Value> Core<V> {
         self.role.leading()?.transfer.target().map(|target| self.replica.view.id_of(target))
     }
 
-    /// Whether a connection to the member stands, as far as it was told.
+    /// Whether the caller has reported an open connection to this member.
     pub fn is_connected(&self, id: NodeId) -> bool {
         self.replica
             .view
@@ -508,17 +511,17 @@ impl<V: Value> Core<V> {
         self.replica.snapshot_source().filter(|_| !leads)
     }
 
-    /// What it has accepted above the chosen watermark, by slot.
+    /// The slots accepted above the chosen watermark, in order.
     pub fn accepted(&self) -> Vec<AcceptedSlot> {
         self.replica.acceptor.report()
     }
 
-    /// The value that this replica has accepted for one of those slots.
+    /// The value accepted for a slot above the chosen watermark.
     pub fn accepted_value(&self, slot: Slot) -> Option<V> {
         self.replica.acceptor.accepted_value(slot).map(|(_, value)| value)
     }
 
-    /// What it has counted since it started.
+    /// The diagnostic counters, accumulated since startup.
     pub fn counters(&self) -> &CoreCounters {
         &self.replica.counters
     }
@@ -533,7 +536,7 @@ impl<V: Value> Core<V> {
         report::status(self)
     }
 
-    /// Hashes what decides its answers; see `fingerprint`.
+    /// Hashes the state that determines the core's behaviour; see `fingerprint`.
     pub fn hash_state<H: Hasher>(&self, hasher: &mut H)
     where
         V: Hash,
@@ -541,7 +544,7 @@ impl<V: Value> Core<V> {
         report::hash(self, hasher);
     }
 
-    /// The configuration it runs with.
+    /// The replica's current configuration.
     pub fn config(&self) -> &Config {
         self.replica.view.config()
     }

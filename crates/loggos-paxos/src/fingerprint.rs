@@ -13,7 +13,7 @@
 
 use std::hash::Hasher;
 
-/// Hashes the state without its clock readings and without what only timers look at.
+/// Hashes the state, except for clock readings and fields that only timers use.
 pub(crate) trait StateFingerprint {
     fn hash_state<H: Hasher>(&self, hasher: &mut H);
 }

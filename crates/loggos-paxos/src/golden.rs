@@ -46,7 +46,7 @@ fn parse(text: &str) -> (Vec<Block<'_>>, Vec<&str>) {
     }
 }
 
-/// Runs a script. Returns it with what really came out, and the first block that differs.
+/// Runs a script. Returns the script with its actual output, and the first block that differs.
 fn run(text: &str) -> (String, Option<String>) {
     let (blocks, rest) = parse(text);
     let mut cluster = ScriptedCluster::default();

@@ -19,7 +19,7 @@
 #![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
 #![forbid(unsafe_code)]
 
-// For the edits that `tools/hunt-mutants` plants.
+// The mutants that `tools/hunt-mutants` patches in use this crate's macro.
 #[cfg(feature = "mutants")]
 #[allow(unused_imports, reason = "only a planted copy uses the macro")]
 #[macro_use]
@@ -61,13 +61,14 @@ pub use reads::lease::Granted;
 
 use loggos_base::Checksum;
 
-/// What a slot may hold. The core asks it no more than this.
+/// The value of a slot. The core uses values only through this trait.
 pub trait Value: Clone + std::fmt::Debug {
     /// The value that fills a hole.
     fn noop() -> Self;
     /// Bytes that count against the windows.
     fn size(&self) -> usize;
-    /// For asserting that one (slot, ballot) has one value; not an identity.
+    /// A checksum for asserting that each (slot, ballot) has one value. Different values may
+    /// collide.
     fn checksum(&self) -> Checksum;
 
     /// The membership that it proposes, if it is a configuration.

@@ -17,7 +17,7 @@ mod plain {
 
     use crate::{Config, Core, Effects, Input, Recovered, Value};
 
-    /// Leaves what a replica starts with as it is.
+    /// Leaves the initial state unchanged.
     pub fn start<V>(_: &mut Config, _: &mut Recovered<V>, _: &mut Instant) {}
 
     /// Passes the input on unchanged.

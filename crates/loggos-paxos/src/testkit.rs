@@ -14,7 +14,7 @@ pub(crate) struct Text {
 }
 
 impl Text {
-    /// A text that counts for its own bytes.
+    /// Creates a value whose size is the length of its text.
     pub(crate) fn new(text: &str) -> Text {
         Text { text: text.to_owned(), size: text.len() }
     }

@@ -19,7 +19,7 @@ use crate::{
 
 const MS: u64 = 1_000_000;
 
-/// What happened, so that a run can show that it hit what it is there for.
+/// Event counts, which show that the runs exercised the intended cases.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Coverage {
     pub(super) crashes: u64,
@@ -76,18 +76,18 @@ pub(super) struct Node {
     /// The log's pending writes, in order; and those of the promise file.
     log_pending: VecDeque<PendingWrite>,
     promises_pending: VecDeque<PendingWrite>,
-    /// What it knows to be chosen, as a cache would hold it.
+    /// The slots that this node knows to be chosen. Stands in for the node's cache.
     pub(super) chosen: BTreeMap<Slot, (Ballot, Text)>,
     incarnation: u64,
-    /// The highest ballot in a promise or acceptance that has left.
+    /// The highest ballot in a promise or acceptance that this node has sent.
     claimed: Ballot,
-    /// The highest ballot in a promise that has left.
+    /// The highest ballot in a promise that this node has sent.
     promised_sent: Ballot,
     /// A stalled disk completes nothing until then.
     disk_stalled_until: u64,
     /// Its log has no room for values.
     pub(super) disk_full: bool,
-    /// A paused process handles nothing until then, not even time.
+    /// The process is paused until this time, and handles neither events nor timers.
     paused_until: u64,
     /// How much faster than true its clock runs, in parts per million, and how far ahead it is.
     clock_ppm: i64,
@@ -116,7 +116,7 @@ impl Node {
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ClusterEvent {
-    /// `arrived`: it is with the receiver already, who was paused.
+    /// Delivers a message. `arrived` means that it has already reached a receiver that was paused.
     Deliver {
         from: usize,
         to: usize,
@@ -165,7 +165,7 @@ pub(super) struct Cluster {
     pub(super) nodes: Vec<Node>,
     pub(super) faults: Faults,
     pub(super) coverage: Coverage,
-    /// `blocked[from][to]`.
+    /// Whether a link drops all messages, indexed as `blocked[from][to]`.
     pub(super) blocked: Vec<Vec<bool>>,
     /// What the oracle knows to be chosen.
     pub(super) oracle: BTreeMap<Slot, Text>,
@@ -242,7 +242,7 @@ impl Cluster {
             effects: Vec::new(),
         };
         for _ in 0..count {
-            // Clocks at the very edge of what the configuration allows, mostly.
+            // Most clocks drift by the maximum that the configuration allows.
             let clock_ppm = [-drift, 0, drift][cluster.rng.below(3) as usize];
             let clock_ahead = cluster.rng.below(1 << 40);
             cluster.nodes.push(Node {
@@ -270,7 +270,7 @@ impl Cluster {
         cluster
     }
 
-    /// How long a follower is bound by what it grants.
+    /// The configured lease duration.
     pub(super) fn lease(&self) -> Duration {
         self.config.lease
     }
@@ -369,7 +369,7 @@ impl Cluster {
 
     // ---- running ----
 
-    /// Runs what is due until `until`; returns early when nothing is left.
+    /// Processes all events and timers due by `until`, and advances the time to it.
     pub(super) fn run_until(&mut self, until: u64) {
         loop {
             let event = self.queue.peek().map(|Reverse((time, ..))| *time);
@@ -500,7 +500,7 @@ impl Cluster {
             self.carry_out(node, effect);
         }
         self.effects = effects;
-        // Turns hold several inputs, now and then.
+        // Sometimes leave the turn open, so that it has several inputs.
         if !end_of_turn && self.rng.below(3) != 0 {
             self.step(node, Input::EndOfTurn);
         }
@@ -615,7 +615,7 @@ impl Cluster {
         self.step(node, Input::Read { id, lease });
     }
 
-    /// Stops the process for a while; when it goes on it first finds a read that came meanwhile.
+    /// Pauses the process, and schedules reads for the moment it resumes and shortly after.
     pub(super) fn pause(&mut self, node: usize, time: Duration) {
         self.coverage.pauses += 1;
         let until = self.now + time.as_nanos() as u64;
@@ -668,8 +668,8 @@ impl Cluster {
             Message::TimeoutNow { chosen, .. } => {
                 let core = state.core.as_ref().expect("it sends");
                 assert_eq!(core.next_slot(), chosen.next(), "all that was proposed is chosen");
-                // It holds all on its disk, or knows it to be chosen; unless a crash has taken away
-                // what it had only told of.
+                // The target must have every slot on disk or know it as chosen, unless it has lost
+                // pending writes in a crash.
                 let target = &self.nodes[usize::from(outgoing.to.0) - 1];
                 for (slot, value) in self.oracle.range(..=*chosen) {
                     let held = target.disk.holds(*slot, value) || target.chosen.contains_key(slot);
@@ -707,7 +707,7 @@ impl Cluster {
         }
     }
 
-    // ---- what tests ask ----
+    // ---- queries for tests ----
 
     pub(super) fn is_up(&self, node: usize) -> bool {
         self.nodes[node].core.is_some()

@@ -35,8 +35,9 @@ impl<V: Value> Core<V> {
         }
         let may_lead = self.replica.view.may_lead(self.replica.view.own());
         if !may_lead {
-            // Only for the watermarks in the question and the answers. Example: the old voters know
-            // that they are learners now, and the new ones do not know that they vote.
+            // This replica cannot lead, and sends pre-votes only to exchange watermarks. That
+            // matters when the old voters know that they have become learners, but the new voters
+            // have not yet learnt of the change.
             self.replica.ask_for_pre_votes(self.replica.campaign_ballot(), fx);
         }
         if !may_lead
@@ -61,7 +62,7 @@ impl<V: Value> Core<V> {
         if matches!(self.role, RoleState::Following) && self.leader() == Some(id) {
             self.follow(None, fx);
             let soon = self.config().election_timeout / 8;
-            // Nobody can be elected before what was granted to the lost leader has run out.
+            // Nobody can be elected until the lease granted to the lost leader expires.
             let now = self.replica.view.now();
             let from = now.max(self.replica.lease_grantor.bound_until());
             let handicap =
@@ -82,9 +83,9 @@ impl<V: Value> Core<V> {
     ) {
         self.replica.view.note_chosen(peer, chosen);
         let now = self.replica.view.now();
-        // A replica whose disk does not answer could not make the promise durable: its consent
-        // would start a campaign that it then holds up.
-        // A ballot that is promised already is the sender's own, of a campaign that it repeats.
+        // A replica with a stalled disk refuses, because it could not make its promise durable and
+        // would hold up the campaign. A ballot equal to the promise is allowed: the sender is
+        // repeating its own campaign.
         let granted = ballot >= self.promised()
             && !self.hears_leader()
             && !self.replica.lease_grantor.is_bound_against(Some(ballot.node), Release::NONE, now)
@@ -95,7 +96,7 @@ impl<V: Value> Core<V> {
         }
         let (promised, chosen) = (self.promised(), self.chosen());
         if !self.has_vote() {
-            // Whoever cannot be elected without it should know why.
+            // Tell the candidate why this replica cannot vote.
             self.replica.report_truncation(peer, 0, fx);
         }
         let reply = Message::PreVoteReply { ballot, granted, promised, chosen };
@@ -112,10 +113,10 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// This replica would promise the ballot of a candidate that knows `chosen`. Where that lacks
-    /// much, it leaves this campaign to others (see [`Outcome::Deferred`]), and now is the
-    /// time for them: what kept the candidate from promising them something may have ended just
-    /// now, as the time for which it is bound after a start does.
+    /// Brings this replica's campaign forward if it has granted a pre-vote to a candidate whose
+    /// watermark, `chosen`, is far behind. That candidate will defer (see [`Outcome::Deferred`]).
+    /// Its pre-vote also suggests that it is now free to promise, for example because its wait
+    /// after startup has ended.
     fn campaign_instead_of(&mut self, chosen: Slot) {
         let waits = matches!(
             self.role,
@@ -188,8 +189,8 @@ impl<V: Value> Core<V> {
         if !self.has_vote() {
             return self.replica.report_truncation(peer, 0, fx);
         }
-        // The holder of a lease may answer reads until the grant has run out: nobody else may
-        // lead before, unless the holder has given it up. The candidate asks again.
+        // A lease holder may serve reads until the grant expires, so no other member may be elected
+        // before then unless the lease was released. The candidate will retry.
         let now = self.replica.view.now();
         let is_new = ballot > self.promised();
         if is_new && self.replica.lease_grantor.is_bound_against(Some(ballot.node), release, now) {
@@ -205,7 +206,7 @@ impl<V: Value> Core<V> {
             let then = vec![self.replica.view.outgoing(peer, promise)];
             self.replica.acceptor.promise(ballot, then, now, fx);
         } else if self.replica.acceptor.promised_durable() >= ballot {
-            // Asked again: the first answer may be lost, unless it still waits for the disk.
+            // A repeated Prepare: resend the promise, since the first reply may have been lost.
             self.replica.view.send(peer, promise, fx);
         }
         self.fetch_missing(Some(peer), fx);
@@ -233,7 +234,7 @@ impl<V: Value> Core<V> {
         self.replica.schedule_election();
     }
 
-    /// Back to following, from whatever role; the caller says when to campaign next.
+    /// Becomes a follower, from any role. The caller must schedule the next election.
     pub(super) fn follow(&mut self, leader: Option<NodeId>, fx: &mut Effects<V>) {
         self.end_transfer(None, fx);
         self.role = RoleState::Following;
@@ -257,18 +258,18 @@ impl<V: Value> Core<V> {
         self.replica.epoch()
     }
 
-    /// Whether it asks for pre-votes: no campaign is under way.
+    /// Whether this replica is collecting pre-votes, and has not yet begun phase 1.
     pub fn is_pre_voting(&self) -> bool {
         matches!(self.role, RoleState::Campaigning(Candidacy::PreVoting(_)))
     }
 
-    /// Changes how much this replica is wanted as the leader.
+    /// Sets this replica's leadership priority.
     pub fn set_priority(&mut self, priority: u8) {
         self.replica.view.set_priority(priority);
     }
 
-    /// The slots up to the watermark have led to this membership. What a campaign has collected
-    /// was counted by the old one.
+    /// Adopts the membership chosen for the next epoch. Any campaign is abandoned, because its
+    /// votes were counted under the old membership.
     pub(super) fn end_epoch(&mut self, next: Membership, fx: &mut Effects<V>) {
         self.replica.election.note_ballot(next.ballot_floor());
         self.replica.view.set_membership(next);
@@ -278,7 +279,8 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// Ends the step in which an epoch has ended: only now may the members' indices change.
+    /// Completes an epoch change. Runs at the end of the step, when member indices can safely
+    /// change.
     pub(super) fn begin_epoch(&mut self, fx: &mut Effects<V>) {
         let led = matches!(self.role, RoleState::Leading(_));
         let leads_on = led && self.replica.view.may_lead(self.replica.view.own());
@@ -296,12 +298,12 @@ impl<V: Value> Core<V> {
         let Membership { epoch, members, .. } = self.replica.view.membership().clone();
         self.newer_members(epoch, members, fx);
         if leads_on {
-            // Without pre-votes: the others hear a leader, and would refuse them.
+            // Skip the pre-vote: the peers have recently heard from a leader, and would refuse it.
             self.start_prepare(Release::NONE, fx);
         }
     }
 
-    /// Talks to these members from now on, and forgets all that is kept by the members' indices.
+    /// Switches to a newer member list, and resets the state that depends on member indices.
     pub(super) fn newer_members(
         &mut self,
         epoch: Epoch,

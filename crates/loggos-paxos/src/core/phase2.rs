@@ -49,7 +49,7 @@ impl<V: Value> Core<V> {
         self.role.leading().is_some_and(|leading| leading.can_propose(&self.replica))
     }
 
-    /// Whether it leads, and knows everything that earlier leaders may have chosen.
+    /// Whether this replica leads and knows every slot that earlier leaders may have chosen.
     pub fn is_current_leader(&self) -> bool {
         self.role.leading().is_some_and(|leading| self.chosen() >= leading.recovered_through)
     }
@@ -83,8 +83,9 @@ impl<V: Value> Core<V> {
         self.replica.view.set_peers_without_clients(has_no_clients);
     }
 
-    /// A part of a value has arrived from the peer. On a narrow link a large value holds up the
-    /// leader's heartbeats for longer than an election timeout, so it counts as one of them.
+    /// Called when part of a value arrives from a peer. If the peer is the leader, this counts as a
+    /// heartbeat, because on a slow link a large value can delay heartbeats beyond the election
+    /// timeout.
     pub fn note_receiving(&mut self, now: Instant, from: NodeId) {
         if self.leader() == Some(from) && matches!(self.role, RoleState::Following) {
             self.replica.view.advance_clock(now);
@@ -109,8 +110,8 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// While it leads: how many proposed slots the peer has not answered, if it lacks no earlier
-    /// one and is free to promise.
+    /// How many proposed slots the peer has not acknowledged. `None` unless this replica leads, and
+    /// the peer has no gap and is free to promise.
     pub fn lag_of(&self, id: NodeId) -> Option<u64> {
         let RoleState::Leading(leading) = &self.role else { return None };
         let peer = self.replica.view.peer_index(id)?;
@@ -177,7 +178,7 @@ impl<V: Value> Core<V> {
 
     // ---- on every replica: a slot is chosen ----
 
-    /// The value held for the slot after the watermark is chosen.
+    /// Marks the next slot as chosen, and ends the epoch if its value changes the membership.
     fn choose_next(&mut self, fx: &mut Effects<V>) {
         let next = self
             .replica
@@ -215,7 +216,8 @@ impl<V: Value> Core<V> {
         (sequence, granted): (u64, bool),
         fx: &mut Effects<V>,
     ) {
-        // Had the peer truncated anything, it would have said so with its answer.
+        // A peer reports an unrepaired truncation before each heartbeat reply, so a reply without
+        // such a report means that it is repaired.
         _ = self
             .replica
             .view
@@ -285,7 +287,8 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// A leader, or a candidate with a quorum of promises, is alive at a ballot not below ours.
+    /// Follows the peer, which is a leader or a recovering candidate at a ballot not below our
+    /// promise.
     fn hear_leader(&mut self, peer: usize, fx: &mut Effects<V>) {
         let (id, now) = (self.replica.view.id_of(peer), self.replica.view.now());
         self.replica.election.note_leader_heard(now);
@@ -329,7 +332,7 @@ impl<V: Value> Core<V> {
 
     // ---- learning what was missed ----
 
-    /// Asks for missing chosen slots, of `prefer` if it has them, unless an answer is awaited.
+    /// Fetches missing chosen slots, unless a fetch is outstanding. Asks `prefer` if it has them.
     pub(super) fn fetch_missing(&mut self, prefer: Option<usize>, fx: &mut Effects<V>) {
         // A leader has learnt everything that was chosen before it led.
         if !matches!(self.role, RoleState::Leading(_)) {
@@ -337,7 +340,8 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// The peer does not have the slots that it was asked for: somebody else may.
+    /// Handles a peer's reply that it has trimmed the requested slots, by looking for another
+    /// source.
     pub(super) fn on_slots_trimmed(&mut self, peer: usize, through: Slot, fx: &mut Effects<V>) {
         self.replica.view.note_trimmed(peer, through);
         self.replica.catch_up.cancel_of(peer);
@@ -366,7 +370,7 @@ impl<V: Value> Core<V> {
         self.fetch_missing(None, fx);
     }
 
-    /// The connection with the peer came or went.
+    /// Restarts any outstanding fetch from a peer that has connected or disconnected.
     pub(super) fn repeat_fetch(&mut self, peer: usize, fx: &mut Effects<V>) {
         if self.replica.catch_up.cancel_of(peer) {
             self.fetch_missing(None, fx);
@@ -404,7 +408,7 @@ impl<V: Value> Core<V> {
 
     fn learn_next(&mut self, slot: Slot, ballot: Ballot, value: V, fx: &mut Effects<V>) {
         if ballot > self.promised() && !matches!(self.role, RoleState::Following) {
-            // Somebody leads at a higher ballot: what this replica is about is over.
+            // Another member has led at a higher ballot, which ends this campaign or leadership.
             self.follow(None, fx);
             self.replica.schedule_election();
         }

@@ -9,7 +9,7 @@ use crate::interface::status::{CoreStatus, PeerStatus};
 use crate::roles::candidacy::Candidacy;
 use crate::roles::replica::Replica;
 
-/// Hashes what decides the core's answers; see `paxos/fingerprint.rs`.
+/// Hashes the state that determines the core's behaviour; see `paxos/fingerprint.rs`.
 pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
     let Core { role, replica, reported_role: _ } = core;
     let Replica {
@@ -40,8 +40,8 @@ pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
             truncation.hash_state(hasher);
         }
         peer.chosen().max(core.chosen()).hash(hasher);
-        // Below the own watermark it only matters whether a leader's stream joins on to it, or
-        // will when this replica comes to lead.
+        // If the peer's watermark is below ours, all that matters is whether there is a gap between
+        // it and our replication stream, now or once this replica leads.
         let joins = match role {
             RoleState::Leading(leading) => leading.replication.joins_stream(member, view),
             _ => peer.chosen() >= core.chosen(),

@@ -23,38 +23,38 @@ use crate::phase1::election::ROUND_MAX;
 /// Why a value was not accepted: there is no room for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoRoom {
-    /// Too much waits for the own disk, or that is full.
+    /// The local disk is backlogged or full.
     DiskBehind,
-    /// Too much is held above a missing slot.
+    /// The slot is too far ahead, or too many bytes are already held above a missing slot.
     TooFarAhead,
 }
 
-/// What has become durable.
+/// The state that a completed write has made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Durable {
     Promise(Ballot),
     /// The value that is held for the slot, at this ballot.
     Entry(Slot, Ballot),
-    /// A value that is not held any more.
+    /// A value that has been chosen or replaced since its write began.
     Outdated,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Acceptor<V> {
-    /// The highest ballot promised; on its way to the disk, or there.
+    /// The highest ballot promised, which may not be durable yet.
     promised: Ballot,
     /// The highest ballot that a restart would find promised.
     promised_durable: Ballot,
     /// Every slot up to here is chosen.
     chosen: Slot,
-    /// What is accepted above `chosen`.
+    /// The accepted values above `chosen`.
     accepted: Window<V>,
     persists: PendingPersists,
     /// `None` while the disk has plenty of space.
     room: Option<DiskRoom<V>>,
     /// The last chosen slot for which there was no room, and the bytes that it needs.
     declined: (Slot, u64),
-    /// Slots with a withheld reply, and some that were chosen since.
+    /// The slots whose `Accepted` reply is withheld. Some of them may have been chosen since.
     withheld: Vec<Slot>,
     /// The highest ballot of a leader that advertised a chosen watermark, and the greatest one it
     /// advertised: every slot up to there is chosen, with the value proposed at that ballot if any
@@ -63,7 +63,8 @@ pub(crate) struct Acceptor<V> {
 }
 
 impl<V: Value> Acceptor<V> {
-    /// An acceptor whose disk holds this: `accepted` rises from above `chosen`.
+    /// Restores an acceptor from its durable state. The slots in `accepted` must be ascending and
+    /// above `chosen`.
     pub(crate) fn new(
         promised: Ballot,
         chosen: Slot,
@@ -155,14 +156,15 @@ impl<V: Value> Acceptor<V> {
         fx.push(Effect::Persist { id, write: Write::Promise(ballot), then });
     }
 
-    /// The sender of this ballot has a quorum of promises: older leaders are not served any more.
+    /// Promises the ballot of a sender that already has a quorum of promises, so that older leaders
+    /// are rejected from now on.
     pub(crate) fn raise_promise(&mut self, ballot: Ballot, now: Instant, fx: &mut Effects<V>) {
         if ballot > self.promised {
             self.promise(ballot, Vec::new(), now, fx);
         }
     }
 
-    /// What a promise reports: everything accepted above the watermark.
+    /// The slots to report in a promise: all those accepted above the watermark.
     ///
     /// Values that are still on their way to the disk are in it: their `Accepted` may leave after
     /// this promise and be counted. Crash example: a value accepted at ballot 3 but left out here
@@ -179,7 +181,7 @@ impl<V: Value> Acceptor<V> {
 
     // ---- phase 2 ----
 
-    /// The leader of `ballot`, which is not below the promise, proposes `value` for `slot`.
+    /// Handles a leader's proposal of `value` for `slot`. `ballot` must not be below the promise.
     pub(crate) fn accept(
         &mut self,
         ballot: Ballot,
@@ -227,10 +229,10 @@ impl<V: Value> Acceptor<V> {
         Ok(())
     }
 
-    /// Takes a value, accepted or `learnt` as chosen, into memory and asks for it to become durable
-    /// before `then` is sent. Holding a value at a ballot promises that ballot, and that promise
-    /// gets a write of its own: were it in the entry alone, damage to the entry would take it along
-    /// (see `truncation`). It happens once for each ballot.
+    /// Stores a value that was accepted, or `learnt` as chosen, and requests its write. `then` is
+    /// sent once the value is durable. Holding a value implies a promise of its ballot. That
+    /// promise is written separately, once per ballot, so that it survives damage to the entry (see
+    /// `truncation`).
     pub(crate) fn store(
         &mut self,
         (slot, ballot): (Slot, Ballot),
@@ -258,7 +260,7 @@ impl<V: Value> Acceptor<V> {
     /// Whether a value of `size` bytes may be held for a slot above the watermark, in place of what
     /// is held there.
     ///
-    /// What lies above a missing slot must leave room for what extends the prefix. Example: of
+    /// Values above a missing slot must leave room for the values that fill the gap. Example: of
     /// three replicas one is down and one has a full window of values above slots that nobody has
     /// chosen; those slots are chosen only if it accepts them. So the first missing slot has a
     /// budget of its own, and the next one to be chosen is always accepted.
@@ -276,8 +278,8 @@ impl<V: Value> Acceptor<V> {
             || (bytes <= bytes_max * 2 && slot == self.accepted.first_missing())
     }
 
-    /// There is no room for the value of this slot: the leader is to send it again. Were it not
-    /// told, it would take the slot for one in flight, and choose nothing until its resend timeout.
+    /// Rejects a proposal for lack of room, so that the leader sends it again. Without this reply
+    /// the leader would consider the slot in flight, and could stall until its resend timeout.
     fn reject(&mut self, ballot: Ballot, slot: Slot, now: Instant, fx: &mut Effects<V>) {
         self.raise_promise(ballot, now, fx);
         let message = Message::AcceptRejected { ballot, slot };
@@ -287,10 +289,10 @@ impl<V: Value> Acceptor<V> {
     /// An accept for a slot that is known here to be chosen. A leader may ask because an answer was
     /// lost, or because it was elected by members that did not know.
     ///
-    /// The value is the chosen one (a proposal above the ballot that chose it has no other), so the
-    /// vote adds nothing that could be wrong and nothing is written: this replica's promises report
-    /// the slot as chosen, or, restarted with an older watermark, as accepted at a ballot whose
-    /// value is the same. It still answers only for what is durable here.
+    /// Nothing is written, and the reply is safe: any proposal above the ballot that chose a slot
+    /// carries the chosen value. This replica's promises report the slot as chosen or, after a
+    /// restart with an older watermark, as accepted with that same value. It still acknowledges
+    /// only a value that is durable locally.
     fn accept_chosen(&mut self, ballot: Ballot, slot: Slot, now: Instant, fx: &mut Effects<V>) {
         if self.persists.has_entry(slot) {
             return self.reject(ballot, slot, now, fx);
@@ -305,10 +307,10 @@ impl<V: Value> Acceptor<V> {
 
     // ---- replies that wait for the promise ----
 
-    /// This slot's `Accepted` leaves once the promise of its ballot is durable as well: the promise
-    /// file must cover whatever the log may lose (see `truncation`). Crash example: a follower
-    /// accepts at ballot 5, before its promise of 5 stands anywhere else, and says so; the entry
-    /// is corrupted; restarted, it would accept an entry at ballot 4 again.
+    /// Delays this slot's `Accepted` until the promise of its ballot is durable too, because the
+    /// promise file must cover every entry that the log may lose (see `truncation`). Crash example:
+    /// a follower acknowledges an entry at ballot 5 before it has written that promise. The entry
+    /// is corrupted, and after a restart the follower would accept ballot 4 again.
     fn withhold_reply(&mut self, slot: Slot) {
         let entry = self.accepted.get_mut(slot).expect("it is held");
         if !std::mem::replace(&mut entry.reply_withheld, true) {
@@ -360,7 +362,7 @@ impl<V: Value> Acceptor<V> {
         }
     }
 
-    // ---- what is held ----
+    // ---- accepted values ----
 
     /// The ballot at which a value is held for a slot above the watermark.
     pub(crate) fn accepted_ballot(&self, slot: Slot) -> Option<Ballot> {
@@ -382,10 +384,11 @@ impl<V: Value> Acceptor<V> {
         self.accepted.last()
     }
 
-    // ---- what is chosen ----
+    // ---- chosen slots ----
 
-    /// A chosen value has come. Whether it must be written: a value held at this ballot or above is
-    /// the chosen one already, as it was proposed under a ballot not below the one that chose it.
+    /// Whether a chosen value received from a peer must be written. A value held at this ballot or
+    /// above already is the chosen one, because its ballot is not below the one that chose the
+    /// slot.
     pub(crate) fn lacks_chosen(&self, slot: Slot, ballot: Ballot, value: &V) -> bool {
         let Some(held) = self.accepted.get(slot).filter(|held| held.ballot >= ballot) else {
             return true;
@@ -413,15 +416,15 @@ impl<V: Value> Acceptor<V> {
             && self.accepted.get(self.chosen.next()).is_some_and(|entry| entry.ballot == ballot)
     }
 
-    /// Every slot up to `through` is chosen, and what they have led to is durable here. What is
-    /// accepted above stays.
+    /// Advances the chosen watermark to `through`, after a durable snapshot has covered those
+    /// slots. Values accepted for later slots are kept.
     pub(crate) fn skip_through(&mut self, through: Slot) {
         assert!(through > self.chosen, "the chosen watermark never goes down");
         self.accepted.forget_through(through);
         self.chosen = through;
     }
 
-    /// The value held for the slot after the watermark is chosen.
+    /// Marks the slot after the watermark as chosen, with the value held for it.
     pub(crate) fn choose_next(&mut self, fx: &mut Effects<V>) {
         let entry = self.accepted.pop_front();
         let entry = entry.expect("a slot is chosen here once its value is held");
@@ -431,7 +434,7 @@ impl<V: Value> Acceptor<V> {
     }
 }
 
-/// Checks that an acceptor can have written this.
+/// Checks that the recovered state satisfies the acceptor's invariants.
 pub(crate) fn check_recovered<V>(recovered: &Recovered<V>) -> Result<(), ConfigError> {
     let mut last = recovered.chosen;
     for (slot, ballot, _) in &recovered.accepted {
@@ -469,12 +472,12 @@ impl<V: Value + Hash> StateFingerprint for Acceptor<V> {
             persists,
             room: _,
             declined: _,
-            // The entries say so as well.
+            // Implied by the entries' `reply_withheld` flags.
             withheld: _,
             advertised_chosen,
         } = self;
         (promised, promised_durable, chosen).hash(hasher);
-        // What was advertised of slots that are chosen here already decides nothing any more.
+        // An advertised watermark matters only while it is above the local one.
         (advertised_chosen.1 > *chosen).then_some(advertised_chosen).hash(hasher);
         accepted.hash_without_ids(persists.first(), hasher);
         persists.hash_state(hasher);

@@ -1,7 +1,8 @@
 //! What a replica may still write when its disk is nearly full.
 //!
-//! The caller measures it; the acceptor counts it down. Safety does not depend on it, because a
-//! replica may always decline to accept or to lead. The core uses it to keep a trim possible:
+//! The caller measures the free space, and the acceptor deducts each value that it writes. Safety
+//! does not depend on it, because a replica may always decline to accept or to lead. The core uses
+//! it to keep a trim possible:
 //!
 //! - A replica declines a value that does not fit, instead of queueing it for the disk.
 //! - A leader sends a full peer only the values that cannot be chosen without it (`replication`).
@@ -13,16 +14,16 @@ use crate::Value;
 /// The room on a disk that is nearly full.
 #[derive(Clone, Debug)]
 pub struct DiskRoom<V> {
-    /// How many of the following bytes a value takes.
+    /// Returns the disk space that a value needs, in bytes.
     pub cost: fn(&V) -> u64,
-    /// Values of this total can be written.
+    /// The space available for values.
     pub bytes: u64,
-    /// A value whose size exceeds `small_size_max` must leave this much.
+    /// The space reserved for values no larger than `small_size_max`.
     pub kept_bytes: u64,
     pub small_size_max: usize,
     /// The limit for the values of earlier ballots, which a new leader writes all at once.
     pub recovery_bytes: u64,
-    /// Values that were chosen without this replica are written until this much is used up.
+    /// The space available for catching up on values that were chosen without this replica.
     pub learn_bytes: u64,
 }
 

@@ -21,24 +21,24 @@ use crate::durability::pending_persists::{PendingPersists, SLOW_WRITE_MIN};
 use crate::interface::message::Fitness;
 use crate::members::group_view::GroupView;
 
-/// After so many election timeouts without a write it is not known any more how long one takes. (An
-/// election begins when there has been none for one or two.)
+/// The measured write latency expires after this many election timeouts without a write. It must
+/// outlast the one or two idle timeouts that precede an election.
 const RECENT_TIMEOUTS: u32 = 8;
 
-/// The own disk is behind when it takes so many times as long as the accept quorum.
+/// The local disk counts as lagging once a write takes this multiple of the commit latency.
 const OVERTAKE_LATENCIES: u32 = 4;
 
-/// The own disk is not behind before this.
+/// A write must be pending for at least this long before the local disk counts as lagging.
 const OVERTAKE_MIN: Duration = Duration::from_millis(5);
 
-/// How many times the length of its writes a replica with a slow disk leaves an election to others,
-/// at most as long as one with a full disk.
+/// A replica with a slow disk delays its campaign by this multiple of its write latency, up to
+/// `HANDICAP_TIMEOUTS_MAX`.
 const HANDICAP_WRITES: u32 = 8;
 
-/// Election timeouts for which a replica with a full disk leaves an election to others.
+/// A replica with a full disk delays its campaign by this many election timeouts.
 const HANDICAP_TIMEOUTS_MAX: u32 = 2;
 
-/// How long a write of the own log takes, if it has written lately.
+/// The local log's write latency, if there were recent writes.
 pub(crate) fn recent_write_time(persists: &PendingPersists, view: &GroupView) -> Option<Duration> {
     persists.write_time_within(view.now(), view.config().election_timeout * RECENT_TIMEOUTS)
 }
@@ -56,7 +56,8 @@ pub(crate) fn fitness(
     Fitness { disk_full: persists.disk_full_since().is_some(), retiring, bound, write_us }
 }
 
-/// For how long a replica leaves an election to others who may lead better.
+/// How long a replica with a full or slow disk delays its campaign, so that a fitter member can
+/// win.
 pub(crate) fn election_handicap(persists: &PendingPersists, view: &GroupView) -> Duration {
     let most = view.config().election_timeout * HANDICAP_TIMEOUTS_MAX;
     if persists.disk_full_since().is_some() {
@@ -67,14 +68,14 @@ pub(crate) fn election_handicap(persists: &PendingPersists, view: &GroupView) ->
     if is_slow { (write_time * HANDICAP_WRITES).min(most) } else { Duration::ZERO }
 }
 
-/// When a value that has been open since then may be proposed although the own log is busy, where
-/// everything that was proposed is chosen.
+/// The time at which a batch opened at `open_since` may be proposed although the local log is busy.
+/// Applies only when all earlier proposals are chosen.
 pub(crate) fn overtake_at(
     open_since: Instant,
     commit_latency: Duration,
     persists: &PendingPersists,
 ) -> Instant {
     let lag = (commit_latency * OVERTAKE_LATENCIES).max(OVERTAKE_MIN);
-    // The log may be busy with something that was not proposed here, as a sync entry.
+    // The log may be busy with a write that the core did not request, such as a sync entry.
     persists.oldest_since().unwrap_or(open_since) + lag
 }

@@ -19,7 +19,8 @@ use crate::interface::effect::PersistId;
 pub(crate) enum PersistKind {
     /// The promise of this ballot.
     Promise(Ballot),
-    /// The value of a slot at a ballot, of so many bytes; `learnt` as chosen, or else accepted.
+    /// A value of `size` bytes for a slot at a ballot. It was either accepted, or `learnt` as
+    /// chosen.
     Entry { slot: Slot, ballot: Ballot, size: usize, learnt: bool },
 }
 
@@ -33,10 +34,10 @@ pub(crate) struct QueuedValues {
 /// How many of the last writes are timed.
 const TIMED_WRITES: usize = 4;
 
-/// With fewer writes timed, the write time is unknown.
+/// The write latency is unknown until this many writes have been timed.
 const TIMED_WRITES_MIN: usize = 3;
 
-/// A disk that writes faster than this is not slow, whatever the others' are.
+/// A disk that writes faster than this never counts as slow, however fast the peers' disks are.
 pub(crate) const SLOW_WRITE_MIN: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Debug)]
@@ -55,8 +56,8 @@ pub(crate) struct PendingPersists {
     /// Values that were accepted (or proposed), and those learnt as chosen.
     accepted: QueuedValues,
     learnt: QueuedValues,
-    /// Since when the log has no space for a value; from the beginning of a leadership on, while
-    /// this replica leads.
+    /// When the log ran out of space, if it is still full. Restarted when this replica becomes
+    /// leader.
     full_since: Option<Instant>,
     /// When a write last became durable.
     finished_at: Instant,
@@ -67,7 +68,7 @@ pub(crate) struct PendingPersists {
 }
 
 impl PendingPersists {
-    /// Names and remembers a write.
+    /// Registers a pending write and returns its id.
     pub(crate) fn start(&mut self, kind: PersistKind, now: Instant) -> PersistId {
         let id = PersistId(self.first.0 + self.writes.len() as u64);
         if let PersistKind::Entry { size, learnt, .. } = kind {
@@ -78,7 +79,7 @@ impl PendingPersists {
         id
     }
 
-    /// The write is durable.
+    /// Marks the write as durable and returns its kind.
     ///
     /// # Panics
     /// When no such write is pending: the caller has lost count.
@@ -105,7 +106,7 @@ impl PendingPersists {
         kind
     }
 
-    /// The oldest pending write, or the next one.
+    /// The id of the oldest pending write, or the next id if none is pending.
     pub(crate) fn first(&self) -> PersistId {
         self.first
     }
@@ -123,13 +124,12 @@ impl PendingPersists {
         self.learnt
     }
 
-    /// Whether so much is pending that no more may be accepted: the own disk may lag behind the
-    /// peers' votes, but not without a bound.
+    /// Whether too many writes are pending to accept another value. This bounds how far the local
+    /// disk may lag behind the quorum.
     ///
-    /// A leader's window bounds what it has not been answered, and a chosen slot needs no answer.
-    /// So a follower whose disk hangs, who hears what the others choose and applies it, would be
-    /// sent every slot, and hold all of them for its disk. What it learns meanwhile has a budget of
-    /// its own: see `catch_up`.
+    /// The leader's window is not enough, because a chosen slot leaves it without this follower's
+    /// acknowledgement. A follower with a hung disk would keep receiving the slots that the others
+    /// choose, and queue them all. Learnt values have a separate budget; see `catch_up`.
     pub(crate) fn is_backlogged(&self, config: &Config) -> bool {
         let count = self.writes.len() as u64 - self.learnt.count;
         let bytes_max = config.retained_bytes_max.max(config.window_bytes_max);
@@ -152,14 +152,15 @@ impl PendingPersists {
         })
     }
 
-    // ---- how the disk does ----
+    // ---- disk health ----
 
     /// Notes whether the log has no space for a value of any size.
     pub(crate) fn set_disk_full(&mut self, now: Instant, is_full: bool) {
         self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
     }
 
-    /// A new leader has its time before it steps down for a full disk.
+    /// Restarts the full-disk timer, so that a new leader gets the whole timeout before it steps
+    /// down.
     pub(crate) fn restart_disk_full(&mut self, now: Instant) {
         self.full_since = self.full_since.map(|_| now);
     }
@@ -169,8 +170,8 @@ impl PendingPersists {
     }
 
     /// Whether writes are pending and none has become durable for `timeout`: a disk that is slow
-    /// and makes progress is not stalled, however long its queue. Values that wait for disk space
-    /// say nothing of the disk: where it is full only promises count, which always have theirs.
+    /// and makes progress is not stalled, however long its queue. On a full disk only promises
+    /// count, because their space is preallocated, whereas values may just be waiting for space.
     pub(crate) fn is_stalled(&self, now: Instant, timeout: Duration) -> bool {
         let is_full = self.full_since.is_some();
         let counts = |write: &&PendingPersist| {
@@ -185,9 +186,9 @@ impl PendingPersists {
         self.writes.front().map(|write| write.since)
     }
 
-    /// How long a write of the log takes at the moment: most of the last ones took at least so
-    /// long, or the oldest pending one has taken so long already. One slow write makes no slow
-    /// disk. `None` while too few have been timed, unless one is pending for long.
+    /// The log's current write latency: the time that most recent writes took at least, or the age
+    /// of the oldest pending write if that is greater. A single slow completed write is thus
+    /// ignored. `None` if too few writes were timed and none has been pending for long.
     pub(crate) fn write_time(&self, now: Instant) -> Option<Duration> {
         let mut times = self.write_times;
         times.sort_unstable();
@@ -196,7 +197,7 @@ impl PendingPersists {
         is_known.then(|| times[1].max(oldest))
     }
 
-    /// As [`PendingPersists::write_time`], if a write was pending within `span`.
+    /// Like [`PendingPersists::write_time`], if a write was pending within `span`.
     pub(crate) fn write_time_within(&self, now: Instant, span: Duration) -> Option<Duration> {
         let is_recent = !self.writes.is_empty() || now.since(self.finished_at) < span;
         self.write_time(now).filter(|_| is_recent)
@@ -256,7 +257,7 @@ mod tests {
         let mut persists = PendingPersists::default();
         let mut now = 1_000;
         let mut write = |persists: &mut PendingPersists, took: u64, entries: u64| {
-            // What is written together counts once.
+            // Entries that complete together count as one write.
             let started: Vec<_> =
                 (0..entries).map(|step| persists.start(ENTRY, Instant(now + step))).collect();
             now += took;

@@ -78,15 +78,15 @@ use crate::fingerprint::StateFingerprint;
 use crate::interface::effect::Truncation;
 use crate::interface::message::Message;
 
-/// What this replica has truncated, until it is repaired.
+/// An unrepaired truncation of this replica's log.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnTruncation {
     kind: Truncation,
-    /// Drawn by each process.
+    /// A random id of this process, so that a bound meant for an earlier process is ignored.
     id: u64,
-    /// Every slot up to here must be chosen and held.
+    /// The repair is complete once every slot up to here is chosen and locally durable.
     bound: Option<Slot>,
-    /// All of that is so; the record is being removed.
+    /// The repair is complete, and the truncation record is being removed.
     is_repaired: bool,
 }
 
@@ -99,33 +99,35 @@ impl OwnTruncation {
         self.kind
     }
 
-    /// Whether this replica's promises count. Otherwise it has lost what it may have accepted.
+    /// Whether this replica may take part in phase 1. False if the truncation may have removed
+    /// acknowledged values.
     pub(crate) fn has_vote(&self) -> bool {
         self.kind != Truncation::Damaged
     }
 
-    /// What peers are told. `sequence`: of the heartbeat whose answer follows, or 0.
+    /// The message that reports this truncation to a peer. `sequence` identifies the heartbeat
+    /// reply that follows, or is 0.
     pub(crate) fn message<V>(&self, promised: Ballot, sequence: u64) -> Message<V> {
         let votes = self.kind == Truncation::Torn;
         Message::Truncation { ballot: promised, sequence, id: self.id, votes }
     }
 
-    /// A leader that has finished phase 1, and is not below the promise, had proposed every slot up
-    /// to `through` when it heard of this truncation.
+    /// Records a leader's bound: the last slot that it had proposed when it heard of this
+    /// truncation. The leader must have finished phase 1, at a ballot not below our promise.
     pub(crate) fn set_bound(&mut self, id: u64, through: Slot) {
         if self.id == id {
             self.bound.get_or_insert(through);
         }
     }
 
-    /// This replica has finished phase 1 itself: it had a vote, so what it has truncated was a torn
-    /// write.
+    /// Sets the bound after this replica has won phase 1 itself. That is possible only after a torn
+    /// write, which does not cost the vote.
     pub(crate) fn set_own_bound(&mut self, proposed: Slot) {
         self.bound.get_or_insert(proposed);
     }
 
-    /// Whether everything is repaired by now; true once. `is_pending`: whether a value of a slot up
-    /// to this one is not yet durable.
+    /// Returns true exactly once, when the repair is complete. `is_pending` reports whether any
+    /// write up to the given slot is not yet durable.
     pub(crate) fn take_repaired(
         &mut self,
         chosen: Slot,
@@ -137,25 +139,26 @@ impl OwnTruncation {
         self.is_repaired
     }
 
-    /// Whether [`OwnTruncation::take_repaired`] has said so.
+    /// Whether [`OwnTruncation::take_repaired`] has returned true.
     pub(crate) fn is_repaired(&self) -> bool {
         self.is_repaired
     }
 }
 
-/// What a peer has reported to have truncated.
+/// A log truncation that a peer has reported.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerTruncation {
     id: u64,
     has_vote: bool,
-    /// The heartbeat with whose answer it reported so last.
+    /// The sequence of the last heartbeat reply that this report accompanied.
     sequence: u64,
-    /// What it was answered, and at which ballot of this replica.
+    /// The bound sent to the peer, and the ballot at which this replica sent it.
     bound: Option<(Ballot, Slot)>,
 }
 
 impl PeerTruncation {
-    /// The peer's report, after `known`, the one before.
+    /// Builds the state from a peer's report, merged with the `known` one if both come from the
+    /// same process.
     pub(crate) fn new(
         (sequence, id, has_vote): (u64, u64, bool),
         known: Option<PeerTruncation>,
@@ -169,8 +172,8 @@ impl PeerTruncation {
         self.has_vote
     }
 
-    /// The bound that a leader of `ballot`, which has proposed this much, answers: the same to
-    /// each repetition.
+    /// The bound to send to the peer: the last slot `proposed` at its first report. Repeated
+    /// reports get the same bound for as long as `ballot` is unchanged.
     pub(crate) fn bound_at(&mut self, ballot: Ballot, proposed: Slot) -> Slot {
         let bound = match self.bound {
             Some((at, bound)) if at == ballot => bound,
@@ -180,8 +183,8 @@ impl PeerTruncation {
         bound
     }
 
-    /// Whether the peer has answered this heartbeat without a word of the truncation: it is
-    /// repaired.
+    /// Whether the truncation is repaired: the peer has replied to heartbeat `answered` without
+    /// reporting it again.
     pub(crate) fn is_over(&self, answered: u64) -> bool {
         self.sequence < answered
     }

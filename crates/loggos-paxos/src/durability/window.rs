@@ -29,7 +29,7 @@ pub(crate) struct Entry<V> {
 pub(crate) struct Window<V> {
     first: Slot,
     entries: VecDeque<Option<Entry<V>>>,
-    /// Of all values held.
+    /// The total size of all values held.
     bytes: usize,
 }
 
@@ -58,7 +58,7 @@ impl<V: Value> Window<V> {
         self.entries.get_mut(index)?.as_mut()
     }
 
-    /// Holds `entry` for `slot`, in place of what was held.
+    /// Stores `entry` for `slot`, replacing any previous entry.
     ///
     /// # Panics
     /// When the slot is before the run, or when the entry would go back to a lower ballot.
@@ -83,7 +83,7 @@ impl<V: Value> Window<V> {
         Some(entry)
     }
 
-    /// Removes the slots up to `last`; the run begins behind it.
+    /// Removes all slots up to and including `last`.
     pub(crate) fn forget_through(&mut self, last: Slot) {
         while self.first <= last && !self.entries.is_empty() {
             self.pop_front();

@@ -44,7 +44,7 @@ use crate::{
 /// A step of `run`.
 const RUN_STEP_MS: usize = 50;
 
-/// Rounds of delivering and completing after which a `settle` is taken for endless.
+/// `settle` panics if the cluster is still busy after this many rounds.
 const SETTLE_ROUNDS_MAX: usize = 50;
 
 struct PendingWrite {
@@ -61,7 +61,7 @@ struct Node {
     log: Vec<(Slot, Ballot, Slot, Text)>,
     promises_pending: VecDeque<PendingWrite>,
     log_pending: VecDeque<PendingWrite>,
-    /// What it knows to be chosen.
+    /// The slots that this node knows to be chosen.
     chosen: BTreeMap<Slot, (Ballot, Text)>,
 }
 
@@ -82,7 +82,7 @@ pub(super) struct ScriptedCluster {
     held: BTreeSet<(usize, usize)>,
     /// Disks whose writes `settle` does not complete.
     still: BTreeSet<usize>,
-    /// What anybody has found chosen.
+    /// The chosen value of each slot, as first reported by any replica.
     oracle: BTreeMap<Slot, Text>,
 }
 

@@ -24,7 +24,7 @@ impl Value for Batch {
     }
 }
 
-/// What the protocol needs to know of a configuration.
+/// Extracts the membership and quorum sizes from a configuration.
 pub fn membership_of(configuration: &Configuration) -> Membership {
     let ids = |is_listed: fn(&&Member) -> bool| {
         configuration.members.iter().filter(is_listed).map(|member| member.node).collect()

@@ -7,8 +7,8 @@ use loggos_base::{Abandonment, NodeId};
 
 use crate::members::membership::Membership;
 
-/// No replica accepts a slot that is further above its watermark, so that what it may report in a
-/// promise has a bound that every other knows.
+/// The furthest above its watermark that any replica accepts a slot. This gives promises a size
+/// bound that all members know.
 pub const ACCEPT_AHEAD_SLOTS_LIMIT: u64 = 64 * 1024;
 
 /// Parameters of one replica's core.
@@ -16,11 +16,13 @@ pub const ACCEPT_AHEAD_SLOTS_LIMIT: u64 = 64 * 1024;
 pub struct Config {
     /// This replica, one of the members.
     pub id: NodeId,
-    /// All members, this one included; sorted, no doubles.
+    /// All members, including this one, sorted and without duplicates.
     pub members: Vec<NodeId>,
-    /// Who decides after the recovered watermark. None: a majority of `members`, in epoch 0.
+    /// The membership in force after the recovered watermark. `None` means epoch 0, in which a
+    /// majority of `members` decides.
     pub membership: Option<Membership>,
-    /// Overrules each membership that has an abandoned member.
+    /// The members given up after a loss of quorum. Overrides any membership that lists one of
+    /// them.
     pub abandonment: Abandonment,
     /// The most slots proposed and not yet chosen.
     pub window_slots_max: u64,
@@ -31,14 +33,13 @@ pub struct Config {
     /// The most bytes of values kept in memory for peers that are behind; a peer further behind
     /// fetches what it lacks.
     pub retained_bytes_max: usize,
-    /// The most slots kept in memory for peers that are behind; and the most that wait for the own
+    /// The most slots kept in memory for lagging peers. Also limits the slots queued for the local
     /// disk.
     pub retained_slots_max: u64,
-    /// Bytes of values above its watermark that a replica holds before it accepts nothing more
-    /// ahead of a slot that it lacks; up to there it needs no prefix. What extends its prefix has
-    /// as much room again.
+    /// The most bytes of values that a replica accepts above its watermark, with or without gaps. A
+    /// value for the first missing slot may raise the total to twice this limit.
     pub accept_ahead_bytes_max: usize,
-    /// A replica accepts no slot that is further above its watermark, and is sent none. The same on
+    /// How far above a replica's watermark a slot may be sent and accepted. Must be the same on
     /// every member.
     pub accept_ahead_slots_max: u64,
     /// The most slots one fetch asks for.
@@ -47,27 +48,27 @@ pub struct Config {
     pub fetch_answer_slots_max: u64,
     /// The most values of earlier ballots that a candidate asks for at a time.
     pub recovery_fetches_max: usize,
-    /// Groups of linearizable reads that wait; over this, a new one fails at once.
+    /// The most groups of linearizable reads that may wait. Further reads fail immediately.
     pub waiting_reads_max: usize,
-    /// More failed transfers in a row to one peer are not counted: each doubles how long a
-    /// leadership stays before it is transferred to that peer again.
+    /// Caps the count of consecutive failed transfers to one peer. Each failure doubles the delay
+    /// before the next automatic transfer to that peer.
     pub failed_transfers_max: u32,
-    /// Whether it may campaign; without, it follows until [`crate::Input::PermitCampaign`].
+    /// Whether the replica may campaign. If not, it follows until [`crate::Input::PermitCampaign`].
     pub may_campaign: bool,
     /// How often a leader sends heartbeats.
     pub heartbeat_interval: Duration,
     /// An election starts this long, to twice as long, after a leader's last message; and a
     /// leader that has not heard from a quorum for this long steps down.
     pub election_timeout: Duration,
-    /// How long a follower helps no other candidate after it has granted a lease, and how long a
-    /// replica that starts makes no promise; zero: no leases are granted or asked for. The same on
-    /// every member, over restarts too: whole milliseconds.
+    /// The leader lease duration, in whole milliseconds; zero disables leases. A follower supports
+    /// no other candidate for this long after granting a lease, and promises nothing for this long
+    /// after startup. Must be the same on every member and across restarts.
     pub lease: Duration,
     /// The most by which the rate of a member's clock may be off, in parts per million.
     pub clock_drift_ppm_max: u32,
-    /// What the leader subtracts from each lease besides, for the clocks' granularity.
+    /// An extra margin that the leader subtracts from each lease to allow for clock granularity.
     pub clock_slack: Duration,
-    /// What has not been answered for this long is sent again.
+    /// A request is resent if it goes unanswered for this long.
     pub resend_timeout: Duration,
     /// A leader whose write has not completed for this long steps down, and a replica in that state
     /// does not campaign. A leader that has no room for new values for this long transfers its
@@ -77,15 +78,15 @@ pub struct Config {
     /// transfers its leadership to a member with a faster one, if there is one; 0: never. See
     /// `transfer_policy`.
     pub slow_disk_factor: u32,
-    /// How much this replica is wanted as the leader: one of lower priority transfers its
-    /// leadership to a connected replica of higher priority that is up to date. Each replica's own.
+    /// This replica's leadership priority, which may differ between members. A leader transfers its
+    /// leadership to a connected, up-to-date replica of higher priority.
     pub priority: u8,
 }
 
 /// A configuration that cannot work.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// The members are empty, doubled, too many or lack this replica.
+    /// The member list is empty, unsorted or too long, has duplicates, or lacks this replica.
     #[error(
         "the member list {0:?} is not a sorted list of 1 to {MEMBERS_MAX} different members that \
          includes this one"
@@ -94,7 +95,7 @@ pub enum ConfigError {
     /// A window, limit or timeout is out of range.
     #[error("{0}")]
     Range(&'static str),
-    /// What the disk holds contradicts itself.
+    /// The state recovered from disk is inconsistent.
     #[error("the recovered state is inconsistent: {0}")]
     Recovered(&'static str),
 }
@@ -133,8 +134,8 @@ impl Config {
         }
     }
 
-    /// How long after sending its heartbeat a leader counts on what that asked for: the lease less
-    /// what a slow clock here and a fast one there make of it, and the slack.
+    /// How long a leader may rely on a lease after sending the heartbeat that requested it: `lease`
+    /// minus the worst-case drift of both clocks and `clock_slack`.
     pub fn lease_held(&self, lease: Duration) -> Duration {
         let apart = 2 * u128::from(self.clock_drift_ppm_max);
         let drift = lease.as_nanos() * apart / 1_000_000;

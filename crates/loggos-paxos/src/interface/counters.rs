@@ -13,35 +13,38 @@ pub struct CoreCounters {
     pub transfers: u64,
     /// Leaderships given up because no accept quorum answered.
     pub stepped_down_quorum_lost: u64,
-    /// Leaderships given up because the own disk completed no write.
+    /// Leaderships given up because the local disk completed no write.
     pub stepped_down_disk_stalled: u64,
-    /// Transfers started because the own disk was full.
+    /// Transfers started because the local disk was full.
     pub transferred_disk_full: u64,
-    /// Transfers started because the own disk was far slower than the quorum's.
+    /// Transfers started because the local disk was far slower than the quorum's.
     pub transferred_disk_slow: u64,
-    /// Chosen slots that a leader let go of before every peer had answered them.
+    /// Chosen slots that a leader evicted from memory before every peer had acknowledged them.
     pub evicted_retained: u64,
-    /// Values refused because the own disk was too far behind.
+    /// Values refused because the local disk was too far behind.
     pub rejected_disk_behind: u64,
     /// Values refused because too much was held above a missing slot.
     pub rejected_ahead: u64,
-    /// Times that a peer was not sent more, because too many bytes were unanswered or unsent.
+    /// Times that replication to a peer paused because too many bytes were unacknowledged or
+    /// unsent.
     pub blocked_full: u64,
-    /// Times that a peer was not sent more: the slot was too far above its watermark.
+    /// Times that replication to a peer paused because the next slot was too far above its
+    /// watermark.
     pub blocked_beyond: u64,
-    /// Times that a peer was not sent more: its oldest unanswered slot was sent alone.
+    /// Times that replication to a peer paused while it was probed with its oldest unacknowledged
+    /// slot.
     pub blocked_probing: u64,
     /// Values of earlier ballots that a candidate asked for once more.
     pub recovery_asked_again: u64,
-    /// Campaigns given up because a reported value could not be had.
+    /// Campaigns given up because a reported value could not be fetched.
     pub recovery_stuck: u64,
     /// Campaigns that had to learn chosen slots before they could lead.
     pub recovery_learnt_prefix: u64,
     /// Fetches that were not answered in time.
     pub fetches_expired: u64,
-    /// Of these, those that were sent to another peer next.
+    /// Expired fetches that were retried with a different peer.
     pub fetches_next_peer: u64,
-    /// Linearizable reads that were asked again after a change of the leader.
+    /// Linearizable reads that were retried after a leader change.
     pub reads_restarted: u64,
     /// Groups of linearizable reads that no leader confirmed in time.
     pub reads_expired: u64,
@@ -51,7 +54,7 @@ pub struct CoreCounters {
     pub transfers_busy: u64,
     /// Transfers refused: the target was not connected.
     pub transfers_disconnected: u64,
-    /// Transfers that this replica was to take over and could not.
+    /// Transfers to this replica that it had to decline.
     pub transfers_declined: u64,
     /// Failed transfers and leaderships lost soon after one: each doubles the back-off of its peer.
     pub transfers_failed: u64,

@@ -5,15 +5,15 @@ use loggos_base::{Ballot, Epoch, NodeId, Slot};
 use crate::interface::message::Message;
 use crate::members::membership::Membership;
 
-/// Names one [`Effect::Persist`], rising by one each.
+/// Identifies an [`Effect::Persist`]. Ids are consecutive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PersistId(pub u64);
 
-/// Names one [`Input::Read`], rising by one each.
+/// Identifies an [`Input::Read`]. Ids are consecutive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// What happens to a replica.
+/// An event or request for the core to handle.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "fields without a comment are what their name says")]
 pub enum Input<V> {
@@ -21,51 +21,51 @@ pub enum Input<V> {
     Message { from: NodeId, message: Message<V> },
     /// Propose a value. Only while `Core::can_propose`; it gets the slot `Core::next_slot`.
     Propose(V),
-    /// A linearizable read has arrived: say when its answer may be given. On any replica. Ends in
-    /// one [`Effect::ReadReady`] or [`Effect::ReadFailed`].
+    /// A linearizable read has arrived, on any replica. Results in exactly one
+    /// [`Effect::ReadReady`] or [`Effect::ReadFailed`].
     Read {
-        /// Comes back with the effect.
+        /// Identifies the read in the resulting effect.
         id: ReadId,
-        /// Whether the leader's lease is good enough, or a round must be made.
+        /// Whether the leader may rely on its lease instead of a round of heartbeats.
         lease: bool,
     },
-    /// Transfer the leadership to this member; to this replica itself: keep it, and end a transfer
-    /// that is in progress. Ends in an [`Effect::TransferEnded`]; those for the same member that
-    /// are in progress at a time end together.
+    /// Transfer the leadership to this member. Naming this replica itself cancels any transfer in
+    /// progress. Results in an [`Effect::TransferEnded`], which concurrent requests for the same
+    /// member share.
     TransferTo(NodeId),
     /// The replica may campaign from now on ([`crate::Config::may_campaign`]).
     PermitCampaign {
-        /// At once, if nobody leads, and not after an election timeout.
+        /// Campaign immediately if there is no leader, instead of after an election timeout.
         soon: bool,
     },
-    /// The record of what was truncated has been removed, durably, after
-    /// [`Effect::RemoveTruncationRecord`].
+    /// The truncation record has been durably removed after [`Effect::RemoveTruncationRecord`].
     TruncationRecordRemoved,
     /// A snapshot is installed, durably: every slot up to `through` is chosen and applied, and no
     /// [`Effect::Chosen`] comes for it. Only above the chosen watermark, and not while leading.
     SnapshotInstalled {
         /// The last slot that the snapshot covers.
         through: Slot,
-        /// The membership after it; none in epoch 0.
+        /// The membership in force after that slot. `None` in epoch 0.
         membership: Option<Membership>,
     },
-    /// A peer knows these members as chosen, sorted. The replica talks to them from now on, and so
-    /// learns what it has missed. Who decides a slot still follows from the slots before it.
+    /// A peer has reported the sorted member list of a later epoch. The replica talks to these
+    /// members from now on, in order to catch up. The quorum for each slot is still determined by
+    /// the slots before it.
     NewerMembers { epoch: Epoch, members: Vec<NodeId> },
     /// The write of this persist is durable, and its replies have been handed to the network.
     Persisted(PersistId),
-    /// A new connection to the member stands: what was sent before may be lost.
+    /// A new connection to the member is open. Messages sent earlier may have been lost.
     PeerConnected(NodeId),
-    /// No connection to the member stands any more: what is sent to it is lost until the next
+    /// The connection to the member has closed. Messages to it are lost until the next
     /// [`Input::PeerConnected`].
     PeerDisconnected(NodeId),
-    /// The connection from the member broke: a hint that it died. Only speed may depend on it. It
-    /// says nothing of the connection to the member, which may stand, or be down, all the same.
+    /// The incoming connection from the member broke, which suggests that the member died. Safety
+    /// must not depend on this hint. The outgoing connection may be either up or down.
     PeerLost(NodeId),
     /// Time has passed: `Core::next_deadline` is due.
     Tick,
-    /// The caller has handed in all inputs of this turn: what is sent once for all of them
-    /// (heartbeats for reads, the watermark of an idle stream) is sent now.
+    /// The caller has delivered all inputs of this turn. The core now sends the messages that it
+    /// batches per turn: heartbeats for reads, and the watermark for idle peers.
     EndOfTurn,
 }
 
@@ -74,11 +74,11 @@ pub enum Input<V> {
 pub struct Outgoing<V> {
     /// The member it goes to; never the sender itself.
     pub to: NodeId,
-    /// What is sent to it.
+    /// The message to send.
     pub message: Message<V>,
 }
 
-/// What must become durable.
+/// A write that the caller must make durable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs, reason = "fields without a comment are what their name says")]
 pub enum Write<V> {
@@ -87,15 +87,16 @@ pub enum Write<V> {
     /// An accepted or learnt value, in the log.
     Entry {
         slot: Slot,
-        /// The ballot at which it was accepted (or, learnt, at which its source holds it).
+        /// The ballot at which the value was accepted. For a learnt value, the ballot at its
+        /// source.
         ballot: Ballot,
-        /// The chosen watermark at this time: every slot up to it stands before in the log.
+        /// The current chosen watermark. Every slot up to it precedes this entry in the log.
         chosen: Slot,
         value: V,
     },
 }
 
-/// What the caller must do, in the order of the list.
+/// An action for the caller. Effects must be carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "fields without a comment are what their name says")]
 pub enum Effect<V> {
@@ -106,13 +107,13 @@ pub enum Effect<V> {
         id: PersistId,
         /// What to make durable.
         write: Write<V>,
-        /// The replies that the write permits. They leave in no other way.
+        /// The replies to send once the write is durable, and no earlier.
         then: Vec<Outgoing<V>>,
     },
-    /// Send at once: what it claims is durable already, or it claims nothing.
+    /// Send the message immediately. It does not depend on any pending write.
     Send(Outgoing<V>),
-    /// The slot is chosen, and so is every one before it. Comes once per slot, in slot order, but
-    /// for those that a snapshot covers.
+    /// The slot is chosen, and so is every one before it. Emitted once per slot, in slot order,
+    /// except for slots that a snapshot covers.
     Chosen {
         slot: Slot,
         /// The ballot of the value in this replica's log.
@@ -127,41 +128,42 @@ pub enum Effect<V> {
         /// The last slot, not above the chosen watermark.
         last: Slot,
     },
-    /// The reads from `first` to `last` may be answered with what has been chosen (and given as
-    /// [`Effect::Chosen`]) by now.
+    /// The reads from `first` to `last` may be served once every [`Effect::Chosen`] so far is
+    /// applied.
     ReadReady {
-        /// The first of them.
+        /// The first read that is ready.
         first: ReadId,
-        /// The last of them.
+        /// The last read that is ready.
         last: ReadId,
     },
-    /// No leader has answered for the reads from `first` to `last`.
+    /// The reads from `first` to `last` have failed: no leader confirmed them in time, or too many
+    /// reads were waiting.
     ReadFailed {
-        /// The first of them.
+        /// The first read that failed.
         first: ReadId,
-        /// The last of them.
+        /// The last read that failed.
         last: ReadId,
     },
-    /// A transfer of the leadership has ended: one that was asked for, or one that the leader began
-    /// by itself. Comes before the change of role that it brings.
+    /// A requested or automatic leadership transfer has ended. Emitted before any resulting role
+    /// change.
     TransferEnded {
         to: NodeId,
-        /// Whether it leads now, or is about to. Otherwise this replica goes on as it was, or did
-        /// not lead at all, or somebody else wins the leadership.
+        /// Whether `to` now leads or is about to. False if this replica keeps leading, was not the
+        /// leader, or lost the leadership in another way.
         taken_over: bool,
     },
-    /// Remove the record of what was truncated from the log, durably, and hand in
-    /// [`Input::TruncationRecordRemoved`]: it is repaired.
+    /// The truncation is repaired. Durably remove its record, then deliver
+    /// [`Input::TruncationRecordRemoved`].
     RemoveTruncationRecord,
-    /// The replica's role or its known leader has changed. What it had proposed and not seen
-    /// chosen when it stops leading has an unknown outcome.
+    /// The replica's role or its known leader has changed. If it has stopped leading, its proposals
+    /// that are not yet chosen have an unknown outcome.
     RoleChanged(Role),
 }
 
 /// A list of effects, reused from step to step.
 pub type Effects<V> = Vec<Effect<V>>;
 
-/// What a replica is at the moment.
+/// A replica's current role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Accepts what a leader proposes, if it knows one.
@@ -171,29 +173,29 @@ pub enum Role {
     },
     /// Asks for pre-votes, promises or values.
     Candidate,
-    /// Proposes values, its clients' among them.
+    /// Proposes values and replicates them to its peers.
     Leader,
 }
 
-/// Why a start has truncated the end of the replica's log; see `truncation`.
+/// Why startup truncated the end of the replica's log; see `truncation`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Truncation {
-    /// A write that was cut short: nothing that was acknowledged.
+    /// A write was interrupted. No acknowledged entry was lost.
     Torn,
-    /// Damage: the replica has lost what it may have accepted.
+    /// The log was damaged, and acknowledged entries may have been lost.
     Damaged,
 }
 
-/// What a replica knows when it starts: what its log and promise file hold.
+/// The state that a replica recovers from its log and promise file at startup.
 #[derive(Clone, Debug)]
 pub struct Recovered<V> {
     /// The highest ballot in the promise file or on any entry.
     pub promised: Ballot,
     /// Every slot up to here is chosen and in the log.
     pub chosen: Slot,
-    /// The accepted values above `chosen`: per slot the one of the highest ballot, by slot.
+    /// The accepted values above `chosen`, in slot order, each at the highest ballot for its slot.
     pub accepted: Vec<(Slot, Ballot, V)>,
-    /// What was truncated, in this start or before, and is not repaired yet.
+    /// An unrepaired truncation from this or an earlier startup.
     pub truncation: Option<Truncation>,
 }
 

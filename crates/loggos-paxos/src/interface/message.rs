@@ -6,8 +6,8 @@ use std::num::NonZeroU32;
 
 use loggos_base::{Ballot, Checksum, Slot};
 
-/// What a promise reports of one slot: the highest ballot at which the sender accepted, and the
-/// checksum of the value (to be asserted when the value is fetched; (slot, ballot) identifies it).
+/// One accepted slot in a promise. The slot and ballot identify the value, and the checksum is
+/// asserted when the value is fetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AcceptedSlot {
     /// The slot, above the sender's chosen watermark.
@@ -18,14 +18,14 @@ pub struct AcceptedSlot {
     pub checksum: Checksum,
 }
 
-/// What a leader has given up in order to transfer its leadership: every lease that its heartbeats
-/// of `ballot`, up to `sequence`, asked for; and with that any lease of an older ballot (see
-/// `lease`). The greater one releases more.
+/// The leases that a leader has given up for a transfer: all those requested by its heartbeats at
+/// `ballot` up to `sequence`, and all those of older ballots (see `lease`). A greater `Release`
+/// includes every smaller one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Release {
     /// The ballot of the leader.
     pub ballot: Ballot,
-    /// The last heartbeat whose lease it will not use.
+    /// The sequence of the last heartbeat whose lease is released.
     pub sequence: u64,
 }
 
@@ -37,20 +37,19 @@ impl Release {
 /// How well a member could lead at the moment; see `transfer_policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Fitness {
-    /// Its log has no room for a value.
+    /// The member's log has no room for a value.
     pub disk_full: bool,
-    /// It is about to stop.
+    /// The member is about to stop.
     pub retiring: bool,
-    /// It has just started, and heeds the leases that it may have granted before: until those are
-    /// over it accepts no leadership.
+    /// The member has just started, and cannot take over until any lease that it granted before the
+    /// restart has expired.
     pub bound: bool,
-    /// How long a write of its log takes, in microseconds; none where it has written too little
-    /// lately to say.
+    /// The member's log write latency in microseconds. `None` if there are too few recent writes.
     pub write_us: Option<NonZeroU32>,
 }
 
-/// A message from one replica to another. `ballot` is the sender's where it asks, and the one that
-/// is answered where it answers; `chosen` is the sender's chosen watermark.
+/// A message between replicas. `ballot` is the sender's ballot in a request, and the request's
+/// ballot in a reply. `chosen` is the sender's chosen watermark.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs, reason = "fields without a comment are what their name says")]
 pub enum Message<V> {
@@ -77,8 +76,7 @@ pub enum Message<V> {
         ballot: Ballot,
         /// The candidate's chosen watermark.
         chosen: Slot,
-        /// The leases that the leader has given up that transferred its leadership to the
-        /// candidate; or none.
+        /// The leases that the old leader has released, if this campaign is part of a transfer.
         release: Release,
     },
     /// Phase 1b. Sent only once the promise is durable.
@@ -95,19 +93,19 @@ pub enum Message<V> {
     /// The sender has truncated the end of its log, and that is not repaired yet; see `truncation`.
     Truncation {
         ballot: Ballot,
-        /// The heartbeat whose answer follows; 0 at other times.
+        /// The sequence of the heartbeat reply that follows this message, or 0 if none does.
         sequence: u64,
-        /// Drawn by the sender's process.
+        /// A random id of the sender's current process.
         id: u64,
-        /// Whether it votes: what it has truncated was a torn write.
+        /// Whether the sender still votes, which it does if it truncated only a torn write.
         votes: bool,
     },
-    /// The answer of a leader that has finished phase 1.
+    /// The reply to `Truncation`, from a leader that has finished phase 1.
     TruncationBound {
         ballot: Ballot,
         /// The `id` of the `Truncation` that is answered.
         id: u64,
-        /// The last slot that it had proposed when it first heard of the truncation.
+        /// The last slot that the leader had proposed when it first heard of the truncation.
         through: Slot,
     },
     /// "I have promised a higher ballot": the answer to a stale prepare, accept or heartbeat.
@@ -116,7 +114,7 @@ pub enum Message<V> {
     Accept {
         ballot: Ballot,
         slot: Slot,
-        /// The chosen watermark as far as the receiver can know it from this leader's stream.
+        /// The leader's chosen watermark, capped at the slot before this one.
         chosen: Slot,
         value: V,
     },
@@ -140,8 +138,8 @@ pub enum Message<V> {
         chosen: Slot,
         /// Rises with every heartbeat of the sender; 0 asks for no reply.
         sequence: u64,
-        /// How long the receiver is asked to help no other candidate, from when it receives this,
-        /// in milliseconds; 0 asks for nothing. See `lease`.
+        /// The requested lease in milliseconds, or 0 for none. The receiver supports no other
+        /// candidate for this long after receipt. See `lease`.
         lease_ms: u32,
     },
     /// The answer to a heartbeat with a sequence.
@@ -152,7 +150,7 @@ pub enum Message<V> {
         chosen: Slot,
         /// Whether the lease that the heartbeat asked for is granted.
         granted: bool,
-        /// How much the sender is wanted as the leader; see `transfer`.
+        /// The sender's leadership priority; see `transfer`.
         priority: u8,
         /// How well the sender could lead.
         fitness: Fitness,
@@ -160,25 +158,25 @@ pub enum Message<V> {
     /// The leader transfers its leadership: the receiver, which holds everything that was proposed,
     /// is to campaign at once. See `transfer`.
     TimeoutNow {
-        /// What the leader has given up, of its own ballot.
+        /// The leases that the leader has released for this transfer.
         release: Release,
         /// The leader's chosen watermark.
         chosen: Slot,
-        /// It does so because its disk is slow.
+        /// Whether the leader's disk is slow.
         slow: bool,
     },
-    /// A follower has reads that wait: "up to which slot must be applied for a read that begins
-    /// now?"
+    /// A follower asks which slot it must apply before it can serve its waiting reads.
     ReadIndex {
         /// Chosen by the sender, given back with the answer; never used twice.
         id: u64,
         /// Whether the leader may answer by its lease instead of a round.
         lease: bool,
     },
-    /// The answer, once a quorum has confirmed that the leader still led after the question came.
+    /// The reply to `ReadIndex`, sent once the leader has confirmed that it still led after the
+    /// request arrived.
     ReadIndexReply {
         id: u64,
-        /// Every append acknowledged before the question came is in a slot up to here.
+        /// Every append acknowledged before the request arrived is at or below this slot.
         index: Slot,
     },
     /// "Send me these chosen slots." Answered with `Learn`s for as many as the receiver likes to
@@ -198,17 +196,16 @@ pub enum Message<V> {
     },
     /// A candidate lacks the value that a promise reported.
     FetchAccepted { ballot: Ballot, slot: Slot },
-    /// The sender was asked for chosen slots that its log does not hold: it may lack any up to
-    /// here, and has every later one.
+    /// The reply to a `Fetch` of trimmed slots. The sender's log may lack any slot up to `through`,
+    /// and has every later chosen one.
     SlotsTrimmed { through: Slot },
-    /// What a replica gets that cannot learn the slots it lacks any more. It is no part of the
-    /// protocol; see `node/catch_up/snapshots.rs`.
+    /// Snapshot transfer to a replica whose missing slots can no longer be fetched. The core
+    /// ignores it; see `node/catch_up/snapshots.rs`.
     Snapshot(SnapshotMessage<V>),
-    /// The hash of what the sender had applied after a slot. It is no part of the protocol: it
-    /// finds replicas that have diverged. Sent when the hash is taken, and when a connection
-    /// stands.
+    /// The hash of the sender's state after applying a slot, used to detect diverged replicas. Sent
+    /// when the hash is computed and on each new connection. The core ignores it.
     StateHash { slot: Slot, hash: u64 },
-    /// The answer: what the sender has accepted for the slot.
+    /// The reply to `FetchAccepted`, with the value that the sender has accepted.
     AcceptedValue {
         ballot: Ballot,
         slot: Slot,
@@ -218,8 +215,8 @@ pub enum Message<V> {
     },
 }
 
-/// What moves a snapshot: the state after some slot, and then the kept records of the slots that it
-/// covers.
+/// The messages that transfer a snapshot: first the state as of some slot, then the retained
+/// records of the slots that it covers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs, reason = "fields without a comment are what their name says")]
 pub enum SnapshotMessage<V> {
@@ -229,7 +226,8 @@ pub enum SnapshotMessage<V> {
         slot: Slot,
         offset: u64,
     },
-    /// The answer. If the sender does not have the wanted snapshot any more, another one begins.
+    /// The reply to `Fetch`. If the requested snapshot is gone, the sender starts sending another
+    /// one.
     Chunk {
         /// The last slot that is applied in the state.
         slot: Slot,
@@ -238,16 +236,17 @@ pub enum SnapshotMessage<V> {
         offset: u64,
         bytes: V,
     },
-    /// As what the cluster was founded, for a member that has missed it.
+    /// The cluster's founding value, for a member that has missed it.
     Founding(V),
-    /// "Say where the records of these slots are, which my snapshot covers."
+    /// Requests the layouts of these slots, which the requester's snapshot covers.
     FetchLayouts { first: Slot, last: Slot },
-    /// The answer, in parts: what the sender knows of the slots from `first` to `last`, encoded.
+    /// One part of the reply to `FetchLayouts`: the encoded layouts of the slots from `first` to
+    /// `last`.
     Layouts { first: Slot, last: Slot, layouts: V },
     /// "Send me these slots, which my snapshot covers." Answered with a `Layout` and a `Slot` for
     /// each.
     FetchCovered { first: Slot, last: Slot },
-    /// What became of the slot's commands, encoded.
+    /// The encoded slot layout, which records the outcome of the slot's commands.
     Layout { slot: Slot, layout: V },
     /// The value of the slot whose layout came before.
     Slot {

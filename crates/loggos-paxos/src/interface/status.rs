@@ -7,9 +7,9 @@ use crate::interface::effect::{Role, Truncation};
 /// A replica's view of itself and of its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CoreStatus {
-    /// What it does at the moment.
+    /// The replica's current role.
     pub role: Role,
-    /// The leader it knows; itself while it leads.
+    /// The known leader, which may be this replica.
     pub leader: Option<NodeId>,
     /// The ballot it has promised, its own while it campaigns or leads.
     pub promised: Ballot,
@@ -17,11 +17,11 @@ pub struct CoreStatus {
     pub chosen: Slot,
     /// The greatest slot it has proposed as the leader; the chosen watermark otherwise.
     pub proposed: Slot,
-    /// What was truncated at the end of its log and is not repaired yet.
+    /// The unrepaired truncation at the end of the log, if any.
     pub truncation: Option<Truncation>,
     /// Writes that are not yet durable.
     pub persists_inflight_count: usize,
-    /// Its peers, by id, itself not included.
+    /// The status of every other member, sorted by id.
     pub peers: Vec<PeerStatus>,
 }
 
@@ -30,17 +30,18 @@ pub struct CoreStatus {
 pub struct PeerStatus {
     /// Which member it is.
     pub id: NodeId,
-    /// When it was last heard; none if never.
+    /// When the peer's last message arrived, if any has.
     pub last_contact: Option<Instant>,
-    /// Whether a connection is believed to stand.
+    /// Whether the outgoing connection to the peer is open.
     pub connected: bool,
     /// The chosen watermark that it reported last.
     pub chosen: Slot,
-    /// How much it is wanted as the leader, as it reported last.
+    /// The leadership priority that the peer last reported.
     pub priority: u8,
-    /// Whether it votes, as it reported last: not after damage that may have taken acknowledged
-    /// values.
+    /// Whether the peer may vote. False if it has reported damage that may have destroyed
+    /// acknowledged values.
     pub votes: bool,
-    /// While leading: every slot up to here is answered by the peer, or left to its fetches.
+    /// On a leader, the slot up to which the peer has acknowledged every proposal, or must fetch it
+    /// itself.
     pub acked: Option<Slot>,
 }

@@ -15,14 +15,14 @@ use crate::interface::message::{Fitness, Message};
 use crate::members::membership::Membership;
 use crate::members::quorum::{Quorum, Votes};
 
-/// What is known of one peer, whatever this replica's own role.
+/// This replica's knowledge of one peer, kept across role changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Peer {
     chosen: Slot,
     trimmed: Slot,
     is_connected: bool,
     last_contact: Option<Instant>,
-    /// The last answer to something sent at our current ballot, while recovering or leading.
+    /// When the peer last replied at our current ballot. Used while recovering or leading.
     answered_at: Instant,
     priority: u8,
     fitness: Option<Fitness>,
@@ -33,75 +33,75 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// The greatest chosen watermark that it reported on this connection: it can be asked for
-    /// these slots.
+    /// The highest chosen watermark that the peer has reported on this connection.
     pub(crate) fn chosen(&self) -> Slot {
         self.chosen
     }
 
-    /// Whether it has this chosen slot in its log, as far as it has reported on this connection.
+    /// Whether the peer's log has this chosen slot, according to its reports on this connection.
     pub(crate) fn has_slot(&self, slot: Slot) -> bool {
         self.chosen >= slot && !self.lacks_slot(slot)
     }
 
-    /// Whether it has said that its log may lack this slot.
+    /// Whether the peer has reported that its log may lack this slot.
     pub(crate) fn lacks_slot(&self, slot: Slot) -> bool {
         slot <= self.trimmed
     }
 
-    /// Whether a connection to it stands, by [`crate::Input::PeerConnected`] and
-    /// [`crate::Input::PeerDisconnected`] alone: the connection *from* it comes and goes by itself.
+    /// Whether the outgoing connection to the peer is open, according to
+    /// [`super::Input::PeerConnected`] and [`super::Input::PeerDisconnected`]. The incoming
+    /// connection is independent of it.
     pub(crate) fn is_connected(&self) -> bool {
         self.is_connected
     }
 
-    /// When it was last heard; none if never.
+    /// When the peer's last message arrived, if any has.
     pub(crate) fn last_contact(&self) -> Option<Instant> {
         self.last_contact
     }
 
-    /// How much it is wanted as the leader, as it reported last.
+    /// The leadership priority that the peer last reported.
     pub(crate) fn priority(&self) -> u8 {
         self.priority
     }
 
-    /// How well it could lead, as it reported last on this connection.
+    /// The peer's fitness to lead, as last reported on this connection.
     pub(crate) fn fitness(&self) -> Option<Fitness> {
         self.fitness
     }
 
-    /// Whether it has reported on this connection that its disk is not full.
+    /// Whether the peer has reported on this connection that its disk is not full.
     pub(crate) fn has_disk_space(&self) -> bool {
         self.fitness.is_some_and(|fitness| !fitness.disk_full)
     }
 
-    /// Whether it has only its reserve left, and declines values that do not fit.
+    /// Whether the peer has only its reserved disk space left, and declines values that do not fit.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full
     }
 
-    /// Whether so much waits to be sent to it that no proposal may be added.
+    /// Whether the send queue to the peer is too long to take another proposal.
     pub(crate) fn is_congested(&self) -> bool {
         self.is_congested
     }
 
-    /// Whether nobody could be waiting there for a slot to be chosen.
+    /// Whether the peer has no clients, which could be waiting for a slot to be chosen.
     pub(crate) fn has_no_clients(&self) -> bool {
         self.has_no_clients
     }
 
-    /// How long a write takes it, if it has reported that on this connection.
+    /// The peer's disk write latency, if reported on this connection.
     pub(crate) fn write_time(&self) -> Option<Duration> {
         let write_us = self.fitness?.write_us?;
         Some(Duration::from_micros(write_us.get().into()))
     }
 
-    /// What it has truncated from its log, as it reported last.
+    /// The unrepaired log truncation that the peer last reported, if any.
     pub(crate) fn truncation(&self) -> Option<&PeerTruncation> {
         self.truncation.as_ref()
     }
 
-    /// Whether it has its vote, as far as it has reported.
+    /// Whether the peer may vote. False if it has reported losing log entries to damage.
     pub(crate) fn has_vote(&self) -> bool {
         self.truncation.as_ref().is_none_or(PeerTruncation::has_vote)
     }
@@ -113,16 +113,17 @@ pub(crate) struct GroupView {
     config: Config,
     /// This replica's index in the member list.
     own: usize,
-    /// The epoch of the member list. It is ahead where a peer has told of newer members.
+    /// The epoch of the member list. It is ahead of `membership` if a peer has reported newer
+    /// members.
     members_epoch: Epoch,
-    /// Who decides the slot after the chosen watermark.
+    /// The membership that governs the slot after the chosen watermark.
     membership: Membership,
     quorum: Quorum,
-    /// The greatest time handed in.
+    /// The latest time that the caller has passed in.
     now: Instant,
-    /// By member index; the own place is unused.
+    /// Indexed by member. This replica's own entry is unused.
     peers: Vec<Peer>,
-    /// No accept quorum has room beyond its reserves.
+    /// Every accept quorum includes a member that has only its reserved disk space left.
     needs_reserves: bool,
 }
 
@@ -161,7 +162,8 @@ impl GroupView {
         self.now
     }
 
-    /// A clock that steps back must not make timeouts of the past.
+    /// Advances the time monotonically, so that a clock that steps back cannot put deadlines in the
+    /// past.
     pub(crate) fn advance_clock(&mut self, now: Instant) {
         self.now = self.now.max(now);
     }
@@ -187,7 +189,7 @@ impl GroupView {
         self.config.members.binary_search(&id).ok()
     }
 
-    /// The peer's index; none for this replica itself and for strangers.
+    /// The peer's index; none for this replica itself and for non-members.
     pub(crate) fn peer_index(&self, id: NodeId) -> Option<usize> {
         self.member_index(id).filter(|index| *index != self.own)
     }
@@ -201,8 +203,8 @@ impl GroupView {
         &self.peers[index]
     }
 
-    /// Whether these are newer members than it has. A list without this replica is from before it
-    /// joined, or after it was removed.
+    /// Whether this member list should replace the current one. A list without this replica is from
+    /// before it joined, or after it was removed.
     pub(crate) fn are_newer(&self, epoch: Epoch, members: &[NodeId]) -> bool {
         epoch > self.members_epoch && members.contains(&self.config.id)
     }
@@ -226,7 +228,7 @@ impl GroupView {
         &self.membership
     }
 
-    /// A later epoch begins. The indices stay as they are.
+    /// Switches to the membership of a later epoch. Member indices do not change.
     pub(crate) fn set_membership(&mut self, membership: Membership) {
         assert!(membership.epoch > self.membership.epoch, "the epoch never goes down");
         let membership = membership.after(&self.config.abandonment);
@@ -234,7 +236,7 @@ impl GroupView {
         self.membership = membership;
     }
 
-    /// Whether the member is a voter, and no witness.
+    /// Whether the member is a voter and not a witness.
     pub(crate) fn may_lead(&self, member: usize) -> bool {
         self.membership.may_lead(self.id_of(member))
     }
@@ -335,7 +337,8 @@ impl GroupView {
         (self.peers[peer].priority, self.peers[peer].fitness) = (priority, Some(fitness));
     }
 
-    /// A new connection to the peer stands. It may have restarted with less than it had reported.
+    /// Called when a peer reconnects. Forgets its reported progress, which a restart may have set
+    /// back.
     pub(crate) fn connected(&mut self, peer: usize) {
         let known = &mut self.peers[peer];
         (known.is_connected, known.is_congested, known.fitness) = (true, false, None);
@@ -350,7 +353,7 @@ impl GroupView {
         self.peers[peer].is_connected = false;
     }
 
-    /// What the peer has truncated from its log, to be replaced by what it reports.
+    /// The peer's last reported truncation, for the caller to update.
     pub(crate) fn truncation_mut(&mut self, peer: usize) -> &mut Option<PeerTruncation> {
         &mut self.peers[peer].truncation
     }

@@ -24,19 +24,20 @@
 
 use loggos_base::{Abandonment, Ballot, Epoch, NodeId};
 
-/// More campaigns than any epoch sees. A power of ten, so that people can read the epoch off.
+/// More rounds than any epoch needs. A power of ten, so that the epoch is visible in a printed
+/// ballot.
 const ROUNDS_PER_EPOCH: u64 = 1_000_000_000;
 
-/// What the protocol needs to know of a configuration. Each list is sorted.
+/// The members and quorum sizes of one epoch. Each list is sorted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Membership {
     /// The number of the configuration.
     pub epoch: Epoch,
     /// All members, learners included.
     pub members: Vec<NodeId>,
-    /// Those whose promises and acceptances count.
+    /// The members whose promises and acceptances count.
     pub voters: Vec<NodeId>,
-    /// Those that never lead.
+    /// The members that never lead.
     pub witnesses: Vec<NodeId>,
     /// How many voters choose a value.
     pub accept_quorum: usize,
@@ -47,7 +48,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// That of epoch 0: all members vote, and a majority decides.
+    /// The membership of epoch 0: all members vote, and a majority decides.
     pub fn of_founders(members: Vec<NodeId>) -> Membership {
         let majority = members.len() / 2 + 1;
         Membership {
@@ -61,8 +62,9 @@ impl Membership {
         }
     }
 
-    /// While an abandoned member is listed, all survivors together decide. So phase 1 finds every
-    /// value that any of them holds. What only the others held is lost, chosen or not.
+    /// Applies an abandonment. While an abandoned member is listed, each quorum consists of all
+    /// survivors, so phase 1 finds every value that any of them holds. Values that only abandoned
+    /// members held are lost, even if they were chosen.
     pub(crate) fn after(self, decision: &Abandonment) -> Membership {
         if !decision.concerns(&self.members) {
             return self;
@@ -75,11 +77,12 @@ impl Membership {
         self.voters.contains(&node) && !self.witnesses.contains(&node)
     }
 
-    /// Every campaign of this epoch has a higher ballot.
+    /// A ballot below that of every campaign in this epoch.
     ///
-    /// A replica that has learnt the epoch from its log has promised the ballot that chose it. One
-    /// that has it from a snapshot has not, and needs this. It is no ceiling: a replica that has
-    /// forgotten that the last slot of its epoch is chosen campaigns above it, and finds that slot.
+    /// A replica that learnt the epoch from its log has already promised the ballot that chose it,
+    /// but one that learnt it from a snapshot needs this floor. The floor does not cap the previous
+    /// epoch: a replica that has forgotten that its epoch's last slot is chosen may campaign above
+    /// the floor, and then finds that slot in phase 1.
     pub(crate) fn ballot_floor(&self) -> Ballot {
         Ballot { round: u64::from(self.epoch.0) * ROUNDS_PER_EPOCH, node: NodeId(0) }
     }

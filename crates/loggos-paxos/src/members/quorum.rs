@@ -71,8 +71,8 @@ pub(crate) struct Quorum {
 }
 
 impl Quorum {
-    /// The rule of an epoch, for votes by the index in `members`. Voters that are not among these
-    /// count as silent.
+    /// The quorum rule of an epoch, with votes indexed by position in `members`. Voters missing
+    /// from `members` never contribute a vote.
     ///
     /// # Panics
     /// When an accept quorum and a prepare quorum could miss each other.

@@ -10,9 +10,9 @@ use crate::{
     Value, Write,
 };
 
-// ---- a start ----
+// ---- initial state ----
 
-/// Changes what a replica starts with.
+/// Lets the active mutant alter the replica's initial state.
 pub fn start<V>(config: &mut Config, recovered: &mut Recovered<V>, now: &mut Instant) {
     let accepted = recovered.accepted.iter().map(|(_, ballot, _)| *ballot).max();
     let accepted = accepted.unwrap_or_default();
@@ -20,7 +20,7 @@ pub fn start<V>(config: &mut Config, recovered: &mut Recovered<V>, now: &mut Ins
         recovered.promised = accepted;
     }
     if recovered.promised.node == config.id && mutant!(BallotReusedAfterRestart) {
-        // The next campaign takes the next round: that of the last campaign.
+        // Lower the round by one, so that the next campaign reuses the last ballot.
         let last = recovered.promised;
         let lowered = Ballot { round: last.round - 1, node: last.node };
         recovered.promised = lowered;
@@ -33,15 +33,15 @@ pub fn start<V>(config: &mut Config, recovered: &mut Recovered<V>, now: &mut Ins
         recovered.truncation = None;
     }
     config.may_campaign |= !config.may_campaign && mutant!(BlankNodeCampaigns);
-    // What it has granted runs out a lease after its start: long ago.
+    // Backdate the start, so that the wait for earlier grants is already over.
     if mutant!(GrantForgottenAtRestart) {
         *now = Instant(0);
     }
 }
 
-// ---- what it is told ----
+// ---- inputs ----
 
-/// What the core is told instead of `input`, in this order.
+/// The inputs that the core receives in place of `input`, in order.
 pub fn inputs<V: Value>(
     core: &Core<V>,
     input: Input<V>,
@@ -73,13 +73,13 @@ fn neighbour<V: Value>(core: &Core<V>, peer: NodeId) -> NodeId {
     others(core).find(|other| *other > peer).or_else(|| others(core).next()).unwrap_or(peer)
 }
 
-/// An answer of a peer to the leader that changes nothing else.
+/// A fake reply whose only effect is to make the peer look alive to the leader.
 fn sign_of_life<V: Value>(core: &Core<V>, from: NodeId) -> Input<V> {
     let message = Message::Accepted { ballot: core.ballot(), slot: Slot::NONE };
     Input::Message { from, message }
 }
 
-/// What seems to have been received before, and the message itself.
+/// An optional fake message to deliver first, and the real message, possibly altered.
 type Received<V> = (Option<(NodeId, Message<V>)>, Message<V>);
 
 fn received<V: Value>(core: &Core<V>, from: NodeId, mut message: Message<V>) -> Received<V> {
@@ -136,7 +136,7 @@ fn received<V: Value>(core: &Core<V>, from: NodeId, mut message: Message<V>) -> 
             }
             return (Some((from, later)), message);
         }
-        // The grant is given, and binds nobody.
+        // Do not record the grant. `sent` still reports it as granted.
         Message::Heartbeat { lease_ms, .. } if *lease_ms > 0 && mutant!(GrantIgnored) => {
             *lease_ms = 0;
         }
@@ -145,15 +145,15 @@ fn received<V: Value>(core: &Core<V>, from: NodeId, mut message: Message<V>) -> 
     (None, message)
 }
 
-/// The ballot below that of `campaign` that is the higher the lower `ballot` is.
+/// Reverses the order of the ballots below `campaign`, so that the lowest looks highest.
 fn turned(ballot: Ballot, campaign: Ballot) -> Ballot {
     let round = campaign.round.saturating_sub(ballot.round).max(1);
     Ballot { round, node: NodeId(1) }
 }
 
-// ---- what it asks for ----
+// ---- effects ----
 
-/// Changes what the core asks for.
+/// Lets the active mutant alter the core's effects.
 pub fn effects<V>(effects: &mut Effects<V>) {
     let mut index = 0;
     while index < effects.len() {

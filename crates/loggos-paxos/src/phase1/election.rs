@@ -14,16 +14,16 @@ use loggos_base::{Ballot, Instant, NodeId, Slot};
 use crate::members::group_view::GroupView;
 use crate::members::quorum::Votes;
 
-/// Rounds above this are taken for damage and ignored: no cluster gets here by campaigning, and
-/// a ballot above every other could never be outbid.
+/// Rounds above this are treated as corrupt and ignored: no cluster gets here by campaigning, and a
+/// ballot above every other could never be outbid.
 pub(crate) const ROUND_MAX: u64 = 1 << 62;
 
-/// How often one pre-vote is asked again at once with a higher round, because a voter had
-/// promised more than the candidate knew.
+/// How many times a pre-vote restarts immediately with a higher round after a voter reports a
+/// higher promise.
 const PRE_VOTE_RESTARTS_MAX: u32 = 3;
 
-/// How often a campaign whose pre-vote was refused by too many is tried again soon: they may be
-/// bound by a lease of the lost leader a little longer than the candidate itself.
+/// How many times a lost pre-vote is retried after only a short delay. The voters' leases to the
+/// old leader may expire slightly later than the candidate's.
 const PRE_VOTE_RETRIES_MAX: u32 = 10;
 
 /// The back-off between failed campaigns grows to this many election timeouts.
@@ -37,7 +37,7 @@ pub(crate) struct Election {
     leader_heard_at: Instant,
     /// When to campaign (again), while not recovering or leading.
     campaign_at: Instant,
-    /// From a leader's last message to the campaign; drawn anew at each change.
+    /// The randomized delay between a leader's last message and the next campaign.
     delay: Duration,
     /// The highest ballot heard of, besides those promised.
     seen: Ballot,
@@ -45,9 +45,9 @@ pub(crate) struct Election {
     unused: Option<Ballot>,
     /// Campaigns in a row that got past the pre-vote and failed.
     failures: u32,
-    /// Whether it has left a campaign to others since it last heard a leader.
+    /// Whether this replica has deferred a campaign since it last heard from a leader.
     has_deferred: bool,
-    /// Pre-votes tried again soon since it last heard a leader.
+    /// The number of quick pre-vote retries since this replica last heard from a leader.
     pre_vote_retries: u32,
 }
 
@@ -83,7 +83,7 @@ impl Election {
         self.leader.is_some() && silence < view.config().election_timeout
     }
 
-    /// A leader, or a candidate with a quorum of promises, is alive.
+    /// Records a message from a leader or a recovering candidate, and resets the back-off.
     pub(crate) fn note_leader_heard(&mut self, now: Instant) {
         self.leader_heard_at = now;
         self.failures = 0;
@@ -105,7 +105,7 @@ impl Election {
         self.campaign_at
     }
 
-    /// Draws the time of the next campaign, `handicap` later than others would.
+    /// Picks a random time for the next campaign, and delays it by `handicap`.
     pub(crate) fn schedule(&mut self, handicap: Duration, view: &GroupView, rng: &mut Rng) {
         let timeout = view.config().election_timeout;
         let spread = 2 + self.failures.min(BACKOFF_TIMEOUTS_MAX);
@@ -113,7 +113,7 @@ impl Election {
         self.campaign_at = view.now() + self.delay;
     }
 
-    /// The leader that was known already is alive: the delay begins anew.
+    /// Restarts the election timer with the same delay, after a message from the current leader.
     pub(crate) fn postpone(&mut self, now: Instant) {
         self.campaign_at = now + self.delay;
     }
@@ -135,12 +135,13 @@ impl Election {
         self.failures = self.failures.saturating_add(1);
     }
 
-    /// Whether to leave this campaign to others. Once, until a leader is heard again.
+    /// Whether to defer this campaign to other members. Returns true only once until a leader is
+    /// heard again.
     pub(crate) fn defer(&mut self) -> bool {
         !std::mem::replace(&mut self.has_deferred, true)
     }
 
-    /// A pre-vote was refused by too many: the next one comes soon.
+    /// Schedules a quick retry of a lost pre-vote, unless the retries are used up.
     pub(crate) fn retry_pre_vote_soon(&mut self, view: &GroupView, rng: &mut Rng) {
         if self.pre_vote_retries < PRE_VOTE_RETRIES_MAX {
             self.pre_vote_retries += 1;
@@ -158,9 +159,9 @@ impl Election {
         }
     }
 
-    /// The ballot to campaign with: a new one above all, unless the last campaign's ballot is
-    /// still the highest. Nothing has been proposed under that one, so that promises of it may
-    /// be collected once more; were it given up because disks are slow, rounds would run away.
+    /// The ballot for the next campaign. The last campaign's ballot is reused if it is still the
+    /// highest, which is safe because nothing was proposed under it. Without reuse, slow disks
+    /// could make campaigns time out and raise the round endlessly.
     pub(crate) fn campaign_ballot(&self, promised: Ballot, own: NodeId) -> Ballot {
         match self.unused {
             Some(ballot) if ballot == promised && ballot >= self.seen => ballot,
@@ -173,15 +174,15 @@ impl Election {
         self.unused = Some(ballot);
     }
 
-    /// What decides the ballots of later campaigns. (One below the promise does not: campaigns go
-    /// above both.)
+    /// The state that determines the ballots of later campaigns. Ballots below the promise have no
+    /// influence, and are left out.
     pub(crate) fn fingerprint(&self, promised: Ballot) -> (Ballot, Option<Ballot>) {
         (self.seen.max(promised), self.unused.filter(|ballot| *ballot == promised))
     }
 }
 
-/// Whether a candidate that knows `chosen` lacks much of what somebody else knows: more than what
-/// is in flight when a leader dies.
+/// Whether the watermark `chosen` trails `known` by more slots than are normally in flight when a
+/// leader dies.
 pub(crate) fn is_far_behind(chosen: Slot, known: Slot, view: &GroupView) -> bool {
     let few = view.config().fetch_slots_max.min(view.config().window_slots_max);
     chosen < known && chosen.distance_to(known) > few
@@ -220,14 +221,14 @@ impl PreVoteRound {
         view.is_prepare_quorum(self.grants)
     }
 
-    /// For a voter that has promised `promised`: how many restarts there will have been with a
-    /// higher ballot, if that is why it refused and there were few.
+    /// The new restart count, if the pre-vote should restart with a higher ballot: the refusing
+    /// voter has `promised` this ballot or a higher one, and the restart limit is not reached.
     pub(crate) fn restarts_above(&self, promised: Ballot) -> Option<u32> {
         let is_outbid = promised >= self.ballot && self.restarts < PRE_VOTE_RESTARTS_MAX;
         is_outbid.then_some(self.restarts + 1)
     }
 
-    /// Counts a refusal. Whether it is news, and the round cannot be won any more.
+    /// Counts a refusal. Returns true if it is not a duplicate and the round can no longer be won.
     pub(crate) fn is_lost_by_refusal(&mut self, peer: usize, view: &GroupView) -> bool {
         let is_new = self.refusals.add(peer);
         let mut possible = Votes::NONE;

@@ -17,12 +17,12 @@ use crate::members::group_view::GroupView;
 use crate::members::quorum::Votes;
 use crate::phase1::recovery::Reports;
 
-/// What a peer's promise says besides the ballot.
+/// The contents of a peer's promise, apart from the ballot.
 pub(crate) struct PromiseReport {
     pub(crate) chosen: Slot,
-    /// What it has accepted above that.
+    /// The slots that the peer has accepted above `chosen`.
     pub(crate) accepted: Vec<AcceptedSlot>,
-    /// Whether it has truncated a torn write at the end of its log; see `truncation`.
+    /// Whether the peer has truncated a torn write at the end of its log; see `truncation`.
     pub(crate) has_truncated: bool,
 }
 
@@ -30,25 +30,26 @@ pub(crate) struct PromiseReport {
 #[derive(Clone, Debug)]
 pub(crate) struct PrepareRound<V> {
     ballot: Ballot,
-    /// Who has promised; this replica itself once its own promise is durable.
+    /// The members that have promised. Includes this replica once its own promise is durable.
     promises: Votes,
     reports: Reports<V>,
-    /// The greatest watermark of those who promised.
+    /// The highest chosen watermark among the members that promised.
     target: Slot,
-    /// The leases that the leader has released that transferred its leadership here.
+    /// The leases that the old leader has released, if this campaign is part of a transfer.
     release: Release,
-    /// One of those who promised has truncated something.
+    /// Whether any member that promised has truncated a torn write.
     has_truncated: bool,
-    /// It has a quorum, and waits until then for further promises.
+    /// The deadline for further promises, if the candidate keeps waiting after reaching a quorum.
     wait_until: Option<Instant>,
 }
 
 /// Whether there is a prepare quorum.
 pub(crate) enum Promises<V> {
     Missing,
-    /// There is one, but others may know what one of it has lost: they have until then.
+    /// A quorum has promised, but the candidate waits until this time for the remaining members.
     AwaitOthers(Instant),
-    /// Everything up to the slot must be learnt before the reported values are proposed again.
+    /// A quorum has promised. The candidate must learn all slots up to this one, and then propose
+    /// the reported values again.
     Quorum(Slot, Reports<V>),
 }
 
@@ -91,7 +92,7 @@ impl<V> PrepareRound<V> {
         self.promises.add(own);
     }
 
-    /// Takes in a peer's promise; false when there is nothing new in it.
+    /// Records a peer's promise. Returns false if it is a duplicate or malformed.
     pub(crate) fn add_promise(&mut self, peer: usize, report: &PromiseReport) -> bool {
         if !is_plausible(self.ballot, report) || !self.promises.add(peer) {
             return false;
@@ -102,9 +103,9 @@ impl<V> PrepareRound<V> {
         true
     }
 
-    /// Hands out the reports once a quorum has promised. `wait` is how long others get to promise
-    /// as well where one of the quorum has truncated something, or where their promises may spare
-    /// full disks a value.
+    /// Returns the reports once a quorum has promised. The remaining members get up to `wait` to
+    /// promise too if a member of the quorum has truncated its log, or if disks are full and more
+    /// promises could allow a value to be discarded.
     pub(crate) fn count_promises(
         &mut self,
         wait: Duration,
@@ -136,7 +137,7 @@ impl<V> PrepareRound<V> {
     }
 }
 
-/// Whether an honest acceptor can have sent this with its promise.
+/// Whether a correct acceptor could have sent this report.
 fn is_plausible(ballot: Ballot, report: &PromiseReport) -> bool {
     let mut last = report.chosen;
     for accepted in &report.accepted {

@@ -21,19 +21,19 @@ use crate::interface::message::AcceptedSlot;
 use crate::members::group_view::GroupView;
 use crate::members::quorum::Votes;
 
-/// Election timeouts without any progress after which a candidate gives up: who reported a value
-/// may be gone, and new promises come from those who are there.
+/// A candidate gives up after this many election timeouts without progress. The member that
+/// reported a value may be down, and a new campaign collects promises from live members.
 const STUCK_TIMEOUTS: u32 = 2;
 
-/// What the promises report of one slot.
+/// The merged promise reports for one slot.
 #[derive(Clone, Debug)]
 struct Report<V> {
     /// The highest ballot reported.
     ballot: Ballot,
     checksum: Checksum,
-    /// Who reported that ballot.
+    /// The members that reported the highest ballot.
     reporters: Votes,
-    /// Who reported any ballot.
+    /// The members that reported a value at any ballot.
     holders: Votes,
     value: Option<V>,
     asked_at: Option<Instant>,
@@ -55,7 +55,7 @@ impl<V> Default for Reports<V> {
 }
 
 impl<V> Reports<V> {
-    /// Takes in one member's promise: per slot the highest ballot remains.
+    /// Merges one member's promise, keeping the highest ballot for each slot.
     pub(crate) fn merge(&mut self, peer: usize, accepted: &[AcceptedSlot]) {
         for reported in accepted {
             let fresh = Report {
@@ -80,7 +80,7 @@ impl<V> Reports<V> {
         }
     }
 
-    /// A promise that came after the quorum: one more to ask for the values it holds.
+    /// Records the sender of a late promise as another source for the values already reported.
     fn add_reporter(&mut self, peer: usize, accepted: &[AcceptedSlot]) {
         for reported in accepted {
             if let Some(report) = self.slots.get_mut(&reported.slot)
@@ -96,8 +96,8 @@ impl<V> Reports<V> {
         self.slots.last_key_value().map(|(slot, _)| *slot).max(self.discarded.last().copied())
     }
 
-    /// The value to propose again in `slot`, given what this replica holds there itself; none where
-    /// nothing can have been chosen. Every value that is needed has been fetched.
+    /// The value to propose again in `slot`, considering the reports and this replica's `own`
+    /// value. `None` if nothing can have been chosen. All needed values must have been fetched.
     pub(crate) fn take_value(&mut self, slot: Slot, own: Option<(Ballot, V)>) -> Option<V>
     where
         V: Value,
@@ -123,8 +123,9 @@ impl<V: Value> Reports<V> {
     /// Discards the values above `target` that cannot have been chosen, so that they need no disk
     /// space. No member among the `promises` may know a slot above `target` as chosen.
     ///
-    /// Each slot is a Paxos instance of its own, whose phase 1 may use any prepare quorum. If those
-    /// who promised and report nothing for a slot are such a quorum, any value may be proposed.
+    /// Each slot is a Paxos instance of its own, whose phase 1 may use any prepare quorum. If the
+    /// members that promised and report nothing for a slot are such a quorum, any value may be
+    /// proposed.
     pub(crate) fn discard_unchosen(
         &mut self,
         promises: Votes,
@@ -179,7 +180,7 @@ pub(crate) enum Needs<V> {
     ChosenPrefix,
     /// Values that others have accepted.
     Values,
-    /// Nothing: these are proposed again.
+    /// Nothing is missing. The reported values can be proposed again.
     Nothing(Reports<V>),
 }
 
@@ -190,8 +191,8 @@ pub(crate) struct Recovery<V> {
     reports: Reports<V>,
     /// The greatest watermark among the quorum: to be learnt before anything is proposed.
     target: Slot,
-    /// No value is missing before this slot. Members that are behind may report tens of thousands,
-    /// each of which is fetched: they are not to be gone through from the beginning each time.
+    /// No value is missing before this slot. Avoids rescanning from the start after each fetch,
+    /// since lagging members may report tens of thousands of slots.
     lacking_from: Slot,
     heartbeat_at: Instant,
     progress_at: Instant,
@@ -217,7 +218,7 @@ impl<V: Value> Recovery<V> {
         self.heartbeat_at
     }
 
-    /// Whether heartbeats are due; the next ones are an interval later.
+    /// Returns whether heartbeats are due, and if so schedules the next ones.
     pub(crate) fn take_heartbeat(&mut self, view: &GroupView) -> bool {
         let is_due = view.now() >= self.heartbeat_at;
         if is_due {
@@ -235,7 +236,7 @@ impl<V: Value> Recovery<V> {
         view.now().since(self.progress_at) >= timeout
     }
 
-    /// A promise that came after the quorum.
+    /// Records a promise that arrived after the quorum was reached.
     pub(crate) fn add_promise(&mut self, peer: usize, accepted: &[AcceptedSlot]) {
         self.reports.add_reporter(peer, accepted);
     }
@@ -256,7 +257,8 @@ impl<V: Value> Recovery<V> {
         Needs::Nothing(std::mem::take(&mut self.reports))
     }
 
-    /// Whom to ask for which slot's value: a bounded number at a time, the reporters in turn.
+    /// The (peer, slot) pairs to fetch next. The number in flight is bounded, and retries rotate
+    /// through the members that reported the value.
     pub(crate) fn next_fetches(
         &mut self,
         acceptor: &Acceptor<V>,
@@ -318,7 +320,7 @@ impl<V: Hash> StateFingerprint for Reports<V> {
 
 impl<V: Hash> StateFingerprint for Recovery<V> {
     fn hash_state<H: Hasher>(&self, hasher: &mut H) {
-        // (From where on values are missing follows from the reports and the values held.)
+        // `lacking_from` is derived from the reports and the values held.
         let Recovery { ballot, reports, target, lacking_from: _, heartbeat_at: _, progress_at: _ } =
             self;
         (ballot, target).hash(hasher);

@@ -38,14 +38,15 @@ use crate::fingerprint::StateFingerprint;
 use crate::interface::counters::CoreCounters;
 use crate::members::group_view::GroupView;
 
-/// Election timeouts for which the target may take to catch up.
+/// How many election timeouts the target may take to catch up.
 const CATCHING_UP_TIMEOUTS_MAX: u32 = 5;
 
-/// A leadership stays for so many election timeouts before it is transferred for a priority, and
-/// as long after a transfer that failed; twice as long for each failed transfer to the target.
+/// How many election timeouts a leader waits, after its election or its last transfer attempt,
+/// before transferring to a peer of higher priority. Doubles with each failed transfer to that
+/// peer.
 pub(crate) const PRIORITY_BACKOFF_TIMEOUTS: u32 = 10;
 
-/// How far a transfer is.
+/// The stage of a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TransferStage {
     /// The target catches up.
@@ -60,7 +61,7 @@ pub enum TransferStage {
 struct Attempt {
     target: usize,
     stage: TransferStage,
-    /// The leader goes on as it was after this.
+    /// The deadline of this stage, after which the leader abandons the transfer.
     until: Instant,
 }
 
@@ -68,12 +69,11 @@ struct Attempt {
 #[derive(Clone, Debug)]
 pub(crate) struct Transfer {
     attempt: Option<Attempt>,
-    /// Since when this leader, or its last transfer, has been here: the back-off counts from then.
+    /// The start of the back-off: when this leadership began or its last transfer attempt ended.
     backoff_since: Instant,
 }
 
 impl Transfer {
-    /// For a leadership that begins.
     pub(crate) fn new(now: Instant) -> Transfer {
         Transfer { attempt: None, backoff_since: now }
     }
@@ -136,8 +136,8 @@ impl StateFingerprint for Transfer {
 #[derive(Clone, Copy, Debug)]
 struct LeaderTenure {
     peer: usize,
-    /// Up to `heard_at`. Of each silence an election timeout counts at most: who is silent for
-    /// longer is not known to lead.
+    /// The time led up to `heard_at`. A silence counts for at most one election timeout, since the
+    /// peer may not have led beyond that.
     led: Duration,
     /// When it was heard last.
     heard_at: Instant,
@@ -153,9 +153,9 @@ impl LeaderTenure {
 /// How often transfers to each peer have failed in a row, as far as this replica has seen.
 #[derive(Clone, Debug)]
 pub(crate) struct TransferBackoff {
-    /// By member index; the own place is unused.
+    /// Indexed by member. This replica's own entry is unused.
     failed: Vec<u32>,
-    /// Of the peer that was heard to lead last; none while this replica leads.
+    /// The tenure of the most recent leader. `None` while this replica leads.
     tenure: Option<LeaderTenure>,
 }
 
@@ -169,8 +169,8 @@ impl TransferBackoff {
         self.failed[peer]
     }
 
-    /// How long to wait before the peer gets the leadership (again), where one that has never
-    /// failed waits for `timeouts` election timeouts.
+    /// The delay before a transfer to the peer: `timeouts` election timeouts, doubled for each
+    /// consecutive failure.
     pub(crate) fn wait(&self, peer: usize, timeouts: u32, view: &GroupView) -> Duration {
         view.config().election_timeout * (timeouts << self.failed[peer])
     }
@@ -186,7 +186,7 @@ impl TransferBackoff {
         self.failed[peer] = (self.failed[peer] + 1).min(view.config().failed_transfers_max);
     }
 
-    /// The peer is heard to lead.
+    /// Starts or extends the peer's tenure, on a message that shows it is leading.
     pub(crate) fn note_leader(&mut self, peer: usize, view: &GroupView) {
         let led = match self.tenure {
             Some(tenure) if tenure.peer == peer => tenure.led_by(view),
@@ -198,7 +198,8 @@ impl TransferBackoff {
         self.tenure = Some(LeaderTenure { peer, led, heard_at: view.now() });
     }
 
-    /// This replica leads now: who led before it has lost the leadership.
+    /// Called when this replica becomes leader. Counts a failure against the previous leader,
+    /// unless its tenure was long.
     pub(crate) fn note_own_leadership(&mut self, view: &GroupView, counters: &mut CoreCounters) {
         let is_settled = self.reset_settled(view);
         if let Some(tenure) = self.tenure.take().filter(|_| !is_settled) {
@@ -221,8 +222,8 @@ impl TransferBackoff {
         }
     }
 
-    /// A peer that has led for as long as the longest back-off counts as one that never failed, and
-    /// does not fail by losing the leadership after that. Returns whether the last leader has.
+    /// Clears the last leader's failure count if it has led for at least the longest back-off, and
+    /// returns whether it has. Losing the leadership after that long is not a failure.
     fn reset_settled(&mut self, view: &GroupView) -> bool {
         let Some(tenure) = self.tenure else { return false };
         let config = view.config();

@@ -38,30 +38,30 @@ use crate::members::quorum::Votes;
 use crate::phase1::transfer::{PRIORITY_BACKOFF_TIMEOUTS, TransferBackoff};
 use crate::phase2::replication::Replication;
 
-/// A target that has answered all but so many slots is near: what is left to drain is short.
+/// A target with at most this many unacknowledged slots is close enough for draining to be quick.
 const NEAR_SLOTS_MAX: u64 = 32;
 
-/// A disk is slow for so many election timeouts before its leader steps down; and so long is a
-/// leadership at least, twice as long for each failed transfer to the target.
+/// How many election timeouts a leader's disk must be slow before it transfers the leadership. Also
+/// the minimum tenure before such a transfer, doubled for each failed transfer to the target.
 const SLOW_TIMEOUTS: u32 = 2;
 
-/// A leader's knowledge, as far as it decides about transfers.
+/// The parts of a leader's state on which transfer decisions depend.
 pub(crate) struct TransferPolicy<'a, V> {
     pub(crate) view: &'a GroupView,
     pub(crate) persists: &'a PendingPersists,
     pub(crate) replication: &'a Replication<V>,
     pub(crate) backoff: &'a TransferBackoff,
-    /// Since when no transfer has been tried.
+    /// When this leadership began or its last transfer attempt ended.
     pub(crate) backoff_since: Instant,
-    /// By member index: the last heartbeat answered.
+    /// The sequence of the last heartbeat that each member has answered, by member index.
     pub(crate) answered: &'a [u64],
-    /// Since when the own disk is far slower than the accept quorum's.
+    /// When the local disk became far slower than the accept quorum's, if it still is.
     pub(crate) slow_since: Option<Instant>,
     pub(crate) is_retiring: bool,
 }
 
 impl<V: Value> TransferPolicy<'_, V> {
-    // ---- a target that is known ----
+    // ---- readiness of a given target ----
 
     /// Whether the peer is available and close behind.
     fn is_near(&self, peer: usize) -> bool {
@@ -87,8 +87,8 @@ impl<V: Value> TransferPolicy<'_, V> {
 
     // ---- priorities ----
 
-    /// The peer of the highest priority above the own that could lead, among those that the leader
-    /// has waited for long enough.
+    /// The highest-priority peer that outranks this replica, is fit to lead, and whose back-off has
+    /// expired.
     pub(crate) fn preferred(&self) -> Option<usize> {
         let able = self.view.peer_indices().filter(|peer| {
             self.view.peer(*peer).priority() > self.view.config().priority
@@ -105,9 +105,8 @@ impl<V: Value> TransferPolicy<'_, V> {
         waited >= self.backoff.wait(peer, timeouts, self.view)
     }
 
-    /// Whether a peer of higher priority could keep the leadership: not if it would step down soon,
-    /// as it may have done before. With a distance, so that the leadership does not go back and
-    /// forth.
+    /// Whether the peer is unlikely to step down soon after taking over. The test for a slow disk
+    /// is twice as strict as the one for stepping down, so that the leadership does not flap.
     fn could_keep_leadership(&self, peer: usize) -> bool {
         let known = self.view.peer(peer);
         let Some(Fitness { disk_full, retiring, .. }) = known.fitness() else { return false };
@@ -121,7 +120,8 @@ impl<V: Value> TransferPolicy<'_, V> {
 
     // ---- stepping down ----
 
-    /// To whom the leadership is to go because this replica retires, or its disk is full or slow.
+    /// The peer that should take over because this replica is retiring, or its disk is full or
+    /// slow.
     pub(crate) fn successor(&self) -> Option<usize> {
         if self.is_retiring {
             return self.best(|peer| self.is_staying(peer));
@@ -149,8 +149,8 @@ impl<V: Value> TransferPolicy<'_, V> {
         })
     }
 
-    /// Whether a peer may yet accept the leadership. One that has not answered this leader yet may
-    /// be able to.
+    /// Whether any peer might still take over, including peers that have not yet replied to this
+    /// leader.
     pub(crate) fn may_find_successor(&self) -> bool {
         let may_stay = |peer: usize| {
             let is_new = self.answered[peer] == 0 || self.view.peer(peer).fitness().is_none();
@@ -159,23 +159,23 @@ impl<V: Value> TransferPolicy<'_, V> {
         self.best(may_stay).is_some()
     }
 
-    /// Whether the peer has told this leader that it does not retire: two that do would transfer
-    /// the leadership to each other.
+    /// Whether the peer has reported to this leader that it is not retiring. Two retiring members
+    /// would otherwise pass the leadership back and forth.
     fn is_staying(&self, peer: usize) -> bool {
         let fitness = self.view.peer(peer).fitness();
         self.answered[peer] > 0 && fitness.is_some_and(|fitness| !fitness.retiring)
     }
 
-    /// Whether the peer is available. A leader that has just ended a long phase 1 has asked nobody
-    /// for an answer yet: then anything else that the peer has said counts.
+    /// Whether the peer is eligible to lead and reachable. Any recent message counts, because a
+    /// leader that has just finished a long phase 1 may have no replies yet.
     fn may_lead(&self, peer: usize) -> bool {
         let known = self.view.peer(peer);
         let is_heard = known.is_connected() && self.view.was_heard_lately(peer);
         self.view.may_lead(peer) && (self.view.is_available(peer) || is_heard && known.has_vote())
     }
 
-    /// Of those who would do, the one that could lead soonest: ready rather than not, then with
-    /// fewer failed transfers, with disk space, of higher priority, and further in the stream.
+    /// The best target among the peers that satisfy `would_do`. Peers are ranked by readiness, then
+    /// by fewest failed transfers, free disk space, priority and replication progress.
     fn best(&self, would_do: impl Fn(usize) -> bool) -> Option<usize> {
         let able = self.view.peer_indices().filter(|peer| self.may_lead(*peer) && would_do(*peer));
         able.max_by_key(|peer| {
@@ -188,11 +188,11 @@ impl<V: Value> TransferPolicy<'_, V> {
 
     // ---- the speed of disks ----
 
-    /// Whether the own disk is far slower than the accept quorum's.
+    /// Whether the local disk is far slower than the accept quorum's.
     pub(crate) fn is_own_disk_slow(&self) -> bool {
         let (now, timeout) = (self.view.now(), self.view.config().election_timeout);
         let own = self.persists.write_time_within(now, timeout);
-        // Values that wait for disk space say nothing of the disk.
+        // On a full disk, write times measure the wait for space rather than the disk's speed.
         self.persists.disk_full_since().is_none()
             && own.filter(|own| *own >= SLOW_WRITE_MIN).is_some_and(|own| {
                 self.quorum_write_time().is_some_and(|others| self.is_far_above(own, others))
@@ -204,8 +204,7 @@ impl<V: Value> TransferPolicy<'_, V> {
         factor > 0 && slow >= fast * factor
     }
 
-    /// How long a write takes the accept quorum that is fastest without this replica, if there is
-    /// one.
+    /// The write latency of the fastest accept quorum that excludes this replica, if there is one.
     fn quorum_write_time(&self) -> Option<Duration> {
         let view = self.view;
         let able = view

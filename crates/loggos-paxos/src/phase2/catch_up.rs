@@ -26,12 +26,12 @@ use crate::interface::effect::Effects;
 use crate::interface::message::Message;
 use crate::members::group_view::GroupView;
 
-/// How often the time for which an answer is awaited is doubled, at most: while nobody answers,
-/// each question that is repeated adds to what holds the answers up.
+/// How many times the fetch timeout may double. Fetches back off because each retry adds to the
+/// load that is delaying the replies.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
 
-/// After so many unanswered questions for a slot, a peer that has dropped it is asked for a
-/// snapshot.
+/// After this many unanswered fetches of a slot, a snapshot is requested from a peer that has
+/// trimmed the slot.
 const UNANSWERED_BEFORE_SNAPSHOT: u32 = 3;
 
 /// The fetch that is outstanding.
@@ -43,24 +43,25 @@ struct Fetch {
     deadline: Instant,
     /// Whether a part of the answer has come.
     has_progressed: bool,
-    /// Questions in a row, this one included, to which no answer has come.
+    /// The number of consecutive unanswered fetches, including this one.
     unanswered: u32,
 }
 
-/// What this replica does about the chosen slots that it lacks.
+/// Fetches the chosen slots that this replica lacks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CatchUp {
     fetch: Option<Fetch>,
     /// Bytes of the value that was learnt last.
     learnt_size: usize,
-    /// No peer can send the next slot. This one has dropped it, and knows most.
+    /// The peer to ask for a snapshot. Set when no peer can send the next slot.
     snapshot_source: Option<usize>,
-    /// A slot that some peer has dropped, and how often the others were asked for it in vain.
+    /// A slot that some peer has trimmed, and how many fetches of it from other peers have timed
+    /// out.
     withheld: (Slot, u32),
 }
 
 impl CatchUp {
-    /// Asks for missing chosen slots, of `prefer` if it has them, unless an answer is awaited.
+    /// Fetches missing chosen slots, unless a fetch is outstanding. Asks `prefer` if it has them.
     pub(crate) fn start<V: Value>(
         &mut self,
         prefer: Option<usize>,
@@ -84,7 +85,8 @@ impl CatchUp {
         }
     }
 
-    /// Asks `peer` for the slots after the watermark, as far as somebody `known` to have them has.
+    /// Asks `peer` for the slots after the local watermark, at most up to `known`, a watermark that
+    /// some peer has reported.
     fn ask<V: Value>(
         &mut self,
         peer: usize,
@@ -104,9 +106,9 @@ impl CatchUp {
         view.send(peer, Message::Fetch { first, last }, fx);
     }
 
-    /// How many slots after the watermark may be asked for: as many as the disk's queue has room
-    /// for, if they are like the one learnt last. What finds no room is dropped, and was sent in
-    /// vain.
+    /// How many slots after the watermark to request: as many as fit in the disk queue, assuming
+    /// they are the size of the last learnt value. Values that do not fit would be dropped on
+    /// arrival.
     fn slots_wanted<V: Value>(&self, acceptor: &Acceptor<V>, config: &Config) -> u64 {
         let queued = acceptor.persists().learnt().bytes;
         let room = learnt_bytes_max(config).saturating_sub(queued);
@@ -119,8 +121,8 @@ impl CatchUp {
         Slot(acceptor.chosen().0.saturating_add(slots))
     }
 
-    /// Whether a value that has come can be written. If not, it is asked for again once a write
-    /// completes.
+    /// Whether the disk queue has room for a fetched value. If not, the value is fetched again once
+    /// a write completes.
     pub(crate) fn accepts_value<V: Value>(
         &mut self,
         size: usize,
@@ -135,8 +137,8 @@ impl CatchUp {
         true
     }
 
-    /// The peer has sent a chosen value, which is known here by now: asks it for more once half of
-    /// what was asked for has come.
+    /// Called after a chosen value from the peer has been handled. Requests more slots once half of
+    /// the requested ones have arrived.
     pub(crate) fn note_answer<V: Value>(
         &mut self,
         peer: usize,
@@ -145,8 +147,8 @@ impl CatchUp {
         fx: &mut Effects<V>,
     ) {
         if let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.peer == peer) {
-            // The peer may answer a part only: when the stream falls silent, the rest is asked for
-            // without waiting as long as for a first answer.
+            // The peer may send only part of the range, so use a shorter timeout than for its first
+            // reply before requesting the rest.
             let silence = view.config().heartbeat_interval.min(view.config().resend_timeout);
             (fetch.has_progressed, fetch.unanswered) = (true, 0);
             fetch.deadline = view.now() + silence;
@@ -176,18 +178,18 @@ impl CatchUp {
         }
     }
 
-    /// Forgets the fetch whose last slot is chosen here.
+    /// Ends the outstanding fetch once the watermark has reached its last slot.
     pub(crate) fn note_chosen(&mut self, chosen: Slot) {
         _ = self.fetch.take_if(|fetch| chosen >= fetch.last);
     }
 
-    /// What is asked for is not awaited any more.
+    /// Abandons the outstanding fetch, if any.
     pub(crate) fn cancel(&mut self) {
         self.fetch = None;
     }
 
-    /// The connection with the peer came or went: what was asked of it may be lost. Whether
-    /// anything was.
+    /// Stops relying on this peer for a fetch or a snapshot, for example after a disconnect.
+    /// Returns whether a fetch was cancelled.
     pub(crate) fn cancel_of(&mut self, peer: usize) -> bool {
         _ = self.snapshot_source.take_if(|source| *source == peer);
         self.fetch.take_if(|fetch| fetch.peer == peer).is_some()
@@ -198,8 +200,9 @@ impl CatchUp {
         self.snapshot_source.filter(|_| self.fetch.is_none())
     }
 
-    /// A peer whose disk hangs stays connected, and never sends the slot that it alone still has.
-    /// Waiting for it would stop a quorum that needs this replica.
+    /// Picks a snapshot source if the slot `next` cannot be fetched. That includes the case where
+    /// only a connected peer with a hung disk still has the slot: waiting for that peer would stall
+    /// any quorum that needs this replica.
     fn find_snapshot_source(&self, next: Slot, view: &GroupView) -> Option<usize> {
         let is_withheld = self.times_withheld(next) >= UNANSWERED_BEFORE_SNAPSHOT;
         snapshot_source(next, view).or_else(|| is_withheld.then(|| heard_without(next, view))?)
@@ -213,7 +216,7 @@ impl CatchUp {
         self.fetch.as_ref().map(|fetch| fetch.deadline)
     }
 
-    /// Asks again, or somebody else, when the answer is overdue.
+    /// Retries an overdue fetch, with the same peer or another one.
     pub(crate) fn tick<V: Value>(
         &mut self,
         acceptor: &Acceptor<V>,
@@ -230,8 +233,8 @@ impl CatchUp {
         if fetch.has_progressed || self.find_snapshot_source(wanted, view).is_some() {
             return self.start(Some(fetch.peer), acceptor, view, fx);
         }
-        // The peer may not be able to read what it holds. Anybody else may have it, reported or
-        // not: a follower hears only its leader's watermark.
+        // The peer may be unable to read its log, so try the next one. Any peer may have the slot
+        // without having reported it, since a follower hears only the leader's watermark.
         let (count, chosen) = (view.member_count(), acceptor.chosen());
         let next = (1..count)
             .map(|step| (fetch.peer + step) % count)
@@ -248,14 +251,14 @@ impl CatchUp {
     }
 }
 
-/// The peer that knows most. A silent one is asked last, however far it is: each question to it
+/// The peer with the highest chosen watermark. Silent peers rank last, because each request to them
 /// would cost a timeout.
 fn furthest(peers: impl Iterator<Item = usize>, view: &GroupView) -> Option<usize> {
     peers.max_by_key(|peer| (view.was_heard_lately(*peer), view.peer(*peer).chosen()))
 }
 
-/// Whom to ask for a snapshot: those who can be asked know the slot `next` as chosen, and have all
-/// dropped it. One that is gone may have it, and may never come back.
+/// The peer to ask for a snapshot, if every connected peer that knows `next` as chosen has trimmed
+/// it. Disconnected peers are ignored, because they may never return.
 fn snapshot_source(next: Slot, view: &GroupView) -> Option<usize> {
     let knows_next =
         |peer: &usize| view.peer(*peer).is_connected() && view.peer(*peer).chosen() >= next;
@@ -264,7 +267,7 @@ fn snapshot_source(next: Slot, view: &GroupView) -> Option<usize> {
     if is_dropped { furthest(knowing(), view) } else { None }
 }
 
-/// A peer that is heard, knows the slot as chosen, and has dropped it.
+/// A responsive peer that knows the slot as chosen but has trimmed it.
 fn heard_without(slot: Slot, view: &GroupView) -> Option<usize> {
     let has_dropped = |index: &usize| {
         let peer = view.peer(*index);
@@ -274,8 +277,8 @@ fn heard_without(slot: Slot, view: &GroupView) -> Option<usize> {
         .filter(|peer| view.was_heard_lately(*peer))
 }
 
-/// Whether more may be asked for: half of the disk's queue is left for the answers to what was
-/// asked already. Otherwise it is tried again once a write completes.
+/// Whether more slots may be requested. Half of the disk queue is reserved for replies to earlier
+/// requests. If not, the fetch is retried once a write completes.
 fn may_fetch<V: Value>(acceptor: &Acceptor<V>, config: &Config) -> bool {
     let learnt = acceptor.persists().learnt();
     learnt.bytes < learnt_bytes_max(config) / 2
@@ -283,7 +286,7 @@ fn may_fetch<V: Value>(acceptor: &Acceptor<V>, config: &Config) -> bool {
         && !acceptor.lacks_room_to_learn()
 }
 
-/// The most bytes of learnt values that may wait for the own disk before no more are taken in.
+/// The limit on bytes of learnt values queued for the local disk.
 fn learnt_bytes_max(config: &Config) -> usize {
     config.retained_bytes_max.max(config.window_bytes_max * 2)
 }
@@ -333,8 +336,8 @@ mod tests {
         }
     }
 
-    /// The leader had dropped the next slot, and the disk of the only other member hung. A replica
-    /// asked that member for ever, and appends stopped once it had no room above its gap.
+    /// The leader has trimmed the next slot, and the disk of the only other member hangs. If the
+    /// replica kept asking that member, appends would stop once it had no room above its gap.
     #[test]
     fn peer_that_withholds_a_slot_holds_up_no_snapshot() {
         let (mut view, acceptor) = behind_two_peers(&[1, 2]);
@@ -350,7 +353,8 @@ mod tests {
         assert_eq!(catch_up.snapshot_source(), Some(1));
     }
 
-    /// A member that was far ahead and is gone must not be asked for each slot, a timeout each.
+    /// A silent member must not be asked first, even if it was far ahead: each fetch would time
+    /// out.
     #[test]
     fn silent_peer_is_asked_last() {
         let members = [1, 2, 3].map(NodeId);

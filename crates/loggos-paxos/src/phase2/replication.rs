@@ -18,28 +18,29 @@ use crate::interface::message::Message;
 use crate::members::group_view::GroupView;
 use crate::members::quorum::Votes;
 
-/// How far one peer is in this leader's stream.
+/// The leader's replication state for one peer.
 #[derive(Clone, Debug)]
 struct Progress {
     /// The next slot to send.
     next: Slot,
-    /// Every slot up to here is answered, or left to the peer's own fetches.
+    /// The peer has acknowledged every slot up to here, or must fetch it itself.
     acked: Slot,
     /// Bytes sent in `(acked, next)` and not answered.
     inflight_bytes: usize,
-    /// Slots sent there and not answered.
+    /// The number of unacknowledged slots in the same range.
     inflight_slots: u64,
-    /// The peer had no room lately: at most so many slots are in flight, one more with each answer.
+    /// Limits the slots in flight after the peer has rejected one. Grows by one with each
+    /// acknowledgement.
     inflight_slots_max: Option<u64>,
     /// The greatest chosen watermark sent on this connection.
     advertised_chosen: Slot,
-    /// The stream is unbroken from here on.
+    /// No slot from here on has been skipped. The peer must fetch any earlier slots that it lacks.
     stream_first: Slot,
     /// The oldest unanswered slot is sent alone, until it is answered.
     is_probing: bool,
-    /// The peer has no room for `next`: with each answer to a heartbeat one slot is tried.
+    /// The peer has no room for `next`. One slot is retried after each heartbeat reply.
     is_blocked: bool,
-    /// When `acked` last moved, or the slot behind it was sent first.
+    /// When `acked` last advanced, or the slot after it was sent. Starts the resend timeout.
     progress_at: Instant,
 }
 
@@ -59,8 +60,8 @@ impl Progress {
         }
     }
 
-    /// The peer's watermark, as far as the leader can tell between its heartbeat replies: what was
-    /// advertised to it and it has accepted, if nothing is missing before.
+    /// Estimates the peer's chosen watermark between heartbeat replies. Unless it has a gap, the
+    /// peer knows every slot that it has acknowledged and that was advertised to it as chosen.
     fn chosen_estimate(&self, reported: Slot) -> Slot {
         if reported.next() < self.stream_first {
             return reported;
@@ -73,20 +74,20 @@ impl Progress {
         (self.inflight_bytes, self.inflight_slots) = (0, 0);
     }
 
-    /// The peer has no room.
+    /// Pauses the stream because the peer has no room.
     fn block(&mut self) {
         (self.is_blocked, self.inflight_slots_max) = (true, Some(1));
     }
 
-    /// One of the slots that were sent needs no answer any more.
+    /// Removes a slot of `size` bytes from the in-flight counts.
     fn answered(&mut self, size: usize) {
         self.inflight_bytes -= size;
         self.inflight_slots -= 1;
     }
 }
 
-/// How long it takes from a proposal to its being chosen: of one slot at a time, the older ones
-/// weighing less and less.
+/// An exponential moving average of the time from proposing a slot to choosing it. Only one slot is
+/// timed at once.
 #[derive(Clone, Copy, Debug, Default)]
 struct CommitLatency {
     timed: Option<(Slot, Instant)>,
@@ -108,7 +109,7 @@ impl CommitLatency {
 #[derive(Clone, Debug)]
 struct Proposal<V> {
     value: V,
-    /// Who has it on disk.
+    /// The members that have this proposal on disk.
     votes: Votes,
 }
 
@@ -118,13 +119,14 @@ pub(crate) struct Replication<V> {
     ballot: Ballot,
     /// The slot of the first of `proposals`.
     first: Slot,
-    /// Those not yet chosen, and the chosen ones kept for peers that have not answered them.
+    /// The proposals that are not yet chosen, and the chosen ones that some peer has not
+    /// acknowledged.
     proposals: VecDeque<Proposal<V>>,
     /// Bytes of the slots proposed and not yet chosen.
     inflight_bytes: usize,
     /// Bytes of the chosen slots that are kept.
     retained_bytes: usize,
-    /// By member index; the own place is unused.
+    /// Indexed by member. This replica's own entry is unused.
     progress: Vec<Progress>,
     latency: CommitLatency,
 }
@@ -153,7 +155,7 @@ impl<V: Value> Replication<V> {
 
     // ---- proposing and choosing ----
 
-    /// The greatest slot proposed; the watermark of the beginning, if none is.
+    /// The last slot proposed, or the initial chosen watermark if there is none yet.
     pub(crate) fn last(&self) -> Slot {
         Slot(self.first.0 + self.proposals.len() as u64 - 1)
     }
@@ -203,23 +205,24 @@ impl<V: Value> Replication<V> {
         self.retained_bytes += size;
     }
 
-    /// Votes have moved the chosen watermark up to here.
+    /// Updates the commit latency after votes have advanced the watermark to `chosen`.
     pub(crate) fn note_committed(&mut self, chosen: Slot, now: Instant) {
         self.latency.chosen(chosen, now);
     }
 
-    /// How long it takes from a proposal to its being chosen.
+    /// The average time from proposing a slot to choosing it.
     pub(crate) fn commit_latency(&self) -> Duration {
         self.latency.mean
     }
 
-    // ---- what peers answer ----
+    // ---- replies from peers ----
 
     /// The peer has accepted the slot.
     ///
-    /// That tells of its room also if the slot is not kept any more. Under load every answer of a
-    /// peer that is behind is so late: it is sent the oldest slot, which the next commit drops.
-    /// Were those ignored, its stream would rest, and it would stay that far behind for ever.
+    /// The reply shows that the peer has room, even if the slot is no longer retained. Under load
+    /// all replies of a lagging peer are that late, because it is sent the oldest slot and the next
+    /// commit evicts that slot. Ignoring them would leave its stream paused, and it would never
+    /// catch up.
     pub(crate) fn note_accepted(&mut self, peer: usize, slot: Slot, view: &GroupView) {
         let index = slot.0.checked_sub(self.first.0);
         let proposal = index.and_then(|index| self.proposals.get_mut(index as usize));
@@ -240,9 +243,9 @@ impl<V: Value> Replication<V> {
         progress.inflight_slots_max = more.filter(|count| *count <= view.config().window_slots_max);
     }
 
-    /// The peer has no room and has dropped what it was sent for this slot. The stream goes back to
-    /// there and rests until the peer is heard again; then it begins with one slot, and sends one
-    /// more with each answer: what is sent beyond the peer's room is sent in vain, time and again.
+    /// Handles a peer's rejection of this slot for lack of room. The stream rewinds to the slot and
+    /// pauses until the peer's next reply. It then resumes with one slot in flight and allows one
+    /// more per acknowledgement, to avoid repeatedly sending values that the peer must drop.
     pub(crate) fn note_rejected(&mut self, peer: usize, slot: Slot) {
         let waits = |slot| self.get(slot).filter(|proposal| !proposal.votes.has(peer));
         let progress = &self.progress[peer];
@@ -262,8 +265,8 @@ impl<V: Value> Replication<V> {
         progress.block();
     }
 
-    /// The peer knows every slot up to here to be chosen, and so does this replica: they need no
-    /// answer any more.
+    /// Stops waiting for the peer to acknowledge the slots up to `chosen`, which are already
+    /// chosen.
     pub(crate) fn settle(&mut self, peer: usize, chosen: Slot, now: Instant) {
         while self.progress[peer].acked < chosen {
             let slot = self.progress[peer].acked.next();
@@ -278,7 +281,7 @@ impl<V: Value> Replication<V> {
         }
     }
 
-    /// Moves the peer's watermark of answers over every slot that it has accepted.
+    /// Advances the peer's `acked` over the consecutive slots that it has accepted.
     pub(crate) fn advance(&mut self, peer: usize, now: Instant) {
         while self
             .get(self.progress[peer].acked.next())
@@ -292,8 +295,8 @@ impl<V: Value> Replication<V> {
         progress.next = progress.next.max(progress.acked.next());
     }
 
-    /// Drops chosen slots that every peer has answered, or for which there is no room: a peer that
-    /// lacks them fetches them. Returns how many were dropped for want of room.
+    /// Drops the chosen proposals that every peer has acknowledged, and evicts others if the
+    /// retention limits are exceeded. Peers must fetch evicted slots. Returns the number evicted.
     pub(crate) fn release_chosen(&mut self, chosen: Slot, view: &GroupView) -> u64 {
         let mut evicted_count = 0;
         while self.first <= chosen {
@@ -331,12 +334,13 @@ impl<V: Value> Replication<V> {
 
     // ---- the stream to each peer ----
 
-    /// The peer had no room lately; see [`Replication::note_rejected`].
+    /// Whether the stream to the peer is paused after a rejection; see
+    /// [`Replication::note_rejected`].
     pub(crate) fn is_blocked(&self, peer: usize) -> bool {
         self.progress[peer].is_blocked
     }
 
-    /// Sends the peer what it has room for, at most `count` slots.
+    /// Sends the peer as many proposals as it has room for, up to `count`.
     pub(crate) fn stream(
         &mut self,
         peer: usize,
@@ -373,7 +377,7 @@ impl<V: Value> Replication<V> {
             let is_limited =
                 progress.inflight_slots_max.is_some_and(|max| progress.inflight_slots >= max);
             let is_probing = progress.is_probing && slot > progress.acked.next();
-            // The peer would refuse it: it first has to fetch what lies before.
+            // The peer would reject a slot too far above its watermark until it has filled its gap.
             let estimate = progress.chosen_estimate(view.peer(peer).chosen());
             let is_beyond = estimate.distance_to(slot) > view.config().accept_ahead_slots_max;
             if is_full || is_limited || is_probing || is_beyond {
@@ -396,7 +400,8 @@ impl<V: Value> Replication<V> {
         }
     }
 
-    /// Leaves the chosen slots to the peer's own fetches, which stop before its reserve is spent.
+    /// Skips the chosen slots for a peer with a full disk. The peer fetches them itself, and stops
+    /// before it uses up its reserve.
     #[cold]
     fn skip_chosen(&mut self, peer: usize, chosen: Slot, now: Instant) {
         if self.progress[peer].acked < chosen {
@@ -406,7 +411,7 @@ impl<V: Value> Replication<V> {
         }
     }
 
-    /// Whether full peers hold up the slot after `chosen`, and are so many that a new phase 1 could
+    /// Whether enough peers with full disks lack the slot after `chosen` that a new phase 1 could
     /// replace its value with a no-op.
     pub(crate) fn is_next_declined(&self, chosen: Slot, view: &GroupView) -> bool {
         let next = self.get(chosen.next()).filter(|next| next.value.size() > 0);
@@ -419,12 +424,12 @@ impl<V: Value> Replication<V> {
         })
     }
 
-    /// Goes back to the oldest unanswered slot when that has not been answered for too long,
-    /// whatever has been answered behind it.
+    /// Rewinds to the oldest unacknowledged slot once it is overdue, even if later slots have been
+    /// acknowledged.
     ///
-    /// A peer may have dropped it alone. Example: a follower that catches up has no room for the
-    /// first slot of a new leader, and some milliseconds later it has, for those that follow. They
-    /// are answered, one every few milliseconds; without the first none of them is ever chosen.
+    /// The peer may have dropped only that slot. For example, a follower that is catching up has no
+    /// room for a new leader's first slot, but has room for the following ones a moment later. It
+    /// keeps acknowledging them, yet none can be chosen without the first.
     pub(crate) fn resend(&mut self, peer: usize, view: &GroupView) {
         let progress = &mut self.progress[peer];
         let waits = progress.acked.next() < progress.next;
@@ -439,7 +444,8 @@ impl<V: Value> Replication<V> {
         self.progress[peer].progress_at = now;
     }
 
-    /// A new connection to the peer stands: what is unanswered may be lost.
+    /// Rewinds the stream to a peer that has reconnected. Unacknowledged proposals may have been
+    /// lost.
     pub(crate) fn reconnect(&mut self, peer: usize) {
         let progress = &mut self.progress[peer];
         progress.rewind();
@@ -448,13 +454,13 @@ impl<V: Value> Replication<V> {
         progress.advertised_chosen = Slot::NONE;
     }
 
-    /// The watermark that the peer may be sent: not beyond what has been sent to it, so that
-    /// whatever is missing below is lost, not late.
+    /// The chosen watermark to advertise to the peer. It is capped at the last slot sent, so the
+    /// peer can treat any missing slot below it as lost rather than late.
     fn watermark_for(&self, peer: usize, chosen: Slot) -> Slot {
         chosen.min(Slot(self.progress[peer].next.0 - 1))
     }
 
-    /// Whether the peer has not been sent the watermark that it may be sent.
+    /// Whether there is a newer watermark to advertise to the peer.
     pub(crate) fn lacks_watermark(&self, peer: usize, chosen: Slot) -> bool {
         self.progress[peer].advertised_chosen < self.watermark_for(peer, chosen)
     }
@@ -473,9 +479,9 @@ impl<V: Value> Replication<V> {
         self.progress[peer].advertised_chosen = chosen;
     }
 
-    // ---- how far the peers are ----
+    // ---- the progress of peers ----
 
-    /// Every slot up to here is answered by the peer, or left to its own fetches.
+    /// The slot up to which the peer has acknowledged every proposal, or must fetch it itself.
     pub(crate) fn acked(&self, peer: usize) -> Slot {
         self.progress[peer].acked
     }
@@ -486,20 +492,20 @@ impl<V: Value> Replication<V> {
         self.proposals.iter().skip(acked as usize).map(|proposal| &proposal.value)
     }
 
-    /// Whether a peer that knows the slots up to `chosen` lacks nothing before the stream to it.
+    /// Whether there is no gap between a peer's watermark, `chosen`, and the start of its stream.
     fn joins(&self, peer: usize, chosen: Slot) -> bool {
         chosen.next() >= self.progress[peer].stream_first
     }
 
-    /// Up to which slot the peer has answered, if nothing below is missing there that it would
-    /// have to fetch. One that has truncated its log may lack what it answered before.
+    /// The peer's `acked` slot, provided that it has no gap to fetch below that. A peer that has
+    /// truncated its log may lack slots that it once acknowledged.
     pub(crate) fn acked_without_gap(&self, peer: usize, view: &GroupView) -> Option<Slot> {
         let state = view.peer(peer);
         let is_whole = state.truncation().is_none() && self.joins(peer, state.chosen());
         is_whole.then_some(self.progress[peer].acked)
     }
 
-    /// What the watermark that a member has reported decides.
+    /// Whether there is no gap between the member's reported watermark and the start of its stream.
     pub(crate) fn joins_stream(&self, member: usize, view: &GroupView) -> bool {
         self.joins(member, view.peer(member).chosen())
     }

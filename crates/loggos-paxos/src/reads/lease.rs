@@ -41,42 +41,43 @@ use loggos_base::{Instant, NodeId};
 use crate::interface::message::Release;
 use crate::members::group_view::GroupView;
 
-/// Heartbeats that asked for a lease and may still be answered.
+/// The most unanswered lease requests that a leader remembers.
 const LEASES_ASKED_MAX: usize = 64;
 
 /// Leases are asked for until this many election timeouts after the last read that could use one,
-/// so that a cluster without such reads fails over without waiting for anything to run out.
+/// so that a cluster without such reads fails over without waiting for a lease to expire.
 const LEASE_WANTED_TIMEOUTS: u32 = 5;
 
-/// What this replica has granted: it helps nobody else until `until`.
+/// The lease that this replica has granted. It supports no other candidate before `until`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaseGrantor {
-    /// Whom it may help.
+    /// The holder of the lease.
     to: Option<NodeId>,
-    /// The heartbeat that asked for it: the latest of the highest ballot.
+    /// The latest heartbeat that requested the lease, by ballot and sequence.
     asked: Release,
     until: Instant,
-    /// After a restart it does not know what it had granted, and helps nobody before this.
+    /// A restart forgets earlier grants, so the replica supports no candidate before this time.
     forgotten_until: Instant,
 }
 
-/// A grant that binds a replica, as others may see it.
+/// A public view of the lease that a replica has granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Granted {
-    /// The heartbeat that asked for it, by its ballot and sequence.
+    /// The heartbeat that requested the lease, by its ballot and sequence.
     pub asked: Release,
-    /// The replica is bound before this, by its own clock.
+    /// When the grant expires, by the grantor's clock.
     pub until: Instant,
 }
 
 impl LeaseGrantor {
-    /// What a replica that starts must assume: it may have granted a lease just before.
+    /// Creates the state at startup, assuming that a lease was granted just before the restart.
     pub(crate) fn new(now: Instant, lease: Duration) -> LeaseGrantor {
         let (until, forgotten_until) = (now, now + lease);
         LeaseGrantor { to: None, asked: Release::NONE, until, forgotten_until }
     }
 
-    /// Grants what a heartbeat asked for, if it is not more than a restart would wait out.
+    /// Grants the requested lease and returns true, unless it is zero or longer than the wait after
+    /// a restart.
     pub(crate) fn grant(
         &mut self,
         peer: NodeId,
@@ -94,8 +95,8 @@ impl LeaseGrantor {
         true
     }
 
-    /// Whether a grant forbids to help `candidate` (none: this replica itself), who shows what the
-    /// leader has released.
+    /// Whether a grant forbids supporting `candidate`, where `None` means this replica itself.
+    /// `release` names the leases that the old leader has given up.
     pub(crate) fn is_bound_against(
         &self,
         candidate: Option<NodeId>,
@@ -107,24 +108,24 @@ impl LeaseGrantor {
         self.is_bound_by_restart(now) || (is_granted && asked > release)
     }
 
-    /// Whether this replica has just started, and heeds what it may have granted before.
+    /// Whether a lease granted before the last restart could still be valid.
     pub(crate) fn is_bound_by_restart(&self, now: Instant) -> bool {
         now < self.forgotten_until
     }
 
-    /// The grant was released: nothing binds this replica any more.
+    /// Ends the current grant early, because the leader has released it.
     pub(crate) fn end(&mut self, now: Instant) {
         self.until = self.until.min(now);
     }
 
-    /// The grant that binds this replica, if one does. What it may have granted before a restart is
-    /// not known to it, though it heeds that, too.
+    /// The unexpired grant, if any. Grants from before a restart are honoured too, but are unknown
+    /// and so not returned.
     pub(crate) fn granted(&self, now: Instant) -> Option<Granted> {
         let LeaseGrantor { to, asked, until, .. } = *self;
         to.filter(|_| now < until).map(|_| Granted { asked, until })
     }
 
-    /// When the grant runs out, whomever it is for.
+    /// When all grants expire, including any from before a restart.
     pub(crate) fn bound_until(&self) -> Instant {
         self.until.max(self.forgotten_until)
     }
@@ -133,13 +134,14 @@ impl LeaseGrantor {
 /// The leases of one leadership.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseHolder {
-    /// The heartbeats that asked: sequence, when they were sent, what they earn; oldest first.
+    /// Pending lease requests, oldest first: the heartbeat's sequence, its send time, and the
+    /// usable lease duration.
     asked: VecDeque<(u64, Instant, Duration)>,
-    /// By member index: the last of these sequences that it granted.
+    /// The sequence of the last request that each member has granted, by member index.
     granted: Vec<u64>,
-    /// The lease is held before this.
+    /// When the current lease expires.
     until: Instant,
-    /// Heartbeats ask for a lease before this.
+    /// Heartbeats request a lease until this time.
     wanted_until: Instant,
 }
 
@@ -149,7 +151,8 @@ impl LeaseHolder {
         LeaseHolder { asked: VecDeque::new(), granted: vec![0; member_count], until, wanted_until }
     }
 
-    /// What the heartbeat to all with this sequence, sent now, asks for, in milliseconds.
+    /// Returns the lease duration that this heartbeat should request, in milliseconds, or 0 for
+    /// none. Remembers the request.
     pub(crate) fn ask(&mut self, sequence: u64, view: &GroupView) -> u32 {
         let configured = view.membership().lease_ms.map(|ms| Duration::from_millis(ms.into()));
         let lease = configured.unwrap_or(Duration::MAX).min(view.config().lease);
@@ -164,7 +167,8 @@ impl LeaseHolder {
         u32::try_from(lease.as_millis()).expect("validated")
     }
 
-    /// The peer has granted what the heartbeat with this sequence asked for.
+    /// Records the peer's grant for this heartbeat, and extends the lease once a quorum has
+    /// granted.
     pub(crate) fn note_granted(&mut self, peer: usize, sequence: u64, view: &GroupView) {
         self.granted[peer] = self.granted[peer].max(sequence);
         while let Some((asked, sent_at, held)) = self.asked.front().copied() {
@@ -176,8 +180,8 @@ impl LeaseHolder {
         }
     }
 
-    /// Gives up the lease that is held and every one that was asked for: none of them is used from
-    /// here on. The caller tells so by a [`Release`].
+    /// Gives up the current lease and all pending requests. The caller announces this with a
+    /// [`Release`].
     pub(crate) fn release(&mut self) {
         self.asked.clear();
         self.until = Instant(0);
@@ -187,13 +191,13 @@ impl LeaseHolder {
         now < self.until
     }
 
-    /// A read has come that could use a lease.
+    /// Called for a read that could use a lease. Makes heartbeats request leases for a while.
     pub(crate) fn want(&mut self, view: &GroupView) {
         let timeouts = view.config().election_timeout * LEASE_WANTED_TIMEOUTS;
         self.wanted_until = view.now() + timeouts;
     }
 
-    /// Until when the lease is held, while one is.
+    /// When the leader lease expires, if one is held.
     pub(crate) fn held_until(&self, now: Instant) -> Option<Instant> {
         self.is_held(now).then_some(self.until)
     }

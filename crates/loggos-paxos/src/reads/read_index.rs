@@ -24,10 +24,11 @@ use crate::interface::effect::{Effect, Effects, Outgoing, ReadId};
 use crate::interface::message::Message;
 use crate::members::group_view::GroupView;
 
-/// Rounds (on a leader) or questions (on a follower) in flight; later reads gather for the next.
+/// The most rounds (on a leader) or read index requests (on a follower) in flight. Later reads wait
+/// and share the next one.
 const READ_ROUNDS_MAX: usize = 2;
 
-/// A read that has waited for so many election timeouts has failed.
+/// A read fails after waiting for this many election timeouts.
 const READ_TIMEOUTS: u32 = 5;
 
 /// Whose reads these are.
@@ -35,7 +36,7 @@ const READ_TIMEOUTS: u32 = 5;
 enum Reader {
     /// This replica's own reads, from the first to the last id.
     Own { first: ReadId, last: ReadId },
-    /// A question that a follower has asked.
+    /// A follower's read index request.
     Peer { peer: NodeId, id: u64 },
 }
 
@@ -47,7 +48,7 @@ enum ReadStage {
     Round { sequence: u64, index: Slot },
     /// On a follower: the leader has been asked.
     Asked { id: u64, at: Instant },
-    /// Only the slots up to here are awaited.
+    /// The read index is known. Local reads wait for the chosen watermark to reach it.
     Known(Slot),
 }
 
@@ -55,7 +56,7 @@ enum ReadStage {
 #[derive(Clone, Copy, Debug)]
 struct ReadGroup {
     reader: Reader,
-    /// Whether a lease of the leader is good enough.
+    /// Whether the leader may rely on its lease instead of a round of heartbeats.
     by_lease: bool,
     stage: ReadStage,
     since: Instant,
@@ -71,8 +72,8 @@ impl ReadGroup {
 #[derive(Clone, Debug)]
 pub(crate) struct ReadIndex {
     groups: VecDeque<ReadGroup>,
-    /// The last question of this replica. Starts anew at a random number in each process, so that
-    /// an answer to an earlier one cannot match.
+    /// The id of this replica's last read index request. It starts at a random number, so that
+    /// replies to a previous process do not match.
     last_id: u64,
 }
 
@@ -89,7 +90,7 @@ impl ReadIndex {
         self.groups.len() < view.config().waiting_reads_max || self.groups.back().is_some_and(joins)
     }
 
-    /// One of this replica's own reads has arrived. Returns false when too many wait.
+    /// Queues a local read. Returns false if too many reads are waiting.
     pub(crate) fn add_own(&mut self, id: ReadId, by_lease: bool, view: &GroupView) -> bool {
         if let Some(group) = self.groups.back_mut().filter(|group| group.is_new(by_lease))
             && let Reader::Own { last, .. } = &mut group.reader
@@ -101,7 +102,8 @@ impl ReadIndex {
         self.add(Reader::Own { first: id, last: id }, by_lease, view)
     }
 
-    /// A follower asks this leader. One question too many is dropped: it is asked again.
+    /// Queues a follower's read index request. If the queue is full, the request is dropped and the
+    /// follower retries.
     pub(crate) fn add_peers(&mut self, peer: NodeId, id: u64, by_lease: bool, view: &GroupView) {
         let reader = Reader::Peer { peer, id };
         if !self.groups.iter().any(|group| group.reader == reader) {
@@ -130,8 +132,8 @@ impl ReadIndex {
         has_new && count_runs(rounds) < READ_ROUNDS_MAX
     }
 
-    /// The heartbeat with this sequence has been sent to all: a read that waited for it is answered
-    /// with everything up to `index`.
+    /// Assigns all new reads to the heartbeat just sent with this sequence. Their read index will
+    /// be `index`.
     pub(crate) fn start_round(&mut self, sequence: u64, index: Slot) {
         for group in self.groups.iter_mut().filter(|group| group.stage == ReadStage::New) {
             group.stage = ReadStage::Round { sequence, index };
@@ -151,7 +153,7 @@ impl ReadIndex {
 
     // ---- on a follower ----
 
-    /// Asks the leader for the reads that wait.
+    /// Requests a read index from the leader for the new reads.
     pub(crate) fn ask_leader<V>(&mut self, leader: usize, view: &GroupView, fx: &mut Effects<V>) {
         for by_lease in [true, false] {
             let asked = self.groups.iter().filter_map(|group| match group.stage {
@@ -171,7 +173,7 @@ impl ReadIndex {
         }
     }
 
-    /// The leader has answered the question.
+    /// Records the leader's reply to the read index request `id`.
     pub(crate) fn note_index(&mut self, id: u64, index: Slot) {
         for group in &mut self.groups {
             if matches!(group.stage, ReadStage::Asked { id: asked, .. } if asked == id) {
@@ -182,7 +184,8 @@ impl ReadIndex {
 
     // ---- on both ----
 
-    /// Answers the reads whose slots are known here, up to `chosen`.
+    /// Replies to the followers' confirmed requests, and releases local reads whose index is at
+    /// most `chosen`.
     pub(crate) fn release<V>(&mut self, chosen: Slot, fx: &mut Effects<V>) {
         self.groups.retain(|group| match (group.stage, group.reader) {
             (ReadStage::Known(index), Reader::Peer { peer, id }) => {
@@ -198,10 +201,10 @@ impl ReadIndex {
         });
     }
 
-    /// The role or the leader has changed: what was asked of the old one is asked again.
+    /// Restarts the unconfirmed reads after a change of role or leader.
     pub(crate) fn restart(&mut self, counters: &mut CoreCounters) {
         self.groups.retain_mut(|group| match (group.stage, group.reader) {
-            // The follower hears of the new leader itself.
+            // The follower will retry with the new leader.
             (ReadStage::New | ReadStage::Round { .. }, Reader::Peer { .. }) => false,
             (ReadStage::Round { .. } | ReadStage::Asked { .. }, Reader::Own { .. }) => {
                 group.stage = ReadStage::New;
@@ -212,7 +215,7 @@ impl ReadIndex {
         });
     }
 
-    /// Gives up the reads that have waited too long, and lets lost questions be asked again.
+    /// Fails the reads that have timed out, and marks unanswered requests for resending.
     pub(crate) fn tick<V>(
         &mut self,
         view: &GroupView,
@@ -235,7 +238,7 @@ impl ReadIndex {
         });
     }
 
-    /// When a read that waits is to be asked again or given up.
+    /// The next time at which a waiting read must be retried or failed.
     pub(crate) fn deadline(&self, config: &Config) -> Option<Instant> {
         let timeout = config.election_timeout * READ_TIMEOUTS;
         let oldest = self.groups.front().map(|group| group.since + timeout);
@@ -252,7 +255,7 @@ impl ReadIndex {
     }
 }
 
-/// How many different numbers there are, those that are equal next to each other.
+/// Counts the runs of consecutive equal numbers.
 fn count_runs(numbers: impl Iterator<Item = u64>) -> usize {
     let mut last = None;
     numbers.filter(|number| last.replace(*number) != Some(*number)).count()

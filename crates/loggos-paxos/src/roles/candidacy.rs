@@ -36,14 +36,14 @@ pub(crate) enum Outcome<V> {
     Open,
     /// The replica leads at this ballot, and must propose these values again.
     Won(Ballot, Reports<V>),
-    /// The replica leaves this campaign to one that is further ahead.
+    /// The replica withdraws in favour of a peer that knows more chosen slots.
     Deferred,
     /// The campaign has failed.
     Lost,
 }
 
 impl<V: Value> Candidacy<V> {
-    // ---- the beginning ----
+    // ---- starting a campaign ----
 
     /// A candidacy that asks for pre-votes first. [`Candidacy::begin`] must follow.
     pub(crate) fn pre_voting(restarts: u32, replica: &mut Replica<V>) -> Candidacy<V> {
@@ -85,7 +85,7 @@ impl<V: Value> Candidacy<V> {
                 let ballot = recovery.ballot();
                 let outcome = self.try_finish_recovery(replica, fx);
                 if matches!(outcome, Outcome::Open) {
-                    // Those who promised must not campaign meanwhile.
+                    // Heartbeats keep the peers that promised from campaigning during recovery.
                     heartbeat_all(ballot, replica, fx);
                 }
                 outcome
@@ -95,7 +95,7 @@ impl<V: Value> Candidacy<V> {
 
     // ---- in any stage ----
 
-    /// The ballot that it has asked the others to promise; none during the pre-vote.
+    /// The ballot that the candidate has asked its peers to promise. `None` during the pre-vote.
     pub(crate) fn ballot(&self) -> Option<Ballot> {
         match self {
             Candidacy::PreVoting(_) => None,
@@ -104,7 +104,7 @@ impl<V: Value> Candidacy<V> {
         }
     }
 
-    /// When it needs a tick, if the next campaign is planned for `campaign_at`.
+    /// When the candidacy needs a tick, if the next campaign is planned for `campaign_at`.
     pub(crate) fn deadline(&self, campaign_at: Instant) -> Instant {
         match self {
             Candidacy::PreVoting(_) => campaign_at,
@@ -115,7 +115,8 @@ impl<V: Value> Candidacy<V> {
         }
     }
 
-    /// A new connection to the peer stands: what was asked of it before may be lost.
+    /// Resends the current stage's request to a peer that has reconnected, since it may have been
+    /// lost.
     pub(crate) fn repeat_to(&self, peer: usize, replica: &mut Replica<V>, fx: &mut Effects<V>) {
         let chosen = replica.chosen();
         match self {
@@ -168,11 +169,11 @@ impl<V: Value> Candidacy<V> {
         Outcome::Open
     }
 
-    /// A candidate that lacks more than what is in flight when a leader dies leaves the first
-    /// campaign to others, once: whoever leads must learn the chosen prefix first, and the cluster
-    /// would wait for it. One that needs a snapshot leaves every campaign to the voters that know
-    /// more. If only members without a vote do, their damaged logs may never complete a snapshot,
-    /// while a campaign finds the missing slots among what the voters have accepted.
+    /// Starts phase 1 after a successful pre-vote, unless another member should lead. A candidate
+    /// that is far behind defers once, because the cluster would have to wait while it learnt the
+    /// chosen prefix. A candidate that needs a snapshot or disk space always defers to a voter that
+    /// is ahead. It does not do so for members without a vote: their damaged logs may never yield a
+    /// complete snapshot, whereas a campaign recovers the missing slots from the voters.
     fn campaign_or_defer(
         &mut self,
         ballot: Ballot,
@@ -265,7 +266,7 @@ impl<V: Value> Candidacy<V> {
         fx: &mut Effects<V>,
     ) -> Outcome<V> {
         let Candidacy::Preparing(round) = self else { return Outcome::Open };
-        // Well within the time after which those who promised campaign themselves.
+        // Short enough that the peers that promised do not time out and campaign themselves.
         let wait = replica.view.config().election_timeout * 3 / 4;
         match round.count_promises(wait, &replica.acceptor, &replica.view) {
             Promises::Missing => Outcome::Open,
@@ -316,7 +317,8 @@ impl<V: Value> Candidacy<V> {
         self.try_finish_recovery(replica, fx)
     }
 
-    /// Wins when nothing is missing any more; asks for what is missing otherwise.
+    /// Requests the slots and values that are still missing, or ends the campaign if there are
+    /// none.
     pub(crate) fn try_finish_recovery(
         &mut self,
         replica: &mut Replica<V>,
@@ -356,7 +358,7 @@ impl<V: Value> Candidacy<V> {
     }
 }
 
-/// The heartbeats of a candidate that recovers. They ask for no lease.
+/// Sends a recovering candidate's heartbeat to every peer, without requesting a lease.
 fn heartbeat_all<V: Value>(ballot: Ballot, replica: &mut Replica<V>, fx: &mut Effects<V>) {
     replica.heartbeat_sequence += 1;
     let (chosen, sequence) = (replica.chosen(), replica.heartbeat_sequence);

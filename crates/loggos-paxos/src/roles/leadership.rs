@@ -29,20 +29,20 @@ const WATERMARK_DELAY: Duration = Duration::from_millis(2);
 pub(crate) struct Leadership<V> {
     pub(crate) replication: Replication<V>,
     pub(crate) heartbeat_at: Instant,
-    /// When the peers without clients are sent the watermark that they lack.
+    /// When the delayed watermark is due to be sent to peers without clients.
     watermark_at: Option<Instant>,
-    /// The greatest slot of an earlier ballot that was proposed again: nothing chosen by leaders
-    /// before this one lies above.
+    /// The last slot that was proposed again after phase 1. Earlier leaders chose nothing above it.
     pub(crate) recovered_through: Slot,
-    /// Its last proposal ends the epoch; see `membership`.
+    /// Whether the last proposal ends the epoch; see `membership`.
     pub(crate) is_ending: bool,
-    /// By member index: the last heartbeat answered.
+    /// The sequence of the last heartbeat that each member has answered, by member index.
     answered: Vec<u64>,
     pub(crate) lease: LeaseHolder,
     pub(crate) transfer: Transfer,
-    /// Since when the own disk is far slower than the accept quorum's.
+    /// When the local disk became far slower than the accept quorum's, if it still is.
     slow_since: Option<Instant>,
-    /// The watermark at which full peers hold up the next slot, and since when they do.
+    /// Set while peers with full disks block the next slot: the chosen watermark, and when the
+    /// blockage began.
     declined: Option<(Slot, Instant)>,
 }
 
@@ -93,7 +93,7 @@ impl<V: Value> Leadership<V> {
         self.stream_to_all(replica, fx);
     }
 
-    /// Whether it proposes at the moment, and has room in its window and its disk's queue.
+    /// Whether the leader takes new proposals, and has room in its window and its disk queue.
     pub(crate) fn can_propose(&self, replica: &Replica<V>) -> bool {
         !self.transfer.holds_proposals()
             && !self.is_ending
@@ -106,7 +106,8 @@ impl<V: Value> Leadership<V> {
         self.stream_to_all(replica, fx);
     }
 
-    /// Proposes `value` in the next slot; it is sent with the next stream.
+    /// Proposes `value` in the next slot and writes it locally, without sending it to the peers
+    /// yet.
     fn propose_next(&mut self, value: V, replica: &mut Replica<V>, fx: &mut Effects<V>) {
         let ends_epoch = replica.membership_after(&value).is_some();
         if ends_epoch {
@@ -125,7 +126,7 @@ impl<V: Value> Leadership<V> {
         }
     }
 
-    /// Sends the peer what it has room for.
+    /// Sends the peer as many pending proposals as it has room for.
     pub(crate) fn stream(&mut self, peer: usize, replica: &mut Replica<V>, fx: &mut Effects<V>) {
         if !self.replication.is_blocked(peer) {
             self.stream_at_most(usize::MAX, peer, replica, fx);
@@ -143,7 +144,7 @@ impl<V: Value> Leadership<V> {
         self.replication.stream(peer, count, chosen, &replica.view, &mut replica.counters, fx);
     }
 
-    /// A new connection to the peer stands: what is unanswered may be lost.
+    /// Called when a peer reconnects. Resends unacknowledged proposals, which may have been lost.
     pub(crate) fn restart_stream(
         &mut self,
         peer: usize,
@@ -151,7 +152,8 @@ impl<V: Value> Leadership<V> {
         fx: &mut Effects<V>,
     ) {
         self.replication.reconnect(peer);
-        // The answer tells how far the peer is, which opens the stream again.
+        // The heartbeat reply reports the peer's watermark, which replication may need in order to
+        // resume.
         replica.heartbeat_sequence += 1;
         let asks = (replica.heartbeat_sequence, 0);
         self.replication.heartbeat(peer, replica.chosen(), asks, &replica.view, fx);
@@ -173,8 +175,8 @@ impl<V: Value> Leadership<V> {
             return false;
         }
         self.heartbeat_at = replica.view.now() + replica.view.config().heartbeat_interval;
-        // A leader that reaches no quorum, or whose disk is stalled, holds up everybody who still
-        // hears it.
+        // A leader without a quorum or with a stalled disk must step down, because its heartbeats
+        // keep the followers from electing another one.
         let quorum_lost = !replica.view.has_quorum_contact();
         let is_stalled = replica.is_disk_stalled();
         if quorum_lost || is_stalled || self.is_blocked_by_full_peers(replica) {
@@ -191,7 +193,8 @@ impl<V: Value> Leadership<V> {
         false
     }
 
-    /// Whether only a new phase 1 can clear the way for a trim; see `disk_room`.
+    /// Whether peers with full disks have blocked the next slot for too long. Only a new phase 1
+    /// can then discard its value and let a trim through; see `disk_room`.
     fn is_blocked_by_full_peers(&mut self, replica: &Replica<V>) -> bool {
         let (view, chosen) = (&replica.view, replica.chosen());
         let is_declined = view.needs_reserves() && self.replication.is_next_declined(chosen, view);
@@ -214,7 +217,8 @@ impl<V: Value> Leadership<V> {
         }
     }
 
-    /// The peer lives, and knows the slots up to `chosen`.
+    /// Handles a heartbeat reply, which may grant a lease, confirm reads and resume replication.
+    /// `chosen` is the peer's watermark.
     pub(crate) fn on_heartbeat_reply(
         &mut self,
         peer: usize,
@@ -238,7 +242,8 @@ impl<V: Value> Leadership<V> {
         self.stream_at_most(count, peer, replica, fx);
     }
 
-    /// Sends the watermark to those whom no accept will tell it: the pipe has run dry.
+    /// Sends the chosen watermark to the peers once all proposals are chosen. Under load, the next
+    /// Accept carries it instead.
     pub(crate) fn send_watermark(&mut self, replica: &Replica<V>, fx: &mut Effects<V>) {
         let (view, chosen, due_at) = (&replica.view, replica.chosen(), self.watermark_at.take());
         if chosen < self.replication.last() {
@@ -263,7 +268,7 @@ impl<V: Value> Leadership<V> {
         self.watermark_at.map_or(self.heartbeat_at, |at| at.min(self.heartbeat_at))
     }
 
-    /// Sends what has waited for the end of the turn.
+    /// Sends the messages that were deferred to the end of the turn.
     pub(crate) fn end_turn(&mut self, replica: &mut Replica<V>, fx: &mut Effects<V>) {
         self.start_read_round(replica, fx);
         self.start_due_transfer(replica, fx);
@@ -300,7 +305,7 @@ impl<V: Value> Leadership<V> {
     /// Starts a round of heartbeats for the reads that wait for one.
     fn start_read_round(&mut self, replica: &mut Replica<V>, fx: &mut Effects<V>) {
         if !self.is_ending && replica.read_index.wants_round() {
-            // What earlier leaders may have chosen lies at or below what was proposed again.
+            // Earlier leaders chose nothing above `recovered_through`.
             let index = replica.chosen().max(self.recovered_through);
             self.heartbeat_all(replica, fx);
             replica.read_index.start_round(replica.heartbeat_sequence, index);
@@ -363,7 +368,7 @@ impl<V: Value> Leadership<V> {
         replica.counters.transfers += 1;
     }
 
-    /// Ends a transfer that is in progress: `by` leads now, or is about to.
+    /// Ends any transfer in progress. `by` is the member that is taking over, if known.
     pub(crate) fn end_transfer(
         &mut self,
         by: Option<NodeId>,
@@ -376,7 +381,8 @@ impl<V: Value> Leadership<V> {
         }
     }
 
-    /// Looks at the own disk and at the priorities, once per heartbeat.
+    /// Runs once per heartbeat. Checks the local disk's speed, ends an overdue transfer, or starts
+    /// one to a peer of higher priority.
     fn transfer_tick(&mut self, replica: &mut Replica<V>, fx: &mut Effects<V>) {
         let (policy, now) = (self.transfer_policy(replica), replica.view.now());
         let is_slow = policy.is_own_disk_slow();
@@ -384,7 +390,7 @@ impl<V: Value> Leadership<V> {
         let preferred = if target.is_none() { policy.preferred() } else { None };
         self.slow_since = is_slow.then(|| self.slow_since.unwrap_or(now));
         if let Some(target) = target.filter(|_| self.transfer.is_overdue(now)) {
-            // Appends have waited for it in vain, unless it never came near.
+            // Count a failure only if the transfer held up appends, which catching up does not.
             if stage != Some(TransferStage::CatchingUp) {
                 replica.transfer_backoff.note_failed(target, &replica.view, &mut replica.counters);
             }
@@ -408,7 +414,7 @@ impl<V: Value> Leadership<V> {
             replica.counters.transferred_disk_slow += u64::from(!is_retiring && !is_full);
             return self.start_transfer(peer, replica);
         };
-        // A replica that stops cannot wait for a target when somebody else is ready first.
+        // A stopping leader switches targets if another peer becomes ready first.
         let is_catching_up = self.transfer.stage() == Some(TransferStage::CatchingUp);
         if is_retiring && is_catching_up && target != peer && policy.is_ready(peer) {
             self.end_transfer(None, replica, fx);
@@ -416,7 +422,7 @@ impl<V: Value> Leadership<V> {
         }
     }
 
-    /// Goes from stage to stage as far as it can.
+    /// Advances the transfer in progress through as many stages as possible.
     fn pump_transfer(&mut self, replica: &Replica<V>, fx: &mut Effects<V>) {
         let Some(target) = self.transfer.target() else { return };
         let (policy, chosen) = (self.transfer_policy(replica), replica.chosen());

@@ -36,11 +36,11 @@ pub(crate) struct Replica<V: Value> {
     pub(crate) lease_grantor: LeaseGrantor,
     pub(crate) read_index: ReadIndex,
     pub(crate) transfer_backoff: TransferBackoff,
-    /// It is about to stop; see `transfer_policy`.
+    /// The replica is about to stop; see `transfer_policy`.
     pub(crate) is_retiring: bool,
-    /// Its disk is full, and completes nothing.
+    /// The local disk is full and has stopped completing operations.
     pub(crate) is_disk_hung: bool,
-    /// What was truncated at the end of its log and is not repaired yet.
+    /// The unrepaired truncation at the end of the local log, if any.
     pub(crate) own_truncation: Option<OwnTruncation>,
     pub(crate) counters: CoreCounters,
 }
@@ -50,7 +50,7 @@ impl<V: Value> Replica<V> {
     pub(crate) fn new(config: Config, recovered: Recovered<V>, now: Instant, seed: u64) -> Self {
         let Recovered { promised, chosen, accepted, truncation } = recovered;
         let mut rng = Rng::new(seed ^ (u64::from(config.id.0) << 48));
-        // A cluster of one waits for nobody.
+        // A single member has granted no leases, and need not wait before it campaigns.
         let is_alone = config.members.len() == 1;
         let lease = if is_alone { Duration::ZERO } else { config.lease };
         let view = GroupView::new(config, now);
@@ -78,7 +78,7 @@ impl<V: Value> Replica<V> {
         replica
     }
 
-    // ---- questions ----
+    // ---- accessors ----
 
     pub(crate) fn promised(&self) -> Ballot {
         self.acceptor.promised()
@@ -92,7 +92,8 @@ impl<V: Value> Replica<V> {
         self.view.membership().epoch
     }
 
-    /// Whether this replica's promises count. Otherwise it has lost what it may have accepted.
+    /// Whether this replica may take part in phase 1. False while accepted values may be missing
+    /// from its log because of damage.
     pub(crate) fn has_vote(&self) -> bool {
         self.own_truncation.as_ref().is_none_or(OwnTruncation::has_vote)
     }
@@ -103,27 +104,28 @@ impl<V: Value> Replica<V> {
         (self.view.peer(source).chosen() > self.chosen()).then(|| self.view.id_of(source))
     }
 
-    /// Whether the disk does not complete writes that have space, or anything at all.
+    /// Whether the local disk has stopped completing writes for a reason other than lack of space.
     pub(crate) fn is_disk_stalled(&self) -> bool {
         let timeout = self.view.config().disk_stall_timeout;
         self.is_disk_hung || self.acceptor.persists().is_stalled(self.view.now(), timeout)
     }
 
-    /// The membership that this value brings if it is chosen in the present epoch. One that was
-    /// proposed in an earlier epoch brings none.
+    /// The membership that takes effect if this value is chosen in the current epoch. A
+    /// configuration proposed in an earlier epoch has no effect.
     pub(crate) fn membership_after(&self, value: &V) -> Option<Membership> {
         value.membership().filter(|next| next.epoch.0 == self.epoch().0 + 1)
     }
 
     // ---- the next campaign ----
 
-    /// Draws the time of the next campaign.
+    /// Picks a random time for the next campaign.
     pub(crate) fn schedule_election(&mut self) {
         let handicap = own_disk::election_handicap(self.acceptor.persists(), &self.view);
         self.election.schedule(handicap, &self.view, &mut self.rng);
     }
 
-    /// From now on it may campaign: `soon`, at once, or as if it had just heard a leader.
+    /// Allows campaigns from now on. The first starts immediately if `soon`, and otherwise after an
+    /// election timeout.
     pub(crate) fn permit_campaign(&mut self, soon: bool) {
         let is_new = self.view.permit_campaign();
         if soon {
@@ -206,10 +208,10 @@ impl<V: Value> Replica<V> {
         self.view.send(peer, reply, fx);
     }
 
-    // ---- what was truncated from the own log; see `truncation` ----
+    // ---- truncation of the local log; see `truncation` ----
 
-    /// Tells the peer what was truncated here, if anything was. `sequence`: of the heartbeat whose
-    /// answer follows, or 0.
+    /// Reports any unrepaired local truncation to the peer. `sequence` identifies the heartbeat
+    /// reply that follows, or is 0.
     pub(crate) fn report_truncation(&self, peer: usize, sequence: u64, fx: &mut Effects<V>) {
         if let Some(truncation) = &self.own_truncation {
             self.view.send(peer, truncation.message(self.promised(), sequence), fx);
@@ -233,8 +235,8 @@ impl<V: Value> Replica<V> {
         self.remove_repaired_truncation(fx);
     }
 
-    /// Has the record removed once everything is repaired. To be called when slots have been chosen
-    /// or become durable.
+    /// Requests removal of the truncation record once the log is repaired. Must be called whenever
+    /// slots are chosen or become durable.
     pub(crate) fn remove_repaired_truncation(&mut self, fx: &mut Effects<V>) {
         let (chosen, persists) = (self.acceptor.chosen(), self.acceptor.persists());
         if let Some(truncation) = &mut self.own_truncation
@@ -244,7 +246,7 @@ impl<V: Value> Replica<V> {
         }
     }
 
-    /// The record is gone, durably.
+    /// Called once the truncation record has been durably removed.
     pub(crate) fn truncation_record_removed(&mut self) {
         let truncation = self.own_truncation.take();
         assert!(

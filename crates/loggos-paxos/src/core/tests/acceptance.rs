@@ -7,8 +7,7 @@ use loggos_base::{Ballot, Instant, NodeId, Slot};
 use crate::testkit::Text;
 use crate::{ACCEPT_AHEAD_SLOTS_LIMIT, Config, Core, Effect, Input, Message, Recovered, Write};
 
-/// The others choose slot after slot, and this replica hears of it, while its disk completes
-/// nothing: what it holds for the disk stays bounded.
+/// A follower's write queue stays bounded while its disk hangs and the others keep choosing slots.
 #[test]
 fn hanging_disk_bounds_what_is_accepted() {
     let leader = NodeId(1);
@@ -24,7 +23,7 @@ fn hanging_disk_bounds_what_is_accepted() {
         for effect in effects {
             match effect {
                 Effect::Persist { id, write: Write::Entry { .. }, .. } => held.push(id),
-                // The promise file is another file.
+                // Only the log hangs. Writes to the promise file still complete.
                 Effect::Persist { id, write: Write::Promise(_), .. } => {
                     core.step(Instant(0), Input::Persisted(id), &mut Vec::new());
                 }
@@ -52,7 +51,7 @@ fn hanging_disk_bounds_what_is_accepted() {
     assert_eq!(step(&mut core, accept(18)).len(), 0);
 }
 
-/// What it accepts above a gap is bounded, and leaves room for what extends the prefix.
+/// The values accepted above a gap are bounded, and leave room for the values that fill it.
 #[test]
 fn values_above_a_gap_leave_room_to_fill_it() {
     let leader = NodeId(1);
@@ -84,8 +83,7 @@ fn values_above_a_gap_leave_room_to_fill_it() {
     assert!(!takes(15 + ACCEPT_AHEAD_SLOTS_LIMIT, 0, 9), "a promise tells of a bounded run");
 }
 
-/// Values above the gap fill their budget in the disk's queue, and go on doing so: what is missing
-/// is asked for all the same.
+/// Missing slots are still fetched while values above the gap use up their share of the disk queue.
 #[test]
 fn fetches_while_accepted_values_fill_the_disk_queue() {
     let members = [1, 2, 3].map(NodeId);

@@ -12,7 +12,7 @@ use crate::{Config, Core, Effect, Fitness, Input, Message, PersistId, Recovered,
 const MS: u64 = 1_000_000;
 const PEERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
 
-/// Replica 1 of three, which leads; the test speaks for the others and for its disk.
+/// Replica 1 of three, as the leader. The test acts as its peers and its disk.
 struct Fixture {
     core: Core<Text>,
     now: u64,
@@ -98,7 +98,7 @@ fn waits_as_long_as_the_quorum_takes() {
         test.propose();
         test.now += 10 * MS;
         test.accepted(slot);
-        // All disks are alike: the own one is as late as the quorum, which is no news.
+        // The local disk is no slower than the quorum's, so it does not count as lagging.
         if slot == 1 {
             assert_eq!(test.overtakes_at(), Some(began + 40 * MS));
         }
@@ -125,7 +125,7 @@ fn handicap_grows_with_the_write_time() {
     assert_eq!(test.handicap(), Duration::from_millis(800));
 }
 
-/// It was slow an hour ago, and has had nothing to write since.
+/// The disk was slow an hour ago, and has been idle since.
 #[test]
 fn no_handicap_for_a_disk_that_was_slow_long_ago() {
     let mut test = Fixture::new();

@@ -11,7 +11,7 @@ use crate::{Config, Core, Effect, Fitness, Input, Message, PersistId, Recovered,
 
 const PEER: NodeId = NodeId(2);
 
-/// A leader of three whose disk is at once; the second member answers, the third is down.
+/// The leader of three members, with instant disk writes. Member 2 replies, and member 3 is down.
 struct Led {
     core: Core<Text>,
     now: Instant,
@@ -71,7 +71,7 @@ impl Led {
         self.receive(Message::Accepted { ballot: self.ballot, slot });
     }
 
-    /// Time goes on, with heartbeats and the peer's answers.
+    /// Advances the time, ticks the leader and delivers the peer's heartbeat reply.
     fn wait(&mut self, by: Duration) {
         self.now = self.now + by;
         self.step(Input::Tick);
@@ -110,8 +110,8 @@ fn resend_on_silence_only_is_caught() {
     assert!(loggos_mutants::is_caught(Mutant::ResendOnSilenceOnly, test));
 }
 
-/// A peer that says that it has dropped a slot gets it again once it is heard next, one slot at
-/// a time until it takes one.
+/// A rejected slot is resent after the peer's next heartbeat reply, and nothing else is sent until
+/// the peer accepts it.
 #[test]
 fn rejected_accept_is_sent_again_at_next_heartbeat() {
     let mut led = Led::new();

@@ -14,15 +14,15 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_millis(400);
 /// The longest back-off, by default: four minutes.
 const SETTLED_TIMEOUTS: u32 = 640;
-/// Replica 1 is the one that is tried.
+/// The member with the higher priority. Replica 1 is the one under test.
 const PREFERRED: NodeId = NodeId(2);
 const OTHER: NodeId = NodeId(3);
 
-/// Replica 1 of three whose disk is fast; the test speaks for the others.
+/// Replica 1 of three, with a fast disk. The test acts as its peers.
 struct Fixture {
     core: Core<Text>,
     now: Instant,
-    /// What the preferred one reports of itself.
+    /// The fitness that the peers report in their heartbeat replies.
     fitness: Fitness,
 }
 
@@ -37,7 +37,8 @@ impl Fixture {
         test
     }
 
-    /// What it sends, and who took over.
+    /// Steps the core. Returns the messages sent, and the target and outcome of any transfer that
+    /// ended.
     fn step(&mut self, input: Input<Text>) -> (Vec<Outgoing<Text>>, Option<(NodeId, bool)>) {
         let (mut inputs, mut sent, mut ended) = (vec![input, Input::EndOfTurn], vec![], None);
         while !inputs.is_empty() {
@@ -62,7 +63,8 @@ impl Fixture {
         self.step(Input::Message { from, message });
     }
 
-    /// The next timer, whose messages replica 3 answers, and the preferred one if it `lives`.
+    /// Fires the next timer and delivers the replies of replica 3, and those of the preferred
+    /// member if it `lives`.
     fn tick(&mut self, lives: bool) -> (Vec<Outgoing<Text>>, Option<(NodeId, bool)>) {
         self.now = self.now.max(self.core.next_deadline().unwrap());
         let (sent, ended) = self.step(Input::Tick);
@@ -98,7 +100,8 @@ impl Fixture {
         }
     }
 
-    /// For how many election timeouts it waits until it sends `TimeoutNow` to the preferred one.
+    /// Measures how many election timeouts pass before the leader sends `TimeoutNow` to the
+    /// preferred member.
     fn backoff(&mut self) -> u64 {
         let start = self.now;
         loop {
@@ -110,7 +113,7 @@ impl Fixture {
         }
     }
 
-    /// The preferred one leads, for so many election timeouts.
+    /// Lets the preferred member lead for this many election timeouts.
     fn is_led(&mut self, timeouts: u32) {
         let ballot = self.core.promised().next_for(PREFERRED);
         let until = self.now + TIMEOUT * timeouts;
@@ -123,8 +126,8 @@ impl Fixture {
     }
 }
 
-/// The connection from a peer breaks when its process stops for long, or dials anew. The one to it
-/// stands all the while, and nothing will say so again.
+/// The incoming connection from a peer breaks when the peer pauses or redials. The outgoing
+/// connection stays open, so no new `PeerConnected` follows.
 #[test]
 fn peer_is_reachable_without_its_own_connection() {
     let mut test = Fixture::new();
@@ -144,7 +147,7 @@ fn no_transfer_to_a_disconnected_peer() {
     assert_eq!(ended, Some((PREFERRED, false)));
 }
 
-/// It would decline, and appends would wait for it in vain.
+/// A target that has just started would decline the transfer, and appends would stall for nothing.
 #[test]
 fn target_that_has_just_started_is_waited_for() {
     let mut test = Fixture::new();
@@ -217,12 +220,12 @@ fn backoff_doubles_when_a_slow_disk_steps_down() {
 #[test]
 fn silence_is_no_leadership() {
     let mut test = Fixture::new();
-    // The preferred one fails soon, and for long nobody leads, or is not heard.
+    // The preferred member leads briefly, and then no leader is heard for a long time.
     test.is_led(3);
     test.now = test.now + TIMEOUT * SETTLED_TIMEOUTS;
     test.elect();
     assert_eq!(test.backoff(), 20);
-    // Nor is it one when the same one comes back.
+    // The silence does not count as tenure even if the same leader returns after it.
     test.is_led(3);
     test.now = test.now + TIMEOUT * SETTLED_TIMEOUTS;
     test.is_led(3);
