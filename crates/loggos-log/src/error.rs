@@ -7,12 +7,12 @@ use loggos_base::Slot;
 use loggos_io::DiskError;
 use serde::Serialize;
 
-/// What follows from the loss of both copies of the promise.
+/// The advice to the operator when both copies of the promise are lost.
 pub(super) const PROMISE_LOST: &str = "without its promise this node must not vote until it is \
                                        replaced: keep the other members running, and see \
                                        `loggos member replace`";
 
-/// Damage in one place.
+/// The location and description of damage in a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Damage {
     /// The file, relative to the data directory.
@@ -77,7 +77,7 @@ pub enum LogError {
     NewerVersion {
         /// The file, relative to the data directory.
         file: String,
-        /// What this version does not know.
+        /// The feature or format that this version does not understand.
         why: String,
     },
     /// The state machine has refused a batch.
@@ -109,13 +109,13 @@ impl LogError {
 /// Why the state of a checkpoint cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// It is not a valid state. The start does without it.
+    /// The state is invalid. Startup proceeds without this checkpoint.
     #[error("{0}")]
     Wrong(String),
-    /// An older version wrote it. The start does without it, and the checkpoint stays.
+    /// An older version wrote the state. Startup skips the checkpoint but keeps its file.
     #[error("{0}")]
     Older(String),
-    /// A newer version wrote it. The start is refused, and the checkpoint stays.
+    /// A newer version wrote the state. Startup fails, and keeps the checkpoint.
     #[error("{0}")]
     Newer(String),
 }

@@ -61,8 +61,8 @@ pub(crate) type InspectVisitor<'a> = dyn FnMut(&InspectedSlot<'_>) + 'a;
 /// Inspects the directory behind `storage`, which no process may be using.
 ///
 /// # Errors
-/// It is no data directory (never formatted, or of another version), or cannot be listed. Damage
-/// and unreadable files are in the report.
+/// The directory is not a data directory (never formatted, or of another version), or cannot be
+/// listed. Damage and unreadable files are in the report.
 pub fn inspect(
     storage: &mut dyn Storage,
     visitor: &mut InspectVisitor<'_>,

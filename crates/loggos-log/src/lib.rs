@@ -27,7 +27,7 @@
 #![allow(missing_docs, reason = "most items are public only for the other internal crates")]
 #![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
 
-// For the edits that `tools/hunt-mutants` plants.
+// The mutants that `tools/hunt-mutants` patches in use this crate's macro.
 #[cfg(feature = "mutants")]
 #[allow(unused_imports, reason = "only a planted copy uses the macro")]
 #[macro_use]
@@ -104,7 +104,7 @@ use write::checkpointer::Checkpointer;
 use write::promise::PromiseWriter;
 use write::writer::{Writer, finish_footer, start_footers};
 
-/// The log of one group. The module has its guarantees.
+/// The log of one group. See the crate documentation for its guarantees.
 pub struct Log {
     shared: Shared,
     writer: Writer,
@@ -121,24 +121,24 @@ pub struct Log {
     hole_filler: HoleFiller,
     group_room: GroupRoom,
     missing: MissingSlots,
-    /// The entries of missing slots that the start has found, for [`Log::locate_missing`].
+    /// The entries of missing slots that startup has found, for [`Log::locate_missing`].
     unlocated: Vec<UnlocatedEntry>,
     repairs: Repairs,
     /// The chosen slots up to here are to be replayed.
     replay_through: Slot,
     /// Bytes of the entries that were replayed.
     replayed_bytes: u64,
-    /// There is a corruption flag, to be removed when the replay has found no damage either.
+    /// Whether a corruption flag exists. It is removed if the replay finds no damage.
     is_flagged: bool,
     /// Set once a write or flush has failed, or the scrub has found damage.
     failure: Option<LogFailure>,
-    /// What the start has counted.
+    /// The statistics collected during startup.
     start_stats: LogStats,
 }
 
 impl Log {
-    /// Creates the folder of a new log, with a promise file that promises nothing, and so many
-    /// `segments`. The folder must be empty.
+    /// Creates a new log with an initial promise file and this many preallocated `segments`. The
+    /// folder must be empty.
     pub fn format<S: Storage>(
         storage: &mut S,
         folder: &str,
@@ -151,7 +151,7 @@ impl Log {
     /// Opens the log of a formatted folder as [`Log::open_from`] does, without a checkpoint.
     ///
     /// # Errors
-    /// As [`Log::open_from`].
+    /// The same as for [`Log::open_from`].
     pub fn open<S: Storage>(
         storage: &mut S,
         folder: &str,
@@ -246,12 +246,12 @@ impl Log {
         recovery::replay::visit_layouts(storage, &mut self.shared, self.reader.footers_mut(), visit)
     }
 
-    /// The replay has ended at the `damage` of the next slot, and the node has peers: it goes on as
-    /// if its log had been cut there, without a vote, and learns the rest again. Returns the record
-    /// of that, which is durable.
+    /// Called when the replay hits `damage` on a node that has peers. The node continues as if its
+    /// log had been truncated there: it loses its vote, and learns the remaining slots again.
+    /// Returns the truncation record once it is durable.
     ///
-    /// No entry is removed: others may have lost theirs too. What is appended for those slots has
-    /// the chosen value again, because the node's promise is not below the ballot of any entry.
+    /// No entry is removed, because peers may have lost their copies too. Any new entry for those
+    /// slots holds the chosen value, since the node's promise is not below the ballot of any entry.
     ///
     /// # Errors
     /// The record cannot be written.
@@ -265,10 +265,11 @@ impl Log {
         Ok(record)
     }
 
-    /// Removes the record of what was truncated, durably. Blocks: it happens once after a crash.
+    /// Durably removes the truncation record. This blocks, which is acceptable because it happens
+    /// at most once after a crash.
     ///
     /// # Errors
-    /// The record may still exist: fatal for the process, and the next start finds out.
+    /// The record may still exist. The process must stop, and the next startup checks again.
     pub fn clear_truncation<S: Storage>(&mut self, storage: &mut S) -> Result<(), LogError> {
         recovery::truncation::remove(storage, &self.shared.folder)
     }
@@ -309,8 +310,8 @@ impl Log {
     /// Gives the entry its location in the log and queues it. Does no I/O: see [`Log::submit`].
     ///
     /// # Panics
-    /// When the slot is 0, the entry is larger than a huge one, or its layout over what an entry of
-    /// that size can need ([`layout_bytes_worst`]).
+    /// When the slot is 0, the entry exceeds the size limit for huge entries, or its layout
+    /// reservation exceeds [`layout_bytes_worst`].
     pub fn append(&mut self, entry: Entry<'_>) -> AppendId {
         let entry_bytes_max = self.shared.options.entry_bytes_max;
         let (size, reserved) = (entry.batch.entry_size(), entry.layout_bytes_max);
@@ -354,15 +355,15 @@ impl Log {
         self.is_free_for(0)
     }
 
-    /// As [`Log::is_free`], for a value of so many `bytes`. A large one, or one as large as what is
-    /// in flight, may start beside that.
+    /// Like [`Log::is_free`], for a value of this size. Its write may overlap the one in flight if
+    /// the value is large, or at least as large as that write.
     pub fn is_free_for(&self, bytes: usize) -> bool {
         self.failure.is_none() && self.writer.is_free_for(bytes)
     }
 
     // ---- turns ------------------------------------------------------------------------------
 
-    /// Starts what can be started. To be called at the end of each turn.
+    /// Starts all I/O that is ready, including background work. Call this at the end of each turn.
     pub fn submit<D: Disk>(&mut self, now: Instant, disk: &mut D) {
         if self.failure.is_some() {
             return;
@@ -421,7 +422,7 @@ impl Log {
         }
     }
 
-    /// For how long the disk has had work of this log, and has completed none of it.
+    /// How long this log has had disk operations pending without any of them completing.
     pub fn disk_silence(&self, now: Instant) -> Duration {
         self.shared.silent_since().map_or(Duration::ZERO, |since| now.since(since))
     }
@@ -444,7 +445,7 @@ impl Log {
         self.writer.append_sync_entry(self.shared.index.applied(), location);
     }
 
-    /// When [`Log::submit`] is to be called although nothing completes.
+    /// When [`Log::submit`] must be called next, even if no I/O completes.
     pub fn next_deadline(&self) -> Option<Instant> {
         if self.failure.is_some() {
             return None;
@@ -468,7 +469,7 @@ impl Log {
         self.shared.owns(token)
     }
 
-    /// Takes a completion, and adds what the log reports to `out`.
+    /// Handles a disk completion, and appends the resulting events to `out`.
     ///
     /// # Errors
     /// A write or flush has failed or was short: fatal for the process. Every later call fails too,
@@ -565,7 +566,8 @@ impl Log {
         Ok(())
     }
 
-    /// A preallocated segment is open. Entries may have waited for it.
+    /// Puts a newly opened preallocated segment to use, and starts any writes that were waiting for
+    /// it.
     fn use_segment<D: Disk>(&mut self, now: Instant, ready: Option<(u64, FileId)>, disk: &mut D) {
         let Some((number, file)) = ready else { return };
         match self.shared.index.segment_mut(number) {
@@ -629,7 +631,7 @@ impl Log {
     /// that record, the read ends in [`Log::take_records`] instead.
     ///
     /// # Errors
-    /// As [`Log::read_position`].
+    /// The same as for [`Log::read_position`].
     pub fn read_records<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -646,21 +648,21 @@ impl Log {
         self.reader.records.pop()
     }
 
-    /// Adds the reads to `out` that end without the disk, because their entries were read ahead.
-    /// To be called in each turn.
+    /// Completes the reads whose entries were read ahead, and appends their events to `out`. Call
+    /// this in each turn.
     pub fn poll_reads<D: Disk>(&mut self, now: Instant, disk: &mut D, out: &mut Vec<LogEvent>) {
         self.reader.poll(now, self.writer.command_bytes(), &mut self.shared, disk, out);
     }
 
-    /// A commit, or this replica's part of one, took this long. Scans slow down when they make that
-    /// worse.
+    /// Records the latency of a commit, or of this replica's part in one. Scans slow down if they
+    /// increase it.
     pub fn note_commit_latency(&mut self, now: Instant, took: Duration) {
         self.reader.note_commit_latency(now, took);
     }
 
     // ---- status -----------------------------------------------------------------------------
 
-    /// How far the directory has come, as far as its disk has acknowledged it.
+    /// The directory's durable progress: its counts of entries, promises and losses.
     pub fn extent(&self, life: u64) -> Extent {
         let (promises, losses) = self.promises.totals();
         Extent { life, losses, promises, entries: self.shared.durable }

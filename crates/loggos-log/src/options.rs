@@ -1,7 +1,7 @@
 //! The parameters of a log, and its fixed limits.
 //!
 //! The caller of [`super::Log::open`] fills in [`LogOptions`]; every part of the log reads them.
-//! Each default documents the measurement behind it.
+//! Each default documents the measurement that justifies it.
 
 use std::time::Duration;
 
@@ -20,17 +20,17 @@ use crate::format::slot_layouts::{LAYOUT_BYTES_MAX, layout_bytes_worst};
 pub(crate) const SEGMENT_BYTES_DEFAULT: u64 = 64 * MIB as u64;
 /// The largest segment: offsets within a segment fit 32 bits.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 2048 * MIB as u64;
-/// The most segments that a group preallocates. Every start opens each of them and reads some of
+/// The most segments that a group preallocates. Every startup opens each of them and reads some of
 /// its blocks, as evidence that the log ends where it seems to end.
 pub(super) const PREALLOCATED_SEGMENTS_MAX: u64 = 128;
 
 /// The most writes that are started and not yet acknowledged. A write that has completed before an
-/// older one is counted too, so at most one whole write can stand behind a torn one.
+/// older one is counted too, so at most one whole write can follow a torn one.
 pub(crate) const WRITES_UNACKNOWLEDGED_MAX: usize = 2;
 /// The default of [`LogOptions::second_write_bytes_min`].
 pub const SECOND_WRITE_BYTES_MIN: usize = 256 * KIB;
-/// Beside a write with up to this many bytes of values, a second write starts as soon as as many
-/// bytes are queued.
+/// If the write in flight has at most this many bytes of values, a second write starts as soon as
+/// an equal amount is queued.
 ///
 /// Clients that wait for replies fall into two halves: the appends of one half are in flight while
 /// those of the other are queued, so that every append pays for two flushes. The disk can flush for
@@ -42,22 +42,23 @@ pub(crate) const SECOND_WRITE_EQUAL_BYTES_MAX: usize = 64 * KIB;
 /// One vectored write gathers entries up to this size. A larger entry is written by itself, and
 /// only once all earlier writes are acknowledged: recovery relies on that (`is_blank`).
 pub(crate) const WRITE_BYTES_MAX: usize = 4 * MIB;
-/// The default of [`LogOptions::fill_write_bytes_max`]. Measured with three writers on one disk, in
-/// MB/s of entries, filled first and reserved only: 64 KiB 691 and 553, 256 KiB 1,152 and 1,305, 1
-/// MiB 1,333 and 1,784.
+/// The default of [`LogOptions::fill_write_bytes_max`]. Throughput in MB/s by write size, with
+/// three writers on one disk, for zero-filled and for merely reserved segments: 64 KiB 691 and 553,
+/// 256 KiB 1,152 and 1,305, 1 MiB 1,333 and 1,784.
 pub const FILL_WRITE_BYTES_MAX: usize = 192 * KIB;
 
-/// The default of what all logs of a process preallocate together while they are idle: enough for
-/// some seconds of small records at full speed.
+/// The default total that the logs of a process preallocate while they are idle: enough for some
+/// seconds of small records at full speed.
 pub const PREALLOCATE_BYTES_DEFAULT: u64 = 1024 * MIB as u64;
 /// The default of [`LogOptions::preallocate_pause`]: 32 MB/s in the background.
 pub(super) const PREALLOCATE_PAUSE: Duration = Duration::from_millis(2);
 
-/// Files that are kept for speed alone leave this many segments' space on the disk, for checkpoints
-/// and other programs. (On ext4 a reservation that fails for lack of space keeps what it got.)
+/// Files that exist only for speed must leave this many segments' worth of free space for
+/// checkpoints and other programs. (On ext4, a reservation that runs out of space keeps the blocks
+/// that it has already allocated.)
 pub(super) const FREE_SEGMENTS_MIN: u64 = 16;
-/// How many bytes of dead segments all logs of a process keep together: what a compaction frees at
-/// once.
+/// The total size of dead segments that a process keeps for recycling. It matches the space that a
+/// segment compaction frees at once.
 pub const RECYCLE_BYTES_MAX: u64 = 768 * MIB as u64;
 
 /// The default of [`super::Log::set_index_cache_bytes`].
@@ -82,7 +83,8 @@ pub(crate) const CHECKPOINT_BYTES_MIN: u64 = 256 * MIB as u64;
 pub(crate) const CHECKPOINT_FACTOR: u64 = 20;
 
 const _: () = {
-    // The largest entry with the largest layout fits an empty segment, and its footer a buffer.
+    // The largest entry with the largest layout fits an empty segment, and its footer fits one
+    // buffer.
     assert!(segment_bytes_min(BUFFER_BYTES_MAX) <= SEGMENT_BYTES_DEFAULT);
     assert!(footer_size(1, LAYOUT_BYTES_MAX as usize) <= SMALL_FOOTER_BYTES_MAX);
 };
@@ -93,7 +95,7 @@ pub const fn segment_bytes_min(entry_bytes_max: usize) -> u64 {
     (BLOCK_SIZE + entry_bytes_max + footer) as u64
 }
 
-/// The bounds of reads, and of what is cached for them.
+/// The limits on reads and their caches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLimits {
     /// The most reads in flight; more are rejected with [`super::NotStored::Busy`].
@@ -105,8 +107,8 @@ pub struct ReadLimits {
     pub files_cached_max: usize,
     /// How much a scan reads at once, in whole blocks.
     pub chunk_bytes: usize,
-    /// How fast all scans together read while the log is written, unless it grows faster. With 0,
-    /// the rate adapts to the latency of commits.
+    /// The combined read rate of all scans while the log is being written. Scans may exceed it to
+    /// outpace the log's growth. With 0, the rate adapts to commit latency.
     pub scan_bytes_per_s: u64,
 }
 
@@ -123,7 +125,8 @@ impl Default for ReadLimits {
 }
 
 impl ReadLimits {
-    /// The simulator caches few footers, to exercise paging and record indexes with small logs.
+    /// Whether the footer cache is smaller than the default. The simulator uses that to exercise
+    /// paging and record indexes with small logs.
     pub(crate) fn are_tiny(&self) -> bool {
         self.footers_cached_max < ReadLimits::default().footers_cached_max
     }
@@ -142,7 +145,7 @@ pub struct LogOptions {
     pub segment_bytes: u64,
     /// The largest ordinary entry (header, value, padding). A segment must hold one.
     pub entry_bytes_max: usize,
-    /// How many segments are always preallocated behind the active one.
+    /// How many segments are always preallocated after the active one.
     pub spare_segments: usize,
     /// How many bytes of segments are preallocated while the log is idle, the active segment and
     /// the spare ones included; at most 128 segments.
@@ -154,8 +157,8 @@ pub struct LogOptions {
     pub recycle_bytes_max: u64,
     /// How writes are made durable.
     pub log_sync: LogSync,
-    /// A second write starts beside the one in flight when so many bytes of values are queued
-    /// (below that, one larger write later is better), or earlier beside a small write: see
+    /// A second write overlaps the one in flight once this many bytes of values are queued. Below
+    /// that it is better to wait and batch, unless the first write is small: see
     /// [`SECOND_WRITE_EQUAL_BYTES_MAX`].
     pub second_write_bytes_min: usize,
     /// While the mean write is smaller than this, preallocated segments are filled with zeros. From
@@ -164,29 +167,28 @@ pub struct LogOptions {
     /// After this time without a write, one sync entry records that all entries before it are
     /// durable. Later damage of the last ones can then be told from a torn tail. `None`: never.
     pub sync_entry_after: Option<Duration>,
-    /// The log grows by at least so many bytes between two checkpoints. `None`: no checkpoint is
+    /// The log grows by at least this many bytes between two checkpoints. `None`: no checkpoint is
     /// written; those that exist are used.
     pub checkpoint_bytes_min: Option<u64>,
-    /// The log also grows by at least so many times the size of the last checkpoint.
+    /// The log also grows by at least this many times the size of the last checkpoint.
     pub checkpoint_factor: u64,
-    /// How many bytes of segments stay only because another member may ask for their slots. What
-    /// is over that is removed all the same: the member gets a snapshot then.
+    /// The most bytes of segments kept only because another member may fetch their slots. Any
+    /// excess is removed, and that member then needs a snapshot.
     pub held_bytes_max: u64,
-    /// The start reads and verifies every entry itself, and leaves nothing to the scrub.
+    /// Startup reads and verifies every entry itself, and leaves nothing to the scrub.
     pub verify_at_start: bool,
     /// The bounds of reads.
     pub reads: ReadLimits,
     /// The mean rate at which the scrub reads: this log's share of [`SCRUB_BYTES_PER_S`].
     pub scrub_bytes_per_s: u64,
-    /// Within this time the full segments, the promise and the checkpoints are verified again, over
-    /// and over. `None`: only the segments that the start has not read, and once.
+    /// How often the full segments, the promise and the checkpoints are verified. With `None`, only
+    /// the segments that startup skipped are verified, once.
     pub scrub_interval: Option<Duration>,
-    /// Peers hold what this log may lose. A start that finds damage at the log's end then truncates
-    /// it and reports it ([`super::LogRecovered::truncation`]); without peers it refuses to open
-    /// the log.
+    /// Whether peers can restore lost entries. If so, startup truncates damage at the log's end and
+    /// reports it ([`super::LogRecovered::truncation`]). Otherwise it refuses to open the log.
     pub has_peers: bool,
     /// No peer votes. The end of this log may then be the only copy of acknowledged records, and no
-    /// leader could give this replica its vote back, so a start truncates no damage.
+    /// leader could give this replica its vote back, so startup truncates no damage.
     pub has_only_learners: bool,
     /// Where buffers come from.
     pub pool: BlockPool,
@@ -264,7 +266,7 @@ impl LogOptions {
         self.huge_value_bytes_max().map_or(self.entry_bytes_max, entry_size)
     }
 
-    /// How long a scrub pauses for a read of so many `bytes`.
+    /// How long a scrub pauses for a read of this many `bytes`.
     pub(super) fn scrub_pause(&self, bytes: usize) -> Duration {
         Duration::from_nanos(bytes as u64 * 1_000_000_000 / self.scrub_bytes_per_s)
     }

@@ -32,7 +32,7 @@ pub(super) enum Op {
     Preallocate,
     /// A step of filling the hole of a sparse segment.
     FillHole,
-    /// A transfer at this offset of the file that is being recycled.
+    /// A read or write at this offset of the file that is being recycled.
     Recycle(u64),
     /// Opening the next preallocated segment.
     OpenSpare,
@@ -66,14 +66,14 @@ pub(super) enum Op {
     Reclaim,
 }
 
-/// The end of the last segment, if that may have no disk space yet (`space/sparse.rs`).
+/// The possibly unallocated tail of the last segment (`space/sparse.rs`).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hole {
     pub segment: u64,
     pub from: u64,
 }
 
-/// Owned by [`super::Log`], and lent to the part that works.
+/// The state that [`super::Log`] owns and lends to each of its parts.
 pub(super) struct Shared {
     pub folder: String,
     pub options: LogOptions,
@@ -85,12 +85,12 @@ pub(super) struct Shared {
     token_base: u64,
     next_token: u64,
     in_flight: IdMap<u64, Op>,
-    /// Since then operations are in flight, and none has completed.
+    /// The start of the current period in which operations are in flight and none has completed.
     silent_since: Option<Instant>,
 }
 
 impl Shared {
-    /// `durable`: the sequence of the last entry that the start has found.
+    /// Creates the shared state. `durable` is the sequence of the last entry found at startup.
     pub(super) fn new(folder: &str, options: LogOptions, index: Index, durable: u64) -> Shared {
         let token_base = TOKEN_TAG << 56 | u64::from(options.group.0) << TOKEN_COUNTER_BITS;
         let (next_token, in_flight) = (0, IdMap::default());
@@ -120,7 +120,7 @@ impl Shared {
         join(&self.folder, &segment_name(number))
     }
 
-    /// What the headers in a segment must say of their location.
+    /// The location that every header in this segment must contain.
     pub(super) fn location(&self, segment: u64) -> BlockLocation {
         let generation = self.index.segment(segment).map_or(0, |segment| segment.generation);
         self.options.location(segment, generation)
@@ -145,7 +145,7 @@ impl Shared {
         Token(token)
     }
 
-    /// The operation that has completed.
+    /// Releases the token of a completed operation, and returns that operation.
     ///
     /// # Panics
     /// When the token is not in flight.
@@ -154,7 +154,7 @@ impl Shared {
         self.in_flight.remove(&token.0).expect("only tokens in flight complete")
     }
 
-    /// A turn has started its operations.
+    /// Called after a turn has submitted its I/O. Starts timing the disk's silence.
     pub(super) fn note_submitted(&mut self, now: Instant) {
         if !self.in_flight.is_empty() {
             self.silent_since.get_or_insert(now);

@@ -53,7 +53,7 @@ pub struct ReadEntry {
 /// block, in order, it reports the positions, the timestamp and the part of the value.
 pub type RecordParser = fn(&[u8], &SlotLayout, &mut dyn FnMut(Span, u64, &[u8]));
 
-/// What the log reports.
+/// An event that the log reports to its caller.
 #[derive(Debug)]
 pub enum LogEvent {
     /// This append and every earlier one survive a power loss.
@@ -69,13 +69,13 @@ pub enum LogEvent {
         /// The verified entry, or the error.
         result: Result<ReadEntry, ReadError>,
     },
-    /// The scrub has found a damaged entry. This is as fatal as damage that the start itself finds:
-    /// the log reports nothing after it. A corruption flag makes the next start verify everything;
-    /// where the flag could not be written, the process's log says so.
+    /// The scrub has found a damaged entry. This is as fatal as damage that startup itself finds:
+    /// the log reports nothing after it. A corruption flag makes the next startup verify
+    /// everything; where the flag could not be written, the process's log says so.
     Damaged(Damage),
 }
 
-/// What [`super::Log::open`] has found.
+/// The state that [`super::Log::open`] has recovered.
 #[derive(Clone, Debug, Default)]
 pub struct LogRecovered {
     /// The highest ballot in the promise file or on any entry.
@@ -89,20 +89,20 @@ pub struct LogRecovered {
     pub entries: u64,
     /// Bytes, in whole blocks, that were truncated at the log's end.
     pub torn_bytes: u64,
-    /// What this start or an earlier one has truncated, until it is recovered from peers. If it was
-    /// damage, acknowledged entries may be missing.
+    /// An unrepaired truncation from this or an earlier startup. If its cause was damage,
+    /// acknowledged entries may be missing.
     pub truncation: Option<TruncationRecord>,
     /// Index footers that were damaged or incomplete. They are written again.
     pub footers_damaged: u32,
     /// One of the two copies of the promise was damaged or older, and has been repaired.
     pub promise_repaired: bool,
-    /// The slot of the checkpoint that the start goes on from; 0 without one.
+    /// The slot of the restored checkpoint, or 0 if there is none.
     pub checkpoint: Slot,
-    /// There was a corruption flag, so this start has verified everything.
+    /// There was a corruption flag, so this startup has verified everything.
     pub corruption_flagged: bool,
 }
 
-/// What the log knows in memory of an applied slot.
+/// The result of looking up an applied slot's layout in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LayoutLookup {
     /// The ballot at which the log holds its value, and where its records are.
@@ -113,12 +113,12 @@ pub enum LayoutLookup {
     Unknown,
 }
 
-/// Where a position of a log is.
+/// The result of looking up a record position in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PositionLookup {
     /// In a slot whose index is in memory.
     Slot {
-        /// The slot that the entry belongs to.
+        /// The slot that holds the record.
         slot: Slot,
         /// The position of its first record in the log.
         first: Position,
@@ -158,24 +158,24 @@ pub struct LogStats {
     pub durable_entry: u64,
     /// The highest durable slot.
     pub durable_slot: Slot,
-    /// How often the creation of a segment has met a full disk.
+    /// How often the creation of a segment has hit a full disk.
     pub disk_full: u64,
     /// Checkpoints written since the log was opened.
     pub checkpoints: u64,
     /// Segments removed because nobody needed them any more.
     pub removed_segments: u64,
-    /// Such segments that were used again instead.
+    /// Dead segments that were recycled instead of removed.
     pub recycled_segments: u64,
-    /// Such segments whose files wait for either.
+    /// Dead segments whose files await removal or recycling.
     pub dead_segments: u64,
-    /// The first segments of the log, as far as they have no record that is kept: they are about to
-    /// go, or wait for checkpoints or for other members.
+    /// Leading segments without retained records. They are about to be removed, or are waiting for
+    /// checkpoints or other members.
     pub needless_segments: u64,
-    /// Those of them that stay only because another member may still ask for their slots.
+    /// The needless segments that stay only because another member may still ask for their slots.
     pub held_segments: u64,
     /// The size of the last checkpoint in bytes.
     pub checkpoint_bytes: u64,
-    /// Segments that the start has not read and the scrub has not verified yet.
+    /// Segments that startup has not read and the scrub has not verified yet.
     pub unverified_segments: u64,
     /// Segments that the scrub has verified.
     pub verified_segments: u64,
@@ -183,19 +183,19 @@ pub struct LogStats {
     pub damaged_entries: u64,
     /// Damaged index footers that were found while the log ran.
     pub damaged_footers: u64,
-    /// The same of checkpoints and copies of the promise.
+    /// Damaged checkpoints and promise copies that were found while the log ran.
     pub damaged_copies: u64,
     /// Slots that wait for a copy from a peer, because their entry is damaged.
     pub unrepaired_slots: u64,
-    /// Slots that got such a copy.
+    /// Damaged slots that were repaired with a copy from a peer.
     pub repaired_slots: u64,
-    /// Writes started beside one in flight.
+    /// Writes that started while another one was in flight.
     pub second_writes: u64,
-    /// Segments that the start took over by their index footer.
+    /// Segments that startup loaded from their index footer or outline.
     pub started_by_footer: u64,
-    /// Segments whose entries the start has read.
+    /// Segments whose entries startup has read.
     pub started_by_scan: u64,
-    /// Checkpoints that the start could not use, when it used another one.
+    /// Checkpoints that startup rejected in favour of another one.
     pub checkpoints_passed_over: u64,
     /// How often background work had to wait for disk space or open files.
     pub resource_waits: u64,

@@ -49,18 +49,18 @@ impl fmt::Display for Owner {
 }
 
 /// The version of checkpoints in a log that has received a snapshot. An older version of Loggos
-/// would take the log's missing slots for damage, and must not open it.
+/// would mistake the log's missing slots for damage, and must not open it.
 pub(crate) const SNAPSHOT_VERSION: u16 = FORMAT_VERSION + 1;
 /// The version of checkpoints in a log that may have large index footers. An older version of
-/// Loggos would take their segments for full too early, and truncate acknowledged entries.
+/// Loggos would consider its segments full too early, and truncate acknowledged entries.
 pub(crate) const LARGE_FOOTER_VERSION: u16 = FORMAT_VERSION + 2;
 
-/// One kind of such a block.
+/// The codec for the first block of one kind of file.
 pub(crate) struct BlockHeader {
     magic: u32,
-    /// The highest version that is known.
+    /// The highest format version that this build can read.
     version_max: u16,
-    /// Its name in messages.
+    /// The block's name in error messages.
     what: &'static str,
 }
 
@@ -78,8 +78,8 @@ impl BlockHeader {
         BlockHeader { magic: u32::from_le_bytes(magic), version_max: FORMAT_VERSION, what }
     }
 
-    /// Fills the first block of `out`; `content` fills in what depends on the file, and the version
-    /// if that is not the usual one.
+    /// Encodes the first block of `out`. `content` writes the file-specific fields, and may set a
+    /// higher format version.
     pub(crate) fn encode(&self, owner: &Owner, out: &mut [u8], content: impl FnOnce(&mut [u8])) {
         let out = &mut out[..BLOCK_SIZE];
         out.fill(0);
@@ -115,17 +115,17 @@ impl BlockHeader {
         Ok((owner, bytes))
     }
 
-    /// The format version of the block, if it is whole and a newer version wrote it.
+    /// The format version of the block, if it is intact and a newer version wrote it.
     pub(crate) fn newer_version(&self, bytes: &[u8]) -> Option<u16> {
         self.version(bytes).filter(|version| *version > self.version_max)
     }
 
-    /// The format version of the block, if it is whole and an older version wrote it.
+    /// The format version of the block, if it is intact and an older version wrote it.
     pub(crate) fn older_version(&self, bytes: &[u8]) -> Option<u16> {
         self.version(bytes).filter(|version| *version < FORMAT_VERSION)
     }
 
-    /// The format version of the block, if it is whole.
+    /// The format version of the block, if it is intact.
     fn version(&self, bytes: &[u8]) -> Option<u16> {
         let bytes = bytes.get(..BLOCK_SIZE).filter(|bytes| get_u32(bytes, 0) == self.magic)?;
         let is_whole = Checksum::of(&bytes[..CHECKSUM_AT]).0 == get_u32(bytes, CHECKSUM_AT);

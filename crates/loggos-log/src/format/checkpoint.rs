@@ -33,13 +33,14 @@ use crate::error::RestoreError;
 
 /// The names of the two files within the group's folder, by the parity of the checkpoint's number.
 pub(crate) const CHECKPOINT_FILES: [&str; 2] = ["checkpoint-0", "checkpoint-1"];
-/// The name of the one that is being written.
+/// The name of a checkpoint file while it is being written.
 pub(crate) const CHECKPOINT_TEMPORARY: &str = "checkpoint.tmp";
 
-/// The largest state that is kept, in bytes: that of the key spaces, and a GiB. The rest (1 Mi logs
-/// with the longest names, 64 Ki sessions with all their results) takes three quarters of that.
+/// The largest state that a checkpoint may hold: the limit for key spaces, plus 1 GiB for
+/// everything else. 1 Mi logs with the longest names and 64 Ki sessions with all their results take
+/// three quarters of that GiB.
 pub const CHECKPOINT_STATE_BYTES_MAX: usize = 3328 * MIB;
-/// The largest index of the segments in memory, in bytes.
+/// The size limit of a checkpoint's index, which lists the segments without a footer.
 pub(crate) const INDEX_BYTES_MAX: usize = 256 * MIB;
 
 /// The first block of a checkpoint.
@@ -52,20 +53,20 @@ pub(crate) struct CheckpointHeader {
     pub slot: Slot,
     /// Every entry up to this sequence was durable before the checkpoint was begun.
     pub sequence: u64,
-    /// The segment that held that entry, or the one before it.
+    /// The segment that holds the entry `sequence`.
     pub segment: u64,
     /// The sequence of that segment's first entry.
     pub first_sequence: u64,
-    /// The checksum of the header before that entry.
+    /// The checksum of the entry header that precedes `first_sequence`.
     pub previous: Checksum,
     pub state_bytes: u64,
     pub index_bytes: u64,
-    /// The last slot of the last snapshot that this log has received; 0: none. Of the slots up to
-    /// there some may be missing in the log, or stand behind later ones.
+    /// The last slot covered by the latest snapshot received, or 0 if there was none. Slots up to
+    /// here may be missing from the log, or stored after later slots.
     pub snapshot: Slot,
-    /// Its version is [`LARGE_FOOTER_VERSION`], which older releases reject.
+    /// Whether the header's version is [`LARGE_FOOTER_VERSION`], which older releases reject.
     pub permits_large_footers: bool,
-    /// The checksum of everything behind the header.
+    /// The checksum of everything after the header.
     pub body: Checksum,
 }
 
@@ -138,8 +139,8 @@ impl CheckpointHeader {
         Coverage { slot: self.slot, segment: self.segment }
     }
 
-    /// Whether the checkpoint was taken in this log: the segment that it names must begin with this
-    /// sequence, behind a header with this checksum.
+    /// Checks that the checkpoint belongs to this log, given the first sequence of the segment that
+    /// it names and the checksum of the entry header before that segment.
     pub(crate) fn check_log(&self, first_sequence: u64, previous: Checksum) -> Result<(), String> {
         if (self.first_sequence, self.previous) == (first_sequence, previous) {
             Ok(())
@@ -149,36 +150,36 @@ impl CheckpointHeader {
     }
 }
 
-/// What a start from a checkpoint does not need of the log.
+/// The part of the log that a checkpoint makes unnecessary for startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Coverage {
-    /// It applies no slot up to here.
+    /// The slots up to here need no replay.
     pub slot: Slot,
-    /// It needs this segment and those after it: by its header it recognises its log.
+    /// The first segment that is still needed. Its header ties the checkpoint to the log.
     pub segment: u64,
 }
 
 impl Coverage {
-    /// What neither of two starts needs.
+    /// The part of the log that both checkpoints cover.
     pub(crate) fn common(self, other: Coverage) -> Coverage {
         let (slot, segment) = (self.slot.min(other.slot), self.segment.min(other.segment));
         Coverage { slot, segment }
     }
 }
 
-/// Why a start cannot use a checkpoint.
+/// Why startup cannot use a checkpoint.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unusable {
-    /// It was read and is wrong, and always will be.
+    /// The checkpoint is invalid, so reading it again will not help.
     #[error("{0}")]
     Wrong(String),
-    /// The log does not hold all that it covers.
+    /// The log lacks some of the entries that the checkpoint covers.
     #[error("{0}")]
     Incomplete(String),
     /// An older version wrote it, and this one cannot read it.
     #[error("{0}")]
     Older(String),
-    /// A newer version wrote it, so it may contain what this version would have to leave out.
+    /// A newer version wrote the checkpoint, so it may contain state that this version would drop.
     #[error("{0}")]
     Newer(String),
     /// It cannot be read, which may be temporary.
@@ -210,7 +211,7 @@ pub(crate) struct CheckpointFile {
     pub header: Result<CheckpointHeader, Unusable>,
 }
 
-/// Reads the headers of the checkpoints in a folder, by name. A damaged one is no error.
+/// Reads the headers of a folder's checkpoints, in name order. Errors are returned per file.
 pub(crate) fn read_headers(
     storage: &mut dyn Storage,
     folder: &str,
@@ -252,7 +253,7 @@ fn with_file<T>(
     result
 }
 
-/// What follows the header of a checkpoint.
+/// The state and the index, which follow a checkpoint's header.
 #[derive(Debug)]
 pub(crate) struct CheckpointBody {
     bytes: Vec<u8>,
@@ -278,7 +279,8 @@ pub(crate) fn read_body(
     let mut buffer = pool.take(size.clamp(BLOCK_SIZE, MIB));
     let mut checksum = Checksum::of(&[]);
     let bytes = with_file(storage, name, |storage, file| {
-        // The header was checked against the file's length, so the file has so many bytes.
+        // This allocation is bounded, because the header's sizes were checked against the file's
+        // length.
         let mut bytes = Vec::with_capacity(size);
         while bytes.len() < size {
             let length = block_align(size - bytes.len()).min(MIB);
@@ -288,7 +290,7 @@ pub(crate) fn read_body(
                 return Err("the checkpoint is cut off".to_owned().into());
             }
             let piece = &buffer[..length.min(size - bytes.len())];
-            // While the piece is in the processor's cache.
+            // Checksum the piece now, while it is in the CPU cache.
             checksum = checksum.then(piece);
             bytes.extend_from_slice(piece);
         }

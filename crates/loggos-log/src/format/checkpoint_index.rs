@@ -42,7 +42,7 @@ pub(crate) struct CheckpointIndexSegment {
     pub rows: Vec<CheckpointIndexRow>,
 }
 
-/// Appends the applied slots in memory to `out`, and those that are `confirmed`.
+/// Encodes into `out` the applied and the `confirmed` slots of every segment without a footer.
 pub(crate) fn encode(index: &Index, confirmed: &ConfirmedSlots, out: &mut Vec<u8>) {
     let in_memory = || index.segments().iter().filter(|s| s.footer != FooterState::Written);
     out.extend_from_slice(&(in_memory().count() as u32).to_le_bytes());

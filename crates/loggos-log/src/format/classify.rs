@@ -53,7 +53,7 @@ pub fn file_kind(name: &str) -> FileKind {
     }
 }
 
-/// What begins in a block of a segment.
+/// The kind of structure that starts in a block of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockKind {
     /// The header of the segment itself.
@@ -66,7 +66,7 @@ pub enum BlockKind {
         is_sync: bool,
         /// Its sequence in the log.
         sequence: u64,
-        /// It attests that every entry up to this sequence is durable.
+        /// The entry attests that every entry up to this sequence is durable.
         durable: u64,
     },
     /// Nothing but zeros: never written.
@@ -111,7 +111,7 @@ pub fn is_trimmed(file: &[u8]) -> bool {
     intact_copies(file).any(|record| record.start != LogStart::FIRST)
 }
 
-/// Whether the log begins behind the segment with this path, according to its promise file.
+/// Whether the log begins after the segment with this path, according to its promise file.
 pub fn begins_behind(file: &[u8], path: &str) -> bool {
     let number = path.rsplit('/').next().and_then(segment_number);
     number.is_some_and(|number| intact_copies(file).any(|record| record.start.segment > number))

@@ -12,8 +12,8 @@ use super::block_header::CHECKSUM_AT;
 use super::headers::{get_u32, join, put_u32};
 use crate::error::LogError;
 
-/// Puts `text` at the offset `at`, and its size before it. What would reach beyond `end` is cut
-/// off, between characters.
+/// Writes `text` at offset `at`, preceded by its size. Text that would extend past `end` is
+/// truncated at a character boundary.
 pub(crate) fn put_text(block: &mut [u8], at: usize, end: usize, text: &str) {
     let mut size = text.len().min(end - at);
     while !text.is_char_boundary(size) {
@@ -30,7 +30,7 @@ pub(crate) fn get_text(block: &[u8], at: usize) -> Result<String, String> {
     String::from_utf8(text.to_vec()).map_err(|_| "its text is not UTF-8".to_owned())
 }
 
-/// Reads the file `name` and decodes what it has of its block.
+/// Reads and decodes the first block of the file `name`. `decode` may get less than a whole block.
 pub(crate) fn read<T>(
     storage: &mut dyn Storage,
     name: &str,

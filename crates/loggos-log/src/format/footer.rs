@@ -59,12 +59,12 @@ pub(crate) const fn footer_size(count: usize, section: usize) -> usize {
     block_align(count * ROW_SIZE + section + TRAILER_SIZE)
 }
 
-/// Whether an entry of `size` bytes, whose layout takes up to `layout_bytes_max`, fits behind
-/// `tail` in a segment with `count` entries that reserve `room` bytes for their layouts, and in
-/// front of the footer.
+/// Whether another entry of `size` bytes, with a layout of up to `layout_bytes_max`, fits between
+/// `tail` and the footer. The segment already has `count` entries, which reserve `room` bytes for
+/// their layouts.
 ///
-/// The writer goes on in the next segment otherwise, so no entry is ever behind a place where the
-/// smallest one does not fit.
+/// If not, the writer moves on to the next segment. So no entry can follow an offset at which even
+/// the smallest entry would not fit.
 pub(crate) fn has_room(
     tail: u64,
     count: usize,
@@ -90,8 +90,8 @@ pub(crate) struct Trailer {
     pub applied: Slot,
     /// The checksum of the segment's last entry header.
     pub last: Checksum,
-    /// The highest chosen watermark in the segment's entries, so that they need not be read for it;
-    /// 0 in footers of older builds, which did not record it.
+    /// The highest chosen watermark in the segment's entries, stored here to avoid reading them.
+    /// Footers written by older builds have 0.
     pub chosen_max: Slot,
 }
 
@@ -104,8 +104,8 @@ impl Trailer {
 /// Fills the first [`Trailer::size`] bytes of `out`.
 ///
 /// # Panics
-/// When an entry is neither applied nor replaced (its row would be wrong), or the trailer has
-/// another number of rows or another size of layouts.
+/// When an entry is neither applied nor replaced (its row would be wrong), or the trailer disagrees
+/// with the entries on the row count or the size of the layouts.
 pub(crate) fn encode(trailer: &Trailer, entries: &[IndexEntry], out: &mut [u8]) {
     assert_eq!(trailer.count as usize, entries.len(), "one row per entry");
     let size = trailer.size();
@@ -240,7 +240,7 @@ pub(crate) fn section_bytes(entries: &[IndexEntry]) -> usize {
     entries.iter().filter_map(|entry| entry.more.as_deref()).map(layout_bytes).sum()
 }
 
-/// Fills `out`, which has [`section_bytes`].
+/// Encodes the layouts into `out`, whose length must be [`section_bytes`].
 fn encode_section(entries: &[IndexEntry], out: &mut [u8]) {
     let mut rest = out;
     for (row, entry) in entries.iter().enumerate() {
@@ -304,7 +304,7 @@ fn decode_layout(
     Ok(layout)
 }
 
-// ---- against the entries ------------------------------------------------------------------------
+// ---- checks against the entries -----------------------------------------------------------------
 
 /// Whether a footer lists exactly these entries (slot, ballot, value size), in their order and at
 /// their offsets in the segment.
@@ -324,7 +324,7 @@ pub(crate) fn lists(
 }
 
 /// Where the listed entries end in a segment of `segment_bytes`. They must follow each other from
-/// the first block on, with the footer behind them.
+/// the first block on, with the footer after them.
 pub(crate) fn tail_of(
     trailer: &Trailer,
     entries: &[IndexEntry],
@@ -449,7 +449,7 @@ mod tests {
         assert_eq!(decode(&bytes, &LOCATION), Ok((trailer, entries)));
     }
 
-    /// Bytes that nobody wrote, with a checksum that matches.
+    /// Decodes random mutations of a footer, with the checksum fixed up to match.
     #[test]
     fn forged_footers_never_panic() {
         let (trailer, bytes) = encoded(&rows(60));
@@ -461,7 +461,7 @@ mod tests {
             for _ in 0..1 + rng.below(3) {
                 let end = bytes.len();
                 let at = match rng.below(4) {
-                    // The section, the rows, the trailer; whole numbers of them or single bits.
+                    // Mutate the layouts, the rows or the trailer, by a bit, a byte or a word.
                     0 => 60 * ROW_SIZE + rng.below(u64::from(trailer.layouts)) as usize,
                     1 => rng.below(used as u64) as usize,
                     2 => end - TRAILER_SIZE + 32 + rng.below(8) as usize,

@@ -18,9 +18,7 @@ use crate::error::Damage;
 /// The version of every structure in the log's files.
 pub(crate) const FORMAT_VERSION: u16 = 4;
 
-/// The generation of a segment file counts how often its blocks have been used, from 1. It rises
-/// when the file is used again for a later segment (which needs trimming first, so it is 1 in every
-/// file so far).
+/// The generation given to every new segment, including one whose file is recycled.
 pub(crate) const GENERATION_FIRST: u32 = 1;
 
 pub(crate) const ENTRY_MAGIC: u32 = u32::from_le_bytes(*b"LgE1");
@@ -38,7 +36,7 @@ pub(crate) struct BlockLocation {
     pub generation: u32,
 }
 
-/// What an entry is.
+/// Whether an entry holds a value or only attests durability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryKind {
     /// The value of a slot.
@@ -182,8 +180,9 @@ impl EntryHeader {
         Ok((header, checksum))
     }
 
-    /// Decodes a header in which one bit has flipped. Two headers differ in four bits at least, so
-    /// there is at most one. (Worse damage passes for that once in a million times.)
+    /// Decodes a header by correcting a single flipped bit. Valid headers differ in at least four
+    /// bits, so the correction is unique. Worse damage is mistaken for a single flip about once in
+    /// a million times.
     pub(crate) fn decode_flipped(bytes: &[u8]) -> Option<(EntryHeader, Checksum)> {
         let found = *bytes.first_chunk::<ENTRY_HEADER_SIZE>()?;
         (0..ENTRY_HEADER_SIZE * 8).find_map(|bit| {
@@ -214,7 +213,7 @@ impl EntryHeader {
         entry_size(self.value_size as usize)
     }
 
-    /// Verifies everything behind the header in the entry's `bytes`, and distinguishes a tear from
+    /// Verifies everything after the header in the entry's `bytes`, and distinguishes a tear from
     /// damage. The entry is intact if its value is: if only the table or the zeros around it have
     /// changed nothing is lost, and the value's own checksum proves that.
     pub(crate) fn verify_value(&self, bytes: &[u8], is_old: sectors::IsOld<'_>) -> EntryIntegrity {
@@ -239,17 +238,18 @@ impl EntryHeader {
         }
     }
 
-    /// Whether everything behind the header in the entry's `bytes` is as it was written, the table
+    /// Whether everything after the header in the entry's `bytes` is as it was written, the table
     /// and the zeros included.
     pub(crate) fn is_as_written(&self, bytes: &[u8]) -> bool {
         sectors::verify(bytes, self.value_size as usize) == EntryIntegrity::Intact
     }
 }
 
-/// A hash of a value that is no CRC, for entries that are written over old ones.
+/// A second, non-CRC hash of a value, for entries that overwrite old data in a recycled segment.
 ///
 /// Crash example: records of one size end in their own CRC-32, so that all their sectors have the
-/// same checksum. A torn write leaves a sector of old records among new ones, and every CRC fits.
+/// same checksum. A torn write leaves a sector of old records among new ones, and every CRC still
+/// matches.
 pub(crate) fn value_digest(value: &[u8]) -> u64 {
     twox_hash::XxHash3_64::oneshot(value)
 }
@@ -263,7 +263,7 @@ pub(crate) fn check_version(bytes: &[u8]) -> Result<(), String> {
     }
 }
 
-/// Checks that a structure that belongs to `found` may be in `wanted`.
+/// Checks that the location `found` in a header or footer is the `wanted` one.
 pub(crate) fn check_location(found: &BlockLocation, wanted: &BlockLocation) -> Result<(), String> {
     if found.incarnation != wanted.incarnation {
         let (found, wanted) = (found.incarnation, wanted.incarnation);
@@ -349,7 +349,7 @@ pub(crate) fn join(folder: &str, name: &str) -> String {
     if folder.is_empty() { name.to_owned() } else { format!("{folder}/{name}") }
 }
 
-/// The numbers of the segments in a folder, by number.
+/// The segment numbers in these file names, sorted.
 pub(crate) fn segment_numbers(names: &[String]) -> Vec<u64> {
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment_number(name)).collect();
     numbers.sort_unstable();

@@ -17,10 +17,10 @@ use super::headers::{get_u32, get_u64, put_u32, put_u64};
 const MAGIC: u32 = u32::from_le_bytes(*b"LgO1");
 pub const OLD_SECTORS_TRAILER_SIZE: usize = 12;
 
-/// The CRC-32 of any bytes that end in their own CRC-32, so of every header.
+/// The CRC-32 of any byte string that ends in its own CRC-32, as every header does.
 const RESIDUE: Checksum = Checksum(0x2144_df1c);
 
-/// The table of a segment. The default is that of a segment that was not recycled.
+/// The fingerprints of a recycled segment's old sectors. Empty if the segment was not recycled.
 #[derive(Debug, Default)]
 pub struct OldSectors(Vec<u8>);
 
@@ -35,7 +35,8 @@ impl OldSectors {
         length == segment_bytes || length == segment_bytes + OldSectors::size(segment_bytes) as u64
     }
 
-    /// The size of the segment in a file of this `length`, for those who cannot know it otherwise.
+    /// Derives the segment size from a file's `length` and last block, for callers without an
+    /// identity file.
     pub fn segment_bytes(length: u64, last_block: &[u8]) -> u64 {
         let trailer = last_block.last_chunk::<OLD_SECTORS_TRAILER_SIZE>();
         let stated = trailer.filter(|bytes| get_u32(*bytes, 0) == MAGIC).map(|t| get_u64(t, 4));
@@ -66,8 +67,8 @@ impl OldSectors {
         }
     }
 
-    /// Records the sectors from `offset` on by the `checksums` in their entry. Returns whether
-    /// these tell enough: see [`fingerprint`].
+    /// Records the sectors from `offset` on, reusing the `checksums` stored in their entry. Returns
+    /// false if one of them cannot serve as a [`fingerprint`].
     #[must_use]
     pub(crate) fn add_checksums(&mut self, offset: u64, checksums: &[u8]) -> bool {
         self.0[place(offset)..][..checksums.len()].copy_from_slice(checksums);
@@ -81,13 +82,14 @@ impl OldSectors {
     }
 }
 
-/// Where the table has the sector at this offset.
+/// The position in the table of the sector at this file offset.
 fn place(offset: u64) -> usize {
     (offset / SECTOR_SIZE as u64) as usize * 4
 }
 
-/// A sector's checksum, or the one that it ends in. Otherwise a new header would pass for the old
-/// one in its place, and would not prove that the entries before it were durable.
+/// A sector's checksum or, if the sector ends in its own checksum, that stored value. All headers
+/// have the same CRC, so a new header would otherwise be mistaken for the old one that it replaced,
+/// and would not prove that earlier entries were durable.
 fn fingerprint(sector: &[u8]) -> u32 {
     match Checksum::of(sector) {
         RESIDUE => get_u32(sector, sector.len() - 4),

@@ -21,8 +21,8 @@ pub(crate) const PIECES_MAX: usize = 16;
 pub(crate) struct Piece {
     pub offset: u32,
     pub arrival: Arrival,
-    /// Continues the checksum of the segment's last header. So after a truncation, an old index
-    /// cannot match the new segment with the same number.
+    /// The checksum of the records, seeded with that of the segment's last header. After a
+    /// truncation, a stale index therefore cannot match a new segment with the same number.
     pub checksum: Checksum,
 }
 
@@ -38,7 +38,7 @@ impl Pieces {
         self.list.iter().map(|piece| piece.arrival.bytes as usize).sum()
     }
 
-    /// Appends them to `out` as one row.
+    /// Appends the pieces to `out` as one row.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let (start, mut last_offset, mut last_ms) = (out.len(), 0, 0);
         for Piece { offset, arrival, checksum } in &self.list {
@@ -63,7 +63,7 @@ pub(crate) struct EncodedRow<'a> {
 }
 
 impl EncodedRow<'_> {
-    /// The pieces that hold `wanted` records, if they include the first one.
+    /// The pieces that hold the `wanted` records. `None` if the row lacks the first wanted record.
     pub(crate) fn select(&self, wanted: Span) -> Option<Pieces> {
         if !self.span.holds(wanted.log, wanted.first) {
             return None;

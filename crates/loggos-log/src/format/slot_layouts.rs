@@ -13,10 +13,10 @@ use loggos_base::{LogId, Position, Slot, SlotLayout, Span};
 
 use super::fields::{get_u32, get_u64, put_u32, put_u64};
 
-/// A layout in a footer begins with so many bytes.
+/// The size of a layout's fixed header in a footer.
 pub(crate) const HEAD_SIZE: usize = 20;
 pub(crate) const SPAN_SIZE: usize = 16;
-/// One that is sent to another replica begins with so many bytes.
+/// The size of a layout's fixed header when it is sent to another replica.
 const SENT_HEAD_SIZE: usize = 16;
 
 /// The smallest command of a value, in bytes. It bounds how many commands an entry has.
@@ -46,7 +46,7 @@ pub(crate) const fn layout_bytes_worst(entry_bytes_max: usize) -> u32 {
     layout_bytes_max(commands, commands)
 }
 
-/// The bytes of a layout behind the footer's rows; 0 when the row says it all.
+/// The size of a layout in the footer's layout section, or 0 if its row describes it completely.
 pub(crate) fn layout_bytes(layout: &SlotLayout) -> usize {
     let others = other_spans(layout).count();
     if others == 0 && layout.refused.is_empty() && layout.timestamp_ms == 0 {
@@ -56,7 +56,7 @@ pub(crate) fn layout_bytes(layout: &SlotLayout) -> usize {
     }
 }
 
-/// Checks what [`SlotLayout`] guarantees.
+/// Checks the invariants of a [`SlotLayout`].
 pub(crate) fn check(layout: &SlotLayout) -> Result<(), &'static str> {
     let spans = &layout.spans;
     if spans.windows(2).any(|pair| pair[0].log >= pair[1].log) {
@@ -88,8 +88,8 @@ pub fn encoded_layout_bytes(layout: &SlotLayout) -> usize {
     SENT_HEAD_SIZE + layout.spans.len() * SPAN_SIZE + layout.refused.len()
 }
 
-/// The layout as other replicas get it: u64 timestamp, u32 spans, u32 bytes of rejections, the
-/// spans ([`encode_span`]), the rejections.
+/// Encodes a layout for sending to other replicas: u64 timestamp, u32 spans, u32 bytes of
+/// rejections, the spans ([`encode_span`]), the rejections.
 pub fn encode_layout(layout: &SlotLayout) -> Vec<u8> {
     let SlotLayout { spans, refused, timestamp_ms } = layout;
     let mut out = Vec::with_capacity(encoded_layout_bytes(layout));
@@ -101,7 +101,7 @@ pub fn encode_layout(layout: &SlotLayout) -> Vec<u8> {
     out
 }
 
-/// A span as every format has it: u32 log, u32 records, u64 first.
+/// Encodes a span in the form that all formats share: u32 log, u32 records, u64 first.
 pub(crate) fn encode_span(span: &Span) -> [u8; SPAN_SIZE] {
     let mut out = [0; SPAN_SIZE];
     put_u32(&mut out, 0, span.log.0);
@@ -110,7 +110,7 @@ pub(crate) fn encode_span(span: &Span) -> [u8; SPAN_SIZE] {
     out
 }
 
-/// The spans in `bytes`, which has [`SPAN_SIZE`] for each.
+/// Decodes consecutive spans of [`SPAN_SIZE`] bytes each.
 pub(crate) fn decode_spans(bytes: &[u8]) -> impl Iterator<Item = Span> + Clone {
     bytes.chunks_exact(SPAN_SIZE).map(|bytes| Span {
         log: LogId(get_u32(bytes, 0)),

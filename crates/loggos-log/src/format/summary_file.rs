@@ -2,7 +2,7 @@
 //! by recovery.
 //!
 //! A file consists of pages of one block: the directory, the outlines of its segments, and the
-//! rows. Each page names its place and has its own checksum, so it can be read alone.
+//! rows. Each page records its own location and has its own checksum, so it can be read alone.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -26,7 +26,7 @@ pub(crate) const FANOUT: u64 = 8;
 const LEVEL_MAX: u8 = 5;
 
 const PAGE_MAGIC: u32 = u32::from_le_bytes(*b"LgU1");
-/// A page begins with its place, and then the size of its payload.
+/// The size of the location (file and page number) that starts each page. The payload size follows.
 const PLACE_SIZE: usize = 30;
 const PAYLOAD_AT: usize = 32;
 const CHECKSUM_AT: usize = BLOCK_SIZE - 4;
@@ -151,7 +151,8 @@ pub(crate) fn decode_pages(
 pub(crate) struct Directory<'a>(pub &'a [u8]);
 
 impl Directory<'_> {
-    /// `last_logs`: the last log in each page of rows. The file has `page_count` pages.
+    /// Encodes the directory of a file with `page_count` pages, given the last log in each page of
+    /// rows.
     pub(crate) fn encode(page_count: u32, last_logs: &[LogId]) -> Vec<u8> {
         let head = [page_count - last_logs.len() as u32, page_count];
         let groups = last_logs.chunks(group_size(last_logs.len()));
@@ -183,7 +184,7 @@ fn group_size(row_pages: usize) -> usize {
 
 // ---- rows ---------------------------------------------------------------------------------------
 
-/// The child with this index may hold these positions.
+/// A range of positions, and the index of the child that may hold them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row {
     pub range: PositionRange,
@@ -233,7 +234,7 @@ pub(crate) fn encode_outline(outline: &SegmentOutline, out: &mut Vec<u8>) {
     out.extend(slots.flat_map(u64::to_le_bytes));
 }
 
-/// Decodes consecutive outlines of segments that have `segment_bytes`.
+/// Decodes consecutive segment outlines, and validates them against the segment size.
 pub(crate) fn decode_outlines(
     mut bytes: &[u8],
     segment_bytes: u64,

@@ -17,14 +17,14 @@ use serde::Serialize;
 
 use super::{IdentityError, io_error};
 
-/// A larger file has no such text.
+/// The size limit of a text file.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
-/// How the first line begins.
+/// The prefix of the first line, which holds the checksum.
 const CHECKSUM_PREFIX: &str = "# checksum ";
 
 const _: () = assert!(TEXT_BYTES_MAX <= BUFFER_BYTES_MAX);
 
-/// A text in two copies.
+/// A text file that is stored in two copies.
 pub(super) struct TextFile {
     /// The file itself and its copy.
     pub names: [&'static str; 2],
@@ -32,7 +32,7 @@ pub(super) struct TextFile {
     pub damaged: fn(String) -> IdentityError,
 }
 
-/// A copy that is not what the other one is, which is intact. The next start writes it again.
+/// A copy that is damaged, missing or different from the intact one. The next startup rewrites it.
 #[derive(Debug)]
 pub(crate) struct BadCopy {
     /// The file in the data directory.
@@ -44,12 +44,12 @@ pub(crate) struct BadCopy {
 }
 
 impl BadCopy {
-    /// What is wrong with it, without its name.
+    /// Describes the problem without naming the file.
     pub(crate) fn reason(&self) -> String {
         reason(&self.why)
     }
 
-    /// Writes it again, durably.
+    /// Durably rewrites this copy from the intact one.
     pub(super) fn rewrite(&self, storage: &mut dyn Storage) -> Result<(), IdentityError> {
         write_text(storage, self.name, &self.text)
     }
@@ -62,8 +62,8 @@ fn reason(error: &IdentityError) -> String {
     }
 }
 
-/// Whether the other copy cannot help: another version wrote the directory, or no file may be
-/// opened.
+/// Whether trying the other copy is pointless: another version wrote the directory, or resources
+/// have run out.
 fn is_final(error: &IdentityError) -> bool {
     let is_version =
         matches!(error, IdentityError::OlderVersion { .. } | IdentityError::OtherVersion { .. });
@@ -71,8 +71,8 @@ fn is_final(error: &IdentityError) -> bool {
 }
 
 impl TextFile {
-    /// Reads the first intact copy, and the other one. `names`: what the directory contains.
-    /// `None`: neither copy exists.
+    /// Parses the first intact copy, and reports the other one if it is bad. `names` is the
+    /// directory listing. Returns `None` if neither copy exists.
     ///
     /// # Errors
     /// Neither is intact, or the directory is not for this version.
@@ -112,9 +112,9 @@ impl TextFile {
         Ok(Some((value, Some(bad))))
     }
 
-    /// What to report when neither copy is intact.
+    /// The error to report when neither copy is intact.
     fn both(&self, first: IdentityError, second: IdentityError) -> IdentityError {
-        // What could not be read may be intact, and readable at the next start.
+        // Prefer an I/O error: an unreadable copy may be intact, and readable at the next startup.
         if matches!(first, IdentityError::Io { .. }) {
             return first;
         }
@@ -146,12 +146,12 @@ impl TextFile {
     }
 }
 
-/// Puts the line with the checksum in front.
+/// Prepends the checksum line to `body`.
 pub(super) fn with_checksum(body: &str) -> String {
     format!("{CHECKSUM_PREFIX}{}\n{body}", Checksum::of(body.as_bytes()))
 }
 
-/// Verifies the text behind the line with the checksum, and returns it.
+/// Verifies the text after the line with the checksum, and returns it.
 pub(super) fn verified(text: &str) -> Result<String, String> {
     let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
     let Some(stated) = first.strip_prefix(CHECKSUM_PREFIX) else {
@@ -179,7 +179,7 @@ fn read_text(storage: &mut dyn Storage, name: &str) -> Result<Option<String>, Id
 /// Writes a text under a temporary name, and renames it when it is durable.
 fn write_text(storage: &mut dyn Storage, name: &str, text: &str) -> Result<(), IdentityError> {
     let temporary = format!("{name}.new");
-    // A crash may have left one, or a disk that was full.
+    // A crash or a full disk may have left a temporary file behind.
     let names = storage.list("").map_err(io_error("listing the directory"))?;
     if names.contains(&temporary) {
         storage.remove(&temporary).map_err(io_error(&temporary))?;

@@ -4,7 +4,8 @@ use loggos_base::limits::{BLOCK_SIZE, MIB};
 
 use crate::options::{INDEX_CACHE_BYTES_DEFAULT, ReadLimits};
 
-/// Ranges that a summary file also lists save only a few small reads, so few are kept.
+/// Caps the cached position ranges that a summary file also lists. They save only a few small
+/// reads.
 const RANGE_BYTES_MAX: usize = MIB;
 
 /// How many bytes the caches of the index take together.
@@ -12,7 +13,8 @@ const RANGE_BYTES_MAX: usize = MIB;
 pub(crate) struct CacheLimit(usize);
 
 impl CacheLimit {
-    /// Tiny limits allow one block for each footer.
+    /// Creates the limit. With the simulator's tiny read limits, it is capped at one block per
+    /// cached footer.
     pub(crate) fn new(bytes: usize, reads: &ReadLimits) -> CacheLimit {
         let tiny_bytes = || bytes.min(reads.footers_cached_max * BLOCK_SIZE);
         CacheLimit(if reads.are_tiny() { tiny_bytes() } else { bytes })
@@ -22,12 +24,12 @@ impl CacheLimit {
         CacheLimit::new(INDEX_CACHE_BYTES_DEFAULT, reads)
     }
 
-    /// For the position ranges of segments that a summary file covers.
+    /// The budget for the position ranges of segments that a summary file covers.
     pub(crate) fn range_bytes(self) -> usize {
         (self.0 / 64).min(RANGE_BYTES_MAX)
     }
 
-    /// For pages of summary files.
+    /// The budget for pages of summary files.
     pub(crate) fn page_bytes(self) -> usize {
         self.0 / 8
     }

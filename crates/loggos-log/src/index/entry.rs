@@ -7,14 +7,15 @@ use loggos_base::{Ballot, LogId, Position, Slot, SlotLayout, Span};
 
 use crate::format::slot_layouts::{ConfirmedSlots, fits, layout_bytes};
 
-/// How far an entry has come.
+/// Whether an entry is awaiting apply, applied or obsolete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryState {
     /// Appended, and its slot is not applied.
     Pending,
     /// Its slot is applied, and this entry holds the slot's value.
     Applied,
-    /// A later entry holds its slot, or it repeats an applied slot, or it is a sync entry.
+    /// The entry is obsolete: it was superseded by a later one, repeats an applied slot, or is a
+    /// sync entry.
     Replaced,
 }
 
@@ -33,12 +34,12 @@ pub(crate) struct IndexEntry {
     pub state: EntryState,
     /// The bytes that the segment's footer reserves for `more`.
     pub layout_bytes_max: u32,
-    /// Once applied: the whole layout, if `first` and `records` do not say it all.
+    /// Once applied: the whole layout, if `first` and `records` do not describe it completely.
     pub more: Option<Rc<SlotLayout>>,
 }
 
 impl IndexEntry {
-    /// The slot is applied, and this entry holds its value.
+    /// Marks this entry as holding the applied value of its slot, with this layout.
     ///
     /// # Panics
     /// When the layout needs more bytes than are reserved for it.
@@ -68,7 +69,7 @@ impl IndexEntry {
         (self.state == EntryState::Applied).then(|| self.more.clone().unwrap_or_else(whole))
     }
 
-    /// Whether it holds copies of old records.
+    /// Whether the entry holds records that segment compaction has copied.
     pub(crate) fn is_relocated(&self) -> bool {
         self.more.as_ref().is_some_and(|layout| layout.is_relocated())
     }

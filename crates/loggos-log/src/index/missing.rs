@@ -16,8 +16,8 @@ pub(crate) struct MissingSlots {
 }
 
 impl MissingSlots {
-    /// Everything above `trimmed` up to `last` but the slots in `held`, which are ranges in rising
-    /// order that may overlap.
+    /// The slots in `(trimmed, last]` that are not in `held`. The `held` ranges must be sorted, and
+    /// may overlap.
     pub(crate) fn between(trimmed: Slot, last: Slot, held: &[(Slot, Slot)]) -> MissingSlots {
         let (mut ranges, mut through) = (Vec::new(), trimmed);
         for (first, end) in held.iter().copied().chain([(last.next(), last.next())]) {
@@ -30,7 +30,8 @@ impl MissingSlots {
         MissingSlots { ranges, version: 1 }
     }
 
-    /// The slots from `first` to `last`, all above those known so far, are missing too.
+    /// Marks the slots from `first` to `last` as missing. They must be above all other missing
+    /// slots.
     pub(crate) fn add(&mut self, first: Slot, last: Slot) {
         assert!(self.last() < first && first <= last, "a snapshot replaces only older slots");
         self.version += 1;
@@ -40,12 +41,12 @@ impl MissingSlots {
         }
     }
 
-    /// The place of the first range that does not end before `slot`.
+    /// The index of the first range that does not end before `slot`.
     fn place(&self, slot: Slot) -> usize {
         self.ranges.partition_point(|(_, last)| *last < slot)
     }
 
-    /// The log cannot read the slot any more. Returns whether it has held it until now.
+    /// Marks the slot as missing. Returns false if it already was.
     pub(crate) fn insert(&mut self, slot: Slot) -> bool {
         let at = self.place(slot);
         if self.ranges.get(at).is_some_and(|(first, _)| *first <= slot) {
@@ -76,24 +77,24 @@ impl MissingSlots {
         self.first_from(slot).is_some_and(|(first, _)| first == slot)
     }
 
-    /// The last one; 0 if none is missing.
+    /// The highest missing slot, or 0 if there is none.
     pub(crate) fn last(&self) -> Slot {
         self.ranges.last().map_or(Slot::NONE, |(_, last)| *last)
     }
 
-    /// The first range of them from `slot` on.
+    /// The first range of missing slots from `slot` on.
     pub(crate) fn first_from(&self, slot: Slot) -> Option<(Slot, Slot)> {
         let (first, last) = self.ranges.get(self.place(slot))?;
         Some((slot.max(*first), *last))
     }
 
-    /// How many of them there are from `slot` on.
+    /// The number of missing slots from `slot` on.
     pub(crate) fn count_from(&self, slot: Slot) -> u64 {
         let ranges = self.ranges.iter().filter(|(_, last)| *last >= slot);
         ranges.map(|(first, last)| (*first).max(slot).distance_to(*last) + 1).sum()
     }
 
-    /// The log holds the slot now. Returns whether it was missing.
+    /// Marks the slot as present. Returns whether it was missing.
     pub(crate) fn remove(&mut self, slot: Slot) -> bool {
         if !self.has(slot) {
             return false;

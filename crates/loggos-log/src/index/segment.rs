@@ -16,16 +16,16 @@ use crate::format::footer::Trailer;
 /// Whether a segment's footer is on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FooterState {
-    /// Not yet: the entries are in memory.
+    /// The footer is not written yet, and the index entries are in memory.
     Missing,
-    /// Its write is in flight.
+    /// The footer's write is in flight.
     Writing,
-    /// It is, and the entries have left memory.
+    /// The footer is on disk, and the index entries have been dropped from memory.
     Written,
 }
 
-/// The applied positions of a log in a segment: the lowest, and the one behind the highest. Some
-/// between them may be in other segments.
+/// The half-open range of one log's applied positions in a segment. Some positions in the range may
+/// be stored in other segments.
 #[derive(Clone, Copy, Debug, Default)]
 struct PositionBounds {
     low: Position,
@@ -43,10 +43,11 @@ pub(crate) struct PositionRange {
 /// Which positions a segment may contain, by log.
 #[derive(Debug, Default)]
 pub(crate) struct PositionSummary {
-    /// While entries are applied: of appended records, and of relocated ones. These are far apart
-    /// in a log, so common bounds would rule out nothing.
+    /// The bounds while entries are still being applied, kept separately for appended and relocated
+    /// records. The two are far apart in a log, so combined bounds would rule out nothing.
     growing: [LogMap<PositionBounds>; 2],
-    /// By log and position, from when the footer is written until they are paged out.
+    /// The final ranges, sorted by log and position. Set when the footer is written, and dropped
+    /// when they are paged out.
     settled: Option<Rc<[PositionRange]>>,
 }
 
@@ -108,7 +109,7 @@ impl PositionSummary {
         *budget_bytes -= self.bytes();
     }
 
-    /// Returns `None` unless the settled ranges are in memory.
+    /// Whether the segment may hold this position. `None` if its settled ranges are not in memory.
     pub(crate) fn may_contain(&self, log: LogId, position: Position) -> Option<bool> {
         let ranges = self.ranges()?;
         let from = ranges.partition_point(|range| range.log < log);
@@ -146,8 +147,8 @@ impl SlotGap {
 pub(crate) struct Segment {
     pub number: u64,
     pub generation: u32,
-    /// Open for writing while its entries are in memory (unless it is still being preallocated),
-    /// and maybe for reading afterwards.
+    /// The segment's file. It is open for writing from the end of preallocation until the footer is
+    /// written, and may be open for reading after that.
     pub file: Option<FileId>,
     pub first_sequence: u64,
     /// The bytes that the footer reserves for the layouts of the entries.
@@ -161,7 +162,8 @@ pub(crate) struct Segment {
     pub sealed: bool,
     /// The lowest and the highest slot: once the footer is written, maybe of the applied ones only.
     pub slots: Option<(Slot, Slot)>,
-    /// Known once the footer is written.
+    /// The widest range within `slots` that the segment does not hold. Set once the footer is
+    /// written.
     pub slot_gap: Option<SlotGap>,
     /// Once the footer is written: the slots that it lists as applied, in ranges.
     pub applied: Box<[(Slot, Slot)]>,
@@ -178,7 +180,8 @@ pub(crate) struct Segment {
     pub footer: FooterState,
     /// Its footer is damaged, and newer entries hold every slot of it that is needed.
     pub superseded: bool,
-    /// Its footer waits for missing slots, as of this version of them; 0: it does not.
+    /// The version of the missing-slot set at which the footer was last found to be waiting for a
+    /// missing slot, or 0 if it was not. Avoids repeating the check.
     pub awaits: Cell<u64>,
     /// The size of the footer, once its write has started.
     pub footer_bytes: u32,
@@ -209,7 +212,7 @@ pub(crate) struct SegmentOutline {
 }
 
 impl SegmentOutline {
-    /// Outlines a footer with these rows, in a segment whose entries end at `tail`.
+    /// Builds the outline from a footer's trailer and rows. The segment's entries end at `tail`.
     pub(crate) fn of(trailer: &Trailer, entries: &[IndexEntry], tail: u64) -> SegmentOutline {
         SegmentOutline {
             number: trailer.location.segment,
@@ -275,7 +278,7 @@ impl Segment {
         }
     }
 
-    /// Fills the segment, which is empty, and whose footer is on disk.
+    /// Initializes an empty segment index from the outline of its on-disk footer.
     pub(crate) fn fill(&mut self, outline: &SegmentOutline, positions: PositionSummary) {
         assert_eq!(self.count, 0, "a segment is filled once");
         let applied = &outline.applied;
@@ -328,8 +331,8 @@ impl Segment {
         segment_bytes - u64::from(self.footer_bytes)
     }
 
-    /// The highest slot applied from here. Every slot up to it is applied and, once the segment is
-    /// settled, durable in the log.
+    /// The highest slot applied from this segment. Every slot up to it is applied and, once the
+    /// segment is settled, durable in the log.
     pub(crate) fn applied_max(&self) -> Slot {
         applied(&self.entries).map(|entry| entry.slot).max().unwrap_or(Slot::NONE)
     }

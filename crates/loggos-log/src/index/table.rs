@@ -36,8 +36,8 @@ struct EntryRef {
     at: u32,
 }
 
-/// An entry that a start has found for a slot that its checkpoint covers, and that neither the
-/// checkpoint nor a footer lists.
+/// An entry found at startup whose layout is unknown: the checkpoint covers its slot, but neither
+/// the checkpoint nor a footer lists it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UnlocatedEntry {
     place: EntryRef,
@@ -54,13 +54,13 @@ pub(crate) struct LocatedEntry {
     pub entry: IndexEntry,
 }
 
-/// What the index in memory knows of a slot or a position.
+/// The result of looking up a slot or position in the in-memory index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Lookup {
     Found(LocatedEntry),
     /// The footer of this segment must be loaded first; then ask again.
     NeedsFooter(u64),
-    /// So must this page of a summary file. Only lookups by position need one.
+    /// This page of a summary file must be loaded first. Occurs only in lookups by position.
     NeedsPage(MissingPage),
     /// In the log, but not durable yet.
     NotDurable,
@@ -72,7 +72,7 @@ pub(crate) enum Lookup {
 pub(crate) struct Index {
     segment_bytes: u64,
     footer_bytes_max: usize,
-    /// By number, without gaps. The last one is the active segment.
+    /// The segments, in order and without gaps. The last one is the active segment.
     segments: VecDeque<Segment>,
     pub summaries: SummaryTree,
     /// At least this many of the first segments have their footer. Every turn looks for a footer
@@ -85,13 +85,14 @@ pub(crate) struct Index {
     /// The applied slots by position, for the segments in memory.
     positions: PositionIndex,
     applied: Slot,
-    /// The last slot of the last snapshot that the log has received. Slots up to there may stand
-    /// behind later ones, or be missing.
+    /// The last slot covered by the latest snapshot received. Slots up to here may be missing, or
+    /// stored after later slots.
     snapshot: Slot,
-    /// The records of slots that came late in the segments in memory, by log and position. The
-    /// others are in `positions`, which wants its slots in order.
+    /// The slots of in-memory segments that arrived out of order, by log and first position. They
+    /// cannot go into `positions`, which requires slots in order.
     late: BTreeMap<(LogId, Position), Slot>,
-    /// The slots with relocated records in the segments in memory. They are in neither of the two.
+    /// The slots with relocated records in the segments in memory. They are in neither `positions`
+    /// nor `late`.
     relocated: BTreeMap<Slot, Rc<SlotLayout>>,
     slot_max: Slot,
     ballot_max: Ballot,
@@ -249,8 +250,8 @@ impl Index {
         }
     }
 
-    /// Adds an entry that a checkpoint covers at the tail of the active segment (recovery). With a
-    /// layout it holds the value of the applied slot, without one it does not.
+    /// During recovery, adds an entry that a checkpoint covers to the active segment. The entry
+    /// counts as applied if it has a `layout`, and as replaced otherwise.
     ///
     /// # Panics
     /// When the layout needs more bytes than are reserved for it.
@@ -281,8 +282,8 @@ impl Index {
         UnlocatedEntry { place, slot, ballot, is_chosen: slot <= chosen }
     }
 
-    /// The entry holds the chosen value of its slot, which has this layout. Returns whether the
-    /// layout fits the entry.
+    /// Marks an unlocated entry as holding its slot's chosen value, with this layout. Returns false
+    /// if the layout exceeds the entry's reservation.
     pub(crate) fn locate(&mut self, entry: UnlocatedEntry, layout: Rc<SlotLayout>) -> bool {
         let segment = self.segment_mut(entry.place.segment).expect("the start has found it");
         let row = &mut segment.entries[entry.place.at as usize];
@@ -333,7 +334,7 @@ impl Index {
         reference
     }
 
-    /// The entry is applied, with this layout, or replaced.
+    /// Marks a pending entry as applied with this layout, or as replaced if there is none.
     fn settle(&mut self, entry: EntryRef, layout: Option<Rc<SlotLayout>>) {
         let settled_at = self.next_sequence - 1;
         let segment = self.segment_mut(entry.segment).expect("the index names it");
@@ -350,7 +351,7 @@ impl Index {
         }
     }
 
-    /// `slot` is applied, with this layout.
+    /// Marks `slot` as applied and records its layout.
     ///
     /// # Panics
     /// When the slot is not the next one or was never appended, or the layout needs more bytes than
@@ -365,9 +366,9 @@ impl Index {
         self.settle(entry, Some(layout));
     }
 
-    /// A snapshot covers the slots up to `through`: they are applied. What the log holds of those
-    /// that were not may be other values than the chosen ones, and counts as replaced, unless it is
-    /// `confirmed`. Returns the slots of which the log holds the chosen value.
+    /// Marks the slots up to `through` as applied, because a snapshot covers them. Their pending
+    /// entries may not hold the chosen values, and so count as replaced unless they are
+    /// `confirmed`. Returns the slots whose entries were kept.
     ///
     /// # Panics
     /// When the slot is applied already.
@@ -404,8 +405,8 @@ impl Index {
         layout: Rc<SlotLayout>,
     ) {
         assert!(slot <= self.applied, "only applied slots come late");
-        // An older entry of the slot may be as good. No footer says otherwise before this one is
-        // durable.
+        // An older entry of this slot may hold the same value. Delay any footer that would mark it
+        // as replaced until the new entry is durable.
         let copy = self.next_sequence;
         let older = self.segments.iter_mut();
         let older = older.filter(|of| of.footer == FooterState::Missing && of.may_hold(slot));
@@ -423,7 +424,7 @@ impl Index {
         }
     }
 
-    /// Notes the positions of a slot, which may be below those of others.
+    /// Indexes the positions of a slot that may be out of order.
     fn add_late(&mut self, slot: Slot, layout: &Rc<SlotLayout>) {
         if layout.is_relocated() {
             self.relocated.insert(slot, layout.clone());
@@ -453,12 +454,11 @@ impl Index {
         if last <= durable { Lookup::Found(found) } else { Lookup::NotDurable }
     }
 
-    /// Finds the entry that holds `slot`, which must not be behind the sequence `durable`.
+    /// Finds the entry that holds `slot`. `durable` is the sequence of the last durable entry.
     ///
-    /// Only segments up to `upto` are searched by their footers. A lookup asks for one footer after
-    /// the other, from the newest on, and lowers `upto` each time, so that a segment that was ruled
-    /// out is not searched again. (There may be more of them than the cache has room for: to search
-    /// all of them again each time would never end.)
+    /// Only the footers of segments up to `upto` are searched. The caller loads footers from newest
+    /// to oldest, and lowers `upto` as segments are ruled out. Without that, a lookup that needs
+    /// more footers than fit in the cache would never finish.
     pub(crate) fn find_slot(
         &self,
         slot: Slot,
@@ -553,9 +553,9 @@ impl Index {
 
     /// A sealed segment whose footer can be written, when entries up to `durable` are durable.
     ///
-    /// One that has lost its footer may hold slots that count as missing, because nothing says
-    /// where their records are. A footer would say that it does not hold them, and the copy would
-    /// be lost to everybody. So it waits until peers have sent those with kept records, from
+    /// A segment that has lost its footer may hold slots that count as missing only because their
+    /// layouts are unknown. A new footer would mark those entries as replaced, and this copy would
+    /// be lost for good. So the footer waits until peers have resent the missing slots from
     /// `keep_from` on.
     pub(crate) fn footer_candidate(
         &self,
@@ -591,7 +591,8 @@ impl Index {
         rest().find(ready).map(|segment| segment.number)
     }
 
-    /// The footer of the segment is on disk: its entries leave memory.
+    /// Called once the segment's footer is on disk. Moves its entries out of the index and returns
+    /// them.
     pub(crate) fn footer_written(&mut self, number: u64) -> LoadedFooter {
         let segment = self.segment_mut(number).expect("the index names it");
         segment.footer = FooterState::Written;
@@ -612,11 +613,12 @@ impl Index {
             self.late.retain(|_, slot| self.latest.contains_key(slot));
         }
         self.relocated.retain(|slot, _| self.latest.contains_key(slot));
-        // `positions` may still contain slots that have left; they are not found any more.
+        // `positions` may keep some slots of this segment. That is harmless, because lookups also
+        // check `latest`.
         let first = self.latest.range(self.snapshot.next()..).next();
         let left = first.map_or(self.applied, |(slot, _)| Slot(slot.0 - 1));
         self.positions.forget_through(left.min(self.applied));
-        // An existing one may predate a truncation.
+        // An existing record index may predate a truncation.
         self.summaries.discard_record_index(number);
         self.request_summaries(number);
         LoadedFooter::new(entries)
@@ -654,15 +656,16 @@ impl Index {
         }
     }
 
-    /// Newer entries hold what is needed of this segment, whose footer is damaged: lookups pass it
-    /// over. They would fail there also for what older segments hold.
+    /// Makes lookups skip a segment with a damaged footer, once newer entries hold all its needed
+    /// slots. Otherwise lookups would fail there even for data in older segments.
     pub(crate) fn supersede(&mut self, number: u64) {
         if let Some(segment) = self.segment_mut(number) {
             segment.superseded = true;
         }
     }
 
-    /// Fills the active segment, which is empty, and whose footer is on disk (recovery).
+    /// During recovery, initializes the empty active segment from the outline of its on-disk
+    /// footer.
     pub(crate) fn add_indexed(&mut self, outline: &SegmentOutline, positions: PositionSummary) {
         self.ballot_max = self.ballot_max.max(outline.ballot_max);
         self.active_mut().fill(outline, positions);
@@ -687,9 +690,9 @@ impl Index {
         segment.is_some_and(|s| s.entries[entry.at as usize].state == EntryState::Pending)
     }
 
-    /// A checkpoint covers the slots up to `applied`, and those up to `snapshot` are covered by a
-    /// snapshot that was received (recovery). `layouts`, by slot: the layouts of those that are in
-    /// segments in memory.
+    /// During recovery, marks the slots up to `applied` as covered by a checkpoint, and those up to
+    /// `snapshot` as covered by a received snapshot. `layouts` lists the covered slots of the
+    /// in-memory segments, in order.
     pub(crate) fn cover(
         &mut self,
         applied: Slot,

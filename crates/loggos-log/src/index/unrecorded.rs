@@ -14,7 +14,7 @@
 //! Both checkpoints must list the entry, because startup falls back on the older one if the newer
 //! one is damaged.
 
-/// A number of slots, by the reason why they arrived late.
+/// Counts of the slots that arrived late, by cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LateSlots {
     /// Slots that a snapshot covers.
@@ -33,9 +33,9 @@ impl LateSlots {
 #[derive(Debug, Default)]
 pub(crate) struct UnrecordedSlots {
     arrived: LateSlots,
-    /// Those that the checkpoint being written lists.
+    /// The late slots that the checkpoint being written lists.
     listed: LateSlots,
-    /// Those that each of the two checkpoint files lists.
+    /// The late slots that each of the two checkpoint files lists.
     recorded: [LateSlots; 2],
 }
 
@@ -53,7 +53,7 @@ impl UnrecordedSlots {
         self.listed = self.arrived;
     }
 
-    /// That checkpoint is durable in this one of the two files.
+    /// Called once the new checkpoint is durable. `file` is the index of the file that holds it.
     pub(crate) fn on_checkpoint_durable(&mut self, file: usize) {
         self.recorded[file] = self.listed;
     }

@@ -12,7 +12,7 @@ use crate::index::entry::{IndexEntry, applied};
 use crate::recovery::scan::Chain;
 
 pub(super) enum FooterProblem {
-    /// It lists fewer entries than the segment has, or others. The next start rebuilds it.
+    /// The footer does not match the segment's entries. The next startup rebuilds it.
     Outdated(String),
     /// It lists the right entries, but with impossible positions.
     Wrong(String),
@@ -55,7 +55,7 @@ pub(super) fn check_footer(
     check_positions(entries)
 }
 
-/// In consecutive slots the positions of each log are consecutive too.
+/// Checks that each log's positions continue without a jump across consecutive slots.
 fn check_positions(entries: &[IndexEntry]) -> Result<(), FooterProblem> {
     let mut applied: Vec<_> = applied(entries).collect();
     applied.sort_unstable_by_key(|entry| entry.slot);

@@ -35,7 +35,8 @@ use crate::recovery::truncation::{self, TruncationKind, TruncationRecord};
 use crate::repair::corruption_flag::{self, CORRUPTION_FLAG_FILE};
 use crate::write::promise::{self, LogStart, PROMISE_FILE, PromiseRecord};
 
-/// The expected owner of the log. What is unknown is taken from the first file that has it.
+/// The expected owner of the log. Unknown fields are filled in from the first file that states
+/// them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Expected {
     pub group: GroupId,
@@ -61,11 +62,11 @@ struct SegmentFile {
     length: u64,
     /// Where the verified entries end.
     tail: u64,
-    /// The chain goes through it.
+    /// Whether the chain of entries reaches this segment.
     scanned: bool,
-    /// Its footer is valid: there is no entry behind its tail.
+    /// The segment has a valid footer, so no entry follows its tail.
     closed: bool,
-    /// Its header, if the chain goes through it.
+    /// The segment's header, if the chain of entries reaches it.
     header: Option<SegmentHeader>,
 }
 
@@ -175,7 +176,7 @@ impl<'a> GroupInspection<'a> {
         let chosen = self.chain.chosen.max(self.applied).max(self.checkpoint_index);
         self.slots.settle(chosen);
         self.slots.finish();
-        // Slots that are missing behind damage or unreadable files are part of that.
+        // Report missing slots only if no damage or unreadable file already explains them.
         if self.damage.is_empty() && self.not_read.is_none() {
             self.damage.extend(self.slots.missing.take());
         }
@@ -223,7 +224,7 @@ impl<'a> GroupInspection<'a> {
             self.damage.push(Damage::new(&name, 0, None, why));
         }
         let mut from = At { index: 0, offset: 0 };
-        // Each round starts further on than the one before, so it ends.
+        // Each iteration starts further on than the last, so the loop terminates.
         while from.index < self.files.len() {
             let end = self.scan_from(from)?;
             let Some(resumed) = self.classify_end(end)? else { break };
@@ -255,7 +256,7 @@ impl<'a> GroupInspection<'a> {
         self.flag_durable = corruption_flag.map_or(0, |corruption_flag| corruption_flag.durable);
     }
 
-    /// Reads the checkpoints whole.
+    /// Reads and verifies the header and body of each checkpoint.
     fn read_checkpoints(&mut self, names: &[String]) {
         let Some(owner) = self.owner() else { return };
         let folder = &self.report.folder;
@@ -364,7 +365,7 @@ impl<'a> GroupInspection<'a> {
 
     // ---- the segments -----------------------------------------------------------------------
 
-    /// Opens a segment's file in place of the one before.
+    /// Opens a segment's file, and closes the previous one.
     fn open(&mut self, name: &str) -> Result<FileId, LogError> {
         self.close();
         let opening = LogError::io(format!("opening {name}"));
@@ -412,7 +413,7 @@ impl<'a> GroupInspection<'a> {
                 self.damage.push(Damage::new(&name, length, None, why));
             }
             self.report.file_bytes += length;
-            // A file of another length is inspected as far as its blocks are whole.
+            // If the length is wrong, still inspect all complete blocks.
             let length = if fits { wanted } else { length - length % BLOCK_SIZE as u64 };
             self.report.segments.push(SegmentReport {
                 segment: number,
@@ -426,7 +427,7 @@ impl<'a> GroupInspection<'a> {
         Ok(())
     }
 
-    /// Opens the segment. The reader of the one before is not used any more.
+    /// Opens a reader for the segment. Any previous reader becomes invalid.
     fn reader(&mut self, index: usize) -> Result<SegmentReader, LogError> {
         let (name, length) = (self.files[index].name.clone(), self.files[index].length);
         let file = self.open(&name)?;
@@ -507,7 +508,8 @@ impl<'a> GroupInspection<'a> {
         let footer = read_footer(reader, self.storage, location);
         let mut next = None;
         if matches!(footer, FoundFooter::Unread(_)) {
-            // The scan must not run into its blocks. One file is open at a time.
+            // Use the next segment's header to stop the scan before the unreadable footer. Then
+            // reopen this segment, since only one file is open at a time.
             next = self.header_of(index + 1)?;
             *reader = self.reader(index)?;
         }
@@ -582,7 +584,7 @@ impl<'a> GroupInspection<'a> {
             FoundFooter::Valid(trailer, entries) => (trailer, entries),
         };
         if trailer.count as usize > rows.len() {
-            // It proves that entries are missing: `classify_end` reports that.
+            // The footer proves that entries are missing: `classify_end` reports that.
             return FooterReport::None;
         }
         match check_footer(&trailer, &entries, rows, first_sequence, &self.chain) {
@@ -607,12 +609,12 @@ impl<'a> GroupInspection<'a> {
 
     // ---- the end of the chain ---------------------------------------------------------------
 
-    /// Decides between torn tail and damage. Returns where the chain continues behind damage.
+    /// Decides between torn tail and damage. Returns where the chain continues after damage.
     fn classify_end(&mut self, end: End) -> Result<Option<At>, LogError> {
         let missing = self.chain.sequence;
         let mut ranges = Vec::new();
         let last = self.files.iter().rposition(|segment| segment.scanned);
-        // A chain that does not begin ends before the first segment.
+        // If no segment was scanned, the chain ends before the first one.
         let before = last.map_or(0, |last| last + 1);
         for index in last.unwrap_or(0)..self.files.len() {
             if self.files[index].closed {
@@ -659,7 +661,7 @@ impl<'a> GroupInspection<'a> {
         Ok(None)
     }
 
-    /// Finds the next valid header behind `damaged`, and lets the chain continue there.
+    /// Finds the next valid header after `damaged`, and lets the chain continue there.
     fn resume(&mut self, damaged: At) -> Result<Option<At>, LogError> {
         let missing = self.chain.sequence;
         for index in damaged.index..self.files.len() {
@@ -698,8 +700,8 @@ impl<'a> GroupInspection<'a> {
     }
 }
 
-/// A mutable reference to a trait object is invariant in the object's lifetime, but the object may
-/// be used for less time than it could be.
+/// Shortens the trait object's lifetime. This needs an explicit coercion, because `&mut` is
+/// invariant.
 fn shorten<'a, 'v: 'a>(visitor: &'a mut InspectVisitor<'v>) -> &'a mut InspectVisitor<'a> {
     visitor
 }

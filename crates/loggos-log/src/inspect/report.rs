@@ -16,7 +16,7 @@ use crate::identity::{Identity, Member};
 pub struct BallotReport {
     /// The round; 0 without a ballot.
     pub round: u64,
-    /// The node that chose it.
+    /// The node that owns the ballot.
     pub node: u16,
 }
 
@@ -29,11 +29,11 @@ impl From<Ballot> for BallotReport {
 /// The owner of the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct IdentityReport {
-    /// The name that people gave the cluster.
+    /// The human-readable name of the cluster.
     pub cluster: String,
     /// The cluster's id; empty when the directory is blank.
     pub cluster_id: String,
-    /// The random number of this very directory. A digest of it is in every header.
+    /// A random id unique to this directory. Every header contains a digest of it.
     pub incarnation: String,
     /// The id of the node that owns the directory.
     pub node: u16,
@@ -66,7 +66,7 @@ impl From<&Identity> for IdentityReport {
 /// One copy of the promise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PromiseCopyReport {
-    /// The number of the promise; null when the copy is damaged.
+    /// The sequence number of this promise record; null when the copy is damaged.
     pub sequence: Option<u64>,
     /// The promised ballot; null when the copy is damaged.
     pub ballot: Option<BallotReport>,
@@ -81,9 +81,9 @@ pub enum FooterReport {
     /// There is none (yet).
     #[default]
     None,
-    /// It agrees with the entries.
+    /// The footer agrees with the entries.
     Valid,
-    /// It is damaged or incomplete, or lists other entries: the next start rebuilds it.
+    /// The footer is damaged, incomplete or lists other entries. The next startup rebuilds it.
     Damaged,
 }
 
@@ -94,9 +94,9 @@ pub struct LogReport {
     pub log: u32,
     /// The lowest position in the segment.
     pub first: u64,
-    /// The position behind the highest.
+    /// One past the highest position in the segment.
     pub end: u64,
-    /// How many records: fewer than lie between the two when some are in other segments.
+    /// The number of records. Less than `end - first` if some are in other segments.
     pub records: u64,
 }
 
@@ -107,11 +107,11 @@ pub struct SegmentReport {
     pub segment: u64,
     /// The file, relative to the data directory.
     pub file: String,
-    /// How often its blocks have been used; null before the first entry.
+    /// The generation in the segment's header; null before the first entry.
     pub generation: Option<u32>,
     /// Verified entries, sync entries included.
     pub entries: u64,
-    /// Sync entries among them.
+    /// How many of the entries are sync entries.
     #[serde(rename = "marks")]
     pub sync_entries: u64,
     /// The lowest slot; null without entries.
@@ -164,13 +164,14 @@ pub struct CheckpointReport {
     pub file: String,
     /// The last slot that is applied in the state; null when the header is damaged.
     pub slot: Option<u64>,
-    /// The log's entries up to this sequence were durable before it was begun; null likewise.
+    /// The last entry that was durable before the checkpoint began; null when the header is
+    /// damaged.
     pub sequence: Option<u64>,
     /// Its number, which is higher in newer ones; null when the header is damaged.
     pub number: Option<u64>,
     /// The size of the state in it; null when the header is damaged.
     pub state_bytes: Option<u64>,
-    /// Why a start cannot use it; null when it can.
+    /// Why startup cannot use this checkpoint; null if it is usable.
     pub why: Option<String>,
 }
 
@@ -186,7 +187,7 @@ pub struct TruncationReport {
 /// The log of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct GroupReport {
-    /// What an earlier start has truncated at the log's end, until it is recovered.
+    /// A truncation by an earlier startup that has not been repaired yet.
     #[serde(rename = "cut")]
     pub truncation: Option<TruncationReport>,
     /// The number of the group.
@@ -202,11 +203,11 @@ pub struct GroupReport {
     pub chosen: u64,
     /// The highest slot accepted; 0 = none.
     pub accepted: u64,
-    /// The slots up to here may be gone from the log, because nobody needs them; 0 = none is.
+    /// The slots up to here are no longer needed and may have been removed; 0 if none was.
     pub trimmed: u64,
     /// Verified entries, sync entries and repeated slots included.
     pub entries: u64,
-    /// Sync entries among them.
+    /// How many of the entries are sync entries.
     #[serde(rename = "marks")]
     pub sync_entries: u64,
     /// Entries whose slot was accepted again later, or that repeat a chosen slot.
@@ -219,7 +220,7 @@ pub struct GroupReport {
     pub value_bytes: u64,
     /// Bytes of all segment files.
     pub file_bytes: u64,
-    /// Bytes of a torn tail: never acknowledged, and truncated by the next start.
+    /// Bytes of a torn tail: never acknowledged, and truncated by the next startup.
     pub torn_bytes: u64,
     /// The checkpoints, by name. A damaged one only costs time.
     pub checkpoints: Vec<CheckpointReport>,
@@ -233,7 +234,7 @@ impl GroupReport {
     }
 }
 
-/// What the system could not read: it may be intact or damaged.
+/// A failed read. The data may be intact or damaged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NotRead {
     /// The operation that failed, with its file.
@@ -257,11 +258,11 @@ pub struct InspectReport {
     pub groups: Vec<GroupReport>,
     /// Durable data that is damaged or missing: the node refuses to start.
     pub damage: Vec<Damage>,
-    /// What the system did not let it read (too many open files, no permission, an I/O error): the
-    /// rest of that group was not inspected, and may be intact or damaged.
+    /// Reads that failed (too many open files, no permission, an I/O error): the rest of that group
+    /// was not inspected, and may be intact or damaged.
     pub not_read: Vec<NotRead>,
-    /// What a crash can leave behind and the next start repairs: a torn tail, one damaged copy of
-    /// the promise, an incomplete footer.
+    /// Defects that a crash can leave and that the next startup repairs: a torn tail, one damaged
+    /// copy of the promise, an incomplete footer.
     pub mended_at_start: Vec<Damage>,
 }
 

@@ -33,14 +33,14 @@ pub(super) struct InspectedSlots<'a> {
     group: GroupId,
     folder: String,
     accepted: BTreeMap<Slot, AcceptedEntry>,
-    /// According to the footers so far, by slot, as far as they have not been visited.
+    /// The entries that the footers read so far list for slots not yet visited.
     holding: BTreeMap<Slot, HoldingEntry>,
     /// The chosen slots up to here have been visited.
     pub settled: Slot,
     /// Slots up to here are covered by a snapshot that the log has received. They may be missing,
-    /// or stand behind later ones; and an entry has the chosen value only if a footer says so.
+    /// or be stored after later ones; and an entry has the chosen value only if a footer says so.
     /// Example: slot 7 was accepted, another value was chosen, and the node was away. It receives a
-    /// snapshot and then the chosen value, which stands in the same segment as the first one.
+    /// snapshot and then the chosen value, which is written to the same segment as the stale one.
     pub snapshot: Slot,
     pub missing: Option<Damage>,
     pub superseded: u64,
@@ -79,7 +79,7 @@ impl InspectedSlots<'_> {
             value: value.to_vec(),
         };
         if header.slot <= self.settled {
-            // It comes late, or it is not needed any more.
+            // The entry was either backfilled after a snapshot, or is obsolete.
             if header.slot <= self.snapshot && self.holds(header.slot, &entry) {
                 self.visit(header.slot, &entry, true);
             } else {
@@ -114,7 +114,7 @@ impl InspectedSlots<'_> {
         }
     }
 
-    /// No entry was found for the slots between the last one and `found`.
+    /// Records damage if any slot between the last settled one and `found` has no entry.
     fn note_missing(&mut self, found: Slot, chosen: Slot) {
         let slot = self.settled.max(self.snapshot).next();
         if slot >= found {

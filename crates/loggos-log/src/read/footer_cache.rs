@@ -15,22 +15,23 @@ use crate::index::entry::{EntryState, IndexEntry};
 pub(crate) struct LoadedFooter {
     /// Sorted by slot, for binary search.
     applied: Vec<IndexEntry>,
-    /// The indexes of those with relocated records, which other entries may hold too.
+    /// The indices in `applied` of entries with relocated records, which other entries may hold
+    /// too.
     relocated: Vec<usize>,
-    /// The first position of each other entry in each log, by log and position, with the entry's
-    /// index in `applied`. Made once linear searches have used up their budget.
+    /// A search index over the entries that are not relocated: log, first position and index in
+    /// `applied`, sorted. Built once linear searches have used up their budget.
     firsts: OnceCell<Vec<(LogId, Position, u32)>>,
     /// How many more entries linear searches may visit. Sorting the spans of thousands of logs
     /// costs far more than the few searches that the reader of one of them makes.
     visits_left: Cell<usize>,
-    /// Where the last linear search ended. A reader's next record is most likely just behind it.
+    /// Where the last linear search ended. A reader's next record is most likely just after it.
     cursor: Cell<usize>,
-    /// The memory that it takes once it has been searched.
+    /// The footer's memory use, including the search index even if that is not built yet.
     bytes: usize,
 }
 
 impl LoadedFooter {
-    /// Where the entries with values of these sizes are, in the order of their offsets.
+    /// The sorted byte ranges of the entries whose value size is within `sizes`.
     pub(crate) fn entries_of_size(&self, sizes: Range<usize>) -> Vec<Range<u64>> {
         let wanted =
             self.applied.iter().filter(|entry| sizes.contains(&(entry.value_size as usize)));
@@ -45,7 +46,7 @@ impl LoadedFooter {
     pub(crate) fn new(entries: Vec<IndexEntry>) -> LoadedFooter {
         let mut applied = entries;
         applied.retain(|entry| entry.state == EntryState::Applied);
-        // Of two entries of a slot, the later one may be the repair of the other.
+        // If a slot has two entries, keep the later one, which may be a repair of the earlier.
         applied.sort_unstable_by_key(|entry| (entry.slot, Reverse(entry.offset)));
         applied.dedup_by_key(|entry| entry.slot);
         let relocated = (0..applied.len()).filter(|at| applied[*at].is_relocated()).collect();
@@ -111,14 +112,14 @@ fn layout_memory(entry: &IndexEntry) -> usize {
     })
 }
 
-/// The least recently used footer is evicted first. The newest one stays whatever its size, because
-/// a read needs it.
+/// Evicts the footer that was least recently inserted or marked as used. The newest one stays
+/// whatever its size, because a read needs it.
 #[derive(Debug)]
 pub(crate) struct FooterCache {
     footers_max: usize,
     bytes_max: usize,
     evicted_count: u64,
-    /// By segment, the most recently used last.
+    /// The cached footers with their segment numbers, in eviction order.
     footers: Vec<(u64, Rc<LoadedFooter>)>,
 }
 
@@ -145,7 +146,7 @@ impl FooterCache {
         self.footers.iter().find(|(number, _)| *number == segment).map(|(_, footer)| footer)
     }
 
-    /// The footer of a segment is used.
+    /// Marks a segment's footer as the most recently used.
     pub(crate) fn mark_used(&mut self, segment: u64) {
         if let Some(at) = self.footers.iter().position(|(number, _)| *number == segment) {
             let found = self.footers.remove(at);

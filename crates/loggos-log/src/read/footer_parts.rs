@@ -16,7 +16,8 @@ impl FooterParts {
         (offset, self.missing_bytes(segment).min(BUFFER_BYTES_MAX))
     }
 
-    /// Adds the bytes of that read. Returns all bytes after the last part, or after a short one.
+    /// Appends the bytes of a completed read. Returns the collected footer after the last part or a
+    /// short read.
     pub(crate) fn add(&mut self, bytes: &[u8], segment: &Segment) -> Option<Vec<u8>> {
         self.0.reserve_exact(self.missing_bytes(segment));
         self.0.extend_from_slice(bytes);

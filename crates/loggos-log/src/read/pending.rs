@@ -24,13 +24,13 @@ pub(super) struct PendingRead {
     pub target: ReadTarget,
     /// The newest segment that has not been ruled out.
     pub upto: u64,
-    /// Lookups in that segment.
+    /// How many lookups this read has made in the segment `upto`.
     pub lookups: u32,
     /// The entry that is being read.
     pub entry: Option<LocatedEntry>,
-    /// Or the pieces that are being read instead.
+    /// The pieces being read, if a record index makes it unnecessary to read the whole entry.
     pub pieces: Option<PieceRead>,
-    /// The pages that were loaded for it. The cache does not evict them.
+    /// The summary pages loaded for this read. Holding them here prevents their eviction.
     pub pages: Vec<Page>,
 }
 
@@ -45,7 +45,7 @@ impl PendingRead {
             || self.pieces.as_ref().is_some_and(|pieces| pieces.segment == segment)
     }
 
-    /// The pieces of the segment that it can read instead of an entry.
+    /// The pieces that can serve this read, if the segment's record index lists them.
     pub(super) fn pieces_in(
         &self,
         segment: u64,

@@ -49,7 +49,7 @@ impl PieceRead {
         PieceRead { segment, last_header, pieces, data, in_flight, has_failed: false }
     }
 
-    /// Takes the completion for one piece. Returns whether it was the last.
+    /// Handles the completion for one piece. Returns whether it was the last.
     pub(crate) fn on_completion(&mut self, at: u8, event: &DiskEvent) -> bool {
         let (earlier, piece) = (&self.pieces.list[..at.into()], &self.pieces.list[usize::from(at)]);
         let read = event.buffer.as_ref().zip(event.result.as_ref().ok());

@@ -31,12 +31,12 @@ const SCANS_MAX: usize = 8;
 const CHUNKS_MAX: usize = 6;
 /// How many single reads are remembered, to see whether the next one follows them.
 const RECENT_MAX: usize = 32;
-/// So many reads in a row make a scan.
+/// This many sequential reads are treated as a scan.
 const READS_IN_A_ROW: u32 = 3;
-/// A read follows another one over a gap of so many bytes: sync entries, and small ones of other
-/// logs.
+/// Reads count as sequential across a gap of up to this size, which allows for sync entries and
+/// small entries of other logs.
 const GAP_BYTES_MAX: u64 = 4 * BLOCK_SIZE as u64;
-/// A scan ends after one to two times this without a read.
+/// The interval between checks for idle scans. A scan ends after a whole interval without a read.
 const IDLE_MAX: Duration = Duration::from_millis(500);
 
 /// The last read of a reader.
@@ -47,7 +47,8 @@ struct LastRead {
 }
 
 impl LastRead {
-    /// The same entry counts too: a reply may end in its middle.
+    /// Whether `next` follows this read sequentially. Rereading the same entry counts, because a
+    /// reply may end in the middle of an entry.
     fn leads_to(&self, next: &LastRead) -> bool {
         self.segment == next.segment
             && (self.bytes.start..=self.bytes.end + GAP_BYTES_MAX).contains(&next.bytes.start)
@@ -55,7 +56,7 @@ impl LastRead {
 }
 
 struct Chunk {
-    /// Comes back with the completion of its read.
+    /// Identifies the chunk when its read completes.
     id: u64,
     bytes: Range<u64>,
     is_read: bool,
@@ -65,16 +66,17 @@ struct Chunk {
 
 struct Scan {
     last: LastRead,
-    /// In order, without a gap.
+    /// The scan's chunks, contiguous and in file order.
     chunks: VecDeque<Chunk>,
     /// Each of these entries gets a chunk to itself, so that it need not be copied.
     large: Vec<Range<u64>>,
-    /// The reads that it is to serve, in order.
+    /// The reads waiting for this scan's chunks, in order.
     waiting: VecDeque<(ReadHandle, Range<u64>)>,
-    /// Grows by what it is served. The scan with the lowest one comes next, so that a scan of
-    /// large entries does not starve one of small entries.
+    /// The bytes served, for fair scheduling. The scan with the lowest count goes next, so that a
+    /// scan of large entries does not starve one of small entries.
     share_bytes: u64,
-    /// Where it began. It reads about as far ahead as it has come, so a short one wastes little.
+    /// The offset where the scan began. It reads ahead by about the distance covered so far, so a
+    /// short scan wastes little.
     start: u64,
     is_used: bool,
     /// A chunk could not be read.
@@ -82,7 +84,7 @@ struct Scan {
 }
 
 impl Scan {
-    /// Whether the first read that waits can end.
+    /// Whether the first waiting read can complete.
     fn is_ready(&self) -> bool {
         let Some((_, wanted)) = self.waiting.front() else { return false };
         let mut read = self.chunks.iter().take_while(|chunk| chunk.is_read);
@@ -97,7 +99,7 @@ impl Scan {
         }
     }
 
-    /// Returns `None` if an earlier read has taken the entry's chunk.
+    /// The bytes of the `wanted` entry, or `None` if an earlier read has taken its chunk.
     fn take(&mut self, wanted: &Range<u64>, shared: &Shared) -> Option<BlockBuf> {
         let first = self.chunks.front_mut()?;
         if first.bytes == *wanted { first.buffer.take() } else { Some(self.copy(wanted, shared)) }
@@ -120,19 +122,21 @@ impl Scan {
 /// The scans of a log.
 #[derive(Default)]
 pub(crate) struct ReadAhead {
-    /// Each with the number of reads in a row that it ends.
+    /// Recent reads outside any scan, each with the length of the sequential run that it ends.
     recent: VecDeque<(LastRead, u32)>,
     scans: Vec<Scan>,
     /// The chunks in flight, with their segments; also those of scans that have ended.
     in_flight: Vec<(u64, u64)>,
     chunks_started: u64,
-    /// When unused scans are looked for.
+    /// When to check for idle scans next.
     expire_at: Instant,
-    /// No scan's share counts as lower: one that is new or has rested gets no long run.
+    /// A floor for each scan's `share_bytes`, so that a new or idle scan cannot monopolize the
+    /// disk.
     share_bytes_min: u64,
     throttle: ScanThrottle,
     rate: ScanRate,
-    /// The log is being written: a commit must not queue behind many chunks.
+    /// Whether the log is being written. Read-ahead is then kept short, so that commits do not
+    /// queue behind many chunks.
     is_yielding: bool,
 }
 
@@ -154,7 +158,7 @@ impl ReadAhead {
         (!self.scans.is_empty()).then_some(at)
     }
 
-    /// So many bytes were appended since the log was opened.
+    /// Updates the throttle with the total bytes appended since the log was opened.
     pub(crate) fn note_appended(&mut self, now: Instant, appended_bytes: u64) {
         self.throttle.note_appended(now, appended_bytes, self.scans.len());
         self.is_yielding = self.throttle.is_yielding(now);
@@ -176,8 +180,8 @@ impl ReadAhead {
         }
     }
 
-    /// Takes the read of these `bytes` of an open segment if it belongs to a scan, and returns
-    /// whether it does. It ends in [`ReadAhead::next_ready`] then.
+    /// Takes over a read of these `bytes` of an open segment if it is part of a scan, and returns
+    /// whether it did. The read then completes through [`ReadAhead::next_ready`].
     pub(crate) fn take<D: Disk>(
         &mut self,
         handle: ReadHandle,
@@ -186,7 +190,8 @@ impl ReadAhead {
         shared: &mut Shared,
         disk: &mut D,
     ) -> bool {
-        // Other segments still change. And an entry may begin at the end of the first chunk.
+        // Read ahead only in segments with a footer, since the others still change. The size limit
+        // leaves one chunk spare, because an entry may start at the very end of a chunk.
         let is_full =
             shared.index.segment(segment).is_some_and(|s| s.footer == FooterState::Written);
         let bytes_max = (CHUNKS_MAX - 1) * shared.options.reads.chunk_bytes;
@@ -207,7 +212,7 @@ impl ReadAhead {
         true
     }
 
-    /// Begins a scan if this read shows one, and returns its index.
+    /// Starts a scan if this read completes a sequential run, and returns the scan's index.
     fn detect(&mut self, read: &LastRead) -> Option<usize> {
         let before = self.recent.iter().position(|(last, _)| last.leads_to(read));
         let in_a_row = match before.and_then(|at| self.recent.remove(at)) {
@@ -281,7 +286,8 @@ impl ReadAhead {
         }
     }
 
-    /// A read that can end, with its bytes. Without them it must be read alone.
+    /// The next read that can complete, with its bytes. If the bytes are `None`, the caller must
+    /// read the entry from disk itself.
     pub(crate) fn next_ready<D: Disk>(
         &mut self,
         now: Instant,

@@ -47,8 +47,7 @@ const LOOKUPS_MAX: u32 = 64;
 /// A read that holds this many pages releases them as soon as it has ruled out another segment.
 const PAGES_HELD_MAX: usize = 16;
 
-/// No further entry that was read ahead is verified in a turn after so many bytes: appends wait
-/// meanwhile.
+/// Limits the read-ahead data that is verified per turn, because verification delays appends.
 const READ_AHEAD_BYTES_PER_TURN: usize = 128 * KIB;
 
 /// Why a read is rejected at once.
@@ -69,12 +68,12 @@ pub enum NotStored {
 pub(crate) struct Reader {
     limits: ReadLimits,
     reads: HashMap<ReadHandle, PendingRead>,
-    /// By segment and offset: the clients' reads of an entry. Only the first goes to the disk.
+    /// The client reads that share one disk read of an entry, by segment and offset.
     shared_entries: HashMap<(u64, u32), Vec<ReadHandle>>,
     /// The reads that have ended with records instead of an entry.
     pub records: Vec<(ReadHandle, RecordBlock)>,
     footers: FooterCache,
-    /// By segment: the footers of which a further part is being read.
+    /// The footers that are partly read, by segment.
     partial_footers: HashMap<u64, FooterParts>,
     ahead: ReadAhead,
     pages: PageLoader,
@@ -85,9 +84,9 @@ pub(crate) struct Reader {
     /// Segments that could not be opened because too many files are open. Their reads are in
     /// `waiting`.
     unopened: Vec<u64>,
-    /// How often each of them was tried.
+    /// The number of failed attempts to open each segment.
     attempts: HashMap<u64, u32>,
-    /// When they are tried again.
+    /// When to retry the `unopened` segments.
     reopen_at: Option<Instant>,
     retry: ResourceRetry,
     rejected_count: u64,
@@ -154,7 +153,7 @@ impl Reader {
 
     // ---- open files -------------------------------------------------------------------------
 
-    /// Keeps the footer that was just written, for those who read near the tail.
+    /// Caches a footer that was just written, for reads near the tail.
     pub(crate) fn keep_footer<D: Disk>(
         &mut self,
         segment: u64,
@@ -172,8 +171,8 @@ impl Reader {
             || self.reads.values().any(|read| read.is_reading(segment))
     }
 
-    /// The file of an indexed segment is open. Closes the least recently used one if there are too
-    /// many.
+    /// Registers a newly opened segment file, and closes the least recently used one if too many
+    /// are open.
     fn note_open_file<D: Disk>(&mut self, segment: u64, shared: &mut Shared, disk: &mut D) {
         self.files.push(segment);
         if self.files.len() > self.limits.files_cached_max {
@@ -205,7 +204,8 @@ impl Reader {
         if self.is_in_use(number) {
             return false;
         }
-        // A lookup that is on its way to this segment must find the relocated copy instead.
+        // Restart all lookups from the newest segment, so that any heading for this one finds the
+        // relocated copy instead.
         self.reads.values_mut().for_each(|read| read.upto = u64::MAX);
         self.footers.remove(number);
         self.files.retain(|open| *open != number);
@@ -234,7 +234,7 @@ impl Reader {
         }
     }
 
-    /// When there is something to do although nothing completes.
+    /// When the reader next has work to do, even if no I/O completes.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.reopen_deadline()
             .into_iter()
@@ -248,7 +248,7 @@ impl Reader {
         self.reopen_at.filter(|_| !self.unopened.is_empty())
     }
 
-    /// Opens again what could not be opened, if it is time.
+    /// Retries failed file opens once their delay has passed.
     pub(crate) fn reopen<D: Disk>(&mut self, now: Instant, shared: &mut Shared, disk: &mut D) {
         if self.pages.pause_until.take_if(|until| *until <= now).is_some() {
             self.pages.start(shared, disk);
@@ -398,7 +398,7 @@ impl Reader {
         disk: &mut D,
     ) {
         let read = self.reads.get_mut(&handle).expect("the read is in flight");
-        // Its pages cannot be evicted, so this lookup does not count as a repetition.
+        // The read pins its pages and so cannot thrash on them. Do not count this lookup.
         read.lookups = read.lookups.saturating_sub(1);
         if read.pages.len() >= PAGES_HELD_MAX && upto < read.upto {
             read.pages.clear();
@@ -408,7 +408,7 @@ impl Reader {
         self.pages.start(shared, disk);
     }
 
-    /// Takes a completion of the page load with this index, and adds the reads that have ended to
+    /// Handles a completion of the page load with this index, and adds the reads that have ended to
     /// `out`.
     pub(crate) fn on_page_step<D: Disk>(
         &mut self,
@@ -441,7 +441,7 @@ impl Reader {
         }
     }
 
-    /// Takes the completion for a piece. If one has failed, the read continues with the whole
+    /// Handles the completion for a piece. If one has failed, the read continues with the whole
     /// entry, which shows whether the segment or only its record index is at fault.
     pub(crate) fn on_piece<D: Disk>(
         &mut self,
@@ -462,7 +462,8 @@ impl Reader {
         if shared.options.has_peers {
             shared.index.summaries.note_damaged(file, "the segment does not match it");
         } else {
-            // The scrub that rebuilds it would stop this node if the entry is damaged.
+            // Do not rebuild the record index: without peers, the scrub that does so would stop the
+            // node if the entry is damaged.
             shared.index.summaries.discard_record_index(file.last);
         }
         let error = self.advance(handle, shared, disk)?;
@@ -505,8 +506,8 @@ impl Reader {
         self.ahead.expire(now);
     }
 
-    /// Takes the completion of an operation of reads, and adds the reads that have ended to `out`.
-    /// Returns what could not be read.
+    /// Handles a disk completion for the reader, and appends the finished reads to `out`. Returns
+    /// the slots that could not be read.
     pub(crate) fn on_completion<D: Disk>(
         &mut self,
         now: Instant,
@@ -584,8 +585,8 @@ impl Reader {
         found
     }
 
-    /// Too many files are open: closes one, and opens the segment then, or later. Returns `false`
-    /// when it was tried often enough.
+    /// Schedules a retry of an open that failed for lack of file descriptors, and closes an unused
+    /// file if possible. Returns `false` once the attempts are used up.
     fn postpone<D: Disk>(
         &mut self,
         now: Instant,
@@ -670,7 +671,8 @@ impl Reader {
     }
 }
 
-/// The entry that the read has located, if the first `length` bytes of `buffer` hold it.
+/// Verifies that the first `length` bytes of `buffer` hold the entry that the read located, and
+/// returns that entry.
 fn verify(
     read: &PendingRead,
     buffer: BlockBuf,
@@ -679,7 +681,7 @@ fn verify(
 ) -> Result<ReadEntry, ReadError> {
     let LocatedEntry { segment, entry } = read.entry.as_ref().expect("its entry was located");
     let location = shared.location(*segment);
-    // The batch of a client is never written again, so only its value matters.
+    // A batch read for a client is never written to a log again, so only its value must be intact.
     let check = if let ReadTarget::Records(_) = read.target {
         EntryHeader::has_value
     } else {
@@ -728,7 +730,8 @@ fn open_entry_with(
     match header.value_size as usize {
         0 => Ok(Batch::noop()),
         size if is_as_written => Ok(Batch::of_entry(buffer, size, header.value_checksum)),
-        // Only what stands around the value has changed. It is made anew, for whoever is sent this.
+        // The value is intact, but its sector checksums or padding are not. Rebuild them, since the
+        // batch may be sent to a peer.
         size => Ok(Batch::seal(buffer, size)),
     }
 }

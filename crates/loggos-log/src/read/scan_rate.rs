@@ -12,7 +12,7 @@ use loggos_base::limits::MIB;
 
 use crate::options::SCAN_BYTES_PER_S_DEFAULT;
 
-/// A member that catches up must get there, however much commits suffer.
+/// The lowest scan rate. A lagging member must be able to catch up even if that slows commits.
 const BYTES_PER_S_MIN: u64 = 16 * MIB as u64;
 const BYTES_PER_S_MAX: u64 = 1024 * MIB as u64;
 /// A trial may raise the mean latency by this factor. Unlike the median, the mean notices a few
@@ -51,7 +51,8 @@ impl ScanRate {
         if self.baseline.is_some() { self.bytes_per_s } else { BYTES_PER_S_MIN }
     }
 
-    /// A commit, or this replica's part of one, took this long beside a scan.
+    /// Records the latency of a commit during a scan, and adjusts the rate at the end of each
+    /// trial.
     pub(crate) fn note_latency(&mut self, now: Instant, took: Duration) {
         let Samples { began, count, sum } = &mut self.samples;
         *count += 1;
@@ -79,7 +80,7 @@ mod tests {
     #[test]
     fn the_rate_follows_what_the_disk_can_spare_whatever_the_load() {
         let (mut rate, mut now) = (ScanRate::default(), Instant(0));
-        // The latency of the load alone changes too, which must not be taken for room or for harm.
+        // The base latency varies with the load too, and must not be attributed to the scans.
         for (alone_us, spare_mib, expected_mib) in [
             (20_000, 300, 150..=375),
             (200, 40, 20..=50),

@@ -12,28 +12,29 @@ use std::time::Duration;
 use loggos_base::Instant;
 use loggos_base::limits::MIB;
 
-/// Scans yield for so long after an append.
+/// Scans are throttled for this long after an append.
 const YIELD_AFTER_APPEND: Duration = Duration::from_millis(20);
-/// A scan that was late may make up for so much time.
+/// A scan that falls behind its pace may burst to make up at most this much time.
 const BURST: Duration = Duration::from_millis(2);
-/// For each byte that is appended a scan may read so many, whatever the rate.
+/// Each appended byte lets a scan read this many bytes, regardless of the rate limit.
 const BYTES_PER_APPENDED: u64 = 3;
-/// How much of that can be saved up.
+/// The most read credit that can accumulate.
 const CREDIT_BYTES_MAX: i64 = 4 * MIB as i64;
 
-/// When the scans of a log may go on.
+/// Paces the scans of one log.
 #[derive(Debug, Default)]
 pub(crate) struct ScanThrottle {
     appended_bytes: u64,
     yields_until: Instant,
-    /// What appends have earned and scans have not read.
+    /// The read credit earned by appends, minus the bytes that scans have read.
     credit_bytes: i64,
     /// When the rate permits the next entry.
     paced_at: Instant,
 }
 
 impl ScanThrottle {
-    /// So many bytes were appended since the log was opened, and there are so many `scans`.
+    /// Credits each of the `scans` for the log's growth. `appended_bytes` is the total since the
+    /// log was opened.
     pub(crate) fn note_appended(&mut self, now: Instant, appended_bytes: u64, scans: usize) {
         let grown = appended_bytes - std::mem::replace(&mut self.appended_bytes, appended_bytes);
         if grown > 0 {
@@ -52,7 +53,7 @@ impl ScanThrottle {
         if self.credit_bytes > 0 { Instant(0) } else { self.paced_at.min(self.yields_until) }
     }
 
-    /// An entry of so many `bytes` was served.
+    /// Charges a served entry against the credit and the rate limit.
     pub(crate) fn note_served(&mut self, now: Instant, bytes: u64, bytes_per_s: u64) {
         self.credit_bytes = (self.credit_bytes - bytes as i64).max(-CREDIT_BYTES_MAX);
         let earliest = Instant(now.0.saturating_sub(BURST.as_nanos() as u64));
@@ -65,7 +66,7 @@ impl ScanThrottle {
 mod tests {
     use super::*;
 
-    /// The megabytes that scans get in a second, of 1,000 that they ask for, at a rate of 50.
+    /// The throughput in MB/s of scans that demand 1,000 MB/s under a rate limit of 50 MB/s.
     fn served(appended_mb_per_s: u64, scans: usize) -> u64 {
         let (mut throttle, mut bytes) = (ScanThrottle::default(), 0);
         for step in 1..=100_000 {

@@ -23,7 +23,7 @@
 //!
 //! If the node has peers, damage to the entries or header of a segment with an intact footer does
 //! not end the chain. It is repaired at runtime (`damage.rs`, `scrub.rs`). So is a damaged value
-//! that a checkpoint covers, in any segment, and one behind a header with a flipped bit.
+//! that a checkpoint covers, in any segment, and one after a header with a flipped bit.
 //!
 //! Footer damage needs no such classification, because it is derived from entries and rebuilt. The
 //! promise file and checkpoints have second copies.
@@ -114,15 +114,15 @@ pub(crate) struct Opened {
     pub repairs: Repairs,
     /// The chosen slots up to here are to be replayed.
     pub replay_through: Slot,
-    /// There is a corruption flag, to be removed when the replay has found no damage either.
+    /// Whether a corruption flag exists. It is removed if the replay finds no damage.
     pub is_flagged: bool,
-    /// What the start has counted.
+    /// The statistics collected during startup.
     pub stats: LogStats,
 }
 
-/// What follows from the end of the chain.
+/// The truncation that the end of the chain requires, if any.
 struct Verdict {
-    /// What must be overwritten with zeros: segment, offset, length.
+    /// The ranges to overwrite with zeros, as (segment, offset, length).
     ranges: Vec<(u64, u64, u64)>,
     record: Option<TruncationRecord>,
 }
@@ -132,11 +132,11 @@ struct Recovery<'a> {
     folder: &'a str,
     options: &'a LogOptions,
     start: LogStart,
-    /// The segments' files, from the first segment on, as far as they are open.
+    /// The file of each segment from the first on, or `None` if it is not open.
     files: Vec<Option<FileId>>,
     found: Vec<FoundSegment>,
     summaries: FoundSummaries,
-    /// How many more bytes of position ranges stay in memory although a summary file lists them.
+    /// The remaining budget for caching position ranges that a summary file also lists.
     range_bytes_left: usize,
     chain: Chain,
     ballot_max: Ballot,
@@ -146,12 +146,13 @@ struct Recovery<'a> {
     torn_bytes: u64,
     /// Every entry up to this sequence was durable when the corruption flag was written.
     flag_durable: u64,
-    /// Up to where damaged values are passed: see [`SegmentReader::repairable`].
+    /// The last sequence and slot at which a scan may skip a damaged value; see
+    /// [`SegmentReader::repairable`].
     repairable: (u64, Slot),
     repairs: Repairs,
 }
 
-/// Opens the log in a folder. With `restore`, the start goes on from a checkpoint.
+/// Opens the log in a folder. With `restore`, startup resumes from a checkpoint.
 pub(crate) fn open(
     storage: &mut dyn Storage,
     folder: &str,
@@ -184,7 +185,7 @@ fn open_skipping(
         );
         options.verify_at_start = true;
     }
-    // Nothing is changed up to the verdict.
+    // Nothing on disk is changed until the verdict is known.
     let mut checkpoints = Checkpoints::read(storage, folder, &options, &names)?;
     let found_promise = promise::read(storage, folder, &options)?;
     let (promise_file, start) = (found_promise.file, found_promise.record.start);
@@ -213,8 +214,8 @@ fn open_skipping(
     recovery.open_segments()?;
     let end = recovery.scan()?;
     let verdict = recovery.classify_end(&end, &checkpoints)?;
-    // Before anything is truncated: peers who remember a longer log must learn why this one is
-    // shorter.
+    // Count the loss in the promise file before truncating, so that peers that remember a longer
+    // log can tell why this one is shorter.
     let loses = verdict.record.as_ref().is_some_and(|r| r.kind == TruncationKind::Damaged);
     let (promise, promise_repaired) =
         found_promise.repair(recovery.storage, &options, recovery.ballot_max, loses)?;
@@ -231,7 +232,8 @@ fn open_skipping(
     let restored = match &mut restore {
         Some(restore) => {
             let (storage, found) = (&mut *recovery.storage, &recovery.found);
-            // The log is opened again after such a state, and may then start without any.
+            // Do not pass on a state older than the skipped segments. The log is reopened below in
+            // that case, and may then start without any checkpoint.
             let mut restore = |slot: Slot, state: &[u8]| {
                 if slot < skipped { Ok(()) } else { restore(slot, state) }
             };
@@ -254,7 +256,7 @@ fn open_skipping(
         recovered.promise_repaired |= promise_repaired;
         return Ok((opened, recovered));
     }
-    // What a checkpoint covers was chosen, and is in the log that continues from it.
+    // The slots that a checkpoint covers are known to be chosen.
     let covered = checkpoints.covered(checkpoint);
     let chosen = recovery.chain.chosen.max(recovery.applied).max(covered);
     let missing = restored.as_ref().map(|restored| restored.missing.clone()).unwrap_or_default();
@@ -403,7 +405,8 @@ impl Recovery<'_> {
 
     // ---- the chain --------------------------------------------------------------------------
 
-    /// Follows the chain through the segments. Returns where it ends: segment and place.
+    /// Follows the chain through the segments. Returns the segment and the position at which it
+    /// ends.
     fn scan(&mut self) -> Result<(u64, ChainEnd), LogError> {
         let mut end = None;
         let first = self.next_segment();
@@ -419,9 +422,9 @@ impl Recovery<'_> {
                     Ok((location, check_start(block, &location, length, &self.chain)))
                 }
             };
-            // Either the segment before lacks its last entries, or this header is damaged. The end
-            // is where the worse thing is found: what is left of a footer looks torn, and must not
-            // hide a damaged header with acknowledged entries behind it.
+            // If the chain breaks here, either the previous segment lacks its last entries or this
+            // header is damaged. Report whichever is worse: the remains of a footer look torn, and
+            // must not hide a damaged header that precedes acknowledged entries.
             let known = end.as_ref().map_or(EndKind::Empty, |(_, end): &(_, ChainEnd)| end.kind);
             let start = match start {
                 Ok((location, SegmentStart::Continues)) => Ok(location),
@@ -429,8 +432,7 @@ impl Recovery<'_> {
                 Ok((_, SegmentStart::Foreign(why))) => {
                     return Err(LogError::Foreign { file: reader.name, why });
                 }
-                // The segment before is zero from some place on, where entries are missing: the end
-                // is there.
+                // The previous segment lacks its last entries, so the chain ends there.
                 Ok((_, SegmentStart::Gap(_)))
                     if self.found.last().is_some_and(|f| f.footer.is_none()) =>
                 {
@@ -447,12 +449,14 @@ impl Recovery<'_> {
                 Ok(location) => location,
                 Err((_, kind, _)) if kind <= known => break,
                 Err((why, kind, is_unreadable)) => {
-                    // (A valid header that contradicts the chain is of another life of this log.)
+                    // Only an invalid header can be bypassed. A valid one that contradicts the
+                    // chain belongs to a different history of this log.
                     let taken =
                         if is_unreadable { self.take_without_header(&mut reader)? } else { None };
                     if taken.is_none() && is_unreadable && self.chain.sequence <= self.repairable.0
                     {
-                        // Entries name their place too, and a checkpoint proves that some follow.
+                        // Scan without the header: entries record their own location, and a
+                        // checkpoint proves that more of them follow.
                         warn!(file = reader.name, %why, "found a damaged segment header");
                         self.repairs.note_damaged(None);
                         reader.read_ahead = READ_AHEAD_BYTES;
@@ -503,7 +507,7 @@ impl Recovery<'_> {
     ) -> Result<ChainEnd, LogError> {
         let footer = read_footer(reader, self.storage, location);
         let next = match &footer {
-            // The scan must not run into its blocks.
+            // The next segment's header tells the scan to stop before the unreadable footer.
             FoundFooter::Unread(_) => self.header_of(location.segment + 1)?,
             _ => None,
         };
@@ -531,7 +535,8 @@ impl Recovery<'_> {
         let damage = match footer {
             FoundFooter::None => None,
             FoundFooter::Damaged(why) => Some(why),
-            // It may list more entries, unless the next segment follows from those that were found.
+            // An unreadable footer may list more entries than the scan found, unless the next
+            // segment continues the chain.
             FoundFooter::Unread(error) => {
                 if !next.is_some_and(|header| self.chain.continues_in(&header)) {
                     if !self.options.has_peers {
@@ -541,7 +546,7 @@ impl Recovery<'_> {
                 }
                 Some(error.to_string())
             }
-            // The entries that are missing were durable.
+            // The footer lists more entries than the scan found, so durable entries are missing.
             FoundFooter::Valid(trailer, _) if trailer.count as usize > entries.len() => {
                 if !self.options.has_peers {
                     let why = format!("{}; the index footer proves that it was durable", end.why);
@@ -604,7 +609,8 @@ impl Recovery<'_> {
 
     // ---- the end of the chain ---------------------------------------------------------------
 
-    /// Decides between torn tail and damage, and what follows. Changes nothing.
+    /// Classifies the end of the chain as a torn tail or damage, and decides what to truncate.
+    /// Changes nothing on disk.
     fn classify_end(
         &mut self,
         end: &(u64, ChainEnd),
@@ -660,13 +666,14 @@ impl Recovery<'_> {
         Ok(Verdict { ranges, record: Some(TruncationRecord { kind, what }) })
     }
 
-    /// The corruption flag, if it proves that the entry `missing` was durable: it records what was
-    /// when it was written.
+    /// The path of the corruption flag, if the durable watermark stored in it covers the entry
+    /// `missing`.
     fn flag_proof_of(&self, missing: u64) -> Option<String> {
         (self.flag_durable >= missing).then(|| join(self.folder, CORRUPTION_FLAG_FILE))
     }
 
-    /// Truncates the log, after the record of that is durable. Returns the record that exists then.
+    /// Makes the truncation record durable, and then truncates the log. Returns the record now on
+    /// disk, which may come from an earlier startup.
     fn truncate(
         &mut self,
         verdict: Verdict,
@@ -696,7 +703,8 @@ impl Recovery<'_> {
 
     // ---- the open log -----------------------------------------------------------------------
 
-    /// The next preallocated segments behind the `active` one, open; the others are closed.
+    /// Opens and returns the first few preallocated segments after the `active` one, and closes the
+    /// rest.
     fn open_spares(&mut self, active: u64) -> Result<VecDeque<(u64, FileId)>, LogError> {
         let mut spares = VecDeque::new();
         for number in active + 1..=self.last_segment() {
@@ -745,8 +753,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Whether nothing behind the last entry attests that it is durable: damage of it would look
-    /// like a torn tail.
+    /// Whether no later entry or footer attests that the last entry is durable, so that damage to
+    /// it could look like a torn tail.
     fn is_unattested(&self) -> bool {
         let is_sync = |entry: &FoundEntry| entry.slot == Slot::NONE;
         self.found

@@ -58,7 +58,7 @@ pub(crate) fn visit_layouts(
         .try_for_each(|number| replay.read_footer(number).map(|entries| visit_all(&entries)));
     replay.close();
     if result.is_err() && !shared.index.summaries.is_empty() {
-        // This start may have skipped the footer. The next one must read it, to rebuild it.
+        // This startup may have skipped the footer. The next one must read it, to rebuild it.
         let flag = storage.open(&shared.path(FOOTER_FLAG_FILE), FileOptions::CreateNew);
         flag.into_iter().for_each(|file| storage.close(file));
     }
@@ -72,7 +72,7 @@ struct Replay<'a> {
     through: Slot,
     /// The segment that is being read: slots mostly come in the order of the log.
     reader: Option<(u64, SegmentReader)>,
-    /// Its file was opened for the replay, and is closed with it.
+    /// Whether the replay opened the current file itself, and so must close it.
     opened: bool,
     bytes: u64,
 }
@@ -160,7 +160,7 @@ impl Replay<'_> {
         loop {
             match self.shared.index.find_slot(slot, upto, u64::MAX, self.footers) {
                 Lookup::Found(found) => {
-                    // So that the footers of the segments ahead evict others.
+                    // Keep this footer cached while the footers of later segments are loaded.
                     self.footers.mark_used(found.segment);
                     return Ok(found);
                 }

@@ -42,8 +42,8 @@ use crate::write::promise::LogStart;
 /// How much is read at once during a scan.
 pub(crate) const READ_AHEAD_BYTES: usize = MIB;
 
-/// Where an unreadable block counts as damage, the read is repeated so often: damage may cost the
-/// vote, and a device with a short fault has lost nothing.
+/// How often a failed read is retried before the block counts as damaged. Damage may cost the node
+/// its vote, which a transient device error should not.
 pub(crate) const UNREADABLE_RETRIES: u32 = 4;
 
 /// Reads a segment's file forwards, through a window.
@@ -53,13 +53,12 @@ pub(crate) struct SegmentReader {
     pub length: u64,
     /// The least that is read at once. Callers who need single blocks lower it.
     pub read_ahead: usize,
-    /// A block that cannot be read counts as damage, and is no error.
+    /// Whether an unreadable block is treated as damage instead of as an I/O error.
     pub unread_is_damage: bool,
-    /// A checkpoint proves the entries up to this sequence durable, and covers the slots up to this
-    /// one. Where peers have their values, a damaged one does not end the chain, nor does a
-    /// flipped bit in its header.
+    /// The last sequence and slot that a checkpoint covers, if the node has peers. Up to there, a
+    /// damaged value or a flipped header bit is repairable and does not end the chain.
     pub repairable: (u64, Slot),
-    /// The slots of such entries that a scan has passed; `None` for a sync entry.
+    /// The slots of the repairable entries that a scan has skipped; `None` for a sync entry.
     pub damaged: Vec<Option<Slot>>,
     pool: BlockPool,
     buffer: BlockBuf,
@@ -69,7 +68,7 @@ pub(crate) struct SegmentReader {
 
 impl SegmentReader {
     pub(crate) fn new(file: FileId, name: String, length: u64, pool: &BlockPool) -> SegmentReader {
-        // Reads end with the file: a small one needs no more than its size.
+        // The buffer need not be larger than the file.
         let window = usize::try_from(length).unwrap_or(usize::MAX).min(BUFFER_BYTES_MAX);
         let buffer = pool.take(window);
         let read_ahead = READ_AHEAD_BYTES;
@@ -115,7 +114,8 @@ impl SegmentReader {
                 if read.is_ok() {
                     break;
                 }
-                // The unreadable block may be behind the requested ones, in a footer for example.
+                // Retry without read-ahead: the bad block may lie beyond the requested range, for
+                // example in a footer.
                 self.read_ahead = BLOCK_SIZE;
                 read = storage.read_at(self.file, offset, &mut self.buffer, length);
             }
@@ -127,7 +127,7 @@ impl SegmentReader {
         Ok(&self.buffer[from.min(to)..to])
     }
 
-    /// What the segment held before, if it is recycled.
+    /// Reads the table of the segment's old sectors, which is empty unless it was recycled.
     fn old_sectors(&mut self, storage: &mut dyn Storage) -> Result<OldSectors, LogError> {
         let segment_bytes = self.length;
         let measuring = LogError::io(format!("measuring {}", self.name));
@@ -139,7 +139,7 @@ impl SegmentReader {
         self.length = file_bytes;
         let read = (segment_bytes..file_bytes).step_by(BLOCK_SIZE).try_for_each(|offset| {
             match self.at(storage, offset, BLOCK_SIZE) {
-                // Then the old sectors that it lists look damaged.
+                // Without this part of the table, the old sectors that it lists will look damaged.
                 Err(_) if unread_is_damage => table.extend([0; BLOCK_SIZE]),
                 block => table.extend_from_slice(block?),
             }
@@ -153,7 +153,7 @@ impl SegmentReader {
     }
 }
 
-/// A place in the chain of entries.
+/// A position in the chain of entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Chain {
     /// The sequence of the next entry.
@@ -165,12 +165,12 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    /// The place before the first entry of a log.
+    /// The chain position before the first entry of a log.
     pub(crate) fn start_of(log: &LogStart) -> Chain {
         Chain { sequence: log.sequence, previous: log.previous, chosen: log.trimmed }
     }
 
-    /// The place behind the next segment, which has this outline.
+    /// The chain position after the next segment, which has this outline.
     pub(crate) fn behind(&self, outline: &SegmentOutline) -> Chain {
         let sequence = self.sequence + u64::from(outline.count);
         Chain { sequence, previous: outline.last, chosen: self.chosen.max(outline.chosen_max) }
@@ -202,20 +202,20 @@ pub(crate) struct ChainEnd {
     pub kind: EndKind,
 }
 
-/// What is at the end of the chain, the worst last.
+/// The kind of data at the end of the chain, in order of increasing severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EndKind {
     /// Zeros, or the end of the segment.
     Empty,
     /// An incomplete write; or the remains of an older generation, or of a footer.
     Torn,
-    /// It was written, and has changed since.
+    /// Data that was written completely and has since been corrupted.
     Damaged,
 }
 
-/// Scans the entries from the offset `from` on while they continue the chain, up to the one before
-/// the sequence `until`: nothing is read behind that. A scan from the segment's start knows where
-/// the segment is full and no further entry can be.
+/// Scans entries from the offset `from` for as long as they continue the chain, and stops before
+/// the sequence `until`. A scan from the start of the segment also detects when no further entry
+/// would fit.
 pub(crate) fn scan_entries(
     reader: &mut SegmentReader,
     storage: &mut dyn Storage,
@@ -334,12 +334,12 @@ fn is_unwritten(bytes: &[u8], offset: u64, old: &OldSectors) -> bool {
 
 /// The footer at the end of a segment.
 pub(crate) enum FoundFooter {
-    /// There are zeros, or entries.
+    /// The segment has no footer: its last block is blank.
     None,
-    /// It begins like a footer, but is not intact.
+    /// The last block is not blank, but there is no intact footer.
     Damaged(String),
-    /// It cannot be read, so it may list entries that are missing. Only a next segment that
-    /// continues the chain behind the entries shows that it does not.
+    /// The footer is unreadable, so it may list entries that are missing. That is ruled out only if
+    /// the next segment continues the chain.
     Unread(LogError),
     Valid(Trailer, Vec<IndexEntry>),
 }
@@ -382,7 +382,7 @@ fn find_footer(
     })
 }
 
-/// What one segment contains behind the end of the chain.
+/// The data that one segment contains past the end of the chain.
 #[derive(Debug, Default)]
 pub(crate) struct Leftovers {
     /// The first proof that the missing entry was durable.
@@ -391,27 +391,27 @@ pub(crate) struct Leftovers {
     pub ranges: Vec<(u64, u64)>,
 }
 
-/// How much is read of a segment in which the writes in flight may have ended: as much as they
-/// take, with the first write that records what they contained (see [`is_blank`]).
+/// How much to read of a segment that the last writes may have reached: enough for all writes in
+/// flight, plus the first later write, which attests their durability (see [`is_blank`]).
 const IN_FLIGHT_BYTES: u64 = ((WRITES_UNACKNOWLEDGED_MAX + 1) * WRITE_BYTES_MAX) as u64;
-/// In how many segments those writes can be: each is in one.
+/// How many segments those writes can span. Each write stays within one segment.
 const IN_FLIGHT_SEGMENTS: u64 = WRITES_UNACKNOWLEDGED_MAX as u64 + 1;
 
-/// Whether a segment behind the end of the chain needs no further look: every block in which
-/// something could be is read, and is zero. `distance`: how many segments it is behind the one in
-/// which the chain ends (from 1; that segment itself has 0).
+/// Whether a segment past the end of the chain can be skipped, because every block that a write
+/// could have reached is blank. `distance` counts segments from the one in which the chain ends,
+/// which has distance 0.
 ///
 /// A node may have thousands of preallocated segments, and no start should read them whole. The
-/// writer determines what can be where. A write is in one segment and has at most
+/// writer's rules limit where data can be. A write is in one segment and has at most
 /// [`WRITE_BYTES_MAX`]. Writes follow each other without a gap, and the first one of a segment
-/// begins with the segment's first block. The next write but one starts only when the first is
-/// acknowledged ([`WRITES_UNACKNOWLEDGED_MAX`]). A footer is written only into segments whose
-/// entries are all durable. (A version that lowers these bounds must read as far as the logs of
-/// this one go.)
+/// begins with the segment's first block. Write n+2 starts only after write n is acknowledged
+/// ([`WRITES_UNACKNOWLEDGED_MAX`]). A footer is written only into segments whose entries are all
+/// durable. (A version that lowers these bounds must still read as far as this version may have
+/// written.)
 ///
 /// Let W1 be the write with the missing entry, and W2, W3, … the writes after it. The chain goes up
 /// to the missing entry. So W1 is in segment 0 (by distance) or at the start of segment 1; W2 is in
-/// 0, in 1, or at the start of 2; W3 is in 0, in 1, behind W2 in 2, or at the start of 3.
+/// 0, in 1, or at the start of 2; W3 is in 0, in 1, after W2 in 2, or at the start of 3.
 ///
 /// - The missing entry was never acknowledged. Then W3 was never started, and the remains of W1 and
 ///   W2, which must be truncated, are in segments 0 and 1 or in the first `WRITE_BYTES_MAX` bytes
@@ -426,15 +426,15 @@ const IN_FLIGHT_SEGMENTS: u64 = WRITES_UNACKNOWLEDGED_MAX as u64 + 1;
 ///   zeros: W3, everything else in segments 0 and 1 and in those 12 MiB, and the first and last
 ///   block of every segment after them. (Read whole, the later segments would show the damage even
 ///   then, as far as anything is left in them; a hole of that size cannot be distinguished from the
-///   loss of everything behind it.)
+///   loss of everything after it.)
 ///
 /// The write of a huge entry exceeds `WRITE_BYTES_MAX`, but starts only when all earlier writes are
 /// acknowledged. So it is either W1, whose segment is read whole, or its header records W1.
 ///
-/// In the blocks that are not read there was no write in flight. Whatever is there is damage of
-/// blank space, or a misdirected write. It is found and truncated when the log's end comes near.
-/// Until then no scan comes there, and then nothing continues the chain that was not written for
-/// this very location and after this very entry.
+/// No write was in flight to the blocks that are not read. Any data there is corrupted blank space
+/// or a misdirected write, and is found and truncated once the log's end comes near. It is
+/// harmless, because an entry continues the chain only if it was written for exactly that location
+/// and predecessor.
 pub(crate) fn is_blank(
     reader: &mut SegmentReader,
     storage: &mut dyn Storage,
@@ -445,7 +445,7 @@ pub(crate) fn is_blank(
         2..=IN_FLIGHT_SEGMENTS => IN_FLIGHT_BYTES,
         _ => BLOCK_SIZE as u64,
     };
-    // A recycled segment has zeros in its first and its last block too.
+    // Distant segments need no table, because recycling zeroes their first and last blocks.
     let is_near = distance <= IN_FLIGHT_SEGMENTS;
     let old = if is_near { reader.old_sectors(storage)? } else { OldSectors::default() };
     let bytes = bytes.min(reader.length);
@@ -480,7 +480,7 @@ fn is_unwritten_at(
 /// Examines every block of the segment from the offset `from` on. `missing`: the sequence at which
 /// the chain has ended.
 ///
-/// Each block is checked alone, since behind damage it is unknown where entries start. A client
+/// Each block is checked alone, since after damage it is unknown where entries start. A client
 /// could store a forged header in a record. Bound to this segment, offset and generation, it could
 /// at worst make a torn tail look like damage, never the other way round.
 pub(crate) fn scan_behind(
@@ -554,18 +554,19 @@ pub(crate) fn generation_of(block: &[u8]) -> u32 {
     SegmentHeader::decode(block).map_or(GENERATION_FIRST, |header| header.location.generation)
 }
 
-/// The first block of a segment.
+/// The result of checking a segment's first block.
 pub(crate) enum SegmentStart {
     /// It continues the chain.
     Continues,
     /// The segment was never begun.
     Empty,
-    /// It contains no valid header. `true`: the header's sector is blank, and only the rest of the
-    /// block is not.
+    /// There is no valid header. The flag is true if the header's sector is blank while the rest of
+    /// the block is not.
     Invalid(String, bool),
-    /// Its header is valid, but another entry comes next.
+    /// The header is valid, but does not continue the chain.
     Gap(String),
-    /// Its header is valid, but of another directory, group or size: the file is not of this log.
+    /// The header is valid but names another directory, group, segment or size, so the file does
+    /// not belong here.
     Foreign(String),
 }
 
@@ -618,7 +619,7 @@ pub(crate) fn classify_invalid_start(
     let is_torn = blank
         || match reader.at(storage, BLOCK_SIZE as u64, BLOCK_SIZE) {
             Err(_) if unread_is_damage => false,
-            // A file that ends before this block shows nothing of what was there.
+            // A file that ends before this block gives no evidence of a torn write.
             block => block?.get(..SECTOR_SIZE).is_some_and(is_zero),
         };
     Ok(if is_torn { EndKind::Torn } else { EndKind::Damaged })

@@ -3,9 +3,9 @@
 //! (`truncation.rs` in `loggos-paxos` has the rule and its proof).
 //!
 //! Recovery writes it, durably, *before* it truncates anything ([`write`]). Crash example for that
-//! order: damage is truncated, and the power fails; the next start finds a log that ends cleanly,
-//! and would vote. Every start reads the record ([`find`]); it is removed when the protocol says so
-//! ([`remove`]).
+//! order: damage is truncated, and the power fails; the next startup finds a log that ends cleanly,
+//! and would vote. Every startup reads the record ([`find`]); it is removed when the protocol says
+//! so ([`remove`]).
 //!
 //! The file takes effect by existing: an unreadable record means that the node has lost its vote. A
 //! new record is written beside the old one and renamed, so a crash cannot mix a record of a torn
@@ -43,12 +43,12 @@ pub enum TruncationKind {
     Damaged,
 }
 
-/// What was truncated and is not recovered yet.
+/// Describes a truncation that has not been repaired yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TruncationRecord {
     /// Whether acknowledged entries may be missing.
     pub kind: TruncationKind,
-    /// What, and where, for people.
+    /// A human-readable description of the location and the cause.
     pub what: String,
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn reserve(
     }
 }
 
-/// The record, if it is among the names of the folder.
+/// Reads the truncation record, if the folder's `names` include it.
 pub(crate) fn find(
     storage: &mut dyn Storage,
     folder: &str,
@@ -152,11 +152,11 @@ pub(crate) fn find(
 /// Removes the record, durably.
 ///
 /// # Errors
-/// The record may still exist: fatal for the process, and the next start finds out.
+/// The record may still exist. The process must stop, and the next startup checks again.
 pub(crate) fn remove(storage: &mut dyn Storage, folder: &str) -> Result<(), LogError> {
     let (name, reserve) = (join(folder, TRUNCATION_FILE), join(folder, TRUNCATION_RESERVE));
     match storage.rename(&name, &reserve) {
-        // Even a name can need room.
+        // Even a rename can fail on a full disk.
         Err(error) if is_full(&error) => described_file::remove(storage, folder, TRUNCATION_FILE),
         renamed => renamed
             .and_then(|()| storage.sync_folder(folder))

@@ -42,13 +42,14 @@ impl StoredCopy {
     }
 }
 
-/// What a copy must hold.
+/// The contents that the next read of a copy should return.
 enum Expected {
     /// The record that both copies had when the check began.
     Promise(PromiseRecord),
-    /// A new checkpoint is renamed over the file, so an open one never changes.
+    /// A valid checkpoint header. An open checkpoint file never changes, because new ones are
+    /// renamed over it.
     CheckpointHeader,
-    /// So many bytes are `left`. With them, what is `summed` must become the `checksum`.
+    /// The body's remaining `left` bytes. Once they are added, `summed` must equal `checksum`.
     CheckpointBody { left: usize, summed: RunningChecksum, checksum: Checksum },
 }
 
@@ -56,14 +57,14 @@ struct CopyCheck {
     copy: StoredCopy,
     expected: Expected,
     file: Option<FileId>,
-    /// Of the next read.
+    /// The offset of the next read.
     offset: u64,
 }
 
-/// The verification of the copies, one after the other.
+/// Verifies the copies, one at a time.
 #[derive(Default)]
 pub(crate) struct CopyScrubber {
-    /// What is left of the present round.
+    /// The copies that remain to be checked in this round.
     queue: Vec<StoredCopy>,
     /// When the next round begins; `None` before the first turn.
     round_at: Option<Instant>,
@@ -73,7 +74,7 @@ pub(crate) struct CopyScrubber {
 }
 
 impl CopyScrubber {
-    /// When [`CopyScrubber::advance`] has something to do although nothing completes.
+    /// When [`CopyScrubber::advance`] must be called next, even if no I/O completes.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let is_at_work = self.current.is_some() || !self.queue.is_empty();
         let round_at = self.round_at.map(|at| at.max(self.pause_until));
@@ -120,7 +121,7 @@ impl CopyScrubber {
         }
     }
 
-    /// Takes a completion. Returns a copy that is damaged, missing or unreadable, and why.
+    /// Handles a completion. Returns a copy that is damaged, missing or unreadable, and why.
     pub(crate) fn on_completion<D: Disk>(
         &mut self,
         event: DiskEvent,
@@ -130,7 +131,7 @@ impl CopyScrubber {
         self.in_flight = false;
         let mut check = self.current.take().expect("an operation belongs to a copy");
         let is_over = match event.result {
-            // Clients and the log need the files more. The next round tries again.
+            // Leave the scarce file descriptors to clients and the log. The next round retries.
             Err(error) if error.is_out_of_files() => Ok(true),
             Err(error) => Err(error.to_string()),
             Ok(file) if check.file.is_none() => {
@@ -161,13 +162,13 @@ impl Expected {
         }
     }
 
-    /// Verifies what that read has brought, and returns whether the check is over.
+    /// Verifies the bytes of the last read, and returns whether the check is complete.
     fn verify(&mut self, bytes: &[u8], promises: &PromiseWriter) -> Result<bool, String> {
         if bytes.len() < self.read_bytes() {
             return Err("the file is cut off".to_owned());
         }
         match self {
-            // The read may have met a write.
+            // The promise has changed meanwhile, so the read may have raced with its write.
             Expected::Promise(record) if promises.at_rest() != Some(*record) => Ok(true),
             Expected::Promise(record) if PromiseRecord::decode(bytes)? == *record => Ok(true),
             Expected::Promise(_) => Err("it does not hold the latest promise".to_owned()),

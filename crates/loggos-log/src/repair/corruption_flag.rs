@@ -1,22 +1,22 @@
-//! The corruption flag: a file in the group's folder which tells the next start that damage was
-//! found while the log ran, in entries that the start had not read.
+//! The corruption flag: a file in the group's folder which tells the next startup that damage was
+//! found while the log ran, in entries that startup had not read.
 //!
 //! When the scrub finds damage, the flag is written before the process exits ([`write`]). When a
 //! read hits a damaged entry, it is written in the background ([`CorruptionFlagWriter`]): that read
-//! fails, and the node continues to serve. Every start looks for it ([`find`]), and then reads and
-//! verifies everything before the node participates. The flag is removed once such a start has
+//! fails, and the node continues to serve. If startup finds the flag ([`find`]), it reads and
+//! verifies everything before the node participates. The flag is removed once such a startup has
 //! found everything intact ([`remove`]). Without it a supervisor would keep restarting the node,
 //! which would lead and vote with a damaged log until the scrub reached the damage again.
 //!
 //! The flag takes effect by existing, even if its content is damaged. A crash at any step is safe:
 //! until the folder is flushed, the name may be lost, and the next scrub finds the damage as this
 //! one did; from then on the flag exists. It is removed only after everything was verified, so a
-//! crash before the removal is durable costs one more such start.
+//! crash before the removal is durable costs one more such startup.
 //!
 //! The content describes for operators what was found, and where. It also records the sequence up
 //! to which everything was durable. Crash example for that: the log's last entry is acknowledged,
 //! and is damaged before another entry attests it. The damage is found, and the process ends. The
-//! next start has nothing but the segments, so the entry looks like a torn tail and would be
+//! next startup has nothing but the segments, so the entry looks like a torn tail and would be
 //! truncated. The flag proves that the entry was durable.
 
 use std::io;
@@ -38,7 +38,8 @@ use crate::shared::{Op, Shared};
 /// The file's name within the group's folder.
 pub(crate) const CORRUPTION_FLAG_FILE: &str = "damaged";
 const TEXT_AT: usize = 24;
-/// Older builds wrote text or zeros here, which prove nothing.
+/// The offset of the durable sequence. Flags from older builds have text or zeros here, which count
+/// as unknown.
 const DURABLE_AT: usize = CHECKSUM_AT - 8;
 /// The longest description; the rest is cut off.
 const TEXT_BYTES_MAX: usize = DURABLE_AT - TEXT_AT;
@@ -48,7 +49,7 @@ const TEXT_BYTES_MAX: usize = DURABLE_AT - TEXT_AT;
 pub(crate) struct CorruptionFlag {
     /// What was found, and where.
     pub what: String,
-    /// Every entry up to this sequence was durable then; 0: unknown.
+    /// The last durable sequence when the flag was written, or 0 if unknown.
     pub durable: u64,
 }
 
@@ -98,7 +99,7 @@ pub(crate) fn write(
     storage.sync_folder(folder).map_err(LogError::io(format!("flushing {folder}")))
 }
 
-/// The flag, if it is among the names of the folder.
+/// Reads the corruption flag, if the folder's `names` include it.
 pub(crate) fn find(
     storage: &mut dyn Storage,
     folder: &str,
@@ -145,7 +146,8 @@ pub(crate) struct CorruptionFlagWriter {
 }
 
 impl CorruptionFlagWriter {
-    /// A read has met this damage: the next start is to verify everything.
+    /// Starts writing the flag after a read has found damage, so that the next startup verifies
+    /// everything.
     pub(crate) fn start<D: Disk>(&mut self, damage: &Damage, shared: &mut Shared, disk: &mut D) {
         if self.is_written || self.current.is_some() {
             return;
@@ -176,10 +178,10 @@ impl CorruptionFlagWriter {
         }
     }
 
-    /// Takes the completion of a step and starts the next one.
+    /// Handles the completion of a step and starts the next one.
     ///
     /// # Errors
-    /// The step has failed for another reason than a lack of space or files.
+    /// The step has failed for a reason other than a lack of disk space or file descriptors.
     pub(crate) fn on_step<D: Disk>(
         &mut self,
         event: DiskEvent,
@@ -189,19 +191,19 @@ impl CorruptionFlagWriter {
         let doing = format!("writing {}", shared.path(CORRUPTION_FLAG_FILE));
         let current = self.current.as_mut().expect("a step belongs to a write");
         let stage = current.stage;
-        // The next step; or the end, and whether the flag exists then.
+        // Either continue with the next stage, or finish and record whether the flag exists.
         let next = match (stage, event.result) {
             (FlagStage::Open, Ok(file)) => {
                 current.file = Some(FileId(file));
                 ControlFlow::Continue(FlagStage::Write)
             }
-            // An older flag counts, once its name is durable.
+            // An existing flag is enough, once its directory entry is durable.
             (FlagStage::Open, Err(error))
                 if error.source.kind() == io::ErrorKind::AlreadyExists =>
             {
                 ControlFlow::Continue(FlagStage::SyncFolder)
             }
-            // The name alone is the flag.
+            // Even an empty file works as the flag.
             (FlagStage::Write, Err(error)) if error.is_full() => {
                 warn!(%error, "the corruption flag has no content");
                 ControlFlow::Continue(FlagStage::Flush)
@@ -261,7 +263,7 @@ mod tests {
             assert!(decode(&OWNER, &block[..cut]).is_err());
         }
         assert!(decode(&Owner { node: NodeId(3), ..OWNER }, &block).is_err());
-        // As builds wrote it that did not record what was durable.
+        // A flag as written by older builds, without the durable sequence.
         encode(&OWNER, "segment-1 at offset 4096", 0, &mut block);
         assert_eq!(get_u32(&block, CHECKSUM_AT), 0xa805_9332);
         assert_eq!(decode(&OWNER, &block), Ok(flag(0)));

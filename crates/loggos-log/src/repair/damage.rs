@@ -8,7 +8,7 @@
 //! (`node/catch_up/backfill.rs`), and appends it at the tail. Lookups find the newest entry first.
 //!
 //! A damaged index footer loses every slot of its segment in this way. The footer stays as it is,
-//! and the next start rebuilds it.
+//! and the next startup rebuilds it.
 //!
 //! Guarantee: nothing here changes what the log promises. Until the copy is durable, reads of the
 //! slot fail, and clients ask another node. A crash at any moment leaves the damaged entry, which
@@ -25,24 +25,24 @@ use loggos_base::{Slot, SlotLayout};
 
 use crate::types::ReadHandle;
 
-/// The handle of the log's own reads. Nobody else uses it.
+/// The read handle reserved for the log's own repair reads.
 pub(crate) const REPAIR_HANDLE: ReadHandle = ReadHandle(u64::MAX);
 
-/// The scrub pauses while so many slots wait for a repair.
+/// The scrub pauses while this many slots wait for a repair.
 const REPAIRS_MAX: usize = 4096;
 
 /// The damage that was found since the log was opened.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
-    /// Slots with a damaged entry. Another one may hold them.
+    /// Slots with a damaged entry, which must be read to see whether another entry holds them.
     unread: VecDeque<Slot>,
-    /// The one that is being read.
+    /// The slot whose check read is in flight.
     reading: Option<Slot>,
     /// Slots whose value no entry holds any more.
     lost: BTreeSet<Slot>,
-    /// Those of them that no peer has sent, with the positions of their records.
+    /// The lost slots that no peer could supply, with their layouts.
     unavailable: BTreeMap<Slot, Rc<SlotLayout>>,
-    /// By segment with a damaged footer: its slots that have no copy yet.
+    /// For each segment with a damaged footer, the slots that have not been copied yet.
     copying: BTreeMap<u64, BTreeSet<Slot>>,
     found: u64,
     found_footers: u64,
@@ -51,13 +51,13 @@ pub(crate) struct Repairs {
 }
 
 impl Repairs {
-    /// Whether more damage may be looked for.
+    /// Whether the repair backlog has room for more damaged slots.
     pub(crate) fn has_room(&self) -> bool {
         self.unread.len() + self.lost.len() < REPAIRS_MAX
     }
 
-    /// The scrub, or somebody's read, has found a damaged entry. `slot`: the one that it held; none
-    /// if a later entry has replaced it, or it held no value.
+    /// Records a damaged entry found by the scrub or a read. `slot` is `None` if the entry was
+    /// already replaced or held no value.
     pub(crate) fn note_damaged(&mut self, slot: Option<Slot>) {
         let is_known = |slot: &Slot| {
             self.lost.contains(slot) || self.unread.contains(slot) || self.reading == Some(*slot)
@@ -69,7 +69,7 @@ impl Repairs {
         self.unread.extend(slot);
     }
 
-    /// The footer of a segment is damaged, so these slots wait for a copy.
+    /// Records a segment's damaged footer, and marks its `slots` as needing a copy from a peer.
     pub(crate) fn note_damaged_footer(&mut self, segment: u64, slots: Vec<Slot>) {
         self.found_footers += 1;
         self.lost.extend(&slots);
@@ -81,7 +81,7 @@ impl Repairs {
         self.copying.contains_key(&segment)
     }
 
-    /// A segment with a damaged footer of which no slot waits any more.
+    /// Removes and returns a segment with a damaged footer whose slots have all been copied.
     pub(crate) fn next_copied_segment(&mut self) -> Option<u64> {
         let (&segment, _) = self.copying.iter().find(|(_, slots)| slots.is_empty())?;
         self.copying.remove(&segment);
@@ -93,7 +93,7 @@ impl Repairs {
         self.found_copies += 1;
     }
 
-    /// No peer has the slot. Perhaps the log can read it by now.
+    /// Queues another local read of a lost slot that no peer has, in case the error was transient.
     pub(crate) fn read_again(&mut self, slot: Slot) {
         if self.lost.contains(&slot) && !self.unread.contains(&slot) {
             self.unread.push_back(slot);
@@ -105,18 +105,20 @@ impl Repairs {
         self.unread.front().copied().filter(|_| self.reading.is_none())
     }
 
-    /// The read of the next slot has begun, or is not needed.
+    /// Dequeues the next slot to check. `is_started` is false if it needed no read.
     pub(crate) fn begin_reading(&mut self, is_started: bool) {
         let slot = self.unread.pop_front();
         self.reading = slot.filter(|_| is_started);
     }
 
-    /// The read has ended. Returns its slot, and whether that has waited for a copy until now.
+    /// Records the result of the check read. Returns its slot, and whether that was already marked
+    /// as lost.
     pub(crate) fn end_reading(&mut self, is_lost: bool) -> (Slot, bool) {
         let slot = self.reading.take().expect("the log reads one slot at a time");
         let was_lost = if is_lost { !self.lost.insert(slot) } else { self.lost.remove(&slot) };
         self.unavailable.retain(|other, _| is_lost || *other != slot);
-        // The read may have found it by that very footer, so lookups must go on using it.
+        // A successful read may have used the footer that seemed damaged, so its segment must not
+        // be superseded.
         self.copying.retain(|_, slots| is_lost || !slots.contains(&slot));
         (slot, was_lost)
     }
@@ -130,14 +132,14 @@ impl Repairs {
         &self.unavailable
     }
 
-    /// A copy of the slot is in the log.
+    /// Records that a new copy of the slot has been appended.
     pub(crate) fn note_appended(&mut self, slot: Slot) {
         self.unavailable.remove(&slot);
         self.copying.values_mut().for_each(|slots| _ = slots.remove(&slot));
         self.repaired += u64::from(self.lost.remove(&slot));
     }
 
-    /// No slot before `keep_from` has a record that is kept.
+    /// Abandons the repair of slots before `keep_from`, which hold no retained records.
     pub(crate) fn forget_before(&mut self, keep_from: Slot) {
         if self.lost.first().is_some_and(|slot| *slot < keep_from) {
             self.lost = self.lost.split_off(&keep_from);
@@ -171,12 +173,12 @@ impl Repairs {
         self.found_copies
     }
 
-    /// How many slots wait for a copy, or for a look at whether they need one.
+    /// The number of slots that await a check or a repair.
     pub(crate) fn waiting(&self) -> u64 {
         (self.unread.len() + self.lost.len()) as u64 + u64::from(self.reading.is_some())
     }
 
-    /// How many slots got a copy.
+    /// The number of slots that have been repaired.
     pub(crate) fn repaired(&self) -> u64 {
         self.repaired
     }
@@ -196,7 +198,7 @@ mod tests {
         assert_eq!((repairs.next_unread(), repairs.waiting()), (None, 1), "it is being read");
         assert_eq!(repairs.end_reading(true), (Slot(7), false));
         assert_eq!((repairs.found(), repairs.waiting(), repairs.last_lost()), (2, 1, Slot(7)));
-        // A client has met the same, and another one, which can be read again.
+        // A client hits the same damage, and also an error in slot 3 that proves transient.
         repairs.note_damaged(Some(Slot(7)));
         repairs.note_damaged(Some(Slot(3)));
         repairs.begin_reading(true);

@@ -36,8 +36,8 @@ use crate::{ConfirmedSlots, LateSlots, Log};
 impl Log {
     // ---- held and missing slots -------------------------------------------------------------
 
-    /// The snapshot of this slot is durable, and the caller has its state: the slots up to there
-    /// count as applied. The log lacks those that were not, but for the `confirmed` ones.
+    /// Marks the slots up to `slot` as applied, once its snapshot is durable and installed. The
+    /// slots that were not applied before become missing, except for the `confirmed` ones.
     ///
     /// # Panics
     /// When the slot is applied already.
@@ -49,8 +49,8 @@ impl Log {
         self.reclaimer.note_progress();
     }
 
-    /// The log holds every applied slot from `first` up to the returned one. `None`: it lacks
-    /// `first`.
+    /// The end of the contiguous range of applied slots that the log holds from `first`. `None` if
+    /// it lacks `first`.
     pub fn held_from(&self, first: Slot) -> Option<Slot> {
         let applied = self.shared.index.applied();
         let missing = self.missing.first_from(first).map_or(applied.next(), |(slot, _)| slot);
@@ -58,20 +58,19 @@ impl Log {
         is_held.then(|| Slot(missing.0 - 1))
     }
 
-    /// The first applied slots from `slot` on that the log lacks: since a snapshot covers them, or
-    /// their entries are damaged.
+    /// The first range of applied slots from `slot` on that the log lacks, because of a snapshot or
+    /// damage.
     pub fn missing_from(&self, slot: Slot) -> Option<(Slot, Slot)> {
         self.missing.first_from(slot)
     }
 
-    /// At which ballot the log holds an applied slot, and where its records are, as far as that is
-    /// in memory.
+    /// The ballot and layout of an applied slot, if its index is in memory.
     pub fn layout_of(&self, slot: Slot) -> LayoutLookup {
         let is_gone = slot <= self.promises.log_start().trimmed || self.missing.has(slot);
         if is_gone { LayoutLookup::Unknown } else { self.indexed_layout(slot) }
     }
 
-    /// As [`Log::layout_of`], also where the entry is damaged.
+    /// Like [`Log::layout_of`], but also for a slot whose entry is damaged.
     pub(crate) fn indexed_layout(&self, slot: Slot) -> LayoutLookup {
         let footers = self.reader.footers();
         match self.shared.index.find_slot(slot, u64::MAX, u64::MAX, footers) {
@@ -84,30 +83,30 @@ impl Log {
         }
     }
 
-    /// What the index says of a slot whose entry is damaged. This may be the only replica that
-    /// knows the slot as chosen: by that ballot, its peers see that they have accepted the value.
+    /// The ballot and layout of a slot whose entry is damaged. This may be the only replica that
+    /// knows the slot is chosen, and the ballot lets its peers recognize their accepted value as
+    /// the chosen one.
     pub fn layout_of_damaged(&self, slot: Slot) -> LayoutLookup {
         if self.repairs.is_lost(slot) { self.indexed_layout(slot) } else { LayoutLookup::Unknown }
     }
 
-    /// The damaged slots that no peer has sent although they were asked, with the positions of
-    /// their records.
+    /// The damaged slots that no peer could supply, with their layouts.
     pub fn unavailable(&self) -> &BTreeMap<Slot, Rc<SlotLayout>> {
         self.repairs.unavailable()
     }
 
-    /// Whether it lacks this applied slot.
+    /// Whether the log lacks this applied slot.
     pub fn lacks(&self, slot: Slot) -> bool {
         self.missing.has(slot)
     }
 
-    /// Whether it lacks this applied slot because a snapshot has come in its place, and not because
+    /// Whether the log lacks this applied slot because a snapshot skipped it, rather than because
     /// of damage.
     pub fn never_held(&self, slot: Slot) -> bool {
         self.lacks(slot) && !self.repairs.is_lost(slot)
     }
 
-    /// How many applied slots it lacks from `slot` on.
+    /// How many applied slots the log lacks from `slot` on.
     pub fn missing_count_from(&self, slot: Slot) -> u64 {
         self.missing.count_from(slot)
     }
@@ -118,11 +117,11 @@ impl Log {
         self.checkpointer.unrecorded.count()
     }
 
-    /// Takes back the missing slots whose entries were written after the checkpoint. To be called
-    /// once, right after [`Log::open_from`]. Returns how many there are.
+    /// Adds to the index the missing slots whose entries were written after the checkpoint, and
+    /// returns their number. Call this once, right after [`Log::open_from`].
     ///
-    /// `chosen` gives the layout of a slot, and a ballot from which on every accepted value is the
-    /// chosen one.
+    /// `chosen` gives the layout of a slot, and a ballot at or above which every accepted value is
+    /// the chosen one.
     pub fn locate_missing(
         &mut self,
         chosen: impl Fn(Slot) -> Option<(Ballot, Rc<SlotLayout>)>,
@@ -172,7 +171,7 @@ impl Log {
 
     // ---- findings ---------------------------------------------------------------------------
 
-    /// Takes a completion of the scrub of segments.
+    /// Handles a completion of the scrub of segments.
     ///
     /// # Errors
     /// A segment cannot be read, and no peer can help.
@@ -198,7 +197,7 @@ impl Log {
         scrubbed.or_else(|error| self.on_scrub_error(error, disk, out))
     }
 
-    /// Takes a completion of the scrub of the promise and the checkpoints.
+    /// Handles a completion of the scrub of the promise and the checkpoints.
     pub(crate) fn on_copy_step<D: Disk>(&mut self, event: DiskEvent, disk: &mut D) {
         let Some((copy, why)) = self.copy_scrubber.on_completion(event, &self.promises, disk)
         else {
@@ -213,8 +212,8 @@ impl Log {
         }
     }
 
-    /// The log ends. Writes the corruption flag first, so that the next start verifies everything.
-    /// That blocks, so nothing more is done over the damage.
+    /// Stops the log after a fatal scrub error. First writes the corruption flag, so that the next
+    /// startup verifies everything. The write blocks, so no more work is done on the damaged log.
     fn on_scrub_error<D: Disk>(
         &mut self,
         error: ScrubError,
@@ -246,7 +245,7 @@ impl Log {
 
     // ---- repairs ----------------------------------------------------------------------------
 
-    /// To be called in each turn.
+    /// Advances the pending repairs. Call this in each turn.
     pub(crate) fn advance_repairs<D: Disk>(&mut self, disk: &mut D) {
         while let Some(number) = self.repairs.next_copied_segment() {
             self.shared.index.supersede(number);
@@ -254,8 +253,8 @@ impl Log {
         self.read_damaged(disk);
     }
 
-    /// The footer of this segment is damaged, and its entries have these `slots`. Without the
-    /// footer nothing says where their records are, so all of them come from peers once more.
+    /// Marks the `slots` of a segment with a damaged footer as missing. Their record positions were
+    /// only in the footer, so they must all be fetched from peers again.
     fn repair_footer(&mut self, number: u64, mut slots: Vec<Slot>) {
         let (index, trimmed) = (&self.shared.index, self.promises.log_start().trimmed);
         if self.repairs.is_copying(number) || index.segment(number).is_some_and(|s| s.superseded) {
@@ -269,7 +268,8 @@ impl Log {
         self.repairs.note_damaged_footer(number, slots);
     }
 
-    /// A read has tried to load this footer. If it has failed, the scrub finds out why.
+    /// Called after an attempt to load this segment's footer. If it failed, the scrub verifies the
+    /// segment next.
     pub(crate) fn on_footer_read(&mut self, number: u64) {
         let has_failed = self.reader.footers().peek(number).is_none();
         self.shared.index.summaries.has_damaged_footer |= has_failed;
@@ -278,7 +278,7 @@ impl Log {
         }
     }
 
-    /// Reads the next slot of which the scrub has found a damaged entry.
+    /// Reads the next slot that has a damaged entry, to see whether the slot is really lost.
     fn read_damaged<D: Disk>(&mut self, disk: &mut D) {
         // A slot that the replay has not reached is learnt again first.
         let applied = self.shared.index.applied();
@@ -292,12 +292,13 @@ impl Log {
         }
     }
 
-    /// Whether the scrub goes on. It waits for repairs if there are many.
+    /// Whether the scrub may continue. It pauses while too many repairs are pending.
     pub(crate) fn may_scrub(&self) -> bool {
         !self.shared.options.has_peers || self.repairs.has_room()
     }
 
-    /// The read of such a slot has ended, if its result is in `out`. Nobody else wants that.
+    /// Handles the result of a repair read, if `out` has one, and removes it so that the caller
+    /// never sees it.
     pub(crate) fn end_reading_damaged(&mut self, out: &mut Vec<LogEvent>) {
         let is_own =
             |event: &LogEvent| matches!(event, LogEvent::Read { handle: REPAIR_HANDLE, .. });
@@ -320,13 +321,15 @@ impl Log {
         }
     }
 
-    /// No peer has the applied slot that the log lacks.
+    /// Reports that no peer has this missing slot. If it was lost to damage, the log tries to read
+    /// it again.
     pub fn note_unavailable(&mut self, slot: Slot) {
         self.repairs.read_again(slot);
     }
 
-    /// An applied slot cannot be read. If its entry is damaged, peers have it, unless there are
-    /// none. Then, or if the next start may need this entry to go on, that verifies everything.
+    /// Handles a failed read of an applied slot. With peers, the slot is queued for repair. Damage
+    /// also sets the corruption flag if there are no peers, or if the segment has no footer, so
+    /// that the next startup must scan past this entry.
     pub(crate) fn on_failed_read<D: Disk>(&mut self, failed: FailedRead, disk: &mut D) {
         let FailedRead { segment, slot, error } = failed;
         let found = self.shared.index.segment(segment);

@@ -10,7 +10,7 @@
 //! slot is repaired (`damage.rs`). So are all slots of a segment whose footer is damaged. A damaged
 //! segment header is rewritten from memory. Without peers the process exits, as it would after a
 //! full scan at startup; [`crate::Log`] first writes a corruption flag (`corruption_flag.rs`), so
-//! that the next start remembers the damage.
+//! that the next startup remembers the damage.
 //!
 //! The verified entries also feed the record index of a segment that lacks one (`indexer.rs`).
 //!
@@ -61,30 +61,31 @@ const ROUND_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// The segment that is being verified.
 struct SegmentScrub {
     number: u64,
-    /// The start has not read it.
+    /// Whether this is the first verification of a segment that startup skipped.
     is_unread: bool,
     stage: ScrubStage,
     file: Option<FileId>,
     footer: FooterParts,
-    /// The footer's rows. `None` when the footer was damaged since the start.
+    /// The footer's rows. `None` until the footer is read, or if it is damaged.
     rows: Option<Vec<IndexEntry>>,
-    /// Then: the slots of the entries so far.
+    /// The slots of the entries verified so far. Collected only if the footer is damaged.
     slots: Vec<Slot>,
     /// How often the read of the footer was repeated.
     footer_retries: u32,
     chain: Chain,
     /// The offset of the next entry, or 0 for the segment's header.
     offset: u64,
-    /// How many bytes must be read there to have the next entry whole.
+    /// The minimum size of the next read, so that it covers the whole next entry.
     needed: usize,
-    /// The last read has failed: no more than that is read at once, to find the bad place.
+    /// Set after a failed read. Only `needed` bytes are then read at a time, to isolate the bad
+    /// block.
     is_careful: bool,
-    /// The checksum of the last header is known. It is not behind a damaged entry.
+    /// Whether the previous header's checksum is known. False right after a damaged entry.
     is_linked: bool,
     /// The size of the read in flight.
     requested: usize,
     builder: Option<Box<IndexBuilder>>,
-    /// The next sequence of the log when this began.
+    /// The log's next sequence when this scrub began. If that is unchanged, the log is idle.
     began_at: u64,
 }
 
@@ -117,35 +118,36 @@ impl SegmentScrub {
     }
 }
 
-/// Damage behind which the log goes on, since the node has peers.
+/// Damage that is not fatal, because the node has peers to repair it from.
 pub(crate) enum Finding {
-    /// An entry, with the slot that it holds, if any; or a segment's header that is written again.
+    /// A damaged entry and its slot, if it has one; or a damaged segment header, which is
+    /// rewritten.
     Entry { slot: Option<Slot>, damage: Damage },
-    /// The footer of a segment whose entries are intact, and have these slots.
+    /// A damaged footer, and the slots of its segment's intact entries.
     Footer { segment: u64, slots: Vec<Slot> },
 }
 
-/// Why the scrub, and the log with it, ends.
+/// A scrub error that is fatal for the log.
 pub(crate) enum ScrubError {
     /// An entry or a segment's header is damaged.
     Damaged(Damage),
-    /// A read has failed, which is as fatal as at a start.
+    /// A read has failed, which is as fatal as at startup.
     Unreadable(LogFailure),
 }
 
-/// What is to be verified.
+/// Verifies sealed segments in the background, one at a time.
 #[derive(Default)]
 pub(crate) struct Scrubber {
-    /// The segments that the start has not read, by number; the last one comes next.
+    /// The segments that startup skipped, in ascending order. They are verified from the back.
     queue: VecDeque<u64>,
     /// The segments whose footer a read could not load. They come before all others.
     suspects: BTreeSet<u64>,
     /// The segment of the present round that was verified last.
     round_last: u64,
-    /// When the next one comes.
+    /// When the next segment of the round is due.
     round_at: Option<Instant>,
     current: Option<SegmentScrub>,
-    /// What was found since the caller asked last.
+    /// The findings that the caller has not collected yet.
     findings: Vec<Finding>,
     in_flight: bool,
     pause_until: Option<Instant>,
@@ -154,7 +156,7 @@ pub(crate) struct Scrubber {
     pub indexer: Indexer,
 }
 
-/// What the last read has shown.
+/// The outcome of verifying the last read.
 enum Progress {
     /// There is more to read.
     More,
@@ -164,12 +166,12 @@ enum Progress {
 }
 
 impl Scrubber {
-    /// `unread`: the segments that the start has not read, by number.
+    /// Creates a scrubber that begins with the `unread` segments, which startup skipped.
     pub(crate) fn new(unread: VecDeque<u64>) -> Scrubber {
         Scrubber { queue: unread, ..Scrubber::default() }
     }
 
-    /// How many of the segments that the start has not read are not verified yet.
+    /// How many of the segments that startup has not read are not verified yet.
     pub(crate) fn unverified(&self) -> u64 {
         let is_unread = self.current.as_ref().is_some_and(|current| current.is_unread);
         self.queue.len() as u64 + u64::from(is_unread)
@@ -188,7 +190,7 @@ impl Scrubber {
         self.suspects.insert(number);
     }
 
-    /// What was found since the last call.
+    /// Returns the damage found since the last call.
     pub(crate) fn take_findings(&mut self) -> Vec<Finding> {
         std::mem::take(&mut self.findings)
     }
@@ -206,8 +208,8 @@ impl Scrubber {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let is_at_work =
             self.current.is_some() || !self.queue.is_empty() || !self.suspects.is_empty();
-        // The pause after the last read holds the next round up, too. Were it left out, the node
-        // would take turn after turn until it is over.
+        // The pause after the last read also delays the next round. If the deadline ignored it, the
+        // node would spin until the pause ended.
         let start_at = self.round_at.into_iter().chain(self.indexer.deadline()).min();
         let start_at = start_at.map(|at| self.pause_until.map_or(at, |pause| pause.max(at)));
         let next = if is_at_work { self.pause_until } else { start_at };
@@ -273,12 +275,12 @@ impl Scrubber {
         disk.read(token, file, offset, shared.buffer(size), size);
     }
 
-    /// Takes the completion of a read, or of opening a segment. With `may_repair`, peers can make
-    /// damaged entries good: see [`Scrubber::take_findings`].
+    /// Handles the completion of a scrub operation. With `may_repair`, damaged entries are reported
+    /// through [`Scrubber::take_findings`] instead of being fatal.
     ///
     /// # Errors
-    /// The log must end. The segment's file is closed, since the process may have no other one
-    /// left.
+    /// The log must stop. The segment's file is closed first, since writing the corruption flag may
+    /// need its descriptor.
     pub(crate) fn on_completion<D: Disk>(
         &mut self,
         now: Instant,
@@ -335,7 +337,8 @@ impl Scrubber {
             (ScrubStage::Entries, Some(why)) => {
                 current.pass_over_unread(why, &mut self.findings, shared)
             }
-            // Without the footer no damaged entry can be passed, and the node would stop at one.
+            // Retry an unreadable footer. Without it, a damaged entry cannot be skipped and would
+            // stop the node.
             (_, Some(_)) if current.footer_retries < UNREADABLE_RETRIES => {
                 current.footer_retries += 1;
                 Progress::More
@@ -393,22 +396,23 @@ impl SegmentScrub {
         match footer::decode(bytes, &shared.location(self.number)) {
             Ok((_, rows)) if rows.len() == segment.count as usize => self.rows = Some(rows),
             Ok(_) => {}
-            // A footer is derived from the entries. They show whether anything is lost.
+            // This is not fatal: a footer is derived data, and checking the entries shows whether
+            // any is lost.
             Err(why) => warn!(segment = self.number, %why, "an index footer is damaged"),
         }
     }
 
-    /// What the footer says of the next entry, if it is intact.
+    /// The footer's row for the next entry, if the footer is intact.
     fn next_row(&self, shared: &Shared) -> Option<&IndexEntry> {
         let segment = shared.index.segment(self.number).expect("the index names it");
         let at = (self.chain.sequence - segment.first_sequence) as usize;
         self.rows.as_ref().map(|rows| &rows[at])
     }
 
-    /// Goes on behind the next entry, which is damaged.
+    /// Skips the next entry, which is damaged, and returns the finding for it.
     ///
     /// # Errors
-    /// Its size is not known, since the footer is damaged too: returns `why`.
+    /// Returns `why` if the footer is damaged too, so that the entry's size is unknown.
     fn pass_over(&mut self, why: String, shared: &Shared) -> Result<Finding, String> {
         let Some(row) = self.next_row(shared) else { return Err(why) };
         let slot = (row.state == EntryState::Applied).then_some(row.slot);
@@ -420,21 +424,21 @@ impl SegmentScrub {
         Ok(Finding::Entry { slot, damage })
     }
 
-    /// The segment's header is damaged: it is written again.
+    /// Schedules a rewrite of the segment's damaged header.
     fn rewrite_header(&mut self, why: String, shared: &Shared) -> Finding {
         (self.stage, self.is_careful, self.needed) = (ScrubStage::RewriteHeader, false, BLOCK_SIZE);
         let damage = Damage::new(&shared.segment_path(self.number), 0, None, why);
         Finding::Entry { slot: None, damage }
     }
 
-    /// The segment's header, as it was but for the durable watermark.
+    /// Rebuilds the segment's header. Only its durable watermark may differ from the original.
     fn header(&self, shared: &Shared) -> WritePart {
         let segment = shared.index.segment(self.number).expect("the index names it");
         let header = SegmentHeader {
             location: shared.location(self.number),
             segment_bytes: shared.options.segment_bytes,
             first_sequence: segment.first_sequence,
-            // It has an index footer, so everything before it is durable.
+            // The segment has an index footer, so everything before it is durable.
             durable_sequence: segment.first_sequence - 1,
             previous: shared.index.header_before(self.number),
         };
@@ -443,8 +447,8 @@ impl SegmentScrub {
         WritePart::Buffer(Rc::new(block), BLOCK_SIZE)
     }
 
-    /// The last read has failed. Reads less next time, or goes on behind the entry if only that was
-    /// read.
+    /// Handles a failed read. Retries with just the next entry, or skips that entry if the read was
+    /// already that small.
     fn pass_over_unread(
         &mut self,
         why: String,
@@ -452,7 +456,7 @@ impl SegmentScrub {
         shared: &Shared,
     ) -> Progress {
         let row = self.next_row(shared).filter(|_| self.offset > 0);
-        // Without a footer, the header has said how long the entry is, if that could be read.
+        // Without a footer, use the size from the entry's header, if that has been read.
         let unknown = if self.is_careful { self.needed } else { BLOCK_SIZE };
         let next = row.map_or(unknown, |row| entry_size(row.value_size as usize));
         if self.requested > next {
@@ -473,7 +477,7 @@ impl SegmentScrub {
         self.end(shared).unwrap_or(Progress::More)
     }
 
-    /// What the whole segment has shown, once every entry was looked at.
+    /// The result for the whole segment, or `None` while entries remain to be checked.
     fn end(&self, shared: &Shared) -> Option<Progress> {
         let segment = shared.index.segment(self.number).expect("the index names it");
         if self.chain.sequence < segment.first_sequence + u64::from(segment.count) {
@@ -488,8 +492,8 @@ impl SegmentScrub {
         Some(Progress::Damaged(Damage::new(&name, self.offset, None, why)))
     }
 
-    /// Verifies the whole entries in `bytes`, which were read at `offset`. `repairable`: damaged
-    /// ones are added to it, if peers can make them good.
+    /// Verifies the complete entries in `bytes`, which were read at `self.offset`. Damage is added
+    /// to `repairable` if that is given, and is fatal otherwise.
     fn check_entries(
         &mut self,
         bytes: &[u8],
@@ -510,7 +514,8 @@ impl SegmentScrub {
                 SegmentStart::Continues => None,
                 SegmentStart::Empty => Some("the header is all zeros".to_owned()),
                 SegmentStart::Invalid(why, _) => Some(why),
-                // A header of another place is valid: something worse has happened.
+                // A valid header that belongs elsewhere indicates more than bit rot, so do not
+                // repair it.
                 SegmentStart::Gap(why) | SegmentStart::Foreign(why) => {
                     return damaged(0, None, why);
                 }
@@ -549,7 +554,8 @@ impl SegmentScrub {
                     (self.chain, self.is_linked, self.is_careful) = (chain, true, false);
                 }
                 Ok(CheckedEntry::Needs(size)) => {
-                    // So much was read and no entry verified: the file ends here.
+                    // If a large enough read began at this entry and still lacks its end, the file
+                    // is truncated.
                     let is_cut = rest.len() == bytes.len() && size <= self.requested;
                     if is_cut || self.offset + size as u64 > segment.tail {
                         let why = "the entry extends beyond the end of its segment".to_owned();
@@ -579,15 +585,15 @@ enum CheckedEntry {
         size: usize,
         /// `None` for a sync entry.
         slot: Option<Slot>,
-        /// Where the chain stands behind it.
+        /// The chain position after this entry.
         chain: Chain,
     },
-    /// The entry has so many bytes, and fewer were read.
+    /// The entry is only partly read, and has this size in total.
     Needs(usize),
 }
 
-/// Verifies the entry at the start of `bytes`, which continues the `chain` if that `is_linked`.
-/// `Err`: what is wrong, and with which slot.
+/// Verifies the entry at the start of `bytes`. Its link to the previous header is checked only if
+/// `is_linked`. An error contains the slot, if known, and the reason.
 fn check_entry(
     bytes: &[u8],
     location: &BlockLocation,

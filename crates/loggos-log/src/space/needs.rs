@@ -13,7 +13,7 @@ use crate::{ConfirmedSlots, Log, LogOptions};
 impl Log {
     // ---- checkpoints ------------------------------------------------------------------------
 
-    /// Bytes of entries that were appended since the log was opened, or replayed then.
+    /// The bytes of the entries replayed at startup or appended since.
     fn bytes(&self) -> u64 {
         self.writer.appended_bytes() + self.replayed_bytes
     }
@@ -28,15 +28,15 @@ impl Log {
                 || self.checkpoint_covers_damage())
     }
 
-    /// Whether a checkpoint of the present state would let segments go.
+    /// Whether a checkpoint of the current state would allow segments to be removed.
     pub fn checkpoint_frees_space(&self) -> bool {
         self.failure.is_none()
             && self.reclaimer.wants_checkpoint()
             && self.checkpointer.may_free_space(&self.shared.options)
     }
 
-    /// Whether a checkpoint is damaged; or a start would apply a slot whose entry is damaged, and a
-    /// checkpoint spares it that.
+    /// Whether a new checkpoint is needed to replace a damaged one, or to keep the next startup
+    /// from replaying a damaged entry.
     pub fn checkpoint_covers_damage(&self) -> bool {
         (self.checkpointer.has_damage() || self.repairs.last_lost() > self.covered())
             && self.checkpointer.may_free_space(&self.shared.options)
@@ -48,7 +48,7 @@ impl Log {
         self.failure.is_none() && !self.unrecorded().is_empty() && self.checkpointer.may_begin()
     }
 
-    /// Whether a checkpoint must not be postponed any longer: a start would have too much to
+    /// Whether a checkpoint must not be postponed any longer: startup would have too much to
     /// replay.
     pub fn checkpoint_overdue(&self) -> bool {
         let applied = self.shared.index.applied();
@@ -56,7 +56,8 @@ impl Log {
             && self.checkpointer.is_overdue(self.bytes(), applied, &self.shared.options)
     }
 
-    /// Whether a checkpoint before a clean stop saves the next start time, and is written soon.
+    /// Whether a checkpoint at shutdown would be quick to write and would speed up the next
+    /// startup.
     pub fn checkpoint_worthwhile_at_stop(&self) -> bool {
         let applied = self.shared.index.applied();
         self.failure.is_none()
@@ -84,8 +85,8 @@ impl Log {
         self.checkpointer.begin(slot, kind, self.bytes(), &self.shared);
     }
 
-    /// Takes the state after the slot of that checkpoint, and writes it in the background. Later
-    /// slots may have been applied meanwhile.
+    /// Writes the begun checkpoint in the background. `state` must be as of the checkpoint's slot,
+    /// even if later slots have been applied since.
     ///
     /// # Panics
     /// When no checkpoint was begun.
@@ -95,8 +96,8 @@ impl Log {
 
     // ---- snapshots --------------------------------------------------------------------------
 
-    /// A received snapshot waits for the checkpoint that is being written. A routine checkpoint
-    /// gives way if the disk has no space for it.
+    /// Called while a received snapshot waits for the checkpoint in progress. Abandons that
+    /// checkpoint if it is a routine one that is stuck on a full disk.
     pub fn make_way_for_snapshot(&mut self) {
         self.checkpointer.make_room(&mut self.reserve, true);
     }
@@ -106,12 +107,12 @@ impl Log {
     /// been applied meanwhile. Returns whether the state can be written.
     ///
     /// Each copy is renamed over an older checkpoint, so a crash leaves the log either as it was,
-    /// or with the snapshot. Promises and entries are not touched. A start from the snapshot finds
+    /// or with the snapshot. Promises and entries are not touched. Startup from the snapshot finds
     /// what was accepted above its slot, as from any checkpoint.
     ///
-    /// `confirmed`: the slots up to there of which the log holds the chosen value, not applied,
-    /// with the layouts that other replicas have recorded. These entries may be among the copies
-    /// that make up an accept quorum, so they must not count as replaced at any moment.
+    /// `confirmed` lists the unapplied slots up to `slot` whose chosen value is already in the log,
+    /// with the layouts that other replicas have recorded. An accept quorum may depend on these
+    /// entries, so they must never count as replaced.
     ///
     /// # Panics
     /// When a checkpoint is being written.
@@ -132,12 +133,12 @@ impl Log {
 
     // ---- space ------------------------------------------------------------------------------
 
-    /// The slots up to here are applied, and in both checkpoints, which are known to be intact; or
-    /// they are gone from the log. The node will never apply them again. So it needs those of them
-    /// alone that have kept records.
+    /// The last slot that the node will never apply again: all slots up to it are applied, and
+    /// either covered by two intact checkpoints or already removed. They are needed only for their
+    /// retained records.
     ///
-    /// What is gone counts because a start knows only one of the checkpoints. In an idle cluster
-    /// nothing asks for another one, and the other members would keep these slots for ever.
+    /// Removed slots count because startup verifies only one checkpoint. An idle cluster might
+    /// never write another, and the other members would then keep these slots forever.
     pub fn covered(&self) -> Slot {
         let covered = self.checkpointer.coverage().map_or(Slot::NONE, |coverage| coverage.slot);
         covered.max(self.promises.log_start().trimmed).min(self.shared.index.applied())
@@ -148,11 +149,11 @@ impl Log {
         self.promises.log_start().trimmed.max(self.missing.last())
     }
 
-    /// The highest slot that must go for the entries to take no more than so many `bytes`; 0 if
-    /// they do. It looks at every segment.
+    /// The highest slot that must be removed to shrink the log to `bytes`, or 0 if it is already
+    /// that small. Iterates over all segments.
     pub fn last_slot_beyond(&self, bytes: u64) -> Slot {
-        // If its slots have many logs, the entries of a segment end early, because the footer is
-        // large or full. The rest of it takes space all the same.
+        // With many logs, a large footer can seal a segment early. Its unused part still takes disk
+        // space.
         let LogOptions { segment_bytes, entry_bytes_max, .. } = self.shared.options;
         let unused_max = (entry_bytes_max + SMALL_FOOTER_BYTES_MAX) as u64;
         let mut taken = 0;
@@ -164,7 +165,7 @@ impl Log {
         beyond.map(|segment| segment.slot_max).max().unwrap_or_default()
     }
 
-    /// Whether more segments could go if no record before the slot `keep_from` were kept.
+    /// Whether dropping all records before the slot `keep_from` would free more segments.
     pub fn would_free_segments(&self, keep_from: Slot) -> bool {
         let mut segments = self.shared.index.segments().iter();
         let first_kept = segments.find(|segment| segment.slot_max >= self.reclaimer.keep_from());
@@ -186,11 +187,12 @@ impl Log {
         (free_bytes / 4).max(slack) as usize
     }
 
-    /// Says what must stay in the log, so that the segments before may be removed. In the present
-    /// state, every record that is still kept is in the slot `keep_from` or a later one. For every
-    /// other member, [`Log::covered`] is at least `covered_by_all`.
+    /// Reports which slots are still needed, so that earlier segments can be removed. All retained
+    /// records are in slot `keep_from` or later. On every other member, [`Log::covered`] is at
+    /// least `covered_by_all`.
     pub fn set_needs(&mut self, keep_from: Slot, covered_by_all: Slot) {
-        // A start applies what no checkpoint covers, needed or not.
+        // Keep repairing slots above the checkpoints even if they have no retained records, because
+        // startup replays them.
         self.repairs.forget_before(keep_from.min(self.covered().next()));
         self.reclaimer.set_needs(keep_from, covered_by_all);
     }
@@ -203,7 +205,7 @@ impl Log {
         }
     }
 
-    /// The members have changed: whether another replica can repair this log from now on.
+    /// Updates, after a membership change, whether another replica can repair this log.
     pub fn set_has_peers(&mut self, has_peers: bool) {
         self.shared.options.has_peers = has_peers;
     }

@@ -50,38 +50,39 @@ use crate::options::{FREE_SEGMENTS_MIN, LogOptions, PREALLOCATE_PAUSE, PREALLOCA
 use crate::read::reads::Reader;
 use crate::shared::{Hole, Op, Shared};
 
-/// The chunk that is filled while there is time.
+/// The size of each zero-filling write when there is no hurry.
 const FILL_BYTES: usize = 64 * KIB;
-/// The chunk when the filling has fallen behind the log.
+/// The size of each zero-filling write when filling has fallen behind the log.
 const FILL_BYTES_BEHIND: usize = 256 * KIB;
-/// The chunk while entries wait, or soon will, for a segment that cannot be used before it is
-/// filled.
+/// The size of each zero-filling write while entries wait, or soon will, for a segment that cannot
+/// be used before it is filled.
 const FILL_BYTES_URGENT: usize = MIB;
-/// The log is idle when nothing was appended for so long and no write was in flight. A client that
-/// appends one record after the other does not leave such a gap, however slow the disk is.
+/// The log counts as idle after this long with no append and no write in flight. A client that
+/// appends sequentially never leaves such a gap, however slow the disk is.
 const IDLE_AFTER: Duration = Duration::from_millis(250);
-/// How long the reserve does not grow after the disk had too little free space.
+/// How long to wait before growing the idle reserve again after free space was too low.
 const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// How soon a log notices that others are filling the disk.
+/// How often free space is measured, to notice other users of the disk filling it.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How many preallocated segments are kept open. The log moves on to the next one at once, and has
-/// the time of a whole segment until it needs the one that is opened then. Two, since a few large
-/// entries fill a small segment.
+/// How many preallocated segments are kept open, so that the log can switch segments without
+/// waiting. One is not enough, because a few large entries can fill a small segment before the next
+/// is open.
 pub(crate) const SPARES_OPEN_MAX: u64 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AllocationStage {
-    /// A dead segment gets the temporary name.
+    /// Renames a dead segment to the temporary name.
     Adopt,
     Open,
     Recycle,
-    /// The dead segment is of no use, and makes way for a new file.
+    /// Removes a dead segment that cannot be recycled, so that a new file can be created.
     Discard,
     Reserve,
     Fill,
-    /// Instead of the previous two, for a sparse segment: its marker is created and made durable,
-    /// and its last block gives the file its length.
+    /// A sparse segment goes through this stage and the next two instead of `Reserve` and `Fill`.
+    /// They create its marker, make that durable, and write the last block to set the file's
+    /// length.
     Mark,
     SyncMarker,
     Extend,
@@ -104,8 +105,8 @@ struct Allocation {
     chunk: usize,
     /// The pause after that chunk.
     pause: Duration,
-    /// How much had been appended to the log when this began, or when it last was for the idle
-    /// reserve.
+    /// The log's appended byte count when this allocation began, or when it last served only the
+    /// idle reserve.
     appended_at_start: u64,
 }
 
@@ -129,7 +130,7 @@ impl Allocation {
         self.recycling.as_mut().expect("this stage belongs to a recycling")
     }
 
-    /// Whether the log uses more bytes than are filled meanwhile.
+    /// Whether filling is failing to stay ahead of the log's growth.
     fn is_behind(&self, appended: u64) -> bool {
         let used = appended - self.appended_at_start;
         used + used / 4 > self.filled
@@ -144,7 +145,7 @@ enum Demand {
     IdleReserve,
     /// For the spare segments that always exist.
     Spare,
-    /// Entries wait for it, or soon will.
+    /// Entries are waiting for the segment, or soon will be.
     Urgent,
 }
 
@@ -179,11 +180,11 @@ pub(crate) struct LogActivity {
     pub is_reserve_short: bool,
     /// A damaged entry was found since the log was opened.
     pub has_damage: bool,
-    /// A part of a segment would help, if the disk has no space for a whole one.
+    /// Whether the log needs a sparse segment if the disk has no space for a whole one.
     pub needs_last_blocks: bool,
 }
 
-/// How many bytes no segment may take: for two checkpoints, which may have grown.
+/// The free space that segments must leave for two checkpoints, with room for them to grow.
 fn space_reserve(checkpoint_bytes: u64, segment_bytes: u64) -> u64 {
     (checkpoint_bytes * 4).max(segment_bytes / 8)
 }
@@ -195,14 +196,15 @@ fn headroom(used: usize) -> u64 {
     if used < 6 { 0 } else { 1 + used as u64 / 32 }
 }
 
-/// Whether recycling a dead segment needs new blocks for its table. Without them, the whole file is
-/// filled with zeros instead: if it were removed, another program could take its space. It does not
-/// count as reserved, so that filling never ends early.
+/// Whether a dead segment's file has no old-sector table yet, and so needs new blocks to be
+/// recycled. If the disk has none, the file is zero-filled instead of removed, since another
+/// program could take the freed space. It does not count as reserved, so the filling never ends
+/// early.
 fn has_no_table<D: Disk>(file: FileId, options: &LogOptions, disk: &mut D) -> bool {
     disk.len(file).is_ok_and(|length| length == options.segment_bytes)
 }
 
-/// Knows since when the log is idle, as far as it was asked.
+/// Tracks how long the log has been idle, from its activity in each turn.
 #[derive(Clone, Copy, Debug, Default)]
 struct IdleDetector {
     appended: u64,
@@ -211,7 +213,7 @@ struct IdleDetector {
 }
 
 impl IdleDetector {
-    /// The idle time begins when the last write has ended.
+    /// Returns when the log became idle, or `now` if it is active.
     fn update(&mut self, now: Instant, activity: LogActivity) -> Instant {
         let LogActivity { appended_bytes: appended, is_writing, .. } = activity;
         let was_active = appended != self.appended || is_writing || self.was_writing;
@@ -221,16 +223,16 @@ impl IdleDetector {
     }
 }
 
-/// The segments behind the active one, and the one that is being made.
+/// Creates and opens the segments that follow the active one.
 pub(crate) struct SegmentAllocator {
     last_segment: u64,
-    /// The next segments behind the active one, as far as they are open.
+    /// The open spare segments that follow the active one.
     spares: VecDeque<(u64, FileId)>,
     /// The highest segment that is open, was open, or is being opened.
     opened_through: u64,
-    /// That segment is being opened.
+    /// Whether the segment `opened_through` is still being opened.
     is_opening: bool,
-    /// Opening it has failed for lack of files. It is tried again then.
+    /// When to retry an open that failed for lack of file descriptors.
     reopen_at: Option<Instant>,
     open_retry: ResourceRetry,
     allocation: Option<Allocation>,
@@ -238,16 +240,18 @@ pub(crate) struct SegmentAllocator {
     zeros: Option<Rc<BlockBuf>>,
     /// The next step waits until then, unless it is urgent.
     pause_until: Option<Instant>,
-    /// The last attempt has met a full disk, or could open no file.
+    /// Whether the last attempt failed for lack of disk space or file descriptors.
     is_full: bool,
-    /// The last segment for which the disk had space when it was last asked.
+    /// The highest segment number that would fit on the disk, as last measured.
     last_possible: Option<u64>,
-    /// The log is within [`FREE_SEGMENTS_MIN`] of that segment.
+    /// Whether fewer than [`FREE_SEGMENTS_MIN`] more segments fit on the disk, besides the
+    /// headroom.
     is_near_end: bool,
-    /// See [`headroom`]. It is 0 until the disk is nearly full, because a start reads every spare.
+    /// The current [`headroom`]. It stays 0 until the disk is nearly full, because every spare
+    /// segment slows startup.
     headroom: u64,
-    /// The headroom to allocate. It does not fall while a segment is being made: left unfinished,
-    /// that would keep its deadline due, and the disk would count as full for ever.
+    /// The headroom to allocate. It never decreases during an allocation, because an abandoned
+    /// allocation would keep its deadline due and the disk marked as full forever.
     wanted_headroom: u64,
     /// When the free space is measured again. Other groups and programs use it too.
     measure_at: Instant,
@@ -258,17 +262,17 @@ pub(crate) struct SegmentAllocator {
     idle: IdleDetector,
     /// When the reserve may grow again, if the log stays idle.
     reserve_at: Option<Instant>,
-    /// The disk had no space for the reserve until then.
+    /// The idle reserve does not grow before this time, because free space was low.
     no_space_until: Option<Instant>,
-    /// The disk cannot tell its free space, so there is no reserve.
+    /// The idle reserve is disabled, because the disk cannot report its free space.
     no_reserve: bool,
     /// An almost empty log needs no spares: the rest of its first segment is its reserve.
     pub defers_spares: bool,
 }
 
 impl SegmentAllocator {
-    /// `spares`: the next segments behind the `active` one, by number, which are open. Segments up
-    /// to `last_segment` exist.
+    /// Creates the allocator for a log whose segments exist up to `last_segment`. `spares` are the
+    /// open segments after the `active` one, in order.
     pub(crate) fn new(
         active: u64,
         last_segment: u64,
@@ -311,7 +315,7 @@ impl SegmentAllocator {
         self.last_segment
     }
 
-    /// Whether the last attempt has met a full disk, or could open no file.
+    /// Whether the last attempt failed for lack of disk space or file descriptors.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full
     }
@@ -357,7 +361,8 @@ impl SegmentAllocator {
         self.recycled
     }
 
-    /// The file of a preallocated segment, if it is open. Otherwise it is passed on once it is.
+    /// Takes the file of a preallocated segment, if it is open. Otherwise the log receives the file
+    /// when its open completes.
     pub(crate) fn take(&mut self, number: u64) -> Option<FileId> {
         let (front, file) = *self.spares.front()?;
         assert!(front >= number, "segments are taken in order");
@@ -372,15 +377,15 @@ impl SegmentAllocator {
         self.spares.push_back((number, file));
     }
 
-    /// When a pause ends.
+    /// When the next delayed step or retry is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let paused = self.pause_until.filter(|_| self.allocation.is_some() && !self.in_flight);
-        // The reserve waits for both.
+        // Growing the idle reserve must wait for both times.
         let step_at = self.reserve_at.max(paused);
         step_at.into_iter().chain(self.reopen_at).min()
     }
 
-    // ---- opening what exists ----------------------------------------------------------------
+    // ---- opening preallocated segments ------------------------------------------------------
 
     /// Opens the next preallocated segment, if fewer are open than should be.
     pub(crate) fn open_next<D: Disk>(&mut self, now: Instant, shared: &mut Shared, disk: &mut D) {
@@ -398,7 +403,8 @@ impl SegmentAllocator {
         disk.open_async(shared.start(Op::OpenSpare), &path, FileOptions::ReadWrite);
     }
 
-    /// A segment is open, or could not be opened. Returns it for the log.
+    /// Handles the completion of an open. Returns the segment, or `None` if the open will be
+    /// retried.
     pub(crate) fn on_open<D: Disk>(
         &mut self,
         now: Instant,
@@ -425,7 +431,7 @@ impl SegmentAllocator {
         }
     }
 
-    // ---- making new ones --------------------------------------------------------------------
+    // ---- creating segments ------------------------------------------------------------------
 
     /// Whether the headroom is in use, and a dead segment could refill it. A sparse or half-made
     /// segment needs free blocks instead.
@@ -454,7 +460,8 @@ impl SegmentAllocator {
             last_segment + free_segments(activity.checkpoint_bytes, options, disk)
         };
         let headroom = headroom(shared.index.segments().len());
-        // A segment that is being made would be missed, which matters only near the end.
+        // A measurement during an allocation would miss that segment. Avoid it only when the disk
+        // is nearly full, where the error matters.
         let may_measure = !self.is_near_end || self.allocation.is_none();
         if headroom > 0 && self.measure_at <= now && may_measure {
             (self.last_possible, self.measure_at) = (None, now + MEASURE_INTERVAL);
@@ -509,7 +516,7 @@ impl SegmentAllocator {
             && !allocation.reserved
             && allocation.recycling.is_none()
             && matches!(allocation.stage, AllocationStage::Reserve | AllocationStage::Fill);
-        // A new file is ready sooner.
+        // When the need is urgent, prefer a new file, which is ready sooner than a recycled one.
         let may_recycle = lacks_space || (needs_file && demand != Demand::Urgent);
         if may_recycle && let Some(dead) = dead.take() {
             allocation.recycling = Some(Recycling::new(dead, activity.has_damage, &shared.options));
@@ -578,12 +585,12 @@ impl SegmentAllocator {
         false
     }
 
-    /// Why another segment is needed behind the `active` one.
+    /// Why another segment is needed after the `active` one.
     fn demand(&self, active: &Segment, options: &LogOptions) -> Demand {
         let is_half_full = active.tail * 2 > options.segment_bytes;
         let none_left = self.last_segment <= active.number;
         let is_missing = active.number > self.last_segment;
-        // As `format` counts them: the active one is included.
+        // This count includes the active segment, as it does for `format`.
         let reserve =
             (options.preallocate_bytes / options.segment_bytes).min(PREALLOCATED_SEGMENTS_MAX);
         let is_almost_empty = active.number == 1 && active.tail * 8 < options.segment_bytes;
@@ -649,11 +656,11 @@ impl SegmentAllocator {
         }
     }
 
-    /// Takes the completion of a step. Returns the segment for the log when it is ready and comes
-    /// next.
+    /// Handles the completion of a step. Returns the new segment if it is finished and is the next
+    /// one to keep open.
     ///
     /// # Errors
-    /// The step has failed for another reason than a lack of space or files.
+    /// The step has failed for a reason other than a lack of disk space or file descriptors.
     pub(crate) fn on_step<D: Disk>(
         &mut self,
         now: Instant,
@@ -669,25 +676,26 @@ impl SegmentAllocator {
         allocation.reserved |= allocation.stage == AllocationStage::Reserve && event.result.is_ok();
         let done = match (allocation.stage, event.result) {
             (_, Ok(done)) => done,
-            // Some file systems cannot reserve. The filling does it then.
+            // Some file systems cannot reserve space. Zero-filling then allocates the blocks.
             (AllocationStage::Reserve, Err(error))
                 if error.source.kind() == io::ErrorKind::Unsupported =>
             {
                 0
             }
-            // Somebody has removed the dead segment.
+            // Something else has removed the dead segment.
             (AllocationStage::Adopt, Err(error))
                 if error.source.kind() == io::ErrorKind::NotFound =>
             {
                 self.allocation = None;
                 return Ok(None);
             }
-            // Nothing was done: not even the folder to be flushed was opened.
+            // The step failed to open its file or folder and so had no effect. Even a folder flush
+            // is safe to retry.
             (_, Err(error)) if error.is_out_of_files() => {
                 self.wait(now, &doing(), &error, shared, Some(reader), disk);
                 return Ok(None);
             }
-            // A failed flush is never repeated: what it has lost is unknown.
+            // A failed flush is never retried, because it may have lost data.
             (
                 AllocationStage::Flush | AllocationStage::SyncMarker | AllocationStage::SyncFolder,
                 Err(error),
@@ -724,7 +732,7 @@ impl SegmentAllocator {
                 self.is_full = false;
             }
             AllocationStage::Fill => {
-                // Nothing here is acknowledged, so a short write goes on from where it ended.
+                // Nothing here is acknowledged, so a short write continues from where it ended.
                 let whole = done as usize / BLOCK_SIZE * BLOCK_SIZE;
                 if whole == 0 {
                     return Err(LogFailure::short(&doing(), done, allocation.chunk as u32));
@@ -757,10 +765,10 @@ impl SegmentAllocator {
         Ok(None)
     }
 
-    /// Takes the completion of a transfer at this `offset` of the file that is being recycled.
+    /// Handles the completion of a read or write at `offset` in the file being recycled.
     ///
     /// # Errors
-    /// As [`Recycling::on_completion`].
+    /// The same as for [`Recycling::on_completion`].
     pub(crate) fn on_recycling<D: Disk>(
         &mut self,
         now: Instant,
@@ -793,7 +801,7 @@ impl SegmentAllocator {
         Ok(())
     }
 
-    /// A step has met a full disk or a lack of open files: it is repeated later.
+    /// Schedules a retry of a step that ran out of disk space or file descriptors.
     fn wait<D: Disk>(
         &mut self,
         now: Instant,
@@ -813,17 +821,17 @@ impl SegmentAllocator {
                 self.full_count += 1;
             }
         }
-        // For the idle reserve no file is closed, and no append is rejected.
+        // A failure for the idle reserve only pauses: it closes no file and rejects no append.
         self.pause_until = Some(retry_at);
     }
 
-    /// The last segment has all its disk space.
+    /// Clears the disk-full state once the last segment is fully allocated.
     pub(crate) fn note_whole(&mut self) {
         self.is_full = false;
         self.retry.succeeded(&"preallocating segments");
     }
 
-    /// The segment is durable under its name.
+    /// Completes an allocation once the segment is durable under its final name.
     fn finish<D: Disk>(
         &mut self,
         now: Instant,
@@ -846,15 +854,15 @@ impl SegmentAllocator {
             self.opened_through = number;
             return Some((number, file));
         }
-        // Others come first. It is opened again in its turn.
+        // The segment is not needed yet, and is reopened when the log gets near it.
         disk.close(file);
         self.open_next(now, shared, disk);
         None
     }
 }
 
-/// For how many more segments the disk has space, besides checkpoints. A disk that cannot tell is
-/// tried.
+/// How many more segments fit on the disk, leaving room for checkpoints. If free space is unknown,
+/// it is assumed to be unlimited.
 fn free_segments<D: Disk>(checkpoint_bytes: u64, options: &LogOptions, disk: &D) -> u64 {
     let kept = space_reserve(checkpoint_bytes, options.segment_bytes);
     disk.free_bytes().unwrap_or(u64::MAX / 2).saturating_sub(kept) / options.segment_bytes

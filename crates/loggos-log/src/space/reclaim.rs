@@ -24,7 +24,7 @@
 //! 3. its file is removed, unless it is kept to be recycled (`recycle.rs`);
 //! 4. the folder is flushed.
 //!
-//! A crash after step 1 leaves segments from before the start of the log. The next start removes
+//! A crash after step 1 leaves segments from before the start of the log. The next startup removes
 //! them. Crash example for the order: the file is removed first, and the power fails; the log then
 //! seems to have lost a segment, and startup fails.
 
@@ -49,10 +49,11 @@ use crate::shared::{Op, Shared};
 use crate::write::checkpointer::Checkpointer;
 use crate::write::promise::{LogStart, PromiseWriter};
 
-/// What may go is worked out at most once in this time: the state may change with every slot.
+/// The minimum interval between checks for removable segments, since their inputs may change with
+/// every slot.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Dead slots get checkpoints after this time, however few they are; later if those are large, so
-/// that their cost stays within [`LATE_COST_BYTES_PER_S`].
+/// Slots without retained records trigger a checkpoint after this time, however few they are. Large
+/// checkpoints wait longer, to keep their cost within [`LATE_COST_BYTES_PER_S`].
 const UNCOVERED_WAIT_MIN: Duration = Duration::from_secs(5);
 const LATE_COST_BYTES_PER_S: u64 = 1 << 20;
 
@@ -79,20 +80,21 @@ pub(crate) struct Reclaimer {
     dead_through: Slot,
     /// Every member covers the slots up to here by two checkpoints.
     covered_by_all: Slot,
-    /// What decides over removals may have changed.
+    /// Whether the set of removable segments may have changed, and must be recomputed.
     must_look: bool,
-    /// It is not worked out before then.
+    /// The earliest time for the next such check.
     look_at: Option<Instant>,
-    /// Newer checkpoints would free segments.
+    /// Whether newer checkpoints are worth writing to free segments, here or on a peer.
     wants_checkpoint: bool,
-    /// Newer checkpoints would free segments of this very log.
+    /// Whether newer checkpoints would free local segments.
     frees_segments: bool,
     is_disk_full: bool,
-    /// A dead slot that the checkpoints do not cover, and when they must; `None`: by now.
+    /// A dead slot that the checkpoints do not cover, and the deadline for covering it. The
+    /// deadline is `None` once it has passed.
     uncovered: Option<(Slot, Option<Instant>)>,
-    /// How many of the first segments have no record that is kept.
+    /// The number of leading segments without retained records.
     needless: u64,
-    /// How many of those stay only because another member may ask for their slots.
+    /// How many of the needless segments stay only because another member may ask for their slots.
     held: u64,
     dead: DeadSegments,
     /// The files that are to be removed, by number.
@@ -106,7 +108,8 @@ pub(crate) struct Reclaimer {
 }
 
 impl Reclaimer {
-    /// `segments`: the files that a start has found. Those before the `start` of the log go.
+    /// Creates the reclaimer, and queues for removal the existing `segments` before the log's
+    /// `start`.
     pub(crate) fn new(mut segments: Vec<u64>, start: LogStart) -> Reclaimer {
         segments.retain(|number| *number < start.segment);
         Reclaimer { removing: segments.into(), ..Reclaimer::default() }
@@ -122,9 +125,8 @@ impl Reclaimer {
         self.dead.count() + self.removing.len() as u64
     }
 
-    /// What must stay: in the present state every record that is still kept is in the slot
-    /// `keep_from` or a later one, and every other member covers the slots up to `covered_by_all`
-    /// by two checkpoints of its own.
+    /// Records which slots are needed. All retained records are in slot `keep_from` or later, and
+    /// every other member has two checkpoints that cover the slots up to `covered_by_all`.
     pub(crate) fn set_needs(&mut self, keep_from: Slot, covered_by_all: Slot) {
         let dead_through = Slot(keep_from.0.saturating_sub(1));
         if (dead_through, covered_by_all) != (self.dead_through, self.covered_by_all) {
@@ -133,18 +135,18 @@ impl Reclaimer {
         }
     }
 
-    /// In the present state every record that is still kept is in this slot or a later one.
+    /// The first slot that may hold a retained record.
     pub(crate) fn keep_from(&self) -> Slot {
         self.dead_through.next()
     }
 
-    /// A checkpoint or an index footer is on disk. Whether another checkpoint is wanted is worked
-    /// out anew.
+    /// Called when a checkpoint or an index footer has become durable. Schedules a new check for
+    /// removable segments.
     pub(crate) fn note_progress(&mut self) {
         (self.must_look, self.wants_checkpoint, self.frees_segments) = (true, false, false);
     }
 
-    /// On a full disk every segment that can go is worth its checkpoints.
+    /// Records whether the disk is full. If so, freeing even one segment justifies new checkpoints.
     pub(crate) fn set_disk_full(&mut self, is_full: bool) {
         self.must_look |= std::mem::replace(&mut self.is_disk_full, is_full) != is_full;
     }
@@ -164,7 +166,7 @@ impl Reclaimer {
         self.removed
     }
 
-    /// How many of the first segments have no record that is kept, and are not removed yet.
+    /// The number of leading segments that have no retained records and are not removed yet.
     pub(crate) fn needless(&self) -> u64 {
         self.needless
     }
@@ -178,7 +180,7 @@ impl Reclaimer {
         &self.retry
     }
 
-    /// When [`Reclaimer::advance`] has something to do although nothing completes.
+    /// When [`Reclaimer::advance`] must be called next, even if no I/O completes.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let look_at = self.look_at.filter(|_| self.must_look);
         let cover_at = self.uncovered.and_then(|(_, at)| at);
@@ -186,7 +188,8 @@ impl Reclaimer {
         step_at.filter(|_| self.in_flight.is_none()).into_iter().chain(self.dead.deadline()).min()
     }
 
-    /// Starts the next step, if there is one. `appended_bytes`: since the log was opened.
+    /// Starts the next step, if there is one. `appended_bytes` is the total since the log was
+    /// opened.
     pub(crate) fn advance<D: Disk>(
         &mut self,
         now: Instant,
@@ -237,7 +240,8 @@ impl Reclaimer {
         self.in_flight = Some(step);
     }
 
-    /// Moves the start of the log over the segments that may go, and finds out what keeps others.
+    /// Advances the start of the log past all removable segments, and determines whether peers or
+    /// old checkpoints hold back further ones.
     fn look(
         &mut self,
         now: Instant,
@@ -271,7 +275,7 @@ impl Reclaimer {
         self.held = without_members - next.segment;
         let (slot, segment) = (shared.index.applied(), shared.index.active().number);
         let present = Coverage { slot, segment };
-        // As if every member had newer ones, too: each of them comes to the same conclusion.
+        // Assume that the peers write new checkpoints too, since they make the same decision.
         let with_new_checkpoints = behind(Some(present), Slot::MAX).segment;
         self.needless = with_new_checkpoints.max(without_members) - next.segment;
         let covered = coverage.map_or(Slot::NONE, |coverage| coverage.slot).max(start.trimmed);
@@ -290,8 +294,8 @@ impl Reclaimer {
             || (self.frees_segments && self.is_disk_full);
     }
 
-    /// Whether a dead slot has been above `covered` for long. A single one can hold many segments
-    /// of a peer: one that was sent this slot first, and then all that it caught up with.
+    /// Whether a dead slot has stayed above `covered` for too long. One slot can pin many segments
+    /// on a peer that received it first and then caught up on older slots.
     fn is_coverage_late(&mut self, now: Instant, covered: Slot, cost_bytes: u64) -> bool {
         _ = self.uncovered.take_if(|(slot, _)| *slot <= covered);
         if covered >= self.dead_through {
@@ -301,10 +305,10 @@ impl Reclaimer {
         self.uncovered.get_or_insert((self.dead_through, Some(now + wait))).1.is_none()
     }
 
-    /// Takes the completion of a step.
+    /// Handles the completion of a step.
     ///
     /// # Errors
-    /// The step has failed for another reason than a lack of space or files.
+    /// The step has failed for a reason other than a lack of disk space or file descriptors.
     pub(crate) fn on_step(
         &mut self,
         now: Instant,
@@ -325,7 +329,7 @@ impl Reclaimer {
                 self.pause_until = Some(self.retry.failed(now, &doing, &error));
                 return Ok(());
             }
-            // It is gone, whoever has removed it.
+            // Something else has already removed the file.
             Err(error) if error.source.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(LogFailure::failed(&doing, &error)),
             Ok(_) => {}
@@ -349,26 +353,26 @@ impl Reclaimer {
 /// About how many segments the other members keep because this one's checkpoints cover only the
 /// slots up to `covered`.
 ///
-/// That need not be what checkpoints would free here. Example: this member was sent the newest
-/// slots first, so its first segment has kept records, and all that it caught up with stands behind
-/// them. In an idle cluster it would never write a checkpoint, and the others would keep their
-/// segments for ever.
+/// This can differ from the number that checkpoints would free locally. For example, this member
+/// received the newest slots first, so its first segment has retained records and the older slots
+/// come after it. In an idle cluster it would never write a checkpoint for its own sake, and the
+/// others would keep their segments forever.
 fn held_by_peers(covered: Slot, dead_through: Slot, shared: &Shared) -> u64 {
     if !shared.options.has_peers || covered >= dead_through {
         return 0;
     }
     if covered < shared.index.snapshot() {
-        // These slots were never here, so nothing tells their size.
+        // A snapshot skipped these slots, so their size is unknown. Assume the worst.
         return u64::MAX;
     }
     let overlaps = |(low, high): &(Slot, Slot)| *low <= dead_through && covered < *high;
     let slots = shared.index.segments().iter().filter_map(|segment| segment.slots);
-    // The first and the last one hold other slots too.
+    // Subtract one, because the first and last of these segments also hold other slots.
     (slots.filter(overlaps).count() as u64).saturating_sub(1)
 }
 
-/// Where the log would begin without the segments that hold no slot above that of `needless`, and
-/// are before its segment.
+/// The start of the log after removing the leading segments that precede `needless.segment` and
+/// hold no slot above `needless.slot`.
 fn start_behind(start: LogStart, needless: Coverage, shared: &Shared) -> LogStart {
     let mut next = start;
     let segments = shared.index.segments().iter();
@@ -384,6 +388,6 @@ fn start_behind(start: LogStart, needless: Coverage, shared: &Shared) -> LogStar
             trimmed: next.trimmed.max(segment.slot_max),
         };
     }
-    // Segments of sync entries alone go with the next ones.
+    // Segments with only sync entries are removed later, together with the segments after them.
     if next.trimmed > start.trimmed { next } else { start }
 }

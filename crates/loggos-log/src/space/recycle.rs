@@ -33,13 +33,14 @@ const BLOCK: u64 = BLOCK_SIZE as u64;
 
 /// How often it is checked whether dead segments are worth keeping.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// They are not if the log takes more than so many intervals to fill one.
+/// Dead segments are not kept if the log takes more than this many check intervals to fill a
+/// segment.
 const INTERVALS_PER_SEGMENT_MAX: u64 = 256;
-/// At each check a busy log removes this part of the files over its bound. A removal holds commits
-/// up, and a compaction can free hundreds of segments at once.
+/// At each check, a busy log removes one in this many of its excess files. Removals delay commits,
+/// and a segment compaction can free hundreds of files at once.
 const EXCESS_PARTS: u64 = 64;
-/// A log that grows by less in one interval removes them all. With small segments, a trickle of
-/// commands would otherwise add files as fast as they are removed.
+/// A log that grows by less than this per interval removes all excess files at once. With small
+/// segments, a trickle of commands would otherwise add files as fast as they are removed.
 const PACED_BYTES_MIN: u64 = 256 * KIB as u64;
 /// The most bytes of a footer in one read.
 const FOOTER_READ_BYTES: usize = 256 * KIB;
@@ -48,7 +49,7 @@ const READS_MAX: usize = 16;
 /// The most bytes of one write.
 const WRITE_BYTES_MAX: usize = MIB;
 
-/// Files that are no part of the log any more, and wait to be recycled.
+/// The files of segments that have left the log and wait to be recycled.
 #[derive(Debug, Default)]
 pub(crate) struct DeadSegments {
     numbers: VecDeque<u64>,
@@ -84,7 +85,7 @@ impl DeadSegments {
     }
 
     /// Returns the files that are to be removed: all if the log is nearly idle or space is short,
-    /// else some of those over the bound. `appended_bytes`: since the log was opened.
+    /// else some of those over the bound. `appended_bytes` is the total since the log was opened.
     pub(crate) fn release<D: Disk>(
         &mut self,
         now: Instant,
@@ -106,12 +107,12 @@ impl DeadSegments {
     }
 }
 
-/// A disk that cannot tell counts as short of space.
+/// Whether the disk has enough free space to keep dead segments. False if free space is unknown.
 fn has_free_space<D: Disk>(options: &LogOptions, disk: &D) -> bool {
     disk.free_bytes().is_ok_and(|free| free / options.segment_bytes >= FREE_SEGMENTS_MIN)
 }
 
-/// A value that is not read.
+/// A value that recycling skips, using the sector checksums in its entry instead.
 #[derive(Clone, Debug)]
 struct LargeValue {
     /// The offset of its entry.
@@ -121,7 +122,7 @@ struct LargeValue {
 }
 
 impl LargeValue {
-    /// The blocks that hold nothing else.
+    /// The byte range of the blocks that contain only this value.
     fn blocks(&self) -> Range<u64> {
         self.entry + BLOCK..self.entry + self.checksums.start as u64 / BLOCK * BLOCK
     }
@@ -130,7 +131,7 @@ impl LargeValue {
 #[derive(Debug)]
 enum Transfer {
     Footer,
-    /// It begins with the checksums of this value, if there is one.
+    /// A read of old sectors. If it follows a skipped value, it starts with that value's checksums.
     Read(Option<LargeValue>),
     Write,
 }
@@ -149,19 +150,19 @@ pub(crate) enum RecyclingStep {
 /// The preparation of one dead segment's file.
 #[derive(Debug)]
 pub(crate) struct Recycling {
-    /// The number that it had.
+    /// The dead segment's old number.
     dead: u64,
     table: OldSectors,
     /// The beginning of the footer, as far as it has been read.
     footer: Vec<u8>,
     /// The footer's size, once its last block has been read.
     footer_bytes: Option<usize>,
-    /// Those that are still ahead; `None` before the footer is read.
+    /// The large values that have not been reached yet. `None` until the footer is read.
     large_values: Option<VecDeque<LargeValue>>,
     /// The sectors before this offset are recorded, or being read.
     recorded: u64,
     is_writing: bool,
-    /// By offset, with their sizes.
+    /// The size and kind of each operation in flight, by offset.
     in_flight: BTreeMap<u64, (usize, Transfer)>,
     unusable: Option<String>,
 }
@@ -172,7 +173,8 @@ impl Recycling {
         self.is_writing
     }
 
-    /// `has_damage`: the log has found some, so a value may differ from its checksums.
+    /// Starts recycling the segment `dead`. With `has_damage`, all values are read, because their
+    /// stored checksums may not match the disk.
     pub(crate) fn new(dead: u64, has_damage: bool, options: &LogOptions) -> Recycling {
         Recycling {
             dead,
@@ -251,10 +253,11 @@ impl Recycling {
         }
     }
 
-    /// Takes the completion of the transfer at `offset`. `None`: the step has others in flight.
+    /// Handles the completion of the read or write at `offset`. Returns `None` while the step has
+    /// other operations in flight.
     ///
     /// # Errors
-    /// A write has failed for another reason than a lack of space.
+    /// A write has failed for a reason other than a lack of space.
     pub(crate) fn on_completion(
         &mut self,
         offset: u64,
@@ -336,7 +339,7 @@ mod tests {
     const ENTRIES: usize = 60;
     const VALUE_BYTES: usize = 96 * KIB;
 
-    /// A segment whose footer lists large values, each with records of so many logs.
+    /// A segment whose footer lists large values, each with records of this many logs.
     fn segment(logs: u32, options: &LogOptions) -> Vec<u8> {
         let spans = (1..=logs).map(|log| Span { log: LogId(log), first: Position(0), records: 1 });
         let layout =
@@ -400,7 +403,8 @@ mod tests {
         for logs in [1, 300, 3000] {
             let segment = &mut segment(logs, options);
             assert_eq!(skipped_values(segment, options), ENTRIES, "{logs} logs");
-            // The magic number, a size beyond the segment's, a wrong size, and the contents.
+            // Corrupt the magic number, the size (beyond the segment, then merely wrong), and the
+            // contents.
             for at in [128, 89, 90, 4000].map(|from_end| segment.len() - from_end) {
                 segment[at] ^= 1;
                 assert_eq!(skipped_values(segment, options), 0, "{logs} logs, byte {at}");

@@ -25,9 +25,9 @@ use crate::format::headers::join;
 use crate::shared::{Op, Shared};
 
 const RESERVE_FILES: [&str; 2] = ["reserve-0", "reserve-1"];
-/// Each file has this part of a segment beyond what a checkpoint needs.
+/// Each reserve file has slack of a segment's size divided by this.
 pub(super) const SLACK_PARTS: u64 = 16;
-/// The size of the checkpoint's index is estimated again after this part of a segment was appended.
+/// The checkpoint index's size is re-estimated this many times per segment appended.
 const ESTIMATE_PARTS: u64 = 64;
 
 /// The reservation of one file, which is under way.
@@ -54,14 +54,14 @@ pub(crate) struct SpaceReserve {
     retry: ResourceRetry,
     /// The disk has no room for the whole reserve.
     is_short: bool,
-    /// The disk does not even have room for what two checkpoints need now.
+    /// The disk lacks room even for two checkpoints of the current size.
     is_insufficient: bool,
     /// The file system cannot allocate ahead.
     is_unsupported: bool,
 }
 
 impl SpaceReserve {
-    /// Takes over the files that are among the `names` in the folder.
+    /// Adopts the empty reserve files among the folder's `names`, and removes non-empty ones.
     pub(crate) fn find(
         storage: &mut dyn Storage,
         folder: &str,
@@ -115,8 +115,8 @@ impl SpaceReserve {
         self.files[index].take().map(|_| RESERVE_FILES[index])
     }
 
-    /// Begins to create or enlarge a file, if one is too small. `appended_bytes`: since the log was
-    /// opened.
+    /// Begins to create or enlarge a file, if one is too small. `appended_bytes` is the total since
+    /// the log was opened.
     pub(crate) fn advance<D: Disk>(
         &mut self,
         now: Instant,
@@ -146,7 +146,7 @@ impl SpaceReserve {
             }
             return;
         }
-        // What is needed comes first in both files, since the headroom may not fit.
+        // Allocate the required size in both files before any headroom, which may not fit.
         let bytes = if allocated < needed { needed } else { needed + headroom };
         let bytes = bytes.next_multiple_of(BLOCK_SIZE as u64);
         self.current = Some(Reservation { index, bytes, file: None });
@@ -156,10 +156,10 @@ impl SpaceReserve {
         disk.open_async(shared.start(Op::Reserve), &path, options);
     }
 
-    /// Takes the completion of a step.
+    /// Handles the completion of a step.
     ///
     /// # Errors
-    /// The step has failed for another reason than a lack of space or files.
+    /// The step has failed for a reason other than a lack of disk space or file descriptors.
     pub(crate) fn on_step<D: Disk>(
         &mut self,
         now: Instant,
@@ -185,7 +185,7 @@ impl SpaceReserve {
                 self.retry_at = Some(self.retry.failed(now, &doing, &error));
             }
             Err(error) => match error.source.kind() {
-                // Somebody has removed the file.
+                // Something else has removed the file.
                 ErrorKind::NotFound if allocated.is_some() => *allocated = None,
                 ErrorKind::Unsupported => {
                     warn!(

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 /// Background work that lacks disk space or open files is repeated after this time. So is a read
 /// that cannot open a segment.
 pub const RESOURCE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// A read fails when a file could not be opened so many times because too many files are open.
+/// A read fails when a file could not be opened this many times because too many files are open.
 pub(crate) const OPEN_ATTEMPTS_MAX: u32 = 6;
 
 /// Whether work waits for a resource, and how often it had to.
@@ -52,7 +52,7 @@ impl ResourceRetry {
         was_waiting
     }
 
-    /// How often work had to wait, and how often that was over.
+    /// The number of waits that have begun, and the number that have ended.
     pub(crate) fn counts(&self) -> (u64, u64) {
         (self.waits, self.waits_over)
     }

@@ -20,7 +20,7 @@ use loggos_base::sectors::entry_size;
 use crate::format::footer::{ROW_SIZE, TRAILER_SIZE};
 use crate::{Log, layout_bytes_worst};
 
-/// On a full disk, commands that free space are taken while an entry of this size fits.
+/// On a full disk, commands that free space are accepted while an entry of this size fits.
 pub const RESERVED_ENTRY_BYTES: usize = 16 * KIB;
 
 /// The bytes of a segment that an entry takes, with its part of the index footer.
@@ -28,7 +28,7 @@ pub fn entry_cost(entry_size: usize, layout_bytes_max: u32) -> u64 {
     (entry_size + ROW_SIZE) as u64 + u64::from(layout_bytes_max)
 }
 
-/// What a log has room for. Each level includes the ones before it.
+/// The kinds of entry that a log has room for. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RoomLevel {
     Nothing,
@@ -40,7 +40,7 @@ pub enum RoomLevel {
     Appends,
 }
 
-/// The room of all members of the group, as far as the node knows.
+/// The disk space available across the group, as far as this node knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupRoom {
     /// The highest level that an accept quorum has.
@@ -50,18 +50,18 @@ pub struct GroupRoom {
     pub refuses_huge: bool,
 }
 
-/// What still fits a log whose disk is full or nearly full.
+/// The space that remains in a log whose disk is full or nearly full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoomLeft {
-    /// Any entries of this total fit the segments that exist.
+    /// The total size of entries that is guaranteed to fit in the existing segments.
     pub bytes: u64,
-    /// Large entries must leave this much to small ones.
+    /// The part of `bytes` that is reserved for small entries.
     pub kept_bytes: u64,
     /// Entries of this total, and one more of any size, leave the reserve untouched.
     pub append_bytes: u64,
     /// An estimate that includes the segments for which the disk still has space.
     pub eventual_bytes: u64,
-    /// The share of slots that were chosen without this replica.
+    /// The space available for catching up on slots that were chosen without this replica.
     pub learn_bytes: u64,
 }
 
@@ -166,7 +166,7 @@ impl Log {
         self.allocator.is_nearly_full() || self.reserve.is_short()
     }
 
-    /// What still fits. `None` unless the disk is nearly full.
+    /// The remaining space. `None` unless the disk is nearly full.
     pub fn room_left(&self) -> Option<RoomLeft> {
         if !self.is_nearly_full() {
             return None;

@@ -25,7 +25,8 @@ use crate::index::segment::Segment;
 use crate::shared::{Hole, Op, Shared};
 
 const MARKER_PREFIX: &str = "sparse-";
-/// One write fills this part of a segment. Small steps let several groups share the last blocks.
+/// A segment is filled in this many steps. Small steps let several groups share the last free
+/// blocks.
 const STEP_PARTS: u64 = 128;
 
 /// The name of the file that marks this segment as sparse.
@@ -119,10 +120,10 @@ impl HoleFiller {
         }
     }
 
-    /// Takes the completion of a step.
+    /// Handles the completion of a step.
     ///
     /// # Errors
-    /// The step has failed for another reason than a lack of space or files.
+    /// The step has failed for a reason other than a lack of disk space or file descriptors.
     pub(crate) fn on_step(
         &mut self,
         now: Instant,
@@ -141,7 +142,8 @@ impl HoleFiller {
             (_, Err(error)) => return Err(LogFailure::failed(doing, &error)),
             (FillStep::Open, Ok(file)) => self.file = Some(FileId(file)),
             (FillStep::Write(_), Ok(done)) => match done as usize / BLOCK_SIZE * BLOCK_SIZE {
-                // File systems with smaller blocks end a write in the middle of one of ours.
+                // Less than a block was written, which can happen on a file system with smaller
+                // blocks.
                 0 => self.retry_at = Some(now + RESOURCE_RETRY_INTERVAL),
                 whole => hole.from += whole as u64,
             },

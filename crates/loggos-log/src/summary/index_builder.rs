@@ -20,22 +20,22 @@ use crate::types::RecordParser;
 
 /// A request to the disk costs about as much as transferring this many bytes.
 const REQUEST_COST_BYTES: usize = 16 * KIB;
-/// A log is small if it fills at most one in this many bytes of the segment. Larger logs are
-/// scanned, which reads ahead and yields to commits.
+/// A log is small if it fills at most the segment's size divided by this. Larger logs are scanned,
+/// which reads ahead and yields to commits.
 const SMALL_LOG_SHARE: usize = 16;
 /// A row takes no further piece once its records have this many bytes.
 const ROW_RECORD_BYTES: usize = 256 * KIB;
-/// About the most memory of a builder. Entries beyond it are not listed.
+/// The approximate memory limit of a builder. Once it is reached, further entries are not indexed.
 const MEMORY_BYTES_MAX: usize = 32 * MIB;
 
 struct LogRows {
     encoded: Vec<u8>,
     open: Pieces,
     record_bytes: usize,
-    /// What it costs to read the log's pieces, and to read its entries instead.
+    /// The cost of reading the log by its pieces, to compare with `entries_cost` for whole entries.
     pieces_cost: usize,
     entries_cost: usize,
-    /// The offset of the last of those entries.
+    /// The offset of the last entry counted in `entries_cost`.
     last_entry: u32,
 }
 
@@ -109,7 +109,7 @@ impl IndexBuilder {
             if std::mem::replace(&mut rows.last_entry, entry.offset) != entry.offset {
                 rows.entries_cost += entry_size(value.len()) + self.request_cost;
             }
-            // A larger log will not be listed, whatever follows.
+            // Stop collecting pieces for a log that is already too large or costly to be listed.
             if rows.is_worth_listing(self.small_bytes_max, self.segment_cost) {
                 let offset = entry.offset + (block.as_ptr().addr() - bytes.as_ptr().addr()) as u32;
                 let (records, bytes) = (span.records, block.len() as u32);

@@ -18,11 +18,11 @@ use crate::types::RecordParser;
 pub(crate) struct Indexer {
     /// The feature level permits record indexes.
     pub is_enabled: bool,
-    /// Without one, nothing is indexed.
+    /// Locates the records in a value. Without a parser, nothing is indexed.
     pub parser: Option<RecordParser>,
     /// The file that waits for the summary writer. No other is built meanwhile.
     pub built: Option<Merge>,
-    /// The newest segment comes first, because it will be kept the longest.
+    /// The segments to index. The newest goes first, because it will be kept the longest.
     queue: BTreeSet<u64>,
     start_at: Instant,
 }
@@ -51,7 +51,8 @@ impl Indexer {
         std::iter::from_fn(|| self.queue.pop_last()).find(|segment| lacks_index(*segment, shared))
     }
 
-    /// The scrub is about to read these entries of a segment, for whatever reason.
+    /// Called when the scrub is about to read a segment's entries. Returns a builder if the segment
+    /// should be indexed on the way.
     pub(crate) fn begin(
         &mut self,
         segment: u64,

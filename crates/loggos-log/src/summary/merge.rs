@@ -41,9 +41,9 @@ impl Input {
 
 /// What a merge needs next.
 pub(crate) enum MergeStep {
-    /// The payloads of these pages, for [`Merge::supply`].
+    /// Read these pages, and pass their payloads to [`Merge::supply`].
     Read(SummaryId, Range<u32>),
-    /// A write of these payloads, from this page on. Page 0 comes last.
+    /// Write these payloads, starting at this page. Page 0 is written last.
     Write(u32, Vec<Vec<u8>>),
 }
 

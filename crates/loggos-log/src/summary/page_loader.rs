@@ -29,7 +29,7 @@ struct Load {
 /// The reads that have waited for a page, and can continue.
 pub(crate) struct FinishedLoad {
     pub reads: Vec<ReadHandle>,
-    /// Without a page, the file is unusable or gone, and lookups no longer ask for it.
+    /// The page, or `Ok(None)` if its file is unusable or gone, so that lookups now bypass it.
     pub result: Result<Option<Page>, ReadError>,
 }
 
@@ -64,7 +64,7 @@ impl PageLoader {
         }
     }
 
-    /// Takes the completion of a step of the load with this index. [`PageLoader::start`] follows.
+    /// Handles the completion of a step of the load with this index. [`PageLoader::start`] follows.
     pub(crate) fn on_step<D: Disk>(
         &mut self,
         at: usize,

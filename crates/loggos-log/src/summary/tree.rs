@@ -1,5 +1,5 @@
 //! Which summary files are usable, and which should be written or removed. Pure; owned by the
-//! index, and worked off by `writer.rs`.
+//! index, and processed by `writer.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ pub(crate) struct SummaryTree {
     last_version: u64,
     /// The missing files whose children have changed, so that they may be complete now.
     candidates: BTreeSet<SummaryId>,
-    /// An index footer is damaged. Only a start that reads the footer can rebuild it.
+    /// An index footer is damaged. It is rebuilt only if the next startup reads it.
     pub has_damaged_footer: bool,
     pub pages: PageCache,
 }
@@ -47,7 +47,7 @@ impl SummaryTree {
         }
     }
 
-    /// Asks for the file, unless it is usable.
+    /// Schedules the file to be written, unless it is already usable.
     pub(crate) fn request(&mut self, file: SummaryId) {
         if !self.has(file) {
             self.candidates.insert(file);
@@ -59,7 +59,7 @@ impl SummaryTree {
         self.files.entry(SummaryId::of(segment, 0)).and_modify(|version| *version = None);
     }
 
-    /// The files above this segment may have become complete.
+    /// Schedules the summary files that cover this segment, since their inputs may now be complete.
     pub(crate) fn note_changed(&mut self, segment: u64) {
         SummaryId::above(segment).for_each(|file| self.request(file));
     }

@@ -147,10 +147,11 @@ impl SummaryWriter {
         Some(Step::Create)
     }
 
-    /// Takes the completion of a step, and starts the next step of the same file.
+    /// Handles the completion of a step, and starts the next step of the same file.
     ///
     /// # Errors
-    /// A change to the disk has failed for another reason than a lack of space or files.
+    /// A change to the disk has failed for a reason other than a lack of disk space or file
+    /// descriptors.
     pub(crate) fn on_step<D: Disk>(
         &mut self,
         now: Instant,
@@ -274,7 +275,8 @@ impl SummaryWriter {
     fn discard<D: Disk>(&mut self, now: Instant, shared: &mut Shared, disk: &mut D) {
         self.output.take().into_iter().for_each(|file| disk.close(file));
         if let Some(merge) = self.merge.take() {
-            // A record index is left to the scrub's next round: each attempt reads its segment.
+            // Retry only the upper levels. A record index waits for the scrub's next round, because
+            // rebuilding it means reading the whole segment.
             shared.index.summaries.note_changed(merge.file.last);
             self.garbage = Some(SUMMARY_TEMPORARY.to_owned());
         }

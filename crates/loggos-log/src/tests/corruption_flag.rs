@@ -1,4 +1,4 @@
-//! A node remembers the damage that the scrub or a read has found: the next start verifies
+//! A node remembers the damage that the scrub or a read has found: the next startup verifies
 //! everything, and opens the log only when everything is intact.
 
 use std::time::Duration;
@@ -32,7 +32,7 @@ fn refused(result: Result<crate::LogRecovered, LogError>) -> Damage {
     }
 }
 
-/// A closed log with a flipped bit in an entry that a start does not read.
+/// A closed log with a flipped bit in an entry that startup does not read.
 fn damaged(seed: u64) -> (Fixture, Flipped) {
     for seed in seed * 100.. {
         let mut fixture = filled(seed);
@@ -114,7 +114,7 @@ fn damage_survives_a_failed_flag_write() {
             let written =
                 corruption_flag::write(&mut fixture.disk, &folder(), &options, "damage", 0);
             fixture.disk.forget_injected();
-            // The name alone is the flag.
+            // Even an empty file works as the flag.
             let named = kind != OpKind::Name && skip == 0;
             assert_eq!(written.is_ok(), named, "{kind:?} {fault:?}: {written:?}");
             fixture.power_loss(&mut Rng::new(seed));
@@ -161,7 +161,7 @@ fn flag_proves_durability() {
         }
         assert_eq!(fixture.model.durable, 3);
         fixture.kill(&mut Rng::new(1));
-        // The last entry, which no later one attests.
+        // Corrupt the last entry, which no later one attests.
         let flipped = fixture.disk.flip_bit(Region::Tail, &mut Rng::new(1)).unwrap();
         let options = fixture.options.clone();
         corruption_flag::write(&mut fixture.disk, &folder(), &options, "something", told).unwrap();
@@ -181,7 +181,7 @@ fn flag_proves_durability() {
 /// The offset of the log's first entry, which is in a segment with a footer.
 const FIRST: u64 = BLOCK_SIZE as u64;
 
-/// An open log in which everything was verified, and whose first entry is damaged since.
+/// An open log whose first entry was corrupted after the scrub had verified everything.
 fn with_latent_corruption() -> Fixture {
     let mut fixture = filled(1);
     fixture.recover().unwrap();
@@ -233,7 +233,7 @@ fn damaged_last_entry_is_not_truncated() {
 
 #[test]
 fn failed_flag_write_is_fatal_or_retried() {
-    // The fault, whether it ends the log, and whether the flag exists then.
+    // Each case gives the fault, whether it is fatal, and whether the flag exists afterwards.
     for (kind, fault, fatal, stands) in [
         (OpKind::Name, OpFault::NoFile, false, false),
         (OpKind::Name, OpFault::Full, false, false),
@@ -264,14 +264,14 @@ fn failed_flag_write_is_fatal_or_retried() {
 fn failed_scrub_read_writes_the_flag() {
     let mut fixture = filled(1);
     fixture.recover().unwrap();
-    // The footer is read first.
+    // Let the footer read succeed, and fail the next one.
     fixture.disk.inject(OpKind::Read, 1, OpFault::Error);
     fixture.idle(Duration::from_secs(1), u32::MAX);
     let failure = fixture.failure.take().expect("a failed read is fatal");
     assert!(failure.to_string().contains("verifying"), "{failure}");
     assert!(is_flagged(&mut fixture));
     fixture.kill(&mut Rng::new(1));
-    // Only the read had failed.
+    // The data is intact, so the restart clears the flag.
     assert!(fixture.recover().unwrap().corruption_flagged && !is_flagged(&mut fixture));
 }
 
@@ -324,8 +324,8 @@ fn scrub_goes_round_for_ever() {
     }
 }
 
-/// The next round begins while the last read still holds it up: the log must not ask for turn after
-/// turn until then.
+/// If the next round is due during the pause after a read, the log must not spin on a past
+/// deadline.
 #[test]
 fn scrub_waits_without_turns() {
     let mut fixture = filled(1);

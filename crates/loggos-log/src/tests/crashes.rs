@@ -12,8 +12,8 @@ use super::reading::assert_positions;
 use super::toy_machine::{MANY_LOGS, PLAIN};
 use crate::{DataDir, IdentityError, LogError, LogOptions};
 
-/// Appends of one block and of several, over segments; repeated slots; promises between and beside
-/// appends; sync entries; footers.
+/// Covers small and multi-block appends across segments, repeated slots, promises between and
+/// during appends, sync entries and footers.
 const SCRIPT: &[Step] = &[
     Append(100),
     Events(2),
@@ -81,7 +81,7 @@ pub(super) fn power_loss_after_every_completion() {
             for seed in 0..3 {
                 let mut fixture = Fixture::new(seed, options.clone());
                 fixture.play(SCRIPT, events);
-                // The last requests are in flight too.
+                // Submit the last requests, so that they are in flight at the power loss.
                 fixture.submit();
                 fixture.power_loss(&mut Rng::new(seed * 1000 + u64::from(events)));
                 let found = fixture.recover().unwrap_or_else(|e| panic!("event {events}: {e}"));
@@ -104,7 +104,8 @@ fn checkpoint_waits_for_the_entries_that_it_covers() {
     checkpoint_behind_a_late_write();
 }
 
-/// A checkpoint takes several steps, so by chance it hardly ever overtakes a write.
+/// Holds back an entry's write while a checkpoint covers it. Random schedules rarely do this,
+/// because a checkpoint takes several steps.
 pub(super) fn checkpoint_behind_a_late_write() {
     let mut fixture = Fixture::new(1, options());
     fixture.play(&[Append(100), Drain, Append(100), Apply(2)], u32::MAX);
@@ -151,7 +152,7 @@ fn recovery_can_be_interrupted() {
                 fixture.submit();
                 let mut rng = Rng::new(u64::from(events) * 31 + u64::from(skip));
                 fixture.power_loss(&mut rng);
-                // The fault hits inspect or recovery; each does its part once.
+                // Interrupt the recovery by failing one of its operations.
                 fixture.disk.inject(kind, skip, OpFault::Error);
                 let opened = fixture.recover_quietly();
                 let cut = matches!(opened, Err(LogError::Io { .. }));
@@ -211,7 +212,7 @@ pub(super) fn a_write_that_overtakes_another() {
     for seed in 0..60 {
         let mut fixture = Fixture::new(seed, options.clone());
         fixture.append(100);
-        // Until the spare segment is preallocated too: the writes below are the only ones.
+        // Let preallocation finish, so that the writes below are the only ones in flight.
         fixture.idle(Duration::from_millis(300), u32::MAX);
         assert_eq!((fixture.model.durable, fixture.disk.in_flight().len()), (1, 0));
         let base = fixture.model.durable;
@@ -245,7 +246,7 @@ fn restart_keeps_layout_reservations() {
 pub(super) fn room_for_layouts() {
     for seed in 0..10 {
         let mut fixture = Fixture::new(seed, options());
-        // Each has one block in the segment and about another one in its footer.
+        // Each entry takes one block in the segment, and reserves about one more in the footer.
         for _ in 0..5 {
             fixture.append_starting(&[MANY_LOGS, PLAIN], 1000);
         }

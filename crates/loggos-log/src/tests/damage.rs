@@ -19,8 +19,8 @@ use crate::inspect::inspect;
 use crate::{DataDir, IdentityError, Log, LogError, LogOptions, TruncationKind};
 
 /// A closed log of several segments, the first ones with a footer. Every entry is acknowledged and
-/// attested by a later one; the last one is a sync entry. Its starts read everything;
-/// `fast_start.rs` has those that do not.
+/// attested by a later one; the last one is a sync entry. Startup verifies every entry here;
+/// `fast_start.rs` tests the default.
 fn filled(seed: u64) -> Fixture {
     filled_with(seed, LogOptions { verify_at_start: true, ..options() })
 }
@@ -53,7 +53,7 @@ pub(super) fn all_bytes(fixture: &Fixture) -> Vec<(String, Vec<u8>)> {
     names.into_iter().map(|n| (n.clone(), fixture.disk.file_bytes(&n).unwrap())).collect()
 }
 
-/// The start must refuse the log, name this place, and change nothing.
+/// Asserts that startup fails, reports damage at this file and offset, and changes nothing.
 fn assert_corrupt(fixture: &mut Fixture, file: &str, offset: u64, what: &str) {
     let before = all_bytes(fixture);
     match fixture.recover() {
@@ -89,7 +89,7 @@ pub(super) fn flipped_bits() {
     }
 }
 
-/// One flipped bit in the zeros behind a value ended a node, though nothing was lost.
+/// A flipped bit in the padding after a value loses no data, and must not stop the node.
 #[test]
 fn flips_around_a_value_lose_nothing() {
     for verify_at_start in [true, false] {
@@ -134,7 +134,8 @@ fn damaged_footer_is_rebuilt() {
         let found = fixture.recover().unwrap();
         assert_eq!((found.footers_damaged, found.torn_bytes), (1, 0));
         assert_eq!(fixture.model.durable, 12);
-        // As the node does: its peers tell it what is chosen, and it applies that.
+        // Apply the remaining slots, as a node would after learning from its peers that they are
+        // chosen.
         while fixture.apply() {}
         fixture.idle(Duration::from_millis(200), u32::MAX);
         fixture.kill(&mut Rng::new(seed));
@@ -180,7 +181,7 @@ fn unreadable_footer_with_damaged_entries_is_refused() {
             assert_eq!(fixture.inspect().not_read.len(), 1);
         }
     }
-    // Nothing shows that the footer of the last segment does not list more entries.
+    // With no segment after it, an unreadable footer might list more entries than were found.
     let mut fixture = Fixture::new(1, options());
     fixture.play(&[Append(11_700), Append(11_700), Append(11_700), Append(11_700)], u32::MAX);
     fixture.play(&[Drain, Append(15_800), Drain, Apply(9), Idle(200)], u32::MAX);
@@ -216,7 +217,7 @@ fn forge_footer(fixture: &mut Fixture, at: usize, value: u8) {
 
 #[test]
 fn forged_footer_is_rebuilt() {
-    // The slot, the ballot, the offset, and the lowest and highest byte of the value's size.
+    // Forge the slot, the ballot, the offset, and the lowest and highest bytes of the value's size.
     for at in [0, 8, 24, 28, 31, 36] {
         let mut fixture = filled(1);
         fixture.disk.set_check_overwrites(false);
@@ -289,7 +290,7 @@ pub(super) fn a_lost_footer() {
     }
 }
 
-/// Damage of the last entry, which nothing behind it attests. It may have been acknowledged.
+/// Damage of the last entry, which nothing after it attests. It may have been acknowledged.
 #[test]
 fn damaged_tail_costs_the_vote() {
     corruption_at_the_end();
@@ -322,7 +323,7 @@ pub(super) fn corruption_at_the_end() {
         fixture.power_loss(&mut Rng::new(seed));
         assert_eq!(fixture.recover_quietly().unwrap().truncation, None);
     }
-    // Damage of blank space means nothing, except where the next header would be.
+    // Damage of blank space is harmless, except where the next header would be.
     for seed in 0..40 {
         let mut fixture = filled(seed);
         fixture.options.has_peers = true;
@@ -361,7 +362,8 @@ fn torn_footer_behind_entries_is_truncated() {
     }
 }
 
-/// The start took both for a torn write, and the node voted without an acknowledged entry.
+/// Startup must not mistake a torn footer plus a damaged next header for a torn write, or the node
+/// would vote while lacking an acknowledged entry.
 #[test]
 fn torn_footer_hides_no_damaged_segment_header() {
     let mut fixture = Fixture::new(3, LogOptions { sync_entry_after: None, ..options() });
@@ -381,8 +383,8 @@ fn torn_footer_hides_no_damaged_segment_header() {
 
 #[test]
 fn truncation_record_survives_interrupted_start() {
-    // Whatever the power loss leaves of the first start, the loss is recorded, or the damage is
-    // still there.
+    // Wherever the first startup is interrupted, the next one finds either the truncation record or
+    // the original damage.
     let mut cut_short = 0;
     for seed in 0..60 {
         let mut fixture = filled(seed);
@@ -458,9 +460,9 @@ fn no_single_flip_prevents_a_start() {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
     InOrder,
-    /// A later one is sealed before the first, as when a member catches up.
+    /// A later segment is sealed before the first, as when a member catches up.
     FirstUnsealed,
-    /// The first one is sealed, and the second was never begun.
+    /// The first segment is sealed, and the second was never begun.
     EndsSealed,
 }
 
@@ -560,12 +562,13 @@ fn lost_or_misdirected_write_is_found() {
             match fixture.recover() {
                 Err(LogError::Corrupt(damage)) => {
                     assert_eq!(damage.file, Fixture::segment(1), "{damage}");
-                    // It may have been misdirected over an earlier entry, which is damaged then.
+                    // A misdirected write may have overwritten an earlier entry, which is then
+                    // reported instead.
                     assert!(damage.offset == offset || fault == OpFault::Misdirected, "{damage}");
                     assert!(damage.offset <= offset, "{damage}");
                     met += 1;
                 }
-                // It was "misdirected" to its own place.
+                // The misdirected write happened to land in the right place.
                 Ok(_) => assert_eq!(fault, OpFault::Misdirected),
                 Err(error) => panic!("{error}"),
             }
@@ -585,7 +588,7 @@ fn put_block(fixture: &mut Fixture, file: &str, offset: u64, bytes: &[u8]) {
     fixture.disk.close(file);
 }
 
-/// A header that continues the log of one entry in segment 1, with a change.
+/// The valid next header for a log with one entry, modified by `change`.
 fn next_header(fixture: &Fixture, change: impl Fn(&mut EntryHeader)) -> EntryHeader {
     let bytes = fixture.disk.file_bytes(&Fixture::segment(1)).unwrap();
     let (first, checksum) = EntryHeader::decode(&bytes[BLOCK_SIZE..]).unwrap();
@@ -605,7 +608,7 @@ fn next_header(fixture: &Fixture, change: impl Fn(&mut EntryHeader)) -> EntryHea
     header
 }
 
-/// The header's sector of an empty value.
+/// Encodes the header sector of an entry with an empty value.
 fn bytes_of(header: &EntryHeader) -> [u8; ENTRY_HEADER_SIZE] {
     let mut bytes = [0; ENTRY_HEADER_SIZE];
     header.encode(&mut bytes);
@@ -637,7 +640,7 @@ pub(super) fn stale_blocks() {
         put_block(&mut fixture, &Fixture::segment(1), header.offset.min(8192), &bytes_of(&header));
         let found = fixture.recover_quietly();
         if what != "right" && what != "an older generation" {
-            // This log never wrote that, in no generation.
+            // No generation of this log could have written such a header, so it counts as damage.
             assert!(matches!(found, Err(LogError::Corrupt(_))), "{what}: {found:?}");
             continue;
         }
@@ -649,7 +652,7 @@ pub(super) fn stale_blocks() {
 
 #[test]
 fn stale_entry_proves_nothing() {
-    // The older generation recorded much higher sequences, which are not of this log.
+    // A header of an older generation claims a much higher durable sequence, which must be ignored.
     let mut fixture = Fixture::new(1, options());
     fixture.append(50);
     while fixture.event() {}
@@ -674,7 +677,7 @@ fn missing_files_are_damage() {
     let mut fixture = filled(1);
     let last = fixture.disk.file_names().len();
     for number in (1..=last as u64).rev() {
-        // Some do not exist.
+        // Ignore errors, since not all of these segments exist.
         drop(fixture.disk.remove(&Fixture::segment(number)));
     }
     assert_corrupt(&mut fixture, &Fixture::segment(1), 0, "all segments");
@@ -729,8 +732,8 @@ fn damaged_header_of_empty_value() {
     fixture.kill(&mut Rng::new(1));
     assert_eq!(Batch::noop().entry_size(), BLOCK_SIZE);
     fixture.disk.flip_at(&Fixture::segment(1), BLOCK_SIZE as u64 + 130, 0);
-    // Both were in one write, which nothing attests. But a header that was not written would be
-    // blank.
+    // Nothing attests the write of these two entries. It is still damage, because a torn write
+    // would leave the header blank.
     assert!(matches!(fixture.recover_quietly(), Err(LogError::Corrupt(_))));
     fixture.options.has_peers = true;
     let found = fixture.recover_quietly().unwrap();

@@ -111,7 +111,7 @@ fn failure_names_file_and_cause() {
     let text = fixture.failure.as_ref().expect("the write was short").to_string();
     assert!(text.contains("4096 of 8192 bytes"), "{text}");
 
-    // A segment that was created while the log ran, under a temporary name.
+    // The error must give the final name of a segment that was created under a temporary one.
     let mut fixture = Fixture::new(1, options());
     fixture.play(&[Append(15_800), Append(15_800), Append(15_800), Drain, Idle(100)], u32::MAX);
     fixture.disk.inject(OpKind::Write, 0, OpFault::Error);
@@ -200,8 +200,7 @@ fn preallocated_segments_are_used() {
 #[test]
 fn full_disk_heals() {
     let options = options();
-    // Both copies of the identity, the promise file, two segments, and what is left for
-    // checkpoints.
+    // Room for both identity copies, the promise file, two segments, and a little for checkpoints.
     let capacity = (8 + 8 + 2 * 64 + 12) * KIB as u64;
     let disk_options = DiskOptions { capacity_bytes: capacity, ..DiskOptions::default() };
     let mut fixture = Fixture::on(TestDisk::new(1, disk_options), options.clone());
@@ -262,7 +261,7 @@ fn background_work_retries_on_shortage() {
             fixture.kill(&mut Rng::new(u64::from(skip)));
             fixture.disk.forget_injected();
             fixture.recover().unwrap();
-            // The scrub, and whatever else opens files.
+            // Now inject the faults into the scrub, and any other work that opens files.
             for _ in 0..3 {
                 fixture.disk.inject(OpKind::Name, skip % 3, fault);
             }

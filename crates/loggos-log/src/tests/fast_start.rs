@@ -99,7 +99,8 @@ pub(super) fn damage_in_what_is_not_read() {
             // `recover` compares the scrub's finding with that of inspect.
             match fixture.recover() {
                 Err(LogError::Corrupt(found)) => {
-                    // Zeros at the end of one segment, or at the start of the next.
+                    // A zeroed header may be reported at the start of its segment or at the end of
+                    // the previous one.
                     let either = seed % 3 == 0 && region == Region::SegmentHeader;
                     let place = (&found.file, found.offset);
                     assert!(either || place == (&damaged.file, damaged.structure), "{found}");
@@ -146,7 +147,7 @@ fn damaged_checkpoint_only_costs_time() {
     assert!(used >= 30 && unused >= 10, "{used} used, {unused} not");
 }
 
-/// The slot of the checkpoint that a start uses, and how many footers it has found damaged.
+/// The slot of the checkpoint that startup uses, and how many footers it has found damaged.
 fn start(fixture: &mut Fixture) -> Result<(u64, u32), LogError> {
     let opened = Log::open_from(&mut fixture.disk, &folder(), options(), &mut |_, _| Ok(()));
     opened.map(|(_, recovered)| (recovered.checkpoint.0, recovered.footers_damaged))
@@ -165,7 +166,8 @@ fn unreadable_checkpoint_is_kept() {
     {
         let mut fixture = filled(1);
         let newest = *usable_checkpoints(&mut fixture).last().unwrap();
-        // The first two reads are of the headers; those of the log, and of the state, follow.
+        // The first two reads load the checkpoint headers. The log and the state are read
+        // afterwards.
         (0..faults).for_each(|_| fixture.disk.inject(OpKind::Read, skip, OpFault::Error));
         match start(&mut fixture) {
             Ok((_, 1)) => continue,
@@ -246,7 +248,7 @@ fn foreign_checkpoint_is_dismissed() {
         let theirs = other.disk.file_bytes(&checkpoint(0)).unwrap();
         let mut theirs = theirs;
         if !other_node {
-            // It was taken in another chain.
+            // Change the chain checksum, so that the checkpoint seems to come from another log.
             theirs[64] ^= 1;
             let checksum = Checksum::of(&theirs[..BLOCK_SIZE - 4]);
             theirs[BLOCK_SIZE - 4..BLOCK_SIZE].copy_from_slice(&checksum.0.to_le_bytes());
@@ -299,7 +301,7 @@ fn checkpoint_of_newer_version_refuses_the_start() {
         assert!(refused(opened.map(drop)).contains("checkpoint-"));
         assert_eq!(usable_checkpoints(&mut fixture), both, "they stay");
     }
-    // The file has.
+    // The checkpoint file itself has a newer format version.
     let mut newer = fixture.disk.file_bytes(&checkpoint(0)).unwrap();
     newer[4] = 200;
     let checksum = Checksum::of(&newer[..BLOCK_SIZE - 4]);
@@ -324,7 +326,7 @@ fn checkpoints_of_an_older_version_stay() {
     assert_eq!(opened.1.checkpoint, Slot::NONE);
     drop(opened);
     assert_eq!(usable_checkpoints(&mut fixture), both, "they stay");
-    // A file has.
+    // One checkpoint file has an older format version.
     let mut older = fixture.disk.file_bytes(&checkpoint(0)).unwrap();
     older[4] = 1;
     let checksum = Checksum::of(&older[..BLOCK_SIZE - 4]);
@@ -332,7 +334,7 @@ fn checkpoints_of_an_older_version_stay() {
     fixture.replace(&checkpoint(0), &older);
     fixture.recover().unwrap();
     assert_eq!(fixture.disk.file_bytes(&checkpoint(0)).unwrap(), older, "it stays");
-    // New checkpoints take its place.
+    // New checkpoints eventually replace the old file.
     for _ in 0..20 {
         fixture.play(&[Append(9000), Drain, Apply(1), Idle(5)], u32::MAX);
     }
@@ -347,7 +349,7 @@ fn checkpoint_proves_lost_entries() {
 
 pub(super) fn a_log_that_lost_what_a_checkpoint_counts_on() {
     let mut fixture = Fixture::new(1, LogOptions { sync_entry_after: None, ..options() });
-    // Until a checkpoint covers the last entry, which no later one attests.
+    // Append until a checkpoint covers the last entry, which no later one attests.
     let is_covered = |fixture: &mut Fixture| {
         let report = fixture.inspect();
         let sequences = report.groups[0].checkpoints.iter().filter_map(|found| found.sequence);
@@ -375,7 +377,7 @@ pub(super) fn a_log_that_lost_what_a_checkpoint_counts_on() {
 fn foreign_checkpoint_proves_nothing() {
     let mut fixture = filled(1);
     let mut theirs = fixture.disk.file_bytes(&checkpoint(0)).unwrap();
-    // It depends on far more entries than there are, in another chain.
+    // Make the checkpoint belong to another chain, and cover far more entries than exist.
     theirs[40..48].copy_from_slice(&1000_u64.to_le_bytes());
     theirs[64] ^= 1;
     let seal = |bytes: &mut Vec<u8>| {
@@ -423,7 +425,7 @@ pub(super) fn a_footer_of_another_life() {
     let play = [Append(11_700), Append(11_700), Append(11_700), Drain, Apply(9)];
     let mut fixture = Fixture::new(1, options());
     let mut other = Fixture::new(1, options());
-    // Another life of the log: as many entries, of other sizes.
+    // A different history of the same log, with the same number of entries but other sizes.
     other.play(&[Append(7000), Append(15_000), Append(11_700), Drain, Apply(9)], u32::MAX);
     for _ in 0..3 {
         fixture.play(&play, u32::MAX);

@@ -26,7 +26,7 @@ use crate::{
 };
 
 pub(super) const KIB: usize = 1024;
-/// A log that is not idle after so many completions never will be.
+/// A log that is not idle after this many completions never will be.
 const EVENTS_MAX: u32 = 100_000;
 
 /// One value handed to the log.
@@ -41,11 +41,11 @@ pub(super) struct Appended {
 /// What the log must contain.
 #[derive(Debug, Default)]
 pub(super) struct Model {
-    /// Everything appended, in order; after a crash, what was found again.
+    /// All appended entries in order. After a crash, only the recovered ones.
     pub appended: Vec<Appended>,
     /// How many of those were reported durable.
     pub durable: usize,
-    /// How many there were when this process started.
+    /// The length of `appended` when the log was last opened.
     at_start: usize,
     pub ballot: Ballot,
     pub promise_durable: Ballot,
@@ -89,21 +89,21 @@ impl Model {
 pub(super) enum Step {
     /// A new slot, with a value of this size.
     Append(usize),
-    /// The highest slot again, if it is not applied, at a higher ballot with another value.
+    /// Appends the highest slot again with a higher ballot and a new value, unless it is applied.
     Again(usize),
-    /// The last applied slot again, at a higher ballot with the same value.
+    /// Appends the last applied slot again, with a higher ballot and the same value.
     Repeat,
     /// A promise of a higher ballot.
     Promise,
-    /// Applies up to so many slots.
+    /// Applies up to this many slots.
     Apply(u64),
-    /// Keeps only the records of the last so many applied slots.
+    /// Retains the records of only this many of the latest applied slots.
     Trim(u64),
-    /// Takes up to so many completions.
+    /// Handles up to this many completions.
     Events(u32),
     /// Takes completions until nothing is in flight and no timer is near.
     Drain,
-    /// Lets so many milliseconds pass, with everything that is due.
+    /// Advances time by this many milliseconds, running all work that becomes due.
     Idle(u64),
 }
 
@@ -124,7 +124,8 @@ pub(super) struct Fixture {
     pub checkpoints_used: u32,
     /// Completions taken since the fixture was created.
     pub events: u32,
-    /// Hits the first such operation of the next recovery that may use a checkpoint.
+    /// A fault to inject into the first operation of this kind when the log is next opened from a
+    /// checkpoint.
     pub fault_at_open: Option<(OpKind, OpFault)>,
 }
 
@@ -173,7 +174,7 @@ impl Fixture {
         fixture
     }
 
-    /// On an existing disk; nothing is open yet.
+    /// Creates a fixture on an existing disk, without opening the log.
     pub(super) fn found(disk: TestDisk, options: LogOptions) -> Fixture {
         Fixture {
             disk,
@@ -210,7 +211,7 @@ impl Fixture {
         self.disk.close(file);
     }
 
-    // ---- what is asked of the log -----------------------------------------------------------
+    // ---- operations on the log --------------------------------------------------------------
 
     pub(super) fn append(&mut self, size: usize) -> AppendId {
         let slot = self.model.slot_max.next();
@@ -223,7 +224,7 @@ impl Fixture {
         self.append_value(slot, value)
     }
 
-    /// The next slot, with a value that starts with these bytes.
+    /// Appends the next slot, with a value that starts with these bytes.
     pub(super) fn append_starting(&mut self, head: &[u8], size: usize) -> AppendId {
         let mut value = self.model.value(size);
         value[..head.len()].copy_from_slice(head);
@@ -246,7 +247,7 @@ impl Fixture {
         id
     }
 
-    /// A slot that a snapshot covers.
+    /// Appends a missing slot, as if it had been fetched from a peer.
     pub(super) fn append_missing(&mut self, slot: Slot, value: &[u8], layout: &SlotLayout) {
         let (ballot, chosen) = (self.model.ballot, self.model.applied);
         let batch = Batch::copy_of(&self.options.pool, value);
@@ -257,15 +258,15 @@ impl Fixture {
         self.model.appended.push(Appended { slot, ballot, chosen, value: value.to_vec() });
     }
 
-    /// Goes on with a log that a test has opened by itself.
+    /// Makes the fixture use a log that the test has opened itself.
     pub(super) fn adopt(&mut self, log: Log) {
         self.log = Some(log);
         self.model.at_start = self.model.appended.len();
         self.model.durable = self.model.at_start;
     }
 
-    /// Opens the log again from its checkpoint, applies the rest, and goes on with it. The log may
-    /// lack slots that peers have.
+    /// Reopens the log from its checkpoint, and replays the later slots. The log may lack slots
+    /// that peers have.
     pub(super) fn reopen(&mut self) -> Result<(), LogError> {
         let mut tails = BTreeMap::new();
         let restore = &mut |_: Slot, state: &[u8]| {
@@ -277,7 +278,8 @@ impl Fixture {
         log.replay(&mut self.disk, &mut |_, _, batch| {
             Ok(Rc::new(apply_toy(batch.value(), &mut tails)))
         })?;
-        // The log does not know that the last ones were chosen. The leader says so.
+        // The log does not know that its last slots were chosen. Apply them as if the leader had
+        // said so.
         for slot in recovered.chosen.0 + 1..=self.model.applied.0 {
             log.set_layout(Slot(slot), Rc::new(self.model.layouts[&Slot(slot)].clone()));
         }
@@ -285,8 +287,8 @@ impl Fixture {
         Ok(())
     }
 
-    /// Appends every slot with kept records that the log lacks, as peers have it. Returns how many
-    /// there were.
+    /// Appends every missing slot that has retained records, as if fetched from peers. Returns
+    /// their number.
     pub(super) fn fetch_missing(&mut self) -> u64 {
         let (keep_from, mut fetched) = (self.model.keep_from.max(Slot(1)), 0);
         while let Some((slot, _)) = self.log().missing_from(keep_from) {
@@ -369,7 +371,7 @@ impl Fixture {
         model.layouts.retain(|slot, _| *slot >= keep_from);
     }
 
-    /// Takes the steps until the fixture has taken `events_max` completions.
+    /// Runs the script, stopping early once the fixture has handled `events_max` completions.
     pub(super) fn play(&mut self, script: &[Step], events_max: u32) {
         for step in script {
             if self.events >= events_max || self.failure.is_some() {
@@ -412,7 +414,7 @@ impl Fixture {
         self.report(out);
     }
 
-    /// Lets time pass, with everything that is due.
+    /// Advances time, running all work that becomes due.
     pub(super) fn idle(&mut self, time: Duration, events_max: u32) {
         let end = self.disk.now() + time;
         for _ in 0..EVENTS_MAX {
@@ -442,7 +444,7 @@ impl Fixture {
         panic!("the scrub does not end");
     }
 
-    /// Gives a completion to the log, and its reports to the model.
+    /// Delivers a completion to the log, and updates the model with the resulting events.
     pub(super) fn complete(&mut self, event: DiskEvent) {
         self.events += 1;
         assert!(self.events < EVENTS_MAX, "the log does not come to rest");
@@ -492,7 +494,7 @@ impl Fixture {
         self.disk.power_loss(rng);
     }
 
-    /// Opens the log again without any check, for starts that are to fail.
+    /// Reopens the log without checking it against the model, for startups that may fail.
     pub(super) fn recover_quietly(&mut self) -> Result<LogRecovered, LogError> {
         let opened = Log::open(&mut self.disk, &folder(), self.options.clone());
         opened.map(|(_, recovered)| recovered)
@@ -515,8 +517,8 @@ impl Fixture {
             }
         };
         if !report.damage.is_empty() {
-            // The damage is in what was not read: the scrub must find it in the same place as
-            // inspect.
+            // Startup skipped the damaged data, so the scrub must find the damage where `inspect`
+            // did.
             drop(log);
             return self.recover_damaged(&report.damage[0]);
         }
@@ -548,7 +550,7 @@ impl Fixture {
         Ok(recovered)
     }
 
-    /// As [`Fixture::recover`], for a log that needs its checkpoint.
+    /// Like [`Fixture::recover`], for a log that needs its checkpoint.
     fn recover_trimmed(&mut self, report: &InspectReport) -> Result<LogRecovered, LogError> {
         let (mut tails, mut from) = (BTreeMap::new(), Slot::NONE);
         let mut restore = |slot: Slot, state: &[u8]| {
@@ -584,7 +586,7 @@ impl Fixture {
         Ok(recovered)
     }
 
-    /// The log has opened in spite of this damage.
+    /// Checks that the scrub finds this damage, which startup did not notice.
     fn recover_damaged(&mut self, damage: &Damage) -> Result<LogRecovered, LogError> {
         assert!(!self.options.verify_at_start, "opened but found damaged: {damage}");
         let tails = self.model.tails.clone();
@@ -593,7 +595,7 @@ impl Fixture {
         let (log, recovered) = Log::open_from(&mut self.disk, &folder(), options, take)?;
         self.log = Some(log);
         self.damaged = None;
-        // Not from a replay, which may stop at the damage.
+        // Keep the model's tails instead of replaying, since a replay may stop at the damage.
         self.model.tails = tails;
         let found = self.scrub().unwrap_or_else(|| panic!("the scrub passes over {damage}"));
         assert_eq!((&found.file, found.offset), (&damage.file, damage.offset), "{found}; {damage}");
@@ -638,7 +640,7 @@ impl Fixture {
         Ok(log)
     }
 
-    /// The index finds every record.
+    /// Asserts that the index can locate the records of every applied slot.
     fn find_placed(&mut self) {
         let log = self.log.as_ref().expect("the log is open");
         for (slot, layout) in &self.model.layouts {
@@ -652,7 +654,7 @@ impl Fixture {
         }
     }
 
-    /// `held`: what was found above the slot `from`.
+    /// Checks a recovery against the model. `held` has the recovered slots above `from`.
     fn check(
         &self,
         recovered: &LogRecovered,
@@ -673,7 +675,8 @@ impl Fixture {
         assert!(recovered.chosen <= told, "chosen was invented");
     }
 
-    /// How many of the appended entries the log contains: the smallest number that fits.
+    /// The length of the shortest prefix of the appended entries that matches the recovered log and
+    /// includes all durable ones.
     fn prefix(
         &self,
         recovered: &LogRecovered,
@@ -712,7 +715,7 @@ impl Fixture {
     fn restart_model(&mut self, recovered: &LogRecovered, tails: BTreeMap<LogId, Position>) {
         let mut held = BTreeMap::new();
         let model = &mut self.model;
-        // `check` has accepted it: from here on the log's own data is used.
+        // `check` has validated the recovery, so the model now adopts the recovered state.
         for entry in &model.appended {
             if entry.slot <= recovered.chosen {
                 held.insert(entry.slot, (entry.ballot, entry.value.clone()));

@@ -29,7 +29,7 @@ fn founded() -> (Fixture, Identity) {
 fn one_damaged_identity_copy_is_repaired() {
     for seed in 0..50 {
         let (mut fixture, identity) = founded();
-        // Then another copy may be damaged.
+        // Run twice: after a repair, damage to either copy must be survivable again.
         for seed in [seed, seed + 100] {
             let flipped = fixture.disk.flip_bit(Region::Identity, &mut Rng::new(seed)).unwrap();
             let report = fixture.inspect();

@@ -109,7 +109,7 @@ fn lists_all_damage() {
     fixture.idle(Duration::from_millis(100), u32::MAX);
     fixture.kill(&mut Rng::new(1));
     let block = BLOCK_SIZE as u64;
-    // Entries of two blocks: the 2nd, the 4th, and the header of the second segment.
+    // Each entry takes two blocks. Corrupt the 2nd, the 4th, and the header of the second segment.
     fixture.disk.flip_at(&Fixture::segment(1), 3 * block + 20, 0);
     fixture.disk.flip_at(&Fixture::segment(1), 8 * block + 7, 0);
     fixture.disk.flip_at(&Fixture::segment(2), 100, 0);
@@ -129,7 +129,7 @@ fn lists_all_damage() {
 #[test]
 fn reports_logs_and_rejections_of_footers() {
     let mut fixture = Fixture::new(1, options());
-    // The sixth kind has rejected commands; see `toy_machine.rs`.
+    // A second byte of 6 gives a value rejected commands; see `toy_machine.rs`.
     for head in [[2, PLAIN], [MANY_LOGS + 1, PLAIN], [1, 6], [0, PLAIN], [3, PLAIN]] {
         fixture.append_starting(&head, 11_700);
         while fixture.event() {}

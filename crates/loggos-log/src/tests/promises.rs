@@ -65,7 +65,8 @@ pub(super) fn every_crash_point() {
                 old += u32::from(found.promised == before);
                 new += u32::from(found.promised > before);
                 repaired += u32::from(found.promise_repaired);
-                // What was found counts from now on, whichever copy it came from.
+                // Recovery has made both copies agree, so another power loss leaves nothing to
+                // repair.
                 fixture.power_loss(&mut Rng::new(seed + 1));
                 assert!(!fixture.recover().unwrap().promise_repaired);
             }
@@ -86,7 +87,7 @@ fn one_damaged_copy_is_repaired() {
         assert!(found.promise_repaired);
         fixture.power_loss(&mut Rng::new(seed));
         assert!(!fixture.recover().unwrap().promise_repaired, "the repair is durable");
-        // Then the other copy may be damaged.
+        // After the repair, damage to either copy is survivable again.
         fixture.kill(&mut Rng::new(seed));
         fixture.disk.flip_bit(Region::Promise, &mut Rng::new(seed + 100)).unwrap();
         fixture.recover().unwrap();

@@ -13,7 +13,7 @@ use super::reading::assert_positions;
 use crate::repair::corruption_flag;
 use crate::{LogError, LogOptions, LogSync};
 
-/// Seeds of the test with damaged derived data.
+/// The number of seeds for the test that damages footers and checkpoints.
 const DAMAGE_SEEDS: u64 = 400;
 
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ fn crash(fixture: &mut Fixture, power: bool, seed: u64) {
     } else {
         fixture.kill(&mut rng);
     }
-    // A start may fail on a failing disk. Then it is repeated.
+    // Startup may fail on a failing disk. Then it is repeated.
     for attempt in 0..50 {
         match fixture.recover() {
             Ok(_) => return,
@@ -129,7 +129,7 @@ proptest! {
                 Action::PowerLoss => crash(&mut fixture, true, seed),
             }
         }
-        // Until everything is durable, and a sync entry attests it.
+        // Wait until everything is durable, and a sync entry attests it.
         fixture.idle(Duration::from_millis(500), u32::MAX);
         prop_assert_eq!(fixture.model.durable, fixture.model.appended.len());
         let mut rng = Rng::new(seed);
@@ -143,8 +143,7 @@ proptest! {
         let Some(damaged) = damaged.filter(|_| region != Region::Identity) else { return Ok(()) };
         // `recover` asserts that an open log has lost nothing, and that inspect agrees.
         match fixture.recover() {
-            // A device may have left a sector of the last entry blank, but cannot have changed a
-            // bit.
+            // A zeroed last entry can pass for a torn write, but a flipped bit cannot.
             Ok(_) if region == Region::Tail => prop_assert!(zeroed),
             Ok(_) => prop_assert!(!matches!(region, Region::Header | Region::Payload)),
             Err(LogError::Corrupt(damage)) => {

@@ -72,8 +72,8 @@ fn assert_reads(fixture: &mut Fixture) {
     assert_positions(fixture);
 }
 
-/// Every applied record is found by its log and position, with its slot's value and layout. Only
-/// some records are tried of slots with records in many logs.
+/// Every applied record is found by its log and position, with its slot's value and layout. For
+/// slots with many logs, only a sample is checked.
 pub(super) fn assert_positions(fixture: &mut Fixture) {
     let many =
         fixture.log().stats().indexed_segments > ReadLimits::default().footers_cached_max as u64;
@@ -90,8 +90,8 @@ pub(super) fn assert_positions(fixture: &mut Fixture) {
                     PositionLookup::Slot { slot: of, first } => {
                         assert_eq!((of, first), (slot, span.first));
                     }
-                    // The footer of a newer segment that may contain it was read before, and is
-                    // evicted.
+                    // The lookup first needs a newer segment's footer, which has been evicted
+                    // since.
                     PositionLookup::OnDisk if many => {}
                     other => panic!("its footer has just been read: {other:?}"),
                 }
@@ -130,7 +130,7 @@ fn rare_log_needs_two_reads() {
     let mut fixture = Fixture::new(3, options());
     let segments = ReadLimits::default().files_cached_max as u64 + 20;
     for slot in 0..segments * 3 {
-        // Log 0 gets two records each time, the other logs only those of one early slot.
+        // Every slot has two records in log 0, and only one early slot has records in other logs.
         let head = if slot == 4 { [MANY_LOGS + 2, PLAIN] } else { [2, PLAIN] };
         fixture.append_starting(&head, 15_000);
         while fixture.event() {}
@@ -249,7 +249,8 @@ fn read_waits_for_a_free_file() {
     let none = |fixture: &mut Fixture, times: u32| {
         (0..times).for_each(|_| fixture.disk.inject(OpKind::Name, 0, OpFault::NoFile));
     };
-    // No other file can be closed for it, so it waits, together with another read of the same file.
+    // With no cached file to close, the read must wait, along with another read of the same
+    // segment.
     none(&mut fixture, OPEN_ATTEMPTS_MAX - 1);
     (1..=2).for_each(|slot| ask(&mut fixture, slot));
     fixture.idle(RESOURCE_RETRY_INTERVAL / 2, u32::MAX);
@@ -260,7 +261,7 @@ fn read_waits_for_a_free_file() {
     none(&mut fixture, 1);
     let slot = fixture.model.appended.len() as u64 / 2;
     assert!(read_slot(&mut fixture, Slot(slot)).is_ok());
-    // In the end the read fails.
+    // If the shortage persists, the read eventually fails.
     none(&mut fixture, 2 * OPEN_ATTEMPTS_MAX);
     ask(&mut fixture, 1);
     fixture.idle(RESOURCE_RETRY_INTERVAL * OPEN_ATTEMPTS_MAX, u32::MAX);
@@ -304,8 +305,8 @@ fn damaged_footer_fails_only_its_reads() {
     assert!(read_slot(&mut fixture, Slot(high + 1)).is_ok());
 }
 
-/// Slots that were accepted far ahead of others: the range of slots in each segment overlaps those
-/// of many segments, more than there are cached footers.
+/// Interleaves distant slots, so that each segment's slot range overlaps more segments than the
+/// footer cache can hold.
 #[test]
 fn finds_slots_in_overlapping_segments() {
     let mut fixture = Fixture::new(7, options());

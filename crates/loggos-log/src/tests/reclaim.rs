@@ -17,7 +17,7 @@ use crate::format::headers::segment_numbers;
 use crate::write::checkpointer::Checkpointer;
 use crate::{Entry, Log, LogError, LogOptions, layout_bytes_worst};
 
-/// A log whose first segments are about to go, step by step.
+/// A script that makes the log remove its first segments, one after another.
 const SCRIPT: &[Step] = &[
     Append(15_000),
     Append(15_800),
@@ -94,7 +94,7 @@ fn dead_segments_are_removed() {
     assert!(segments(&mut fixture).len() <= after.len(), "space stays within a bound");
 }
 
-/// A clean stop waits for its checkpoint in this way.
+/// A clean shutdown relies on `has_unfinished_checkpoint` to wait for its checkpoint.
 #[test]
 fn checkpoint_that_a_full_disk_drops_is_unfinished_until_it_is_replaced() {
     let mut fixture = filled(1, 24);
@@ -130,7 +130,7 @@ fn segment_that_ends_early_counts_as_full() {
     let mut fixture = Fixture::new(1, LogOptions { segment_bytes, entry_bytes_max, ..options() });
     let (ballot, batch) = (Ballot { round: 1, node: NodeId(1) }, &Batch::noop());
     let layout_bytes_max = layout_bytes_worst(entry_bytes_max);
-    // Together they take 4 MB.
+    // These entries take only 4 MB in total.
     for slot in (1..=1000).map(Slot) {
         fixture.log().append(Entry { slot, ballot, chosen: Slot::NONE, batch, layout_bytes_max });
     }
@@ -238,7 +238,8 @@ pub(super) fn one_damaged_checkpoint() {
     assert!(starts > 8, "{starts}");
 }
 
-/// After a start only the restored checkpoint is known to be intact: nothing may go by it alone.
+/// After startup only the restored checkpoint is known to be intact, which is not enough to remove
+/// segments.
 #[test]
 fn one_checkpoint_frees_nothing() {
     one_intact_checkpoint();
@@ -278,8 +279,8 @@ fn start_without_needed_checkpoints_is_refused() {
     fixture.recover().expect("they are intact");
 }
 
-/// The slots of a lost footer come from peers: the state machine is past them, and cannot say again
-/// where their records are.
+/// The slots of a lost footer must be fetched from peers, because the state machine cannot apply
+/// them again to recompute their layouts.
 #[test]
 fn lost_footer_of_a_trimmed_log_is_made_good_by_peers() {
     let mut fixture = filled(1, 16);
@@ -291,7 +292,7 @@ fn lost_footer_of_a_trimmed_log_is_made_good_by_peers() {
     fixture.idle(Duration::from_millis(300), u32::MAX);
     let keep_from = fixture.model.keep_from;
     assert!(fixture.log().trimmed() > Slot::NONE);
-    // It was sealed before both checkpoints, and all of its records are kept.
+    // This segment was sealed before both checkpoints, and all of its records are kept.
     let segment = Fixture::segment(segments(&mut fixture)[2]);
     fixture.power_loss(&mut Rng::new(1));
     let length = fixture.disk.file_bytes(&segment).unwrap().len() as u64;
@@ -305,7 +306,7 @@ fn lost_footer_of_a_trimmed_log_is_made_good_by_peers() {
     let lost = fixture.log().missing_from(keep_from).expect("the footer had some");
     assert_eq!(fixture.log().trimmed(), lost.1, "it can serve later slots only");
     assert!(fixture.fetch_missing() >= 2);
-    // What came since the last checkpoint is fetched again after a crash.
+    // Slots fetched since the last checkpoint are fetched again after a crash.
     fixture.play(&[Drain, Idle(150)], u32::MAX);
     fixture.power_loss(&mut Rng::new(2));
     fixture.reopen().expect("peers have them");
@@ -319,8 +320,8 @@ fn promise_outlives_removed_entries() {
     promise_only_in_entries();
 }
 
-/// An entry at a high ballot, which the promise file does not know, goes. (The core promises each
-/// ballot by itself, too.)
+/// Removing an entry whose ballot is above the promise file's must not lower the recovered promise.
+/// (In production, the core also writes a promise for each ballot.)
 pub(super) fn promise_only_in_entries() {
     let mut fixture = Fixture::new(1, options());
     let high = Ballot { round: 50, node: NodeId(2) };
@@ -339,7 +340,7 @@ pub(super) fn promise_only_in_entries() {
     assert_eq!(recovered.promised, high);
 }
 
-/// A read that has found its segment ends before the segment goes.
+/// A segment is not removed until the reads that use it have finished.
 #[test]
 fn segment_in_use_stays() {
     let mut fixture = filled(1, 24);

@@ -112,7 +112,8 @@ fn damaged_indexes_are_bypassed_and_written_again() {
     fixture.log().shared.options.has_peers = true;
     let names = index_files(&fixture);
     let intact: Vec<_> = names.iter().map(|name| fixture.disk.file_bytes(name).unwrap()).collect();
-    // This one has the right name, but is of other entries, as after a truncation.
+    // Substitute an index with the right name but for different entries, as a truncation could
+    // leave.
     let mut other = paged(1);
     other.parser = Some(parse);
     fill(&mut other, &[MANY_LOGS + 4], 2);

@@ -40,7 +40,7 @@ fn recycled(seed: u64, size: usize) -> Fixture {
     fixture
 }
 
-/// The larger values are not read when their segment is recycled.
+/// Two value sizes. The larger one is skipped rather than read when its segment is recycled.
 const SIZES: [usize; 2] = [12 * KIB, 96 * KIB];
 
 #[test]
@@ -55,7 +55,7 @@ pub(super) fn old_sectors_are_blank() {
     }
 }
 
-/// The log has no peers, so a tear that is taken for damage refuses the start.
+/// The log has no peers, so startup would fail if it mistook a torn write for damage.
 #[test]
 fn power_loss_after_every_completion() {
     for size in SIZES {

@@ -20,12 +20,12 @@ fn filled(seed: u64) -> Fixture {
     }
     fixture.idle(Duration::from_millis(200), u32::MAX);
     fixture.kill(&mut Rng::new(seed));
-    // To write a damaged header again is no mistake.
+    // The scrub legitimately overwrites a damaged segment header.
     fixture.disk.set_check_overwrites(false);
     fixture
 }
 
-/// Lets the scrub and the reads of what it has found come to an end.
+/// Runs the scrub to completion, along with the reads that check its findings.
 fn scrub(fixture: &mut Fixture) {
     assert_eq!(fixture.scrub(), None, "the log goes on");
     fixture.idle(Duration::from_millis(50), u32::MAX);
@@ -44,7 +44,7 @@ fn damaged_entries_are_repaired() {
         };
         let flipped = flipped.expect("some segments are sealed");
         match fixture.reopen() {
-            // The start had to apply the entry.
+            // Startup failed because it had to replay the damaged entry.
             Err(LogError::Corrupt(damage)) => {
                 assert_eq!((&damage.file, damage.offset), (&flipped.file, flipped.structure));
                 refused += 1;
@@ -58,7 +58,7 @@ fn damaged_entries_are_repaired() {
         }
         scrub(&mut fixture);
         let stats = fixture.log().stats();
-        // A flipped bit around a value loses nothing.
+        // A bit flipped in a value's padding or checksum table does not count as damage.
         assert!(stats.damaged_entries <= 1 && stats.unverified_segments == 0, "{flipped:?}");
         let fetched = fixture.fetch_missing();
         assert_eq!(fixture.log().stats().repaired_slots, fetched);
@@ -79,7 +79,7 @@ fn damaged_entries_are_repaired() {
     assert!(repaired > 20 && refused < 15, "{repaired} repaired, {refused} refused");
 }
 
-/// No footer lists these entries yet, and they cannot be cut, since a checkpoint covers them.
+/// No footer lists these entries yet, and they cannot be truncated, since a checkpoint covers them.
 #[test]
 fn flipped_headers_below_a_checkpoint_are_passed() {
     for (seed, block) in (0..20).map(|seed| (seed, seed % 2)) {
@@ -120,7 +120,7 @@ fn damage_before_a_damaged_segment_header_is_repaired() {
     assert_eq!(fixture.fetch_missing(), 1);
 }
 
-/// Without peers nobody has the entry, and the log ends.
+/// Without peers, a damaged entry cannot be repaired and stops the log.
 #[test]
 fn damage_without_peers_ends_the_log() {
     let mut ended = 0;
@@ -128,13 +128,13 @@ fn damage_without_peers_ends_the_log() {
         let mut fixture = filled(seed);
         fixture.options.has_peers = false;
         fixture.disk.flip_sealed(&mut Rng::new(seed)).expect("some segments are sealed");
-        // A flipped bit around a value loses nothing.
+        // A bit flipped in a value's padding or checksum table does not count as damage.
         ended += u32::from(fixture.reopen().is_err() || fixture.scrub().is_some());
     }
     assert!(ended > 10, "{ended}");
 }
 
-/// A start that verifies everything does not refuse what the scrub repairs.
+/// Even with `verify_at_start`, startup tolerates damage that the scrub can repair.
 #[test]
 fn verifying_start_leaves_damage_to_the_scrub() {
     let mut opened = 0;
@@ -155,7 +155,7 @@ fn verifying_start_leaves_damage_to_the_scrub() {
 
 const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 
-/// As [`filled`], and running, with a scrub that goes round.
+/// Like [`filled`], but the log is open and scrubs periodically.
 fn running(seed: u64) -> Fixture {
     let mut fixture = filled(seed);
     fixture.options.scrub_interval = Some(SCRUB_INTERVAL);
@@ -240,7 +240,7 @@ fn damaged_copies_are_written_again_while_the_log_runs() {
             1 => drop(fixture.disk.flip_bit(Region::Promise, rng).unwrap()),
             2 => drop(fixture.disk.make_unreadable(Region::Checkpoint, rng).unwrap()),
             3 => assert!(fixture.disk.lose_checkpoint(rng)),
-            // In the header, or at the beginning of the body.
+            // Corrupt a checkpoint's header or the beginning of its body.
             _ => fixture.disk.flip_at(&checkpoint, rng.below(2) * 4096 + rng.below(8), 0),
         }
         fixture.idle(SCRUB_INTERVAL * 4, u32::MAX);

@@ -14,7 +14,7 @@ use super::fixture::{Fixture, folder, options, request};
 use crate::format::headers::is_zero;
 use crate::{DataDir, FormatRequest, LogError, LogOptions, RESOURCE_RETRY_INTERVAL};
 
-/// A log for which `format` has created so many segments.
+/// A log for which `format` has created this many segments.
 fn preallocated(seed: u64, options: LogOptions, segments: u64) -> Fixture {
     let mut disk = TestDisk::new(seed, DiskOptions::default());
     let preallocate_bytes = segments * options.segment_bytes;
@@ -24,7 +24,7 @@ fn preallocated(seed: u64, options: LogOptions, segments: u64) -> Fixture {
     fixture
 }
 
-/// Four entries of three blocks fill a segment.
+/// Fills `count` segments, each with four entries of three blocks.
 fn fill_segments(fixture: &mut Fixture, count: usize) {
     for _ in 0..4 * count {
         fixture.append(11_700);
@@ -32,7 +32,7 @@ fn fill_segments(fixture: &mut Fixture, count: usize) {
     }
 }
 
-/// Writes in flight.
+/// The number of writes in flight.
 fn writes(fixture: &Fixture) -> usize {
     fixture.disk.in_flight().iter().filter(|(_, kind)| *kind == OpKind::Write).count()
 }
@@ -66,7 +66,7 @@ fn unreadable_file_is_not_reported_as_damage() {
     fixture.disk.set_files_max(0);
     let report = fixture.inspect();
     assert!(report.damage.is_empty() && !report.is_sound(), "{report:?}");
-    // The identity and the group.
+    // Neither the identity nor the group could be read.
     assert_eq!(report.not_read.len(), 2);
     assert!(report.not_read.iter().all(|told| told.why.contains("os error 24")), "{report:?}");
     fixture.disk.set_files_max(1024);
@@ -127,7 +127,7 @@ fn next_segment_is_ready() {
 fn entries_over_many_segments_wait_for_files() {
     for seed in 0..20 {
         let mut fixture = preallocated(seed, options(), 12);
-        // Into segments that are open, that exist, and that do not exist yet.
+        // Append enough to span open segments, unopened ones, and ones that do not exist yet.
         for _ in 0..4 * 15 {
             fixture.append(11_700);
         }
@@ -152,7 +152,7 @@ fn lack_of_files_delays_entries() {
     fill_segments(&mut fixture, 1);
     let open = fixture.disk.open_files();
     fixture.disk.set_files_max(open);
-    // To the last open segment, and beyond it.
+    // Append past the end of the last open segment.
     for _ in 0..4 * 3 {
         fixture.append(11_700);
     }
@@ -169,7 +169,7 @@ fn lack_of_files_delays_entries() {
 
 #[test]
 fn read_files_are_closed_for_the_log() {
-    // So few files that those kept for reads soon take all of them.
+    // Allow so few open files that the read cache soon holds all of them.
     for (made, files_max) in [(40, 8), (40, 12), (1, 8), (1, 12)] {
         let mut fixture = preallocated(1, options(), made);
         fixture.disk.set_files_max(files_max);
@@ -213,7 +213,7 @@ pub(super) fn names_after_power_loss() {
     }
 }
 
-// ---- writes side by side ----------------------------------------------------------------------
+// ---- overlapping writes -----------------------------------------------------------------------
 
 #[test]
 fn second_write_needs_equal_size() {
@@ -229,7 +229,7 @@ fn second_write_needs_equal_size() {
     fixture.idle(300 * MS, u32::MAX);
     assert_eq!(fixture.model.durable, 4);
 
-    // Beside a large write, a larger one later is better.
+    // While a large write is in flight, the log keeps batching instead of starting a second one.
     for _ in 0..6 {
         fixture.append(11_700);
     }
@@ -247,7 +247,7 @@ fn second_write_needs_equal_size() {
 
 // ---- preallocation ----------------------------------------------------------------------------
 
-/// While the log is idle, six segments are preallocated behind the active one; otherwise one is.
+/// While the log is idle, six segments are preallocated after the active one; otherwise one is.
 fn ahead() -> LogOptions {
     let options = LogOptions { sync_entry_after: None, ..options() };
     LogOptions { preallocate_bytes: 7 * options.segment_bytes + 1, ..options }
@@ -289,7 +289,7 @@ fn busy_log_does_not_preallocate() {
         fixture.idle(200 * MS, u32::MAX);
         assert_eq!(fixture.log().stats().spare_segments, 1);
     }
-    // Neither does a log without a reserve.
+    // With `preallocate_bytes` at 0, even an idle log keeps only its one spare.
     let mut fixture = Fixture::new(1, LogOptions { preallocate_bytes: 0, ..ahead() });
     fixture.idle(5000 * MS, u32::MAX);
     assert_eq!(fixture.log().stats().spare_segments, 1);
@@ -299,7 +299,7 @@ fn busy_log_does_not_preallocate() {
 fn append_stops_the_preallocation() {
     let options = LogOptions { segment_bytes: 16 << 20, ..ahead() };
     let mut fixture = Fixture::new(1, LogOptions { preallocate_bytes: 7 * (16 << 20), ..options });
-    // Somewhere within the third segment.
+    // Idle until preallocation is partway through the third segment.
     fixture.idle(1200 * MS, u32::MAX);
     let made = fixture.log().stats().spare_segments;
     assert!((1..5).contains(&made), "{made}");
@@ -335,7 +335,7 @@ fn failed_preallocation_rejects_no_append() {
         let mut fixture = Fixture::new(1, ahead());
         fixture.idle(100 * MS, u32::MAX);
         assert_eq!(fixture.log().stats().spare_segments, 1);
-        // Right after the free space was checked.
+        // Fail the allocation after the free space check has passed.
         if is_full {
             fixture.disk.inject(OpKind::Allocate, 0, OpFault::Full);
         } else {
@@ -368,7 +368,7 @@ fn slow_write_is_not_idle_time() {
     assert_eq!(fixture.log().stats().spare_segments, 6);
 }
 
-// ---- what is read behind the end --------------------------------------------------------------
+// ---- reading past the end of the log ----------------------------------------------------------
 
 #[test]
 fn remains_of_writes_in_flight_are_truncated() {
@@ -389,8 +389,8 @@ pub(super) fn writes_in_flight_over_segments() {
         assert_eq!(writes(&fixture), 2, "one for each segment");
         fixture.power_loss(&mut Rng::new(seed));
         if seed % 2 == 0 {
-            // This may happen too: nothing of the first write has reached the disk, and the second
-            // one except for its header.
+            // Force a rare case: the first write is lost entirely, and the second loses only its
+            // header.
             zero(&mut fixture, 2, 0..16);
             zero(&mut fixture, 3, 0..1);
         }

@@ -37,7 +37,7 @@ fn confirmed() -> ConfirmedSlots {
     ConfirmedSlots::from([(Slot(30), Rc::new(SlotLayout::default()))])
 }
 
-/// Opens the log again. Returns the slot of the checkpoint that it goes on from.
+/// Reopens the log, and also returns the slot of the restored checkpoint.
 fn reopen(fixture: &mut Fixture) -> (Log, LogRecovered, Slot) {
     let mut from = Slot::NONE;
     let restore = &mut |slot: Slot, _: &[u8]| {
@@ -91,7 +91,8 @@ fn interrupted_snapshot_costs_no_acceptance() {
     assert!(without > 10 && with > 10, "{without} without the snapshot, {with} with it");
 }
 
-/// The slots that a snapshot covers come late, and in part again after each crash.
+/// The slots that a snapshot covers are backfilled later, and some must be fetched again after each
+/// crash.
 #[test]
 fn covered_slots_are_found_after_crashes() {
     for seed in 0..20 {

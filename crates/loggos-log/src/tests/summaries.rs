@@ -83,7 +83,8 @@ fn memory_and_startup_do_not_grow_with_ten_times_the_data() {
         let reads = count_reads(&mut fixture, restart);
         (running_bytes, fixture.log().index_bytes() as u64, reads)
     });
-    // The ranges of a segment take 20 KiB. Only its fixed part may stay.
+    // A segment's position ranges take 20 KiB and must be paged out. Only its fixed-size metadata
+    // may stay in memory.
     let fixed_bytes = (204 - 20) * 320;
     assert!(large.0 <= small.0 + fixed_bytes, "{small:?}, {large:?}");
     assert!(large.1 <= small.1 + fixed_bytes, "{small:?}, {large:?}");

@@ -60,7 +60,7 @@ impl ToyLayout {
         toy
     }
 
-    /// Exactly as many as needed, or some more.
+    /// The bytes to reserve for the layout: exactly enough, or more, depending on `slack`.
     fn room(&self, slack: u8) -> u32 {
         let others = self.records.len() - usize::from(self.records.contains_key(&LogId(0)));
         let commands = self.refused.iter().max().map_or(0, |last| last + 1);

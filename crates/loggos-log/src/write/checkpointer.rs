@@ -27,22 +27,23 @@ use crate::shared::{Op, Shared};
 use crate::space::reserve::SpaceReserve;
 use crate::space::resource_retry::ResourceRetry;
 
-/// So much of a written checkpoint's memory is freed in one turn. A GiB at once takes 0.1 s.
+/// How much of a finished checkpoint's buffer is freed per turn. Freeing 1 GiB at once takes 0.1 s.
 const FREED_BYTES_MAX: usize = 4 * MIB;
 /// How much is written at once.
 const CHUNK_BYTES: usize = 256 * KIB;
 /// The pause after a chunk: 64 MB/s in the background.
 const CHUNK_PAUSE: Duration = Duration::from_millis(4);
-/// So much log is worth a checkpoint of up to half that size. Twenty times a GiB of keys would take
-/// a start minutes to replay, and twice that would lie dead on the disk.
+/// Caps the log growth between checkpoints, unless that is less than twice the checkpoint's size.
+/// Without the cap, 1 GiB of keys would allow 20 GiB of log, which takes minutes to replay, and
+/// twice as much would stay on disk unneeded.
 const COST_BYTES_MAX: u64 = 1024 * MIB as u64;
-/// A checkpoint is overdue when the log has grown by this many times what makes one due.
+/// A checkpoint is overdue once the log has grown by this multiple of the usual interval.
 const OVERDUE_FACTOR: u64 = 2;
 /// A clean stop takes a checkpoint when the log has grown by this much: replaying that takes longer
 /// than writing a checkpoint.
 const STOP_GROWTH_BYTES_MIN: u64 = 8 * MIB as u64;
-/// It does so only if the last checkpoint was not larger than this, which is written in an eighth
-/// of a second.
+/// A clean stop skips the checkpoint if the last one was larger than this. This size takes an
+/// eighth of a second to write.
 const STOP_CHECKPOINT_BYTES_MAX: u64 = 8 * MIB as u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +55,7 @@ enum CheckpointStage {
     /// The disk had no room for the temporary file, which is removed.
     Discard,
     Open,
-    /// The body, behind the block that the header will take.
+    /// Writes the body, leaving the first block for the header.
     WriteBody,
     /// The header comes last, since it contains the checksum of the body.
     WriteHeader,
@@ -78,12 +79,12 @@ struct CheckpointWrite {
     written: usize,
     /// The size of the chunk in flight.
     chunk: usize,
-    /// It is a snapshot that was received, of which both files get a copy.
+    /// Whether this is a received snapshot, which is written to both checkpoint files.
     is_snapshot: bool,
     copies_left: u32,
-    /// Its last attempt has met a full disk.
+    /// Its last attempt has hit a full disk.
     lacks_space: bool,
-    /// Whether it may use the reserve. Only a checkpoint that frees space does.
+    /// Whether this checkpoint may use the reserve. A routine checkpoint may not.
     may_use_reserve: bool,
     /// The reserve file that it is written into, in place of the temporary file.
     reserve: Option<&'static str>,
@@ -92,13 +93,13 @@ struct CheckpointWrite {
 /// Why a checkpoint is written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CheckpointKind<'a> {
-    /// To shorten the next start, or for the sake of the peers.
+    /// To speed up the next startup, or to let peers remove segments.
     Routine,
-    /// So that segments of this log can go.
+    /// To allow segments of this log to be removed.
     FreesSpace,
-    /// The state was received, and slots up to its own are missing in the log. Both files get it,
-    /// one after the other, so that either of them is enough. Of the slots that are not applied,
-    /// the log holds these.
+    /// To store a received snapshot, whose slots may be missing from the log. It is written to both
+    /// files in turn, so that either one suffices. The field lists the unapplied slots whose chosen
+    /// values the log does hold.
     Snapshot(&'a ConfirmedSlots),
 }
 
@@ -107,7 +108,7 @@ impl CheckpointWrite {
         join(folder, CHECKPOINT_FILES[(self.header.number % 2) as usize])
     }
 
-    /// The other file gets the same content.
+    /// Starts writing the same checkpoint to the other file.
     fn begin_copy(&mut self) {
         self.header.number += 1;
         self.reserve = None;
@@ -137,25 +138,26 @@ impl CheckpointWrite {
 pub(crate) struct Checkpointer {
     /// The number of the last checkpoint that exists.
     number: u64,
-    /// The two files, by the parity of the number, as far as they are known to be intact.
+    /// The coverage of each checkpoint file that is known to be intact, indexed by the parity of
+    /// its number.
     intact: [Option<Coverage>; 2],
-    /// Those that were found damaged while the log ran, until they are replaced.
+    /// Which files were found damaged at runtime and have not been replaced yet.
     damaged: [bool; 2],
     /// The slots that arrived after a checkpoint had covered them.
     pub unrecorded: UnrecordedSlots,
     /// New checkpoints permit large index footers.
     pub permits_large_footers: bool,
-    /// The slot of the last one that exists or was begun.
+    /// The slot of the last checkpoint that exists or was begun.
     slot: Slot,
-    /// The size of the last one's file.
+    /// The size of the last checkpoint's file.
     bytes: u64,
-    /// The log's size when the last one was begun.
+    /// The log's size when the last checkpoint was begun.
     log_bytes: u64,
-    /// The state was too large for the last one.
+    /// The state was too large for the last checkpoint.
     is_too_large: bool,
-    /// The last one was dropped on a full disk, and its replacement has not begun yet.
+    /// The last checkpoint was dropped on a full disk, and its replacement has not begun yet.
     awaits_replacement: bool,
-    /// What is left of the memory of the last checkpoint.
+    /// The buffer of the last checkpoint, which is freed gradually.
     spent: Vec<u8>,
     current: Option<CheckpointWrite>,
     in_flight: bool,
@@ -165,8 +167,8 @@ pub(crate) struct Checkpointer {
 }
 
 impl Checkpointer {
-    /// `last`: the checkpoint that the start has restored (`is_restored`), or the newest one that
-    /// exists. The next one does not replace it.
+    /// Creates the checkpointer. `last` is the restored checkpoint if `is_restored`, and otherwise
+    /// the newest one. The next checkpoint goes to the other file.
     pub(crate) fn new(last: Option<&CheckpointHeader>, is_restored: bool) -> Checkpointer {
         let number = last.map_or(0, |header| header.number);
         let slot = last.map_or(Slot::NONE, |header| header.slot);
@@ -185,7 +187,7 @@ impl Checkpointer {
         }
     }
 
-    /// What neither of the two checkpoints needs; `None` until both are known to be intact.
+    /// The part of the log that both checkpoints cover. `None` until both are known to be intact.
     pub(crate) fn coverage(&self) -> Option<Coverage> {
         let [first, second] = self.intact;
         Some(first?.common(second?))
@@ -197,7 +199,7 @@ impl Checkpointer {
         exists && !self.damaged[index]
     }
 
-    /// This file is damaged: no segment goes until a new checkpoint has replaced it.
+    /// Marks this checkpoint file as damaged. No segment is removed until it has been replaced.
     pub(crate) fn note_damaged(&mut self, index: usize) {
         (self.intact[index], self.damaged[index]) = (None, true);
     }
@@ -241,15 +243,15 @@ impl Checkpointer {
         &self.retry
     }
 
-    // ---- when -------------------------------------------------------------------------------
+    // ---- scheduling -------------------------------------------------------------------------
 
-    /// Whether the log, with `log_bytes` now and `applied` slots, has grown enough since the last
-    /// checkpoint, so that checkpoints cost a small part of what the log costs.
+    /// Whether the log has grown enough since the last checkpoint to make a new one cheap by
+    /// comparison.
     pub(crate) fn is_due(&self, log_bytes: u64, applied: Slot, options: &LogOptions) -> bool {
         self.has_grown_by_times(1, log_bytes, applied, options)
     }
 
-    /// Whether a checkpoint may be begun that only frees space, whatever the log has grown by.
+    /// Whether a checkpoint may begin just to free space, regardless of the log's growth.
     pub(crate) fn may_free_space(&self, options: &LogOptions) -> bool {
         options.checkpoint_bytes_min.is_some() && self.may_begin()
     }
@@ -259,12 +261,13 @@ impl Checkpointer {
         self.current.is_none() && !self.is_too_large
     }
 
-    /// Whether a start would have too much to replay.
+    /// Whether startup would have too much to replay.
     pub(crate) fn is_overdue(&self, log_bytes: u64, applied: Slot, options: &LogOptions) -> bool {
         self.has_grown_by_times(OVERDUE_FACTOR, log_bytes, applied, options)
     }
 
-    /// Whether a checkpoint before a clean stop saves the next start time, and is written soon.
+    /// Whether a checkpoint at shutdown would be quick to write and would speed up the next
+    /// startup.
     pub(crate) fn is_worthwhile_at_stop(
         &self,
         log_bytes: u64,
@@ -276,7 +279,7 @@ impl Checkpointer {
             && self.has_grown_by(STOP_GROWTH_BYTES_MIN, log_bytes, applied)
     }
 
-    /// How many bytes of log are worth one checkpoint.
+    /// How many bytes of log growth justify one checkpoint.
     pub(crate) fn cost_bytes(&self, options: &LogOptions) -> u64 {
         let most = COST_BYTES_MAX.max(2 * self.bytes);
         self.bytes.saturating_mul(options.checkpoint_factor).min(most)
@@ -299,12 +302,12 @@ impl Checkpointer {
         self.current.is_none() && applied > self.slot && log_bytes - self.log_bytes >= growth
     }
 
-    // ---- writing one ------------------------------------------------------------------------
+    // ---- writing a checkpoint ---------------------------------------------------------------
 
     /// Begins a checkpoint of the state after `slot`. [`Checkpointer::set_state`] follows.
     ///
     /// # Panics
-    /// When one is being written.
+    /// When a checkpoint is already being written.
     pub(crate) fn begin(
         &mut self,
         slot: Slot,
@@ -327,7 +330,7 @@ impl Checkpointer {
             slot,
             // Every entry appended so far, which includes every applied slot.
             sequence: shared.index.next_sequence() - 1,
-            // These three are known when the headers up to there are written.
+            // These three fields are filled in once the entries up to `sequence` are durable.
             segment: 0,
             first_sequence: 0,
             previous: Checksum(0),
@@ -355,7 +358,8 @@ impl Checkpointer {
         });
     }
 
-    /// The state of the checkpoint that was begun. Returns whether it can be written.
+    /// Supplies the state for the checkpoint that was begun. Returns false if it is too large to
+    /// write.
     ///
     /// # Panics
     /// When no checkpoint waits for its state.
@@ -380,8 +384,8 @@ impl Checkpointer {
         self.current.as_ref().is_some_and(|current| current.reserve.is_some())
     }
 
-    /// Helps a checkpoint that has met a full disk. One that frees space moves into the `reserve`.
-    /// A routine one is dropped if a `newer_frees_space`, so that it does not hold that one up.
+    /// Unblocks a checkpoint that has hit a full disk. One that frees space moves to a `reserve`
+    /// file. A routine one is dropped if `newer_frees_space`, so that the newer one can start.
     pub(crate) fn make_room(&mut self, reserve: &mut SpaceReserve, newer_frees_space: bool) {
         let Some(current) = self.current.as_mut().filter(|current| current.lacks_space) else {
             return;
@@ -457,11 +461,11 @@ impl Checkpointer {
         }
     }
 
-    /// Takes the completion of a step. Returns the slot of a received snapshot once both of its
+    /// Handles the completion of a step. Returns the slot of a received snapshot once both of its
     /// copies are durable.
     ///
     /// # Errors
-    /// The step has failed for another reason than a lack of space or files.
+    /// The step has failed for a reason other than a lack of disk space or file descriptors.
     pub(crate) fn on_step<D: Disk>(
         &mut self,
         now: Instant,
@@ -489,9 +493,9 @@ impl Checkpointer {
                 return Ok(None);
             }
             Err(error) if error.source.kind() == ErrorKind::NotFound => match current.stage {
-                // It could not even be created.
+                // The temporary file was never created, so there is nothing to remove.
                 CheckpointStage::Discard => 0,
-                // Somebody has removed the reserve file.
+                // Something else has removed the reserve file.
                 CheckpointStage::Open if current.reserve.take().is_some() => return Ok(None),
                 _ => return Err(LogFailure::failed(&doing, &error)),
             },
@@ -511,7 +515,7 @@ impl Checkpointer {
                 (current.file, current.stage) = (Some(FileId(done)), CheckpointStage::WriteBody);
             }
             CheckpointStage::WriteBody => {
-                // Nothing is acknowledged yet, so a short write goes on from where it ended.
+                // Nothing is acknowledged yet, so a short write continues from where it ended.
                 let whole = done as usize / BLOCK_SIZE * BLOCK_SIZE;
                 if whole == 0 {
                     return Err(LogFailure::short(&doing, done, current.chunk as u32));

@@ -12,7 +12,7 @@ use crate::recovery::truncation;
 /// How many zeros are written at once.
 const ZERO_BYTES: usize = MIB;
 
-/// Creates the folder of a new log, with its promise file and so many `segments`.
+/// Creates the folder of a new log, with its promise file and this many `segments`.
 pub(crate) fn create_log(
     storage: &mut dyn Storage,
     folder: &str,

@@ -10,8 +10,8 @@
 //! The start of the log ([`LogStart`]) is in the same record. It moves forwards when space is
 //! reclaimed (`reclaim.rs`), and a segment before it is removed only when both copies are durable.
 //! So recovery finds every segment from the recorded one on, whichever copy it reads. The record
-//! that moves the start also raises the promise to the ballots of the removed entries, which may be
-//! the only other evidence of those ballots on disk.
+//! that moves the log's start also raises the promise to the ballots of the removed entries, which
+//! may be the only other evidence of those ballots on disk.
 
 use std::rc::Rc;
 
@@ -85,7 +85,7 @@ pub(crate) struct PromiseRecord {
     pub sequence: u64,
     pub ballot: Ballot,
     pub epoch: Epoch,
-    /// How often a start has truncated damage at the log's end.
+    /// How many startups have truncated damage at the log's end.
     pub losses: u32,
     pub start: LogStart,
 }
@@ -182,7 +182,7 @@ pub(crate) fn read_copies(
     Ok(copies)
 }
 
-/// The promise file as a start has found it. Nothing is changed yet.
+/// The promise file as read at startup, before any repair.
 pub(crate) struct FoundPromise {
     name: String,
     pub file: FileId,
@@ -256,7 +256,7 @@ fn newest(
     }
 }
 
-/// What to say when both copies are unusable, for these reasons.
+/// The error message for two unusable copies, given the reason for each.
 pub(crate) fn both_damaged(first: &str, second: &str) -> String {
     format!("both copies of the promise are damaged ({first}; {second}); {PROMISE_LOST}")
 }
@@ -269,24 +269,24 @@ enum PromiseStage {
     Flushing(usize),
 }
 
-/// Writes promises and new starts of the log, one record at a time. The highest ones queued
-/// meanwhile cover the others.
+/// Writes promises and changes of the log's start, one record at a time. Updates queued during a
+/// write are merged into the next record.
 pub(crate) struct PromiseWriter {
     file: FileId,
-    /// The last record whose write has started, or that the start has read.
+    /// The last record whose write has started, or that startup has read.
     record: PromiseRecord,
     /// The highest ballot queued or written.
     promised: Ballot,
     next_id: u64,
     queued: Option<(Ballot, u64)>,
-    /// With the highest ballot of the entries that are to be removed.
+    /// The queued start of the log, and the highest ballot of the entries to be removed.
     queued_start: Option<(LogStart, Ballot)>,
     /// A copy that was found damaged, and is not being written yet.
     damaged: Option<usize>,
     writing: Option<PromiseStage>,
     /// The copy that gets the present record first.
     first_copy: usize,
-    /// The last promise in the record.
+    /// The id of the last promise included in `record`.
     written_id: u64,
     durable_count: u64,
     /// Where the log begins according to both copies.
@@ -330,13 +330,13 @@ impl PromiseWriter {
         self.queued_start.is_some() || self.record.start != self.start
     }
 
-    /// What both copies must hold, unless they are being written.
+    /// The record that both copies should hold. `None` during a write or a pending repair.
     pub(crate) fn at_rest(&self) -> Option<PromiseRecord> {
         (self.writing.is_none() && self.damaged.is_none()).then_some(self.record)
     }
 
-    /// This copy is damaged: both are written again, and this one first. Crash example for the
-    /// order: the write of the good copy is torn, and none is left.
+    /// Schedules a rewrite of both copies, beginning with this damaged one. If the good copy went
+    /// first, a torn write could leave no intact copy.
     pub(crate) fn note_damaged(&mut self, copy: usize) {
         self.damaged = Some(copy);
     }
@@ -346,15 +346,15 @@ impl PromiseWriter {
         self.durable_count
     }
 
-    /// How many promises, starts of the log and repairs the file has recorded durably since it was
-    /// formatted, and how often damage was truncated. Each truncation has raised the file's
-    /// sequence as well, and is not among the former.
+    /// Returns two durable counts since formatting: updates of this file (promises, new log starts
+    /// and repairs), and truncations of damage. Truncations also raise the file's sequence, and are
+    /// excluded from the first count.
     pub(crate) fn totals(&self) -> (u64, u32) {
         let PromiseRecord { sequence, losses, .. } = self.record;
         (sequence - u64::from(losses) - u64::from(self.writing.is_some()), losses)
     }
 
-    /// Queues a promise.
+    /// Queues a promise for writing.
     ///
     /// # Panics
     /// When the ballot is below an earlier one.
@@ -396,7 +396,7 @@ impl PromiseWriter {
         disk.write(shared.start(Op::Promise), self.file, offset, parts, sync);
     }
 
-    /// Takes the completion of a write or flush. Returns the last promise that is durable now, if
+    /// Handles the completion of a write or flush. Returns the last promise that is durable now, if
     /// there is a new one.
     ///
     /// # Errors

@@ -33,7 +33,7 @@ use crate::types::{AppendId, Entry};
 
 /// An entry whose write has not started.
 struct QueuedEntry {
-    /// `None`: a sync entry.
+    /// The append's id, or `None` for a sync entry.
     id: Option<AppendId>,
     slot: Slot,
     ballot: Ballot,
@@ -57,7 +57,7 @@ struct EntryWrite {
     file: FileId,
     segment: u64,
     bytes: u32,
-    /// Bytes of the values alone.
+    /// The size of the values, without headers and padding.
     value_bytes: usize,
     last_sequence: u64,
     /// The last append in it.
@@ -66,7 +66,7 @@ struct EntryWrite {
     stage: WriteStage,
 }
 
-/// What the writer has counted since the log was opened.
+/// The writer's counters since the log was opened.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct WriteCounters {
     pub writes: u64,
@@ -82,7 +82,7 @@ pub(crate) struct WriteCounters {
 pub(crate) struct Writer {
     queue: VecDeque<QueuedEntry>,
     queued_bytes: usize,
-    /// Bytes of the queued values alone.
+    /// The size of the queued values, without headers and padding.
     queued_value_bytes: usize,
     /// The writes in flight, in log order.
     writes: VecDeque<EntryWrite>,
@@ -96,19 +96,20 @@ pub(crate) struct Writer {
     chosen: Slot,
     appended_bytes: u64,
     command_bytes: u64,
-    /// The mean size of a write, in which the latest writes count most.
+    /// An exponential moving average of the write size.
     write_bytes_mean: usize,
     second_write_bytes_min: usize,
     /// When the last append was acknowledged, if no later entry attests that it is durable.
     unattested_since: Option<Instant>,
-    /// The last entry that the start has found is unattested. Its time begins with the first turn.
+    /// Whether the last entry found at startup is unattested. If so, the first turn starts the
+    /// timer for a sync entry.
     unattested_at_start: bool,
     counters: WriteCounters,
 }
 
 impl Writer {
-    /// A writer that continues the chain behind the entry before `next_sequence`, whose header has
-    /// the checksum `previous`. `slot_max`: the highest slot in the log.
+    /// Creates a writer whose first entry gets `next_sequence`, and links to the header checksum
+    /// `previous`. `slot_max` is the highest slot in the log.
     pub(crate) fn new(
         next_sequence: u64,
         previous: Checksum,
@@ -178,7 +179,7 @@ impl Writer {
         }
     }
 
-    /// The bytes of values with which a second write starts beside the one in flight.
+    /// How many bytes of values must be queued for a second write to overlap the one in flight.
     fn second_write_threshold(&self) -> usize {
         let first = self.writes.back().map_or(0, |write| write.value_bytes);
         if first <= SECOND_WRITE_EQUAL_BYTES_MAX {
@@ -246,12 +247,12 @@ impl Writer {
         self.queue.push_back(entry);
     }
 
-    /// Since when the last entries are durable and no later entry attests it.
+    /// When the last append became durable, if no later entry attests that yet.
     pub(crate) fn unattested_since(&self) -> Option<Instant> {
         self.unattested_since
     }
 
-    /// Starts the clock for the last entries that the start has found.
+    /// Starts the sync entry timer if startup found an unattested last entry.
     pub(crate) fn note_first_turn(&mut self, now: Instant) {
         if std::mem::take(&mut self.unattested_at_start) {
             self.unattested_since = Some(now);
@@ -378,7 +379,7 @@ impl Writer {
         entry.batch.write_header(&shared.options.pool, |bytes| *previous = header.encode(bytes))
     }
 
-    /// Takes the completion of a write or its flush. Returns the last append that is durable now,
+    /// Handles the completion of a write or its flush. Returns the last append that is durable now,
     /// if there is a new one.
     ///
     /// # Errors

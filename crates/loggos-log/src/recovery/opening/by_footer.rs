@@ -20,9 +20,9 @@ use crate::recovery::scan::{
 };
 
 impl Recovery<'_> {
-    /// Takes over the segment, whose header continues the chain, without reading its entries, if
-    /// both its footer and the next segment confirm them. The footer alone is not enough: one from
-    /// another life of this log may be intact, and list other entries.
+    /// Loads a segment from its footer without reading its entries. Its header must continue the
+    /// chain, and the next segment's header must confirm the footer: an intact footer may be left
+    /// over from a different history of this log, and list other entries.
     pub(super) fn take_by_footer(
         &mut self,
         reader: &mut SegmentReader,
@@ -35,8 +35,9 @@ impl Recovery<'_> {
         }
     }
 
-    /// As [`Recovery::take_by_footer`], whatever the options say. With `by_last_entry`, that may
-    /// confirm the footer instead of the next segment, which may be damaged too, or not begun.
+    /// Like [`Recovery::take_by_footer`], but ignores `verify_at_start`. With `by_last_entry`, the
+    /// segment's last entry may also confirm the footer, in case the next segment is damaged or
+    /// unused.
     fn take_linked(
         &mut self,
         reader: &mut SegmentReader,
@@ -71,7 +72,8 @@ impl Recovery<'_> {
         Ok(Some(ChainEnd { offset: tail, slot: None, why, kind: EndKind::Empty }))
     }
 
-    /// The checksum of the last entry's header, which binds all before it, if it is intact.
+    /// The checksum of the last entry's header, if that is intact. Through the chain, it covers all
+    /// earlier entries.
     fn last_checksum(
         &mut self,
         reader: &mut SegmentReader,
@@ -81,8 +83,8 @@ impl Recovery<'_> {
         EntryHeader::decode(block).ok().map(|(_, checksum)| checksum)
     }
 
-    /// Takes over a segment in which a scan from `start` on has met damage, if its footer is
-    /// confirmed. The scrub finds the damage again, and the peers have the entries.
+    /// Loads a segment from its confirmed footer after a scan from `start` has hit damage. The
+    /// scrub will find the damage again, and repair it from peers.
     pub(super) fn take_despite_damage(
         &mut self,
         reader: &mut SegmentReader,
@@ -97,9 +99,9 @@ impl Recovery<'_> {
         Ok(taken)
     }
 
-    /// Takes over the next segment, whose header is damaged, if its footer and the segment behind
-    /// it confirm its entries, and the node has peers. (The others may have entries that are
-    /// damaged too.)
+    /// Loads the next segment from its footer although its header is damaged. The following segment
+    /// must confirm the footer. The node must also have peers, since the entries may be damaged
+    /// too.
     pub(super) fn take_without_header(
         &mut self,
         reader: &mut SegmentReader,
@@ -124,7 +126,7 @@ impl Recovery<'_> {
         Ok(header_at(block, &location, self.options.segment_bytes))
     }
 
-    /// Adds a segment with a footer. `start`: the chain before it.
+    /// Adds a segment from its footer. `start` is the chain position before the segment.
     pub(super) fn add_by_footer(
         &mut self,
         trailer: &Trailer,
@@ -144,7 +146,8 @@ impl Recovery<'_> {
         self.add_indexed(FoundIndex { outline, positions, unread }, start);
     }
 
-    /// Adds a segment whose entries stay on disk. `start`: the chain before it.
+    /// Adds a segment without indexing its entries in memory. `start` is the chain position before
+    /// the segment.
     pub(super) fn add_indexed(&mut self, index: FoundIndex, start: Chain) {
         let SegmentOutline { number, generation, ballot_max, tail, last, .. } = index.outline;
         self.ballot_max = self.ballot_max.max(ballot_max);

@@ -13,13 +13,13 @@ use super::segments::FoundIndex;
 use crate::error::LogError;
 use crate::index::segment::PositionSummary;
 
-/// Skipping less than this saves no noticeable time, and a start that reads the footers rebuilds
-/// damaged ones at once. Unit tests skip their tiny segments too.
+/// Skipping less than this saves no noticeable time, whereas reading the footers lets startup
+/// rebuild damaged ones at once. Unit tests use 1, so that their tiny segments are skipped too.
 const SKIPPED_BYTES_MIN: u64 = if cfg!(test) { 1 } else { 256 * MIB as u64 };
 
 impl Recovery<'_> {
-    /// Takes over the first segments of the log, as far as they have outlines and no slot above
-    /// `covered`. Returns their highest slot.
+    /// Loads the leading segments that have outlines and no slot above `covered`. Returns their
+    /// highest slot.
     pub(super) fn take_by_outlines(&mut self, covered: Slot) -> Result<Slot, LogError> {
         if self.options.verify_at_start || self.summaries.is_flagged || covered == Slot::NONE {
             return Ok(Slot::NONE);

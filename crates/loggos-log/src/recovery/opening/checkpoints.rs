@@ -21,11 +21,11 @@ use crate::index::table::{Index, UnlocatedEntry};
 use crate::options::LogOptions;
 use crate::write::promise::LogStart;
 
-/// Takes the state of a checkpoint after a slot, or says why it cannot. An older checkpoint follows
-/// then, or none. The last call that succeeded counts.
+/// Restores the state machine from a checkpoint's state as of a slot. On an error, it may be called
+/// again with an older checkpoint. The last successful call determines the state.
 pub(crate) type RestoreState<'a> = dyn FnMut(Slot, &[u8]) -> Result<(), RestoreError> + 'a;
 
-/// The checkpoint that a start goes on from.
+/// The checkpoint from which startup resumes.
 pub(crate) struct RestoredCheckpoint {
     pub header: CheckpointHeader,
     body: CheckpointBody,
@@ -37,13 +37,13 @@ pub(crate) struct RestoredCheckpoint {
 pub(crate) struct Checkpoints<'a> {
     folder: &'a str,
     options: &'a LogOptions,
-    /// Those that may be usable, with their names.
+    /// The file name and header of each checkpoint that may be usable.
     files: Vec<(String, CheckpointHeader)>,
-    /// The names of those that were read and are wrong.
+    /// The file names of the checkpoints found to be invalid.
     wrong: Vec<String>,
-    /// Why the last one was dismissed, and whether it could not be read.
+    /// The rejected checkpoint and the reason to report if none is usable.
     dismissed: Option<(String, Unusable)>,
-    /// How many this start does without.
+    /// The number of checkpoints that this startup has rejected.
     passed_over: u64,
 }
 
@@ -69,21 +69,22 @@ impl<'a> Checkpoints<'a> {
         Ok(checkpoints)
     }
 
-    /// The newest usable one.
+    /// The header of the newest usable checkpoint.
     pub(super) fn newest(&self) -> Option<&CheckpointHeader> {
         self.files.first().map(|(_, header)| header)
     }
 
-    /// The highest slot that is proven to be chosen by a checkpoint, and that this start has: it
-    /// goes on from the checkpoint of the slot `restored`. If the file of a received snapshot is
-    /// damaged before the other copy exists, the log lacks the slots that it covers.
+    /// The highest slot that a checkpoint proves chosen and that replay can reach from the
+    /// `restored` slot. Checkpoints based on a later snapshot are ignored, because the log lacks
+    /// the slots that such a snapshot covers. That happens if a snapshot's file is damaged before
+    /// its second copy exists.
     pub(super) fn covered(&self, restored: Slot) -> Slot {
         let headers = self.files.iter().map(|(_, header)| header);
         let has_log = headers.filter(|header| header.snapshot <= restored);
         has_log.map(|header| header.slot).max().unwrap_or_default().max(restored)
     }
 
-    /// The last sequence and the last slot that any of them depends on.
+    /// The last sequence and the last slot that any checkpoint depends on.
     pub(super) fn reach(&self) -> (u64, Slot) {
         self.files
             .iter()
@@ -92,21 +93,20 @@ impl<'a> Checkpoints<'a> {
             .unwrap_or_default()
     }
 
-    /// How many checkpoints this start does without.
+    /// The number of checkpoints that this startup has rejected.
     pub(super) fn passed_over(&self) -> u64 {
         self.passed_over
     }
 
-    /// This start does without the checkpoint, and says why. One that cannot be read stays, since
-    /// the next start may be able to read it.
+    /// Rejects a checkpoint for this startup, and logs why. An unreadable checkpoint is kept, since
+    /// the next startup may be able to read it.
     ///
     /// # Errors
-    /// A newer version wrote it. It may cover what this version cannot apply, so an older
-    /// checkpoint and a replay would not lead to the same state. It is not removed.
+    /// A newer version wrote the checkpoint. It may cover commands that this version cannot apply,
+    /// so replaying from an older checkpoint could produce a different state. The file is kept.
     ///
-    /// Too many files are open. Nothing is wrong with the checkpoint or the disk, so no start
-    /// should take long because of that. Nor should it miss what the checkpoint proves (see
-    /// [`Checkpoints::proof_of`]).
+    /// Too many files are open. The checkpoint is probably fine, and skipping it would slow startup
+    /// and lose its evidence of durability (see [`Checkpoints::proof_of`]).
     fn dismiss(&mut self, file: &str, why: Unusable) -> Result<(), LogError> {
         self.passed_over += 1;
         let why = match why {
@@ -120,8 +120,8 @@ impl<'a> Checkpoints<'a> {
                 warn!(file, %error, "cannot read a checkpoint; starting without it");
                 Unusable::Unread(error)
             }
-            // Only new checkpoints take its place, one after the other, so that two of them exist
-            // when the last old one goes. The older version can still start from it until then.
+            // Keep the file until a new checkpoint replaces it. The older version can start from it
+            // until then, and two new checkpoints exist by the time the last old one is gone.
             Unusable::Older(why) => {
                 warn!(file, %why, "a checkpoint of an older version is not used");
                 Unusable::Older(why)
@@ -132,14 +132,14 @@ impl<'a> Checkpoints<'a> {
                 why
             }
         };
-        // What may be temporary is reported first.
+        // Prefer to report a read error, since that may be temporary.
         if !matches!(self.dismissed, Some((_, Unusable::Unread(_)))) {
             self.dismissed = Some((file.to_owned(), why));
         }
         Ok(())
     }
 
-    /// Keeps those that were taken in this log, the newest first.
+    /// Keeps only the checkpoints that belong to this log, sorted newest first.
     pub(super) fn keep_own(&mut self, found: &[FoundSegment]) -> Result<(), LogError> {
         for (name, header) in std::mem::take(&mut self.files) {
             // A snapshot may come before the first entry, and so before any segment has a header.
@@ -149,7 +149,8 @@ impl<'a> Checkpoints<'a> {
                 Err(why) => self.dismiss(&name, why.into())?,
             }
         }
-        // Not by number: numbers start again where no header could be read.
+        // Sort by slot first, because numbering restarts if a startup could read no checkpoint
+        // header.
         self.files.sort_by_key(|(_, header)| Reverse((header.slot, header.number)));
         Ok(())
     }
@@ -168,11 +169,11 @@ impl<'a> Checkpoints<'a> {
 
     /// Restores the newest checkpoint that is usable.
     ///
-    /// A log that does not begin with slot 1 cannot do without one. Where none is usable only
-    /// because the log holds no longer all that they cover, the newest of them is restored, and the
-    /// node fetches what is missing from its peers, as after a snapshot. Example: the footer of a
-    /// segment is damaged. The entries are there, but nothing says at which positions their records
-    /// are, since the state machine is past them.
+    /// A log that does not begin with slot 1 requires a checkpoint. If the only obstacle is that
+    /// the log lacks some covered slots, the newest such checkpoint is restored anyway, and the
+    /// node fetches those slots from its peers, as after a snapshot. For example, a segment's
+    /// footer is damaged: its entries still exist, but their record positions are lost, because the
+    /// state machine will not apply them again.
     ///
     /// # Errors
     /// None is usable, and the log does not begin with slot 1.
@@ -195,8 +196,8 @@ impl<'a> Checkpoints<'a> {
                 Err(why) => self.dismiss(&name, why)?,
             }
         }
-        // Entries alone do not lead to the present state where the first ones were removed, or were
-        // never here, because a snapshot had come in their place.
+        // Replay alone cannot rebuild the state if the first entries were removed, or were skipped
+        // by a snapshot.
         let lacks_first = *start != LogStart::FIRST
             || incomplete.iter().any(|(_, header, _)| header.snapshot > Slot::NONE);
         let needs_peers = restored.is_none() && lacks_first;
@@ -216,7 +217,7 @@ impl<'a> Checkpoints<'a> {
         if needs_peers { Err(self.none_usable(start)) } else { Ok(restored) }
     }
 
-    /// The slots that only a checkpoint covers are lost, at least for this start.
+    /// The error for a log that needs a checkpoint and has no usable one.
     fn none_usable(&mut self, start: &LogStart) -> LogError {
         let needed = format!("the slots up to {} exist only in checkpoints", start.trimmed);
         match self.dismissed.take() {
@@ -235,7 +236,8 @@ impl<'a> Checkpoints<'a> {
         }
     }
 
-    /// With `may_lack`, the log may lack slots that the checkpoint covers.
+    /// Loads and restores one checkpoint. Fails if the log lacks slots that it covers, unless
+    /// `may_lack` is set.
     fn restore_one(
         &self,
         storage: &mut dyn Storage,
@@ -261,9 +263,9 @@ impl<'a> Checkpoints<'a> {
         Ok(RestoredCheckpoint { header, body, missing })
     }
 
-    /// Removes each checkpoint that was read and is wrong, durably. This very start may mend what a
-    /// checkpoint was dismissed for, a footer for example, and the next start would then not
-    /// dismiss it. (Those older than the restored one were not checked.)
+    /// Durably removes the checkpoints found to be invalid. This startup may repair the defect that
+    /// exposed one, such as a damaged footer, and the next startup would then wrongly accept it.
+    /// Checkpoints older than the restored one were not checked.
     pub(super) fn remove_wrong(&self, storage: &mut dyn Storage) -> Result<(), LogError> {
         if self.wrong.is_empty() {
             return Ok(());
@@ -301,11 +303,11 @@ fn held_slots(body: &CheckpointBody, found: &[FoundSegment]) -> Vec<(Slot, Slot)
 /// The slots above `trimmed` that the checkpoint covers and no entry holds. Those that a received
 /// snapshot covers do not count: they are fetched in any case.
 ///
-/// Example: slot 7 is in segment 1, and again in segment 2. The checkpoint says that the first
-/// entry holds it. A start cannot read the checkpoint; in its replay the later entry holds the
-/// slot, and then segment 1 gets a footer that says so. The next start reads the checkpoint, whose
-/// index of segment 1 is not needed any more, and which has none of segment 2. If the start used
-/// it, nothing would hold slot 7, and a read of it would be told that it is missing.
+/// Example: slot 7 has entries in segments 1 and 2, and the checkpoint lists the first. One startup
+/// cannot read the checkpoint, so its replay uses the second entry, and segment 1 gets a footer
+/// that marks the first as replaced. The next startup can read the checkpoint, but the footer
+/// overrides its index of segment 1, and it has no index of segment 2. If that checkpoint were
+/// used, no entry would hold slot 7, and reads of it would fail.
 fn lost_slots(header: &CheckpointHeader, held: &[(Slot, Slot)], trimmed: Slot) -> MissingSlots {
     MissingSlots::between(trimmed.max(header.snapshot), header.slot, held)
 }
@@ -337,7 +339,7 @@ fn check_index(
     Ok(())
 }
 
-/// Adds the entries of the segments in memory to the index, with what the checkpoint knows of them.
+/// Adds the entries of segments without a footer to the index, using the layouts in the checkpoint.
 pub(crate) struct IndexBuilder {
     through: Slot,
     snapshot: Slot,
@@ -376,7 +378,7 @@ impl IndexBuilder {
         assert!(rows.next().is_none(), "the rows were checked against the entries");
     }
 
-    /// Every segment is in the index. Returns the covered entries that have no layout.
+    /// Called after all segments have been added. Returns the covered entries that have no layout.
     pub(super) fn finish(mut self, index: &mut Index) -> Vec<UnlocatedEntry> {
         self.layouts.sort_by_key(|(slot, _)| *slot);
         self.layouts.dedup_by_key(|(slot, _)| *slot);

@@ -28,9 +28,9 @@ pub(crate) struct FoundIndex {
     pub unread: bool,
 }
 
-/// What the index needs of an entry.
+/// The header fields of an entry that the index needs.
 pub(crate) struct FoundEntry {
-    /// 0: a sync entry.
+    /// The entry's slot, or 0 for a sync entry.
     pub slot: Slot,
     pub ballot: Ballot,
     pub value_size: u32,

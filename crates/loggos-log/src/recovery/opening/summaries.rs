@@ -34,7 +34,8 @@ pub(super) struct FoundSummaries {
 }
 
 impl FoundSummaries {
-    /// Looks among the `names` in the folder of a log that begins with the segment `start`.
+    /// Finds the summary files among the folder's `names`, and reads their outlines. `start` is the
+    /// log's first segment.
     pub(super) fn read(
         storage: &mut dyn Storage,
         folder: &str,
@@ -44,7 +45,7 @@ impl FoundSummaries {
     ) -> Result<FoundSummaries, LogError> {
         let mut files: BTreeSet<_> = names.iter().filter_map(|of| SummaryId::parse(of)).collect();
         let (mut outlines, mut unusable) = (BTreeMap::new(), Vec::new());
-        // Parents come first. The writer removes the files before the start.
+        // Visit parents first. Skip files that end before the log's start; the writer removes them.
         for id in files.iter().rev().take_while(|id| id.last >= start) {
             if id.level == 0 || outlines.contains_key(&id.last) {
                 continue;
@@ -72,7 +73,7 @@ impl FoundSummaries {
     }
 
     /// Removes the files that are unusable or disagree with the segments that were `found`, and
-    /// then the flag.
+    /// then the damaged-footer flag.
     pub(super) fn remove_stale(
         &mut self,
         storage: &mut dyn Storage,
