@@ -1,7 +1,7 @@
 //! Implements the I/O traits for a wrapper by delegating to what it wraps.
 
-/// Implements [`Storage`](crate::Storage) for a type by the one in a field of it. Exported for
-/// the benches.
+/// Implements [`Storage`](crate::Storage) for a type by delegating to one of its fields. Exported
+/// for the benches.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! delegate_storage {
@@ -74,7 +74,8 @@ macro_rules! delegate_storage {
     };
 }
 
-/// Implements the traits of the disk and the clock for `Wrapper<'_, I>` by its field `io: &mut I`.
+/// Implements `Storage`, `Disk` and `Clock` for `Wrapper<'_, I>` by delegating to its field
+/// `io: &mut I`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! delegate_disk_and_clock {

@@ -8,8 +8,8 @@ use std::{fmt, io};
 
 use loggos_base::{Batch, BlockBuf};
 
-/// Chosen by the caller of an operation; returned with its completion. A value may be in flight
-/// only once at a time.
+/// Identifies a disk operation. The caller chooses it, and gets it back with the completion. No two
+/// operations in flight may share a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Token(pub u64);
 
@@ -17,7 +17,7 @@ pub struct Token(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FileId(pub u32);
 
-/// Refuses a name that is empty or would leave the data directory: for implementations of
+/// Rejects a name that is empty or would escape the data directory. A helper for implementations of
 /// [`Storage`].
 pub fn check_name(name: &str) -> io::Result<&str> {
     let is_plain = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
@@ -46,20 +46,20 @@ pub enum FileOptions {
     Read,
     /// Must exist; reads and writes.
     ReadWrite,
-    /// Must not exist; created empty. Durable only after [`Storage::sync_dir`] of its folder.
+    /// Must not exist; created empty. Durable only after [`Storage::sync_folder`] of its folder.
     CreateNew,
 }
 
 /// What a completed write guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sync {
-    /// Nothing about a power loss: the bytes may be in the device's cache only.
+    /// The bytes may be only in the device's cache, and can be lost on a power failure.
     Cached,
     /// The bytes, and the metadata needed to read them, survive a power loss.
     Durable,
 }
 
-/// How durable writes are made durable.
+/// The mechanism that makes the log's writes durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogSync {
     /// One write with `RWF_DSYNC`: one trip through the ring, and FUA if the device has it.
@@ -88,9 +88,9 @@ impl WritePart {
     }
 }
 
-/// Why a disk operation has failed. Any failed write or flush of the log ends the process: after it
-/// nobody knows what the disk holds. The kind of the error decides only the message and the exit
-/// code.
+/// Why a disk operation has failed. Any failed write or flush of the log ends the process, because
+/// the disk's contents are unknown afterwards. The kind of the error decides only the message and
+/// the exit code.
 #[derive(Debug)]
 pub struct DiskError {
     /// The operation and its file.
@@ -112,12 +112,12 @@ impl DiskError {
     }
 }
 
-/// As [`DiskError::is_full`], for the errors of a [`Storage`].
+/// Like [`DiskError::is_full`], for the errors of a [`Storage`].
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// As [`DiskError::is_out_of_files`], for the errors of a [`Storage`].
+/// Like [`DiskError::is_out_of_files`], for the errors of a [`Storage`].
 pub fn is_out_of_files(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
@@ -146,8 +146,8 @@ pub struct DiskEvent {
     pub buffer: Option<BlockBuf>,
 }
 
-/// Synchronous file operations, for the start, `format` and `inspect`. They block the thread, and
-/// are not used while the node serves.
+/// Synchronous file operations, for startup, `format` and `inspect`. They block the thread, and are
+/// not used while the node serves.
 ///
 /// Take it as `&mut dyn Storage`. Every operation is a system call, so static dispatch gains
 /// nothing, and would compile the whole recovery once for each backend.
@@ -187,7 +187,7 @@ pub trait Storage {
     fn create_folder(&mut self, folder: &str) -> io::Result<()>;
     /// Makes the names in a folder durable (fsync of the directory).
     fn sync_folder(&mut self, folder: &str) -> io::Result<()>;
-    /// Removes a file. It can still be used where it is open.
+    /// Removes a file. Handles that are already open remain usable.
     fn remove(&mut self, name: &str) -> io::Result<()>;
     /// Renames a file within its folder; replaces a file named `to`.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
@@ -208,7 +208,7 @@ pub trait Disk: Storage {
     /// Reserves `length` bytes for the file without changing its contents (fallocate). Afterwards
     /// it has at least that length, with zeros where nothing was written.
     fn allocate(&mut self, token: Token, file: FileId, length: u64);
-    /// As [`Disk::allocate`], but the file keeps its length (`FALLOC_FL_KEEP_SIZE`). It can then
+    /// Like [`Disk::allocate`], but the file keeps its length (`FALLOC_FL_KEEP_SIZE`). It can then
     /// grow to `length` bytes even on a full disk. The default reserves nothing.
     fn allocate_ahead(&mut self, token: Token, file: FileId, length: u64) {
         _ = length;
@@ -216,13 +216,13 @@ pub trait Disk: Storage {
     }
     /// Makes the file's bytes and metadata durable (fsync).
     fn flush(&mut self, token: Token, file: FileId);
-    /// As [`Storage::open`]; the event's result is the [`FileId`]'s number.
+    /// Like [`Storage::open`]; the event's result is the [`FileId`]'s number.
     fn open_async(&mut self, token: Token, name: &str, options: FileOptions);
-    /// As [`Storage::rename`], but completion-based.
+    /// Like [`Storage::rename`], but completion-based.
     fn rename_async(&mut self, token: Token, from: &str, to: &str);
-    /// As [`Storage::remove`], but completion-based. Freeing a large file takes time.
+    /// Like [`Storage::remove`], but completion-based. Freeing a large file takes time.
     fn remove_async(&mut self, token: Token, name: &str);
-    /// As [`Storage::sync_folder`], but completion-based.
+    /// Like [`Storage::sync_folder`], but completion-based.
     fn sync_folder_async(&mut self, token: Token, folder: &str);
     /// The bytes that this process may still use on the disk. Returns at once.
     fn free_bytes(&self) -> io::Result<u64>;

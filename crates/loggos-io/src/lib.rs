@@ -25,7 +25,7 @@ use std::time::Duration;
 
 pub use disk::{Disk, DiskEvent, FileId, FileOptions, Storage, Sync, Token, WritePart};
 pub use disk::{DiskError, LogSync, check_name, check_rename, is_full, is_out_of_files};
-/// For the expansion of [`delegate_storage!`].
+/// Re-exported for the code that [`delegate_storage!`] generates.
 #[doc(hidden)]
 pub use loggos_base::{BlockBuf, Instant};
 pub use net::{Channel, Net};
@@ -33,35 +33,36 @@ pub use net::{CloseReason, ConnId, LookupId, MIGRATION_BYTES_MAX, SendPart, Sour
 
 /// The node's clock: monotonic, and running while the host is suspended.
 pub trait Clock {
-    /// The time at the beginning of the current turn, read after everything that the turn returns
-    /// had happened: leases depend on that. Cheap: it does not change within a turn.
+    /// The time at the start of the current turn. It is sampled after all of the turn's events have
+    /// occurred, which leader leases rely on. The value is cached for the turn, so this call is
+    /// cheap.
     fn now(&self) -> Instant;
 
-    /// The present time. For measurements only: nothing is decided by it.
+    /// Reads the clock now. Use this only for measurements, never for decisions.
     fn measure(&self) -> Instant;
 
-    /// The host's time of day, in milliseconds since 1970. It may jump, in either direction. For
-    /// the timestamps of records, and for how long they are kept.
+    /// The host's time of day, in milliseconds since 1970. It may jump, in either direction. Used
+    /// for record timestamps and retention.
     fn time_of_day_ms(&self) -> u64;
 }
 
 /// How long [`Io::turn`] may sleep if nothing has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Not at all: there is other work to do.
+    /// Do not sleep, because the caller has other work.
     No,
     /// Until something completes or this much time has passed.
     AtMost(Duration),
 }
 
-/// Something that has happened; returned by [`Io::turn`].
+/// An I/O event, returned by [`Io::turn`].
 #[derive(Debug)]
 pub enum Event<C> {
     /// A disk operation has completed.
     Disk(DiskEvent),
     /// A peer or client has connected to the listening socket.
     Accepted {
-        /// The new connection; it receives already.
+        /// The new connection, which is already receiving.
         conn: ConnId,
         /// The address of the other side.
         from: std::net::SocketAddr,
@@ -69,14 +70,14 @@ pub enum Event<C> {
     /// Another thread of the process has accepted a connection and migrated it to this one
     /// ([`Net::migrate`]).
     Migrated {
-        /// The new connection; it receives already.
+        /// The new connection, which is already receiving.
         conn: ConnId,
         /// The address of the other side.
         from: std::net::SocketAddr,
-        /// Everything that was received on it before.
+        /// All bytes received on the connection before the migration.
         received: Vec<u8>,
     },
-    /// A connection requested with [`Net::connect`] is open; it receives already.
+    /// A connection requested with [`Net::connect`] is open and receiving.
     Connected {
         /// The id that `connect` has returned.
         conn: ConnId,
@@ -88,15 +89,15 @@ pub enum Event<C> {
         /// The bytes; never empty.
         chunk: C,
     },
-    /// The one send in flight on `conn` has completed, whole.
+    /// The send in flight on `conn` has sent all of its bytes.
     Sent {
         /// The connection, free for the next send.
         conn: ConnId,
         /// The parts that were sent, for reuse.
         parts: Vec<SendPart>,
     },
-    /// The connection has ended, or could not be opened. The last event of `conn`. There is none
-    /// for a connection that this side has closed with [`Net::close`].
+    /// The connection has ended or could not be opened. This is the last event for `conn`. It is
+    /// not emitted after a local [`Net::close`].
     Closed {
         /// The connection; its id is never reused.
         conn: ConnId,
@@ -107,7 +108,8 @@ pub enum Event<C> {
     LookedUp {
         /// The id that `look_up` has returned.
         lookup: LookupId,
-        /// The addresses, at least one, in the order in which to try them; or why there is none.
+        /// The addresses in the order in which to try them, or the resolver's error. The list is
+        /// never empty.
         addresses: std::io::Result<Vec<std::net::SocketAddr>>,
     },
     /// Another thread has woken the loop, for a shutdown.
@@ -115,7 +117,7 @@ pub enum Event<C> {
 }
 
 impl<C> Event<C> {
-    /// The same event, for a layer with another type of chunk.
+    /// Converts the event's received chunk, for a wrapper that has its own chunk type.
     #[inline]
     pub fn map_chunk<D>(self, wrap: impl FnOnce(C) -> D) -> Event<D> {
         match self {
@@ -134,8 +136,8 @@ impl<C> Event<C> {
 
 /// Disk, network and clock of one thread, with one wait for all of them.
 pub trait Io: Disk + Net + Clock {
-    /// Submits what is pending, waits as told, advances the clock, and appends what has completed
-    /// to `events`, in the order of completion.
+    /// Submits the pending operations, sleeps as `wait` allows, advances the clock, and appends the
+    /// completions to `events` in order.
     ///
     /// # Errors
     /// Only when the ring itself fails, which is fatal for the process.

@@ -9,20 +9,20 @@ use loggos_base::limits::KIB;
 use loggos_base::{Batch, GroupId, NodeId};
 
 /// The most bytes that may have been received on a connection when it is migrated to another
-/// thread. A handshake is far smaller, and by the protocol nothing follows it before its reply.
+/// thread. A handshake is far smaller, and the protocol forbids sending more before its reply.
 pub const MIGRATION_BYTES_MAX: usize = 256 * KIB;
 
-/// A connection. Never reused within a process, so that events of a closed connection cannot be
-/// mistaken for those of a later one.
+/// Identifies a connection. Never reused within a process, so that events of a closed connection
+/// cannot be mistaken for those of a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnId(pub u64);
 
-/// Names one [`Net::look_up`]; never reused within a process.
+/// Identifies one [`Net::look_up`]; never reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LookupId(pub u64);
 
-/// Where a connection comes from, as limits count it: an IPv4 address, or the first half of an IPv6
-/// address, since one host may use every address of the other half.
+/// The origin of a connection, for per-source limits: an IPv4 address or an IPv6 /64 prefix, since
+/// one host may use any address in its prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Source(bool, u64);
 
@@ -35,12 +35,12 @@ impl Source {
     }
 }
 
-/// What a connection proves of its other side.
+/// The identity that the other side of a connection has proved through TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channel {
-    /// Nothing: it is not encrypted.
+    /// The connection is neither encrypted nor authenticated.
     Plain,
-    /// It is encrypted, and the other side has no certificate that names this cluster.
+    /// The connection is encrypted, and the other side has no certificate that names this cluster.
     Anonymous,
     /// The other side has the certificate of a client of this cluster.
     Client,
@@ -85,7 +85,8 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
-    /// Whether TLS has refused what arrived. No system call fails with that kind of error.
+    /// Whether TLS rejected the incoming data. System calls never fail with `InvalidData`, so that
+    /// kind identifies TLS errors.
     pub fn is_of_tls(&self) -> bool {
         matches!(self, CloseReason::Failed(error) if error.kind() == io::ErrorKind::InvalidData)
     }
@@ -100,8 +101,8 @@ impl fmt::Display for CloseReason {
     }
 }
 
-/// Stream sockets. An open connection receives in order and without being asked, unless it is
-/// paused; it sends one list of parts at a time. Calls on a connection that has ended do nothing.
+/// Stream sockets. An open connection receives continuously and in order, unless it is paused; it
+/// sends one list of parts at a time. Calls on a connection that has ended do nothing.
 pub trait Net {
     /// Received bytes, in one of the kernel's buffers until the chunk is dropped. Drop it soon: all
     /// connections share a bounded number of these buffers.
@@ -110,17 +111,18 @@ pub trait Net {
     /// Starts to listen; returns the bound address. [`super::Event::Accepted`] follows for each
     /// connection.
     fn listen(&mut self, address: SocketAddr) -> io::Result<SocketAddr>;
-    /// Starts to look up the addresses of `name` (`host:port`). Ends in [`super::Event::LookedUp`]:
-    /// late or, if the system's resolver hangs, never. Nothing blocks meanwhile. The caller must
-    /// not repeat a look-up in flight.
+    /// Starts resolving `name` (`host:port`) without blocking. The result arrives as
+    /// [`super::Event::LookedUp`], which may never happen if the system's resolver hangs. The
+    /// caller must not repeat a look-up that is in flight.
     fn look_up(&mut self, name: &str) -> LookupId;
     /// Starts to connect. Ends in `Connected` or `Closed` for the returned id.
     fn connect(&mut self, address: SocketAddr) -> ConnId;
-    /// As [`Net::connect`]. Under TLS the other side must prove that it is this member.
+    /// Like [`Net::connect`]. Under TLS the other side must prove that it is this member.
     fn connect_member(&mut self, address: SocketAddr, _member: NodeId) -> ConnId {
         self.connect(address)
     }
-    /// What an accepted connection has proved, once bytes have arrived on it.
+    /// The identity that an accepted connection has proved. Valid once bytes have been received on
+    /// it.
     fn channel(&self, _conn: ConnId) -> Channel {
         Channel::Plain
     }
@@ -129,8 +131,8 @@ pub trait Net {
         None
     }
 
-    /// Sends `parts` one after the other, whole: the implementation continues short sends. Ends in
-    /// `Sent` or `Closed`. At most [`Net::SEND_PARTS_MAX`] parts, not all empty.
+    /// Sends all of `parts` in order, continuing after short sends. Ends in `Sent` or `Closed`. At
+    /// most [`Net::SEND_PARTS_MAX`] parts, not all empty.
     ///
     /// # Panics
     /// When a send is in flight on `conn` already (two at once could interleave), or `conn` is not
@@ -138,23 +140,24 @@ pub trait Net {
     fn send(&mut self, conn: ConnId, parts: Vec<SendPart>);
     /// Stops receiving on `conn`, for back-pressure. Bytes that are on their way may still arrive.
     fn pause(&mut self, conn: ConnId);
-    /// Receives on `conn` again.
+    /// Resumes receiving on a paused connection.
     fn resume(&mut self, conn: ConnId);
-    /// Whether the thread of `group` serves it yet. Until then migrated connections wait.
+    /// Whether `group` has started serving. Until then, connections migrated to it wait.
     fn is_served(&self, _group: GroupId) -> bool {
         true
     }
-    /// Migrates the connection, on which nothing was sent, to the thread that serves `group`, with
-    /// everything that was `received` on it so far, events of the present turn included. That
-    /// thread gets [`super::Event::Migrated`], and the connection belongs to it from then on. There
-    /// is no further event of it here. If that thread has no room for it, or more than
-    /// [`MIGRATION_BYTES_MAX`] bytes have arrived, the connection is closed.
+    /// Migrates a connection to the thread that serves `group`. Nothing may have been sent on it
+    /// yet. `received` must hold all bytes received so far, including those in this turn's events.
+    /// The other thread gets [`super::Event::Migrated`] and owns the connection, and this thread
+    /// gets no further events for it. The connection is closed if that thread has no room for it,
+    /// or if more than [`MIGRATION_BYTES_MAX`] bytes have arrived.
     ///
     /// # Panics
     /// When a send is in flight on `conn`.
     fn migrate(&mut self, conn: ConnId, group: GroupId, received: Vec<u8>);
-    /// Closes the connection. Operations in flight are dropped, and there is no further event of
-    /// it. What was reported as `Sent` still arrives, unless the network or the other side fails.
+    /// Closes the connection, drops its operations in flight, and emits no further events for it.
+    /// Data already reported as `Sent` is still delivered, unless the network or the other side
+    /// fails.
     fn close(&mut self, conn: ConnId);
 
     /// The most parts of one send.

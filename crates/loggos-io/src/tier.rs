@@ -21,7 +21,7 @@ pub use upkeep::{
 };
 
 /// Runs jobs outside the group's thread. Every job completes exactly once, in any order, and its
-/// completion ends the thread's sleep.
+/// completion wakes the group's thread.
 pub trait TierPort {
     fn submit(&mut self, job: TierJob);
 
@@ -46,9 +46,9 @@ pub struct TierJob {
 
 #[derive(Clone, Debug)]
 pub enum TierTask {
-    /// Marks the store as the cluster's, unless it has a mark.
+    /// Marks the store as owned by this cluster, unless it already has an owner.
     Claim,
-    /// Checks that the store has the cluster's mark.
+    /// Checks that the store is marked as owned by this cluster.
     Check,
     /// Reads from the start of `range`. Ends in [`TierOutput::Records`].
     Read {
@@ -61,29 +61,32 @@ pub enum TierTask {
         range: TieredRange,
         clears_cache: bool,
     },
-    /// Reads who uses the store, ignoring lower heads. Ends in [`TierOutput::Inspected`].
+    /// Reads the store's owner and latest head, ignoring heads below `head_number`. Ends in
+    /// [`TierOutput::Inspected`].
     Inspect {
         head_number: u64,
         lists_objects: bool,
     },
     /// Writes objects and a head. Ends in [`TierOutput::Uploaded`].
     Upload(Box<Upload>),
-    /// Continues the last upload. Ends once the round before is stored, or the upload has failed.
+    /// Adds a round to the upload in progress. Completes once the previous round is stored, or the
+    /// upload has failed.
     AddRound(UploadRound),
-    /// Stops the deletions of every cluster that uses the store, unless it is an unrelated tier.
+    /// Marks the store as forked, which stops every cluster from deleting objects in it. Does
+    /// nothing to a store that holds an unrelated tier.
     MarkFork(Arc<TierView>),
     /// Replaces the store's owner and clears the mark of a fork. Ends in [`TierOutput::TakenOver`].
     Takeover {
         view: Arc<TierView>,
         is_dry_run: bool,
     },
-    /// Deletes nothing itself. Ends in [`TierOutput::Inventory`].
+    /// Finds unreferenced objects without deleting them. Ends in [`TierOutput::Inventory`].
     FindGarbage(Arc<TierView>, WriterId),
     Delete(Vec<ObjectId>, WriterId),
 }
 
 impl TierTask {
-    /// Whether it is the leader's background work, for which no client waits.
+    /// Whether this task is the leader's background work, for which no client waits.
     pub fn is_upkeep(&self) -> bool {
         use TierTask::{Check, Claim, Read, Verify};
         !matches!(self, Claim | Check | Read { .. } | Verify { .. })
@@ -95,10 +98,11 @@ pub type TierResult = Result<TierOutput, TierError>;
 #[derive(Clone, Debug)]
 pub enum TierOutput {
     Done,
-    /// The next root of the manifest. Everything that it adds has been read back.
+    /// The new root of the manifest. Every object that it adds has been verified by reading it
+    /// back.
     Uploaded(Bytes, StoreState),
     Inspected(StoreState),
-    /// The versions that are newer than the view's manifest.
+    /// The versions in the store that are newer than the view's manifest.
     TakenOver(RangeInclusive<u64>),
     /// Consecutive blocks, of which the first holds the start of the range.
     Records(Vec<Arc<RecordBlock>>),
@@ -122,7 +126,7 @@ pub struct TierView {
     /// The first retained position of each log that has tiered records, sorted by log. They may
     /// come from a later state than the root.
     pub firsts: Vec<(LogId, Position)>,
-    /// The first local position of each of those logs. Only a rebuild needs them.
+    /// The first local position of each log in `firsts`. Only a rebuild needs them.
     pub ends: Vec<Position>,
     pub lineage: Lineage,
 }
@@ -142,12 +146,13 @@ pub struct ObjectId {
     pub version: u64,
     /// Differs for each attempt to upload that version, and begins with a [`WriterId`].
     pub nonce: u64,
-    /// 0 for the upload's part of the manifest, and from 1 for its records.
+    /// The object's number within its upload: 0 for the manifest index, and 1 onwards for record
+    /// objects.
     pub part: u32,
 }
 
 impl ObjectId {
-    /// Reads the numbers with which the last component of an object's name begins.
+    /// Parses an id from the start of an object's file name.
     pub fn parse(name: &str) -> Option<ObjectId> {
         let mut fields = name.split(['-', '.']);
         Some(ObjectId {
@@ -157,12 +162,12 @@ impl ObjectId {
         })
     }
 
-    /// The last component of the object's name, with this extension.
+    /// The object's file name, with this extension.
     pub fn name_with(self, extension: &str) -> String {
         format!("{:012}-{:016x}-{}.{extension}", self.version, self.nonce, self.part)
     }
 
-    /// The last component of the name of an index or an object of records.
+    /// The file name of an index or record object.
     pub fn file_name(self) -> String {
         self.name_with(if self.part == 0 { "index" } else { "records" })
     }
@@ -181,7 +186,7 @@ pub struct Arrival {
 pub struct RecordBlock {
     pub log: LogId,
     pub first: Position,
-    /// Their sizes add up to that of `data`.
+    /// The groups of records in `data`, in order. Their sizes add up to its length.
     pub arrivals: Vec<Arrival>,
     pub data: Bytes,
 }
@@ -219,7 +224,7 @@ pub enum TierErrorKind {
     Damaged,
     /// The store belongs to another cluster, or to another history of this one.
     NotOwned,
-    /// The store has no room for a write. Every member would find the same.
+    /// The store is out of space, so retrying from another member would not help.
     Full,
 }
 

@@ -12,8 +12,9 @@ use loggos_protocol::kv::{Encoded, Reader};
 
 use super::ObjectId;
 
-/// The objects of older writers are recognized only by the manifest. With these limits, a lineage
-/// takes less than 3 KiB, so it fits the reserve of a full disk.
+/// The most writers that a lineage remembers. Objects of older writers are recognized only through
+/// the manifest. Together, these limits keep a lineage under 3 KiB, so that it fits in the reserve
+/// of a full disk.
 const WRITERS_MAX: usize = 192;
 const HEAD_VALUES_MAX: usize = 32;
 const SET_ASIDE_MAX: usize = 32;
@@ -25,14 +26,14 @@ const UPLOAD_BITS: u32 = 24;
 pub struct WriterId(pub u64);
 
 impl WriterId {
-    /// No nonce has this id.
+    /// A placeholder id that matches no nonce.
     const NOBODY: WriterId = WriterId(1 << (u64::BITS - UPLOAD_BITS));
 
     pub fn of_nonce(nonce: u64) -> WriterId {
         WriterId(nonce >> UPLOAD_BITS)
     }
 
-    /// The nonce of this writer that ends in the low bits of `upload`.
+    /// Builds a nonce from this writer's id and the low bits of `upload`.
     pub fn nonce(self, upload: u64) -> u64 {
         self.0 << UPLOAD_BITS | upload & ((1 << UPLOAD_BITS) - 1)
     }
@@ -48,37 +49,39 @@ pub enum Origin {
     Unrecorded,
 }
 
-/// The default is the lineage of a tier below feature level 7.
+/// A group's record of the heads and objects that it has written to the store. A tier below feature
+/// level 7 has the default value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     /// The cluster that may write. It differs from the present one after `loggos recover`.
     pub cluster: Option<ClusterId>,
-    /// The cluster has started at new addresses, and no operator has confirmed that it is no copy.
+    /// Whether writes are on hold: the cluster has started at new addresses, and no operator has
+    /// confirmed yet that it is not a copy.
     pub is_held: bool,
     /// A digest of the addresses that caused the last hold.
     pub addresses: u64,
-    /// The number of the last head that a leader has recognized in the store.
+    /// The number of the latest head in the store that a leader has recognized as the group's own.
     pub head_number: u64,
-    /// The value of that head, followed by the values that the log has chosen since.
+    /// The random value of the head `head_number`, followed by the values chosen for later heads.
     pub head_values: Vec<u64>,
     /// The heads up to this number describe the tier before a take-over, and are never deleted.
     pub inherited_head: u64,
     /// Each writer, with the first version that it may upload. Sorted by version.
     pub writers: Vec<(u64, WriterId)>,
-    /// The versions that take-overs have skipped.
+    /// The version ranges that take-overs have skipped. Their objects belong to another history.
     pub set_aside: Vec<RangeInclusive<u64>>,
 }
 
-/// The highest head in the store.
+/// Describes the latest head: a numbered object in the store that names the current manifest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeadInfo {
     pub number: u64,
-    /// Random, and chosen by a log before the head was written.
+    /// A random value that the writer's group committed to its log before writing the head.
     pub value: u64,
     pub writer: WriterId,
-    /// Its writer deletes no object sooner than this after finding it unused.
+    /// How long the head's writer waits before deleting an object that it has found unused.
     pub grace_ms: u64,
-    /// Its writer adds a head at this interval, even when it has nothing to upload.
+    /// The writer adds a head at this interval, even when it has nothing to upload.
     pub interval_ms: u64,
 }
 
@@ -95,14 +98,14 @@ impl Lineage {
         }
     }
 
-    /// Whether this log has chosen the head. A `false` proves a fork only if the lineage is newer
-    /// than the read of the head.
+    /// Whether this group's log chose the head's value. `false` proves a fork only if this lineage
+    /// was obtained after the head was read.
     pub fn has_chosen(&self, head: &HeadInfo) -> bool {
         self.head_values.contains(&head.value)
     }
 
-    /// Records that the store has this head, if it is the group's own. The values before it are
-    /// dropped, because no leader can put them on top any more.
+    /// Records that the store has this head, if it is the group's own. Earlier values are dropped,
+    /// because they can no longer become the latest head.
     pub fn recognize(&mut self, head: &HeadInfo) {
         if let Some(index) = self.head_values.iter().position(|own| *own == head.value) {
             self.head_values.drain(..index);
@@ -131,12 +134,14 @@ impl Lineage {
         }
     }
 
-    /// Continues after the head of another history, whose objects have these `versions`.
+    /// Takes over a store from another history: continues after its `head`, and sets aside its
+    /// object `versions`.
     pub fn inherit(&mut self, head: Option<&HeadInfo>, versions: RangeInclusive<u64>) {
         self.head_number = head.map_or(0, |head| head.number);
         self.inherited_head = self.head_number;
         self.head_values = Vec::from_iter(head.map(|head| head.value));
-        // A replica of the store may receive more objects of the old writer later.
+        // If the store is itself a replica, more of the old writer's objects may still arrive. They
+        // must count as foreign.
         self.writers.retain(|(first, _)| first < versions.start());
         self.set_writer(*versions.start(), WriterId::NOBODY);
         self.set_aside.extend((!versions.is_empty()).then_some(versions));

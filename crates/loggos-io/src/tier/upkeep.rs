@@ -9,12 +9,12 @@ use loggos_base::{ClusterId, FenceToken, LogConfig, LogId, Position};
 
 use super::{HeadInfo, ObjectId, RecordBlock, TierError, TierView};
 
-/// Who uses the store, according to the store.
+/// The ownership and progress information read from the store.
 #[derive(Clone, Debug, Default)]
 pub struct StoreState {
     /// Set if the object `owner` does not name this cluster.
     pub not_owned: Option<TierError>,
-    /// The object `owner` certainly names another cluster.
+    /// Whether the `owner` object was read and names another cluster.
     pub has_other_owner: bool,
     pub head: Option<HeadInfo>,
     /// The store lacks a head that the group has seen in it, so it is an older copy of the tier.
@@ -25,7 +25,8 @@ pub struct StoreState {
     pub newest_version: u64,
     /// A cluster has found a fork, so nobody may delete.
     pub is_fork_marked: bool,
-    /// The head only repeats its predecessor, because a new description did not fit.
+    /// The store was too full for a new description of the logs, so the head repeats the previous
+    /// one.
     pub is_full: bool,
 }
 
@@ -35,37 +36,38 @@ pub struct Upload {
     pub view: Arc<TierView>,
     pub nonce: u64,
     pub change: ManifestChange,
-    /// `None` below feature level 7.
+    /// The head to write. `None` below feature level 7.
     pub head: Option<NewHead>,
 }
 
 #[derive(Clone, Debug)]
 pub enum ManifestChange {
-    /// Only the head advances.
+    /// The manifest is unchanged, and only a new head is written.
     None,
     Add(UploadRound),
     /// Replaces all indexes with ones that are built from the footers of the record objects.
     Rebuild {
-        /// Otherwise it fails if an object is missing. The object may be away only for a while.
+        /// Whether to continue if a record object is missing. If not, the rebuild fails, since the
+        /// object may be absent only temporarily.
         accepts_gaps: bool,
     },
 }
 
 #[derive(Clone, Debug)]
 pub struct NewHead {
-    /// The worker sets the number.
+    /// The head's metadata. The worker fills in `info.number`.
     pub info: HeadInfo,
     pub group_count: u16,
     /// All logs of the group, sorted by number.
     pub logs: Vec<StoredLog>,
-    /// With `None`, the head keeps the copies of its predecessor.
+    /// Copies of the gateways' catalog logs. With `None`, the head keeps those of its predecessor.
     pub copies: Option<Vec<CopiedLog>>,
 }
 
 /// A log, as the store describes it for a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredLog {
-    /// Its number within the group.
+    /// The log's number within the group.
     pub log: LogId,
     pub config: LogConfig,
     pub fence: FenceToken,
@@ -80,7 +82,7 @@ pub struct StoredLog {
 #[derive(Clone, Debug)]
 pub struct CopiedLog {
     pub log: LogId,
-    /// From the log's first position to its tail.
+    /// The log's retained positions, from the first to the tail.
     pub positions: Range<Position>,
     /// Consecutive blocks that end at the tail. Any earlier records are tiered.
     pub blocks: Vec<RecordBlock>,
@@ -89,17 +91,17 @@ pub struct CopiedLog {
 /// The result of comparing the store with the manifest.
 #[derive(Clone, Debug, Default)]
 pub struct Inventory {
-    /// The group has created these objects, and no present or future state refers to them.
+    /// Objects that this group created, and that no current or future state refers to.
     pub garbage: Vec<ObjectId>,
-    /// No state refers to these either, but nothing proves that the group has created them.
+    /// Unreferenced objects that cannot be proved to be this group's.
     pub unknown: Vec<ObjectId>,
-    /// Committing this root in place of the view's would turn more objects into garbage.
+    /// A new manifest root that would turn more objects into garbage once it is committed.
     pub root: Option<Bytes>,
-    /// Names retained records that the store has lost.
+    /// A description of retained records that are missing from the store, if any.
     pub loss: Option<String>,
-    /// Somebody else has uploaded versions that are later than the view's.
+    /// Another writer has uploaded versions that are later than the view's.
     pub is_overtaken: bool,
-    /// A reboot would lose the store.
+    /// The store is backed by memory, so a reboot would lose it.
     pub is_in_memory: bool,
 }
 
@@ -108,7 +110,7 @@ pub struct Inventory {
 pub struct UploadRound {
     /// Sorted by log and position.
     pub blocks: Vec<RecordBlock>,
-    /// The objects with records are sent at even intervals within this time.
+    /// The period over which the uploads of the record objects are evenly spaced.
     pub spread: Duration,
     /// The upload waits for another round, which `TierTask::AddRound` must deliver.
     pub is_continued: bool,
