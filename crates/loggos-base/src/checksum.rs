@@ -5,19 +5,19 @@ pub use loggos_protocol::Checksum;
 
 use super::limits::SECTOR_SIZE;
 
-/// The checksum of the bytes that `whole` is of, followed by one sector whose checksum is `sector`:
-/// without a look at the bytes.
+/// Extends the checksum `whole` by one sector, given only that sector's checksum.
 pub(crate) fn then_sector(whole: Checksum, sector: Checksum) -> Checksum {
     let shifted = |byte: usize| SHIFT[byte][(whole.0 >> (8 * byte)) as usize & 0xff];
     Checksum(shifted(0) ^ shifted(1) ^ shifted(2) ^ shifted(3) ^ sector.0)
 }
 
-/// What a sector of zeros makes of a checksum, by each of its bytes: the step is linear over XOR.
+/// Lookup tables that advance a CRC over one sector of zeros, one table for each byte of the CRC.
+/// The operation is linear, so the four results are combined with XOR.
 static SHIFT: [[u32; 256]; 4] = shift_tables();
 
 const fn shift_tables() -> [[u32; 256]; 4] {
     const POLYNOMIAL: u32 = 0xedb8_8320;
-    // Of each single bit first.
+    // First compute the result for each single bit of the CRC.
     let mut of_bit = [0_u32; 32];
     let mut bit = 0;
     while bit < 32 {
@@ -45,7 +45,7 @@ const fn shift_tables() -> [[u32; 256]; 4] {
     tables
 }
 
-/// A checksum of bytes that come piece by piece.
+/// A checksum that is computed incrementally.
 #[derive(Clone, Debug, Default)]
 pub struct RunningChecksum {
     hasher: crc32fast::Hasher,
@@ -57,7 +57,7 @@ impl RunningChecksum {
         self.hasher.update(bytes);
     }
 
-    /// The checksum of all pieces in a row.
+    /// The checksum of all pieces, concatenated.
     pub fn finish(self) -> Checksum {
         Checksum(self.hasher.finalize())
     }

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// A queue for each key, served in turn. The owner bounds it.
+/// One FIFO queue per key, served round-robin. The caller must limit the number of items.
 #[derive(Debug)]
 pub struct FairQueue<K, T> {
-    /// None of them is empty.
+    /// The queue of each key. Empty queues are removed.
     queues: BTreeMap<K, VecDeque<T>>,
-    /// Each key that has a queue, once.
+    /// The keys that have items, in the order in which they are served.
     turns: VecDeque<K>,
 }
 
@@ -61,7 +61,7 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         }
     }
 
-    /// Drops the items that are not to be kept. The others keep their order.
+    /// Keeps only the items for which `keeps` returns true, in their order.
     pub fn retain(&mut self, keeps: impl Fn(&T) -> bool) {
         self.queues.retain(|_, queue| {
             queue.retain(&keeps);

@@ -6,16 +6,16 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// A map whose keys are numbers of our own, like a [`super::LogId`].
+/// A hash map keyed by internally assigned ids, such as [`super::LogId`].
 pub type IdMap<K, V> = HashMap<K, V, BuildHasherDefault<IdHasher>>;
-/// A set of numbers of our own.
+/// A hash set of internally assigned ids.
 pub type IdSet<K> = HashSet<K, BuildHasherDefault<IdHasher>>;
 
-/// 2^64 by the golden ratio: consecutive numbers end far apart (Knuth, *The Art of Computer
-/// Programming*, volume 3, section 6.4).
+/// 2^64 divided by the golden ratio, which spreads consecutive numbers far apart (Knuth, *The Art
+/// of Computer Programming*, volume 3, section 6.4).
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Hashes one number: the ids are numbers.
+/// A fast multiplicative hasher for integer ids.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IdHasher(u64);
 
@@ -31,7 +31,8 @@ impl Hasher for IdHasher {
 
     #[inline]
     fn write_u64(&mut self, number: u64) {
-        // The table takes its place from the low bits and a tag from the high ones.
+        // Mix both halves: `HashMap` takes the bucket from the low bits and a tag from the high
+        // bits.
         let spread = (self.0 ^ number).wrapping_mul(SPREAD);
         self.0 = spread ^ spread >> 32;
     }

@@ -28,12 +28,12 @@ number!(
 );
 
 number!(
-    /// A token within its group, from 1. The number is never used again.
+    /// Identifies an access token within its group. Ids start at 1 and are never reused.
     pub TokenId(u64)
 );
 
 impl TokenId {
-    /// Of a command that may do everything: the root token's, or the node's own.
+    /// Marks an unrestricted command, issued with the root token or by the node itself.
     pub const NONE: TokenId = TokenId(0);
 }
 
@@ -41,8 +41,8 @@ impl Slot {
     /// The watermark before the first slot.
     pub const NONE: Slot = Slot(0);
 
-    /// No slot is above this one, a million slots a second for 146,000 years: what
-    /// names a higher one is damaged or forged, and is refused where it is read.
+    /// The highest valid slot, enough for a million slots a second for 146,000 years. Decoders
+    /// reject higher slots as damaged or forged.
     pub const MAX: Slot = Slot(1 << 62);
 
     /// The slot after this one.
@@ -86,9 +86,9 @@ impl fmt::Display for Ballot {
 /// An operator's decision to go on without a quorum (`loggos recover`). Both lists are sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Abandonment {
-    /// The members that are lost for good; empty where none was ever given up.
+    /// The members that are permanently lost. Empty if none was ever abandoned.
     pub abandoned: Vec<NodeId>,
-    /// All other members of that time.
+    /// The remaining members at the time of the decision.
     pub survivors: Vec<NodeId>,
 }
 

@@ -43,10 +43,10 @@ pub use slot_layout::SlotLayout;
 pub use slot_layout::Span;
 pub use time::Instant;
 
-/// Bytes of [`SessionConfig`] in a command.
+/// The encoded size of a [`SessionConfig`] in a command.
 pub const SESSION_CONFIG_SIZE: usize = SessionConfig::ENCODED_SIZE;
 
-/// What a record block is made of.
+/// The types and functions for encoding and decoding record blocks.
 pub mod records {
     pub use loggos_protocol::push_record;
     pub use loggos_protocol::{

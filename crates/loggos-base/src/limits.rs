@@ -18,13 +18,13 @@ pub const MIB: usize = 1024 * KIB;
 /// written again.
 pub const BLOCK_SIZE: usize = 4 * KIB;
 
-/// What a device writes whole or not at all, in bytes: after a power cut each sector of a block
-/// holds what was written or what stood there before. Devices with larger sectors hold to it too.
+/// The unit that a device writes atomically, in bytes. After a power loss, each sector holds either
+/// its new or its old contents. This is also true on devices with larger sectors.
 pub const SECTOR_SIZE: usize = 512;
 
-/// Bytes at the front of every log entry that are its header: the node's own fields (place,
-/// generation, chain) and checksums of what follows. One sector, so that it is never torn. The
-/// sealed batch starts right behind it, in memory and on disk.
+/// The size of a log entry's header, which holds the node's own fields (location, generation,
+/// chain) and the checksums of the rest. It is one sector, so that it is never torn. The sealed
+/// batch follows it directly, in memory and on disk.
 pub const ENTRY_HEADER_SIZE: usize = SECTOR_SIZE;
 
 /// The largest value of one slot in bytes (a sealed batch without the entry header): with its
@@ -34,7 +34,7 @@ pub const VALUE_BYTES_MAX: usize = loggos_protocol::PAYLOAD_SIZE_MAX;
 /// The largest value of a slot that holds one huge append, in bytes.
 pub const HUGE_VALUE_BYTES_MAX: usize = loggos_protocol::HUGE_PAYLOAD_SIZE_MAX;
 
-/// The most logs that the commands of one slot name, the log `default` not counted.
+/// The most distinct logs that one slot's commands may refer to, not counting the log `default`.
 pub const LOGS_PER_BATCH_MAX: usize = 4096;
 
 /// `length` rounded up to the next multiple of [`BLOCK_SIZE`].
@@ -46,12 +46,12 @@ const _: () = {
     assert!(BLOCK_SIZE.is_power_of_two());
     assert!(BLOCK_SIZE.is_multiple_of(SECTOR_SIZE));
     assert!(ENTRY_HEADER_SIZE < BLOCK_SIZE);
-    // A full append always fits an empty batch, whatever headers stand around it.
+    // The largest append must fit in an empty batch, together with all headers.
     assert!(LARGE_APPEND_BYTES_MAX + BLOCK_SIZE < VALUE_BYTES_MAX);
 };
 
 /// The most values in one request of a restore: far fewer than a leader may have in flight.
 pub const RESTORE_VALUES_MAX: usize = 64;
-/// How far a restored timestamp may be ahead of the clock of the node. A later one would misdate
-/// every record until then.
+/// How far a restored timestamp may be ahead of the node's clock. Timestamps never go back, so one
+/// in the future would misdate all new records until that time.
 pub const RESTORE_AHEAD_MS_MAX: u64 = 3600 * 1000;

@@ -40,14 +40,14 @@ impl<T: Copy + Default> LogMap<T> {
         (page.live >> at & 1 == 1).then(|| &page.values[at])
     }
 
-    /// The value of a log, for changes.
+    /// A mutable reference to the log's value, if it has one.
     pub fn get_mut(&mut self, log: LogId) -> Option<&mut T> {
         let (page, at) = place(log);
         let page = self.pages.get_mut(&page)?;
         (page.live >> at & 1 == 1).then(|| &mut page.values[at])
     }
 
-    /// The value of a log, which becomes `value` if it had none.
+    /// The log's value, after inserting `value` if it had none.
     pub fn get_or_insert(&mut self, log: LogId, value: T) -> &mut T {
         let (page, at) = place(log);
         let empty = || Box::new(Page { live: 0, values: [T::default(); PAGE_LOGS] });
@@ -74,7 +74,7 @@ impl<T: Copy + Default> LogMap<T> {
         Some(removed)
     }
 
-    /// Every log with its value, by log.
+    /// Iterates over the entries in order of log id.
     pub fn sorted(&self) -> impl Iterator<Item = (LogId, &T)> {
         let mut pages: Vec<_> = self.pages.iter().map(|(number, page)| (*number, page)).collect();
         pages.sort_unstable_by_key(|(number, _)| *number);

@@ -22,7 +22,7 @@ use super::checksum::Checksum;
 use super::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE, HUGE_VALUE_BYTES_MAX, MIB, VALUE_BYTES_MAX};
 use super::sectors::{self, entry_size};
 
-/// Sizes of pooled buffers: this many for each power of two, up to what a huge value needs.
+/// The number of buffer size classes per power of two. The largest class fits a huge value.
 const STEPS: usize = 4;
 const CLASS_COUNT: usize = 13 * STEPS + 1;
 const HUGE_BUFFER_BYTES_MAX: usize = size_of_class(CLASS_COUNT - 1);
@@ -35,14 +35,14 @@ const _: () = {
     assert!(entry_size(VALUE_BYTES_MAX) <= BUFFER_BYTES_MAX);
 };
 
-/// What freed memory is filled with in debug builds, so that a use after the completion shows
-/// as a checksum error instead of passing unseen.
+/// Debug builds fill freed buffers with this byte, so that a use after free causes a checksum
+/// error.
 #[cfg(debug_assertions)]
 const POISON: u8 = 0xdb;
 
 struct PoolInner {
     free: [RefCell<Vec<NonNull<u8>>>; CLASS_COUNT],
-    /// Bytes lying in `free`.
+    /// The total size of the buffers in `free`.
     idle_bytes: Cell<usize>,
     idle_bytes_max: usize,
     /// Bytes handed out and not yet returned.
@@ -97,8 +97,8 @@ const fn size_of_class(class: usize) -> usize {
 }
 
 impl BlockPool {
-    /// A pool that keeps at most `idle_bytes_max` bytes of returned memory for reuse; what comes
-    /// back beyond that is given to the allocator.
+    /// A pool that keeps at most `idle_bytes_max` bytes of returned memory for reuse, and frees the
+    /// rest.
     pub fn new(idle_bytes_max: usize) -> BlockPool {
         let inner = PoolInner {
             free: std::array::from_fn(|_| RefCell::default()),
@@ -187,8 +187,8 @@ impl BlockBuf {
         self.capacity as usize
     }
 
-    /// The address of the first byte, for an operation in flight. Whoever passes it to the
-    /// kernel keeps the buffer until the completion.
+    /// A pointer to the first byte, for passing to the kernel. The caller must keep the buffer
+    /// alive until the operation completes.
     pub fn as_mut_ptr(&mut self) -> *mut u8 {
         self.pointer.as_ptr()
     }
@@ -236,8 +236,8 @@ impl fmt::Debug for BlockBuf {
 }
 
 struct BatchInner {
-    /// Layout: an entry (see `sectors`), whose header's fields are written once, by `write_header`.
-    /// Bytes from `ENTRY_HEADER_SIZE` on never change once the batch exists.
+    /// Holds the entry in its on-disk layout (see `sectors`). `write_header` fills in the header's
+    /// fields once. The bytes from `ENTRY_HEADER_SIZE` on never change.
     buffer: BlockBuf,
     value_size: u32,
     checksum: Checksum,
@@ -260,9 +260,9 @@ impl Batch {
         Batch { inner: None }
     }
 
-    /// Seals the `value_size` bytes that stand behind the entry header room of `buffer`: makes the
-    /// checksums of its sectors and of the whole, in one pass, and zeroes the padding. The buffer
-    /// has room for the whole entry, see [`entry_size`].
+    /// Seals the `value_size` bytes that follow the space for the entry header in `buffer`.
+    /// Computes the checksums of each sector and of the whole value in one pass, and zeroes the
+    /// padding. The buffer must have room for the whole entry; see [`entry_size`].
     ///
     /// # Panics
     /// When the entry does not fit the buffer or the value is empty (that is [`Batch::noop`]).
@@ -277,11 +277,11 @@ impl Batch {
         Batch::of_entry(buffer, value_size, checksum)
     }
 
-    /// A batch whose whole entry stands in `buffer`, verified: its checksums are as
-    /// [`Batch::seal`] makes them, and `checksum` is the value's. Reads nothing.
+    /// Wraps an already verified entry without reading it again. `buffer` must hold the sector
+    /// checksums that [`Batch::seal`] computes, and `checksum` must be the value's.
     ///
     /// # Panics
-    /// As [`Batch::seal`].
+    /// Under the same conditions as [`Batch::seal`].
     pub fn of_entry(buffer: BlockBuf, value_size: usize, checksum: Checksum) -> Batch {
         assert!(
             value_size > 0 && value_size <= HUGE_VALUE_BYTES_MAX,
@@ -346,7 +346,7 @@ impl Batch {
         self.inner.as_ref().is_some_and(|inner| inner.has_header.get())
     }
 
-    /// Whether the other batch is the same memory.
+    /// Whether both batches share the same buffer.
     pub fn is_same(&self, other: &Batch) -> bool {
         match (&self.inner, &other.inner) {
             (None, None) => true,
@@ -355,10 +355,10 @@ impl Batch {
         }
     }
 
-    /// Completes the header before the value and returns the batch to write: `fill` gets the header
-    /// with the checksums of what follows in it. A batch gets its header once; writing another one
-    /// (the value is accepted again at a higher ballot), or one for the no-op, makes a copy,
-    /// because the first may still be on its way to the disk.
+    /// Fills in the entry header and returns the batch to write. `fill` receives the header with
+    /// the sector checksums already in place. If the batch already has a header, as when its value
+    /// is accepted again at a higher ballot, it is copied, because the first write may still be in
+    /// flight. The no-op also gets a new buffer.
     pub fn write_header(
         &self,
         pool: &BlockPool,
@@ -369,10 +369,10 @@ impl Batch {
             _ => return self.copy_with_header(pool, fill),
         };
         inner.has_header.set(true);
-        // SAFETY: the header room is `ENTRY_HEADER_SIZE` bytes at the front of the allocation,
-        // which is block-aligned and larger. It is referred to here only, once (the flag above),
-        // before any reference to it is given out (`entry` asserts the flag); all references given
-        // out before start behind it.
+        // SAFETY: the header is the first `ENTRY_HEADER_SIZE` bytes of a larger, block-aligned
+        // allocation. This reference to it is unique: the flag above lets this run only once,
+        // `entry` exposes the header only after the flag is set, and all references handed out
+        // earlier start after the header.
         fill(unsafe { &mut *inner.buffer.pointer.as_ptr().cast::<[u8; ENTRY_HEADER_SIZE]>() });
         self.clone()
     }
@@ -415,7 +415,8 @@ impl fmt::Debug for Batch {
     }
 }
 
-/// Assembled where a [`Batch`] wants it: behind the room for the entry header.
+/// Places a payload after the space for the entry header, so that it can become a [`Batch`] without
+/// a copy.
 impl PayloadBuffer for BlockBuf {
     type Source = BlockPool;
     fn take(source: &BlockPool, size: usize) -> BlockBuf {

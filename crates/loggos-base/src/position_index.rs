@@ -62,16 +62,17 @@ impl Chunk {
     }
 }
 
-/// Applied slots, in order.
+/// An index from record positions to the applied slots that hold them.
 #[derive(Debug, Default)]
 pub struct PositionIndex {
     chunks: VecDeque<Chunk>,
-    /// The position behind the last record of log 0 that was added.
+    /// The position after the last record of log 0 that was added.
     own_end: Position,
 }
 
 impl PositionIndex {
-    /// Adds a slot. One with relocated records is left out: positions must rise with the slots.
+    /// Adds a slot. Slots with relocated records are ignored, because positions must rise with the
+    /// slots.
     ///
     /// # Panics
     /// When the slot is not above the last one.
@@ -126,7 +127,7 @@ impl PositionIndex {
     }
 
     fn search(&self, log: LogId, position: Position) -> Option<(usize, Position, Slot)> {
-        // For log 0, which most users have alone, the chunk is known.
+        // Most deployments use only log 0, so its chunk is found by binary search.
         let end = match log {
             LogId(0) => self.chunks.partition_point(|chunk| chunk.own_start <= position),
             _ => self.chunks.len(),
@@ -145,7 +146,7 @@ mod tests {
     use crate::Span;
     use crate::rng::Rng;
 
-    /// Compares it with a plain list, with logs that come and go and slots without records.
+    /// Compares the index with a linear search, using both frequently and rarely written logs.
     #[test]
     fn agrees_with_a_plain_search() {
         let mut rng = Rng::new(7);

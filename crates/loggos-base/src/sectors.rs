@@ -29,7 +29,7 @@ use super::limits::{
 
 /// The offset of the checksums in an entry's header.
 pub const CHECKSUMS_AT: usize = 128;
-/// The offset of the header's own checksum, behind them.
+/// The end of the sector checksums in the header, where the header's own checksum is stored.
 pub const CHECKSUMS_END: usize = ENTRY_HEADER_SIZE - 4;
 /// How many checksums fit in the header.
 const IN_HEADER_MAX: usize = (CHECKSUMS_END - CHECKSUMS_AT) / 4;
@@ -96,7 +96,7 @@ pub fn value_checksums(value_size: usize) -> Option<Range<usize>> {
     (table_sectors(value_size) > 0).then(|| at..at + 4 * value_sectors(value_size))
 }
 
-/// The offset of the zeros behind an entry's last sector.
+/// The offset of the zeros after an entry's last sector.
 const fn padding_at(value_size: usize) -> usize {
     match table_sectors(value_size) {
         0 => table_at(value_size),
@@ -114,7 +114,7 @@ pub const fn entry_size(value_size: usize) -> usize {
 /// The largest value whose entry takes at most `entry_bytes_max` (whole blocks).
 pub const fn value_bytes_max(entry_bytes_max: usize) -> usize {
     let room = entry_bytes_max.saturating_sub(ENTRY_HEADER_SIZE) / SECTOR_SIZE;
-    // Of n sectors with their table, all but one in 129 are the value's.
+    // Each table sector covers 128 value sectors, so the table takes one sector in 129.
     let value = match room {
         0..=IN_HEADER_MAX => room,
         _ => room - room.div_ceil(PER_SECTOR + 1),
@@ -132,10 +132,10 @@ fn get(entry: &[u8], at: usize, index: usize) -> Checksum {
     Checksum(u32::from_le_bytes(bytes))
 }
 
-/// Fills in the entry around the value that it contains: checksums, table and zeros, but not the
-/// header's fields. Returns the value's checksum. One pass over the value.
+/// Completes an entry whose value is already in place: writes the checksums, the table and the
+/// padding, but not the header's fields. Returns the value's checksum. Reads the value only once.
 ///
-/// `entry`: the entry's [`entry_size`] bytes.
+/// `entry` must be [`entry_size`] bytes long.
 pub fn seal(entry: &mut [u8], value_size: usize) -> Checksum {
     entry[..ENTRY_HEADER_SIZE].fill(0);
     entry[ENTRY_HEADER_SIZE + value_size..entry_size(value_size)].fill(0);
@@ -167,7 +167,7 @@ fn seal_tables(entry: &mut [u8], value_size: usize) {
     }
 }
 
-/// The state of an entry behind an intact header.
+/// The result of verifying an entry whose header is intact.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EntryIntegrity {
     /// Every sector is as it was written.
@@ -175,17 +175,17 @@ pub enum EntryIntegrity {
     /// Some sectors are blank and the others as written: the write was incomplete, so it was never
     /// acknowledged.
     Torn(String),
-    /// A sector is neither: it was written, and has changed since.
+    /// A sector is neither intact nor blank, so it was corrupted after being written.
     Damaged(String),
 }
 
-/// Verifies an entry behind its header, whose checksums are trusted: each sector is as it was
-/// written, or blank, or damaged.
+/// Verifies an entry against the checksums in its header, which must be intact. Each sector is
+/// classified as intact, blank or damaged.
 ///
-/// Where a sector of the table is blank, the checksums in it are unknown. The entry is torn all the
-/// same: a missing sector was not durable, and so neither was the write.
+/// If a sector of the table is blank, the sectors that it covers cannot be checked. The entry still
+/// counts as torn, because one missing sector means that the write was never durable.
 ///
-/// `entry`: as much of the entry as its file contains.
+/// `entry` may be shorter than the whole entry if its file ends early.
 pub fn verify(entry: &[u8], value_size: usize) -> EntryIntegrity {
     verify_over(entry, value_size, &|_, _| false)
 }
@@ -193,7 +193,7 @@ pub fn verify(entry: &[u8], value_size: usize) -> EntryIntegrity {
 /// Whether the sector at this offset of an entry is as it was before the entry was written.
 pub type IsOld<'a> = &'a dyn Fn(usize, &[u8]) -> bool;
 
-/// As [`verify`], for an entry that was written over old sectors: these count as blank.
+/// Like [`verify`], for an entry that was written over old sectors: these count as blank.
 pub fn verify_over(entry: &[u8], value_size: usize, is_old: IsOld<'_>) -> EntryIntegrity {
     let Some(entry) = entry.get(..entry_size(value_size)) else {
         return EntryIntegrity::Damaged("the value is cut off".into());
@@ -240,7 +240,8 @@ pub fn verify_over(entry: &[u8], value_size: usize, is_old: IsOld<'_>) -> EntryI
 
 /// Whether every byte is zero.
 pub fn is_zero(bytes: &[u8]) -> bool {
-    // A start checks whole segments, and the C library compares with the widest vectors there are.
+    // Slice comparison uses the C library's vectorized `memcmp`. Speed matters, because startup
+    // checks whole segments.
     static ZEROS: [u8; BLOCK_SIZE] = [0; BLOCK_SIZE];
     bytes.chunks(BLOCK_SIZE).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
@@ -311,7 +312,7 @@ mod tests {
                     matches!(verify(&changed, size), EntryIntegrity::Damaged(_)),
                     "{size}: {sector}"
                 );
-                // Also beside a torn sector.
+                // Damage must still be reported when another sector is torn.
                 let other = 1 + rng.below(entry.len() as u64 / SECTOR_SIZE as u64 - 1) as usize;
                 if other != sector && table_sectors(size) == 0 {
                     changed[other * SECTOR_SIZE..][..SECTOR_SIZE].fill(0);

@@ -9,7 +9,7 @@ use super::{LogId, Position};
 /// The records of a slot in one log: contiguous, in the order of the slot's commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// The log that they belong to.
+    /// The log that the records belong to.
     pub log: LogId,
     /// The position of the first record.
     pub first: Position,
@@ -25,7 +25,7 @@ impl Span {
             && position.0 - self.first.0 < u64::from(self.records)
     }
 
-    /// The position behind the last record.
+    /// The position after the last record.
     pub fn end(&self) -> Position {
         self.first.plus(u64::from(self.records))
     }
@@ -39,27 +39,29 @@ impl Span {
 pub struct SlotLayout {
     /// The records of each log.
     pub spans: Vec<Span>,
-    /// Bit `i % 8` of byte `i / 8` is set when the `i`th command added no records, although it may
-    /// have some (a condition did not hold, it was a duplicate, …). Bits behind the last byte are
-    /// 0. Empty for nearly every slot.
+    /// A bitmap of the rejected commands, empty for nearly every slot. Bit `i % 8` of byte `i / 8`
+    /// is set if the `i`th command added none of its records, for example because a condition
+    /// failed or it was a duplicate. Bits past the last byte count as zero.
     pub refused: Vec<u8>,
-    /// When the records arrived, in milliseconds since 1970, if that is later than the batch says:
-    /// timestamps never go back. Else 0, as for nearly every slot, or [`SlotLayout::RELOCATED`].
+    /// Overrides the batch's timestamp when that would make time go backwards, in milliseconds
+    /// since 1970. It is 0 for nearly every slot, and [`SlotLayout::RELOCATED`] for relocated
+    /// records.
     pub timestamp_ms: u64,
 }
 
 impl SlotLayout {
-    /// Stands in the place of the timestamp where a slot holds copies of old records: these have
-    /// timestamps of their own.
+    /// The value of `timestamp_ms` that marks a slot of relocated records, which carry their own
+    /// timestamps.
     pub const RELOCATED: u64 = u64::MAX;
 
-    /// Whether the slot holds copies of old records, which a compaction has made. Their positions
-    /// do not follow from those of the slots before, and older slots may still hold them too.
+    /// Whether the slot holds copies of old records, which segment compaction has made. Their
+    /// positions do not follow from those of the slots before, and older slots may still hold them
+    /// too.
     pub fn is_relocated(&self) -> bool {
         self.timestamp_ms == SlotLayout::RELOCATED
     }
 
-    /// The layout of `records` records at the front of the log `default`, and no other.
+    /// The layout of a slot with `records` records from position `first`, all in the log `default`.
     pub fn simple(first: Position, records: u32) -> SlotLayout {
         let span = Span { log: LogId(0), first, records };
         let spans = (records > 0).then_some(span).into_iter().collect();
@@ -86,7 +88,7 @@ impl SlotLayout {
         Some(&self.spans[at])
     }
 
-    /// How many records all logs together got.
+    /// The total number of records across all logs.
     pub fn records(&self) -> u32 {
         self.spans.iter().map(|span| span.records).sum()
     }

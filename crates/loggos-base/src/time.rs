@@ -9,8 +9,8 @@ use std::time::Duration;
 pub struct Instant(pub u64);
 
 impl Instant {
-    /// The earliest of these deadlines. One at the end of time counts as none. Every turn calls
-    /// this, and `flatten().min()` may copy the whole array several times.
+    /// The earliest of these deadlines, treating `u64::MAX` as no deadline. This is a manual loop
+    /// because every turn calls it, and `flatten().min()` may copy the array several times.
     #[inline(always)]
     pub fn earliest<const COUNT: usize>(deadlines: [Option<Instant>; COUNT]) -> Option<Instant> {
         let mut earliest = u64::MAX;
