@@ -75,11 +75,11 @@ enum Stage {
 struct Lane<C> {
     group: GroupId,
     stage: Stage,
-    /// While the group opens its log, these are only migrated connections.
+    /// The group's pending events. While it opens its log, these are only migrated connections.
     inbox: Vec<Event<C>>,
-    /// From then on, the group gets a turn whenever the thread is awake.
+    /// From this time on, the group gets a turn whenever the thread is awake.
     due_at: Instant,
-    /// When the thread must wake up for it.
+    /// When the thread must wake up for this group.
     wake_at: Instant,
 }
 
@@ -100,7 +100,7 @@ pub struct Scheduler<C> {
     /// The lanes before this one have had their turn since the last wait.
     next_lane: usize,
     is_stopping: bool,
-    /// Empty between turns: kept for its memory.
+    /// A scratch buffer, empty between turns.
     events: Vec<Event<C>>,
 }
 
@@ -235,7 +235,8 @@ impl<C: Deref<Target = [u8]>> Scheduler<C> {
         }
     }
 
-    /// Nothing may follow a handshake before its reply, so any event ends a waiting connection.
+    /// Handles an event for a group that is not serving. A client must send nothing before its
+    /// handshake is answered, so further input closes a waiting connection.
     #[cold]
     fn route_to_absent(&mut self, net: &mut impl Net, lane: usize, event: &Event<C>) {
         let Lane { stage, inbox, .. } = &mut self.lanes[lane];

@@ -23,11 +23,11 @@ pub enum NodeFailure {
          of it has been applied: start the node with the version that its peers run"
     )]
     NewerVersion {
-        /// The group that cannot go on.
+        /// The group that cannot continue.
         group: GroupId,
         /// The first slot that is not applied.
         slot: Slot,
-        /// What is not understood.
+        /// The part of the value that this version does not understand.
         error: BatchError,
     },
     /// The chosen founding cannot be written to the data directory, or contradicts it.
@@ -40,20 +40,20 @@ pub enum NodeFailure {
          wrongly; keep the data for analysis and replace the node with a new one"
     )]
     Diverged {
-        /// The group that cannot go on.
+        /// The group that cannot continue.
         group: GroupId,
         /// The slot after which the states were compared.
         slot: Slot,
         /// The members that agree with each other.
         peers: Vec<u16>,
     },
-    /// The node is no member any more.
+    /// The node was removed from the cluster.
     #[error(
         "this node was removed from the cluster, and its data directory may be deleted: to use \
          the host again, make a new node with `loggos format --join`"
     )]
     Removed {
-        /// The group that has learnt it first.
+        /// The group that first learned of the removal.
         group: GroupId,
     },
     /// New members cannot be written to the data directory.

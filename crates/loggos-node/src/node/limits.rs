@@ -17,11 +17,11 @@ pub struct NodeLimits {
     pub peer_queue_bytes_max: usize,
     /// The most reads for one peer that are in flight, or complete and waiting for an earlier one.
     pub peer_reads_max: usize,
-    /// No further read is started for a peer while so many bytes have been read for it and wait for
-    /// an earlier read. A read in flight counts as many bytes as the last one that completed.
+    /// Read-ahead for a peer pauses while this many bytes are read but unsent. A read in flight is
+    /// assumed to be as large as the last completed one.
     pub peer_read_bytes_max: usize,
-    /// The state of a snapshot is sent in chunks of so many bytes. That of a checkpoint is encoded
-    /// in such chunks, one in each turn.
+    /// The chunk size for sending a snapshot's state. Checkpoints are also encoded in chunks of
+    /// this size, one per turn.
     pub snapshot_chunk_bytes: usize,
 }
 
@@ -46,10 +46,10 @@ impl NodeLimits {
     }
 }
 
-/// What a node has counted of snapshots since it started.
+/// Snapshot counters since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotCounters {
-    /// States sent to their last byte.
+    /// States that were sent completely.
     pub sent: u64,
     /// Snapshots that have replaced the state of this node.
     pub installed: u64,
@@ -61,16 +61,16 @@ pub struct SnapshotCounters {
     pub given_up: u64,
     /// States that were not newer than what was applied.
     pub outdated: u64,
-    /// Slots fetched that a snapshot covers.
+    /// Slots that were backfilled from peers.
     pub backfilled: u64,
 }
 
-/// What a node has counted of the compactions that it has led since it started.
+/// Counters of the segment compactions that this node has led since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionCounters {
-    /// Passes that have come to their end.
+    /// Passes that ran to completion.
     pub passes: u64,
-    /// Passes that ended with the leadership.
+    /// Passes interrupted by a loss of leadership.
     pub interrupted: u64,
     /// Rounds that ended before a slot that could not be read.
     pub waits: u64,
@@ -82,7 +82,7 @@ pub struct CompactionCounters {
     pub slot_read_max: u64,
 }
 
-/// How often a limit was reached since the node started. Nothing decides by them.
+/// How often a limit was reached since the node started. The counters never affect behaviour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeCounters {
     /// Linearizable reads rejected: too many wait.
@@ -95,7 +95,7 @@ pub struct NodeCounters {
     pub transfers_not_leading: u64,
     /// Times that a peer that catches up was sent no more because its send queue was full.
     pub peer_queue_full: u64,
-    /// Times that no further read was started for such a peer.
+    /// Times that read-ahead for a peer reached its limit.
     pub peer_reads_full: u64,
     /// Trims proposed because a log was over its retention.
     pub retention_trims: u64,

@@ -1,6 +1,6 @@
 //! One replica of one group: joins the consensus core, the durable log, the state machine and the
-//! peers' connections. Completions come in, the core steps, submissions go out. No rule of the
-//! protocol is decided here.
+//! peers' connections. It feeds I/O completions to the core, and submits the resulting I/O. No rule
+//! of the protocol is decided here.
 //!
 //! `server/` owns a [`Node`] and drives it once per turn; the simulator drives the same code.
 //! Guarantee: a reply that [`loggos_paxos::Effect::Persist`] holds back is sent only after the log

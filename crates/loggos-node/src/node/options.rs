@@ -24,7 +24,7 @@ pub const CLOCK_JUMP_HOLD: Duration = Duration::from_secs(3600);
 /// The default of [`NodeOptions::compaction_round_bytes`].
 const COMPACTION_ROUND_BYTES: usize = 8 * MIB;
 
-/// More than a relocation, or a guard and a producer, add to a record block.
+/// An upper bound on the bytes that a relocation, or a guard and a producer, add to a record block.
 const BLOCK_OVERHEAD_BYTES: usize =
     Relocation::OVERHEAD_BYTES + FenceGuard::ENCODED_SIZE + ProducerBatch::ENCODED_SIZE;
 
@@ -33,7 +33,7 @@ const BLOCK_OVERHEAD_BYTES: usize =
 pub struct NodeOptions {
     /// The cluster, this node, and the members.
     pub identity: NodeIdentity,
-    /// What the data directory says beside `identity`, where the members have changed.
+    /// The address and peer flags that the data directory stores after a membership change.
     pub reachability: Option<Reachability>,
     /// Addresses that the operator has given at the start. They take precedence over those in
     /// `identity`, and the leader writes them to the configuration.
@@ -42,7 +42,8 @@ pub struct NodeOptions {
     pub group: GroupId,
     /// The parameters of the consensus core.
     pub paxos: Config,
-    /// The priority follows from [`NodeIdentity::preferred_leader`], whenever the members change.
+    /// Whether each membership change resets the leader priority from
+    /// [`NodeIdentity::preferred_leader`].
     pub spreads_leaders: bool,
     /// The parameters of the durable log.
     pub log: LogOptions,
@@ -54,16 +55,18 @@ pub struct NodeOptions {
     /// Must be the same on every replica, because a client retries a run unchanged at the next
     /// leader.
     pub append_bytes_max: usize,
-    /// The hash of the state is compared with the peers' at multiples of so many slots. Must be the
-    /// same on every replica.
+    /// The number of slots between comparisons of the state hash. Must be the same on every
+    /// replica.
     pub state_hash_interval: u64,
     /// The bounds of the session table. Must be the same on every replica.
     pub session_limits: SessionLimits,
     /// The most logs of the group. Must be the same on every replica.
     pub logs_max: usize,
-    /// The log is compacted when it takes so many bytes more than 1.5 times its kept records.
+    /// The log is compacted when it exceeds 1.5 times the size of its retained records by this many
+    /// bytes.
     pub compaction_slack_bytes: u64,
-    /// About so many bytes of records are sorted in memory, before they are proposed again.
+    /// Roughly how many bytes of records a compaction round sorts in memory before proposing them
+    /// again.
     pub compaction_round_bytes: usize,
     /// How long a forward jump of the clocks must persist before retention by age follows it.
     pub clock_jump_hold: Duration,
@@ -71,8 +74,8 @@ pub struct NodeOptions {
     pub etcd_url: Option<String>,
     /// The bounds of the queues towards clients and peers.
     pub limits: NodeLimits,
-    /// Keeps everything applied, and what the start found on the disk, in the [`super::Audit`]. For
-    /// the simulator's checkers.
+    /// Records all applied slots and the recovered state in the [`super::Audit`], for the
+    /// simulator's checkers.
     pub audit: bool,
     /// Takes a checkpoint at every stop, even if that saves the next start little. For the
     /// simulator, whose logs are small.

@@ -69,7 +69,7 @@ impl Proposer {
         }
     }
 
-    /// How many trims it has proposed because a log was over its retention.
+    /// The number of retention trims proposed so far.
     pub(super) fn retention_trims(&self) -> u64 {
         self.retention_trims
     }
@@ -118,7 +118,8 @@ impl Proposer {
         context: &BatchContext<'_>,
     ) -> (Batch, Instant) {
         self.log_time.step(now);
-        // Under full load no turn may end with room for a proposal, and leases must end even so.
+        // Tick here too: under full load, turns may never end with room for a proposal, but key
+        // leases must still expire.
         self.tick(now, context);
         self.commit_upload(now, context.log);
         let opened_at = self.appends.open_since();
@@ -136,10 +137,10 @@ impl Proposer {
         Instant::earliest([compaction, tick])
     }
 
-    /// When the open batch is proposed although the log is busy: once the accept quorum waits for
-    /// it and the own disk is far behind the quorum's. The log may be busy with a write that the
-    /// core does not know of. So the batch is proposed at the latest after half of the time in
-    /// which a disk counts as stalled: that tells the core.
+    /// The deadline for proposing the open batch even though the log is busy. It is reached once
+    /// the accept quorum is waiting for the batch and the local disk is far behind the quorum's.
+    /// The log may also be stuck on a write that the core does not know about. So the deadline is
+    /// at most half the stall timeout away, and the proposal lets the core detect the stall.
     pub(super) fn open_deadline(&self, core: &Core<Batch>) -> Instant {
         let open_since = self.appends.open_since();
         let latest = open_since + self.disk_stall_timeout / 2;
@@ -150,7 +151,8 @@ impl Proposer {
     fn trim_expired(&mut self, now: Instant, context: &BatchContext<'_>) {
         let clocks = (context.clocks, context.identity.clock_quorum());
         let mut ageing_ms = self.time_of_day.ageing_ms(now, clocks);
-        // In later rounds, a log is overdue because its retention was shortened or it was restored.
+        // Only the first round can reveal a clock jump. Later, a log is overdue because its
+        // retention was shortened or it was restored.
         let is_first_round = !self.retention.has_finished_a_round();
         let now_ms = |log| {
             if is_first_round {
@@ -173,12 +175,12 @@ impl Proposer {
         }
     }
 
-    /// Not on a full disk: no lease can be renewed then, so none ends.
+    /// False on a full disk: key leases cannot be renewed then, so they must not expire either.
     fn has_room_for_tick(&self, log: &Log) -> bool {
         log.admits_appends() && self.appends.fits(size_of::<Tick>())
     }
 
-    /// Tells the key spaces how much time has passed, if they wait for that.
+    /// Adds a tick that advances the key spaces' clock, if one is due.
     fn tick(&mut self, now: Instant, context: &BatchContext<'_>) {
         if self.has_room_for_tick(context.log)
             && let Some(tick) = self.ticker.due(self.log_time.ms(), context.machine.keys())

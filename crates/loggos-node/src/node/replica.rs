@@ -73,7 +73,7 @@ pub struct Node {
     peers: Peers,
     founding: ClusterFounding,
     member_file: MemberFile,
-    /// The epoch in which a start would begin.
+    /// The epoch that a restart would recover.
     durable_epoch: Epoch,
     proposer: Proposer,
     room: QuorumRoom,
@@ -95,13 +95,13 @@ pub struct Node {
     compare_addresses_at: Instant,
     /// When a leader at feature level 0 next checks whether its log needs a paged index.
     check_paging_at: Instant,
-    /// What the log has lost is repaired: its record must be removed.
+    /// The truncated entries have been repaired, so the truncation record must be removed.
     must_remove_truncation_record: bool,
-    /// What the core is to be stepped with next.
+    /// Inputs queued for the core.
     inputs: VecDeque<Input<Batch>>,
-    /// Results that nobody has taken since [`Node::take_replies`].
+    /// Replies waiting for [`Node::take_replies`] to collect them.
     replies: Vec<Reply>,
-    // Memory for reuse.
+    // Scratch buffers, kept for reuse.
     effects: Effects<Batch>,
     log_events: Vec<LogEvent>,
     peer_events: Vec<PeerEvent>,
@@ -258,7 +258,7 @@ impl Node {
         self.with_peer_events(now, |peers, events| peers.on_closed(now, conn, reason, events));
     }
 
-    /// Lets the connections do something, then handles the events that follow from it.
+    /// Runs `act` on the peer connections, then handles the resulting events.
     fn with_peer_events(
         &mut self,
         now: Instant,
@@ -358,7 +358,7 @@ impl Node {
         }
         self.log_events = events;
         match damaged {
-            // Handled like damage that a start finds.
+            // Handled like damage found at startup.
             Some(damage) => Err(NodeFailure::Open(LogError::Corrupt(damage))),
             None => Ok(result?),
         }
@@ -397,8 +397,8 @@ impl Node {
 
     fn step_once(&mut self, now: Instant, input: Input<Batch>) {
         if self.applier.is_halted() {
-            // The core knows more slots chosen than are applied. A read that it permits now would
-            // miss them.
+            // Some chosen slots are not applied, so a read that the core permitted now would miss
+            // them.
             return;
         }
         seam::step(&mut self.core, now, input, &mut self.effects);
@@ -418,7 +418,7 @@ impl Node {
         self.effects = effects;
     }
 
-    /// Whether the node may go on. To be asked before anything is sent that was made in a turn.
+    /// Checks that the node may continue. Call this before sending any output of a turn.
     ///
     /// # Errors
     /// When a chosen slot needs a newer version, or the state differs from a majority's: the
@@ -496,7 +496,7 @@ impl Node {
         }
     }
 
-    /// Asks for what the node lacks that its peers cannot send slot by slot.
+    /// Drives the snapshot transfer and the backfill of missing slots.
     fn advance_snapshots<I: Io>(&mut self, now: Instant, io: &I) {
         let source = if self.core.lacks_room_to_learn() {
             let state_bytes = self.machine().encoded_bytes_estimate();
@@ -521,7 +521,7 @@ impl Node {
         self.snapshots.advance(now, source, own, &mut self.log, &mut self.peers);
     }
 
-    /// A snapshot is durable: the node goes on from it, unless it leads or has newer state.
+    /// Installs a durable snapshot, unless this node leads or already has newer state.
     fn install_snapshot(&mut self, now: Instant, slot: Slot) {
         let applied = self.applier.machine().applied();
         let leads = self.role == Role::Leader;
@@ -530,7 +530,7 @@ impl Node {
         self.log.skip_through(slot, &state.confirmed);
         self.applier.install(state.machine, state.layouts);
         self.checkpoints.note_snapshot(slot);
-        // They were proposed when this node led, and their slots may be among those skipped.
+        // Batches proposed while this node led may be in the skipped slots.
         self.proposer.appends.fail_proposed(&mut self.replies);
         self.durable_epoch = self.machine().epoch();
         self.on_configured();
@@ -614,7 +614,8 @@ impl Node {
             self.proposer.begin_leading(now, self.applier.machine().time_ms(), step_max);
         }
         if led && role == Role::Candidate {
-            // All that it has proposed is applied. The open batch waits for the next epoch.
+            // The epoch has ended, and all proposals are applied. The open batch waits for the next
+            // epoch.
             return self.transfers.on_epoch_ended();
         }
         let awaits_successor = self.transfers.awaits_successor();
@@ -625,7 +626,7 @@ impl Node {
             self.proposer.appends.fail_all(failure, &mut self.replies);
         }
         if leads {
-            // It leads again, and proposes the open batch itself.
+            // This replica leads again, and will propose the open batch itself.
             self.transfers.successor_known();
         }
     }
@@ -645,8 +646,8 @@ impl Node {
         }
     }
 
-    /// Removes the record of what the log has lost, once that is repaired. Blocks for a moment,
-    /// once after a crash.
+    /// Removes the truncation record once the truncated entries are repaired. This blocks briefly,
+    /// but happens only once after a crash.
     ///
     /// # Errors
     /// When the record may still be there: the process must end.
@@ -666,7 +667,7 @@ impl Node {
     // ---- proposing --------------------------------------------------------------------------
 
     fn may_propose(&self) -> bool {
-        // A halted node does not step its core any more; the end of the turn ends it.
+        // A halted node no longer steps its core, and stops at the end of the turn.
         !self.applier.is_halted() && self.role == Role::Leader && self.core.can_propose()
     }
 
@@ -690,7 +691,7 @@ impl Node {
         (&mut self.proposer, context)
     }
 
-    /// Takes a step of the compaction. It comes after the clients' batch of the turn.
+    /// Runs one step of segment compaction, after the turn's client batch.
     fn compact<I: Io>(&mut self, io: &mut I) {
         let (slot, stored) = (self.core.next_slot(), (&mut self.log, &mut self.log_reader));
         let (machine, lost) = (self.applier.machine(), self.snapshots.backfill().lost());

@@ -20,7 +20,7 @@ pub struct RequestHandle {
 }
 
 impl RequestHandle {
-    /// Of the node's own commands: their results are dropped.
+    /// The handle for the node's own commands, whose results are dropped.
     pub(crate) const NOBODY: RequestHandle = RequestHandle { conn: ConnId(u64::MAX), request: 0 };
 }
 
@@ -33,7 +33,7 @@ pub enum Reply {
     Parts { handle: RequestHandle, outcomes: Box<[CommandOutcome]> },
     /// A key space has replied to a change, with these bytes.
     Keys { handle: RequestHandle, reply: Bytes },
-    /// A read of the log's files has ended with records, instead of their slot.
+    /// A disk read has returned just the requested records instead of a whole slot.
     Records { handle: RequestHandle, block: Box<RecordBlock> },
     /// The read index of a linearizable read is settled.
     ReadIndex {
@@ -72,19 +72,19 @@ pub enum Reply {
 pub struct InitFailure {
     /// The founding has been proposed and may still be finished.
     pub is_under_way: bool,
-    /// The reason, for people.
+    /// The reason in human-readable form.
     pub text: String,
 }
 
 /// Why an accepted command has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandFailure {
-    /// It was never proposed, so it certainly has no effect.
+    /// The command was never proposed, so it certainly has no effect.
     NotLeader {
         /// The leader, if known.
         hint: Option<NodeId>,
     },
-    /// It was proposed, and this replica has stopped leading since: it may still be chosen.
+    /// The command was proposed before this replica stopped leading, so it may still be chosen.
     OutcomeUnknown,
 }
 

@@ -22,7 +22,7 @@ use super::NodeIdentity;
 use super::peers::links::Peers;
 use crate::wire::Resources;
 
-/// The room of a group's members, as one of them sees it.
+/// The free disk space and memory of a group's members, as seen by one member.
 #[derive(Debug, Default)]
 pub(super) struct QuorumRoom {
     /// This member, and the others that answer.
@@ -57,7 +57,7 @@ impl QuorumRoom {
         self.needs_update |= std::mem::replace(&mut self.has_no_clients, has_none) != has_none;
     }
 
-    /// Returns whether that is a change.
+    /// Returns whether the value changed.
     pub(super) fn set_lacks_store(&mut self, lacks: bool) -> bool {
         let has_changed = std::mem::replace(&mut self.lacks_store, lacks) != lacks;
         self.needs_update |= has_changed;
@@ -177,8 +177,9 @@ impl QuorumRoom {
         self.members.iter().map(|(_, of)| value(of)).filter(is_reached).max()
     }
 
-    /// Whether requests must wait until the members have reported what the proposals in flight have
-    /// left of their room. `open_bytes` returns the size of the open batch, unless that is empty.
+    /// Whether requests must wait for the members to report how much room is left after the
+    /// proposals in flight. `open_bytes` returns the size of the open batch, or `None` if it is
+    /// empty.
     #[inline]
     pub(super) fn must_wait(
         &self,
@@ -210,7 +211,8 @@ impl QuorumRoom {
         self.lacks_key_memory
     }
 
-    /// Whom a member that has no room to catch up should ask for a snapshot, if that would help.
+    /// The peer to ask for a snapshot, if this member has no room to catch up and a snapshot would
+    /// help.
     ///
     /// It helps if the newer state frees segments. It also helps if the others need this member for
     /// a quorum, because it may be too far behind to accept their trim. That snapshot frees
@@ -242,7 +244,7 @@ impl QuorumRoom {
 
 #[cold]
 fn is_over(limit: u64, open_bytes: Option<usize>, core: &Core<Batch>, log: &Log) -> bool {
-    // A member that has room has it for one entry of any size, so one request at a time may pass.
+    // A member with any room can take one entry of any size, so admit one request at a time.
     let is_idle = open_bytes.is_none() && core.next_slot() == core.chosen().next();
     let admitted = log.appended_bytes() + open_bytes.unwrap_or(0) as u64;
     log.has_room() && admitted >= limit && !(is_idle && log.takes_any_entry())

@@ -21,10 +21,10 @@ mod plain {
     use loggos_base::{Batch, Instant, NodeId, Slot};
     use loggos_paxos::{Config, Core, Effects, Input, Recovered};
 
-    /// What the core starts with.
+    /// Hook for the core's initial state.
     pub(in crate::node) fn start(_: &mut Config, _: &mut Recovered<Batch>, _: &mut Instant) {}
 
-    /// What the core is told, and what it asks for.
+    /// Hook for the core's inputs and effects.
     #[inline(always)]
     pub(in crate::node) fn step(
         core: &mut Core<Batch>,
@@ -35,7 +35,7 @@ mod plain {
         core.step(now, input, effects);
     }
 
-    /// What the state machine applies.
+    /// Hook for the value that the state machine applies.
     #[inline(always)]
     pub(in crate::node) fn applied(_: NodeId, _: Slot, value: &[u8]) -> Cow<'_, [u8]> {
         Cow::Borrowed(value)

@@ -14,7 +14,7 @@ use super::catch_up::gaps::Gaps;
 use super::membership::founding::{check_founding, founding_of};
 use super::{NodeFailure, NodeIdentity, NodeOptions};
 
-/// What a start has read from the disk.
+/// The state that startup has read from the disk.
 pub(super) struct Opened {
     pub(super) log: Log,
     pub(super) applier: Applier,
@@ -113,8 +113,8 @@ fn report(recovered: &LogRecovered, applier: &Applier) {
     }
 }
 
-/// Compares the founding in the log with the one in the data directory. Where the node is blank,
-/// works out what it knows of a founding that is under way, and whether it may campaign.
+/// Compares the founding in the log with the one in the data directory. On a blank node, also
+/// recovers any pending founding, and decides whether the node may campaign.
 ///
 /// # Errors
 /// When the two foundings contradict each other.
@@ -140,7 +140,7 @@ fn init_command(identity: &NodeIdentity) -> String {
     format!("loggos init --target {}", targets.collect::<Vec<_>>().join(","))
 }
 
-/// Gives the options the members that the replayed slots have led to.
+/// Updates the options with the membership that results from the replayed slots.
 pub(super) fn configure(options: &mut NodeOptions, applier: &Applier) {
     let NodeOptions { identity, paxos, .. } = options;
     paxos.membership = match applier.machine().configuration() {
@@ -155,7 +155,7 @@ pub(super) fn configure(options: &mut NodeOptions, applier: &Applier) {
     paxos.members = identity.member_ids();
 }
 
-/// What the core is started with.
+/// Builds the core's initial state from the recovered log.
 pub(super) fn core_state(
     recovered: LogRecovered,
     config: &Config,

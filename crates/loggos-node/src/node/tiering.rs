@@ -157,12 +157,12 @@ enum Step {
     /// Waits for a job that [`Upkeep`] has asked for.
     Checking,
     Uploading {
-        /// It still lacks its root. A head alone needs no commit.
+        /// The commit, still without its root. `None` if only a head is written.
         commit: Option<TierCommit>,
         is_rebuild: bool,
         began_at: Instant,
     },
-    /// Waits until the tier has left `base_version`. The block is taken when it is proposed.
+    /// Waits until the tier's version is no longer `base_version`. `block` is `None` once proposed.
     Committing {
         base_version: u64,
         block: Option<Vec<u8>>,
@@ -174,11 +174,11 @@ enum Step {
 enum Proposed {
     Commit,
     Lineage,
-    /// The draft's view is the one that the command produces.
+    /// Announces an upload. The draft's view already reflects this command.
     Announcement(Box<Draft>),
 }
 
-/// A step, and when it continues unless it waits for a completion.
+/// The next step and when to run it. `None` means that the step waits for a completion.
 type Next = (Step, Option<Instant>);
 
 impl Step {
@@ -193,7 +193,7 @@ impl Step {
     }
 }
 
-/// The tiering of a group, as far as this replica leads it.
+/// The tiering state of a group, used while this replica leads.
 pub(crate) struct Tiering {
     pub(crate) options: TieringOptions,
     /// The shortest pause between surveys that find nothing to do.
@@ -201,7 +201,7 @@ pub(crate) struct Tiering {
     step: Step,
     pipeline: Pipeline,
     pub(crate) throttle: Throttle,
-    /// The space that the throttle may still let fill up, and when it is measured again.
+    /// The disk space that appends may still use under the throttle, and when to measure it again.
     spare_bytes: (i64, Instant),
     /// When the step continues, unless it waits for a completion.
     resume_at: Option<Instant>,
@@ -212,7 +212,7 @@ pub(crate) struct Tiering {
     pace: Pace,
     /// The bytes of the slots that were applied since the last round began.
     applied_bytes: usize,
-    /// When the leader last had nothing left to upload, if it has something now.
+    /// Since when the leader has had records to upload, if it has any.
     behind_since: Option<Instant>,
     /// The present round covers everything that was due at this time.
     drains_as_of: Option<Instant>,
@@ -262,8 +262,9 @@ impl Tiering {
         self.applied_bytes += bytes;
     }
 
-    /// This replica has stopped leading. An upload under way is kept, because it holds the memory
-    /// of a round. It counts if this replica leads again before anybody else has committed.
+    /// Called when this replica stops leading. An upload in progress is still tracked, because it
+    /// holds a round's memory. Its result is used if this replica leads again before another leader
+    /// commits.
     pub(crate) fn stop(&mut self, reader: &mut LogReader) {
         reader.end_scan();
         (self.pipeline.next_round, self.copies) = (None, CatalogCopies::default());
@@ -295,7 +296,8 @@ impl Tiering {
         self.pipeline.waiting -= 1;
     }
 
-    /// During an outage of the store, slowing down would only postpone a full disk.
+    /// Updates the append limit. There is none during an outage of the store, when slowing down
+    /// would only postpone a full disk.
     fn update_throttle<I: Io>(&mut self, io: &I, at: &TieringContext<'_>) {
         let now = io.now();
         if self.throttle.outrun_since.is_none()
@@ -311,7 +313,8 @@ impl Tiering {
             let kept = FREE_SEGMENTS * at.options.log.segment_bytes
                 + (ROUNDS_MAX * self.options.round_bytes) as u64;
             let spare = (-(kept as i64)).saturating_add_unsigned(room);
-            // The groups share what is spare, but each of them reacts to a deficit in full.
+            // Spare space is divided among the groups, but each group reacts to the whole of a
+            // deficit.
             let share = spare.min(spare / i64::from(at.options.identity.group_count));
             self.spare_bytes = (share, now + THROTTLE_INTERVAL);
         }
@@ -431,7 +434,8 @@ impl Tiering {
         if begun.is_none() {
             at.reader.end_scan();
         }
-        // An upload takes the version too, unless uploads keep failing and leave ever more objects.
+        // An upload also advances the version, so a separate commit is needed only if none is due,
+        // or if uploads keep failing and leaving orphans.
         let expects_upload = !due.is_empty() && self.failures == 0;
         if let Some(root) = self.upkeep.garbage.take_root(&view.root).filter(|_| !expects_upload) {
             let commit = TierCommit { base_version: view.version, root, evictions: Vec::new() };
@@ -625,7 +629,8 @@ impl Tiering {
     }
 }
 
-/// The largest block of a commit that the log takes at present. Tiering must work on a full disk.
+/// The largest commit block that the log currently accepts. It is smaller on a full disk, where
+/// tiering must still work.
 pub(crate) fn commit_bytes_max(log: &Log) -> usize {
     if log.has_room_for_copies() { COMMIT_BYTES_MAX } else { loggos_log::RESERVED_ENTRY_BYTES / 2 }
 }

@@ -1,4 +1,5 @@
-//! One group's view of its thread's [`Io`]. It records what belongs to the group.
+//! One group's view of its thread's [`Io`]. It records which connections and lookups belong to the
+//! group.
 
 use std::io;
 use std::net::SocketAddr;

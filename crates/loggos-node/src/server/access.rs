@@ -18,11 +18,11 @@ use super::accounts::Principal;
 use super::error::{RequestError, refusal};
 use crate::wire::{ErrorCode, HelloReply, HelloRole, RefuseReason, Request};
 
-/// A secret that is not known is refused after so long. That slows guessing down. And a follower
-/// learns of a new token meanwhile, whose holder may be faster than the next heartbeat.
+/// The delay before an unknown secret is rejected. It slows down guessing. It also gives a follower
+/// time to learn of a new token, whose holder may connect before the next heartbeat.
 pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(250);
 
-/// What a server asks of those who connect. The default: nothing.
+/// The server's requirements for incoming connections. By default there are none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessOptions {
     /// The hashes of the root tokens. With one, every client needs a token.
@@ -31,11 +31,12 @@ pub struct AccessOptions {
     pub requires_tls: bool,
     /// Clients need a certificate that names this cluster.
     pub requires_client_certificate: bool,
-    /// Of each address without a token, and of each token where it has no limit of its own.
+    /// The default quota. It applies to each address without a token, and wherever a token sets no
+    /// limit of its own.
     pub quota: Quota,
 }
 
-/// What is kept of a secret. Secrets are random, so a slow hash would add nothing.
+/// Hashes a secret for storage. Secrets are random, so a slow hash would add nothing.
 pub fn hash_secret(secret: &Secret) -> SecretHash {
     let hash = digest(&SHA256, secret.expose().as_bytes());
     hash.as_ref().try_into().expect("SHA-256 has 32 bytes")
@@ -46,7 +47,7 @@ impl AccessOptions {
         !self.root.is_empty()
     }
 
-    /// The refusal, if the connection does not prove what its hello says.
+    /// Returns a rejection unless the channel proves the role that the hello claims.
     pub(super) fn check_channel(&self, channel: Channel, role: &HelloRole) -> Option<HelloReply> {
         let (reason, text) = match (channel, role) {
             (Channel::Plain, _) if self.requires_tls => {
@@ -66,7 +67,7 @@ impl AccessOptions {
         Some(refusal(reason, text))
     }
 
-    /// Whose secret this is, if it is valid.
+    /// The principal that owns this secret, if the secret is valid.
     pub(super) fn identify(
         &self,
         secret: &Secret,
@@ -85,8 +86,9 @@ pub(super) fn denied(token: &Token, what: &str) -> RequestError {
     RequestError::new(ErrorCode::Denied, format!("the token `{}` may not {what}", token.name))
 }
 
-/// Checks that the token may do `action` to a log; without one, that it may know of the log. A log
-/// that this replica does not have passes: the request fails for that, or is checked when applied.
+/// Checks that the token permits `action` on a log or, if `action` is `None`, may see the log. A
+/// log that this replica lacks counts as visible: the request then fails anyway, or is checked when
+/// applied.
 pub(super) fn check_log(
     token: &Token,
     action: Option<Action>,
@@ -103,7 +105,7 @@ pub(super) fn check_log(
     }
 }
 
-/// Checks what can be checked when a request arrives.
+/// Performs the permission checks that are possible when a request arrives.
 pub(super) fn check_request(
     token: &Token,
     logs: &Logs,
@@ -111,7 +113,8 @@ pub(super) fn check_request(
 ) -> Result<(), RequestError> {
     let on = |action, log: LogId| check_log(token, Some(action), logs, log.within_group());
     let (is_permitted, what) = match *request {
-        // The state machine checks the log: a denied append must take its turn in its session.
+        // The state machine checks access to the log, because a denied append must still consume
+        // its sequence number.
         Request::Append { .. } | Request::OpenSession { .. } | Request::CloseSession { .. } => {
             (token.has(Action::Append), "append")
         }
@@ -122,13 +125,13 @@ pub(super) fn check_request(
         }
         Request::CreateLog { name, .. } => (token.permits(Action::Manage, name), "create this log"),
         Request::FindLog { name, .. } => (token.sees(name), "use this log"),
-        // There is one listing for backups at a time.
+        // A backup listing displaces any other, so it needs read access to every log.
         Request::ListLogs { logs_max: u32::MAX, .. } => {
             (token.permits(Action::Read, "*"), "read every log")
         }
-        // `keys.rs` checks them, where it has the name of the key space.
+        // Checked in `keys.rs`, which decodes the name of the key space.
         Request::ChangeKeys { .. } | Request::QueryKeys { .. } => return Ok(()),
-        // `service/tier.rs` checks them, once they are decoded.
+        // Checked in `service/tier.rs` after decoding.
         Request::Access { asked: [TierRequest::KIND, ..], .. } => return Ok(()),
         Request::Tail { .. }
         | Request::ListLogs { .. }

@@ -15,19 +15,19 @@ use loggos_io::{ConnId, Source};
 /// The shortest pause. To stop and to resume a socket costs more than a small request does.
 const THROTTLE_TIME_MIN: Duration = Duration::from_millis(2);
 
-/// Whom a client's connection is counted for.
+/// The identity that a client's connection is accounted to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Principal {
-    /// It needs no token, and has none.
+    /// A client without a token, on a node that requires none.
     Address(Source),
-    /// It has shown the root token.
+    /// A client that presented the root token.
     Root,
-    /// It has shown this token.
+    /// A client that presented this access token.
     Token(TokenId),
 }
 
 impl Principal {
-    /// What its commands are checked against when they are applied.
+    /// The token that the principal's commands are checked against when they are applied.
     pub(super) fn token(self) -> TokenId {
         match self {
             Principal::Token(id) => id,
@@ -36,12 +36,12 @@ impl Principal {
     }
 }
 
-/// What a principal has used.
+/// Usage that is charged against a principal's quota.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Usage {
-    /// It has sent a request of so many bytes.
+    /// The principal sent a request of this many bytes.
     Request(usize),
-    /// It is sent so many bytes of records.
+    /// The server sent this many bytes of records.
     Records(usize),
 }
 
@@ -112,7 +112,7 @@ impl Accounts {
         }
     }
 
-    /// Counts what a principal that is connected has used.
+    /// Charges usage to a connected principal, and throttles it if it is over its quota.
     pub(super) fn charge(&mut self, principal: Principal, usage: Usage) {
         let now = self.now;
         let account = self.account_mut(principal);
@@ -139,12 +139,12 @@ impl Accounts {
             && self.all.get(&principal).is_some_and(|account| account.throttled_until.is_some())
     }
 
-    /// When the next principal may go on.
+    /// When the next throttled principal is released.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.throttled.first().map(|(until, _)| *until)
     }
 
-    /// A turn begins. Returns the connections that may go on from now.
+    /// Begins a turn, and returns the connections whose throttling has ended.
     pub(super) fn begin_turn(&mut self, now: Instant) -> Vec<ConnId> {
         self.now = now;
         let mut released = Vec::new();

@@ -42,9 +42,9 @@ pub struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// Divides the connections that a thread can hold, in a cluster of `members`. If there are
-    /// fewer than [`CONNECTIONS_MAX`], pending handshakes and the reserve for peers get a fourth
-    /// each at most. But the connections of each peer stay reserved as long as there are any.
+    /// Divides a thread's connections among the kinds, for a cluster of `members`. Below
+    /// [`CONNECTIONS_MAX`], pending handshakes and the peer reserve each get at most a quarter. The
+    /// connections that the peers need are reserved even if they exceed that.
     pub fn within(connections_max: usize, members: usize) -> ConnectionLimits {
         let handshakes_max = HANDSHAKES_MAX.min(connections_max / 4).max(1);
         let needed = CONNECTIONS_PER_PEER * members.saturating_sub(1);

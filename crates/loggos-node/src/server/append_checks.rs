@@ -18,7 +18,7 @@ use crate::node::Node;
 /// Checks an append; its record block may have at most `bytes_max` bytes.
 #[inline(always)]
 pub(super) fn check_append(append: &Command<'_>, bytes_max: usize) -> Result<(), RequestError> {
-    // An append without records takes its place in its session, or sets a fence.
+    // An empty append is valid if it consumes a session's sequence number or sets a fence.
     let may_be_empty =
         append.conditions.session != SessionId::NONE || append.conditions.fence.is_some();
     let is_empty = append.records == 0 && append.block.is_empty() && may_be_empty;
@@ -63,7 +63,7 @@ pub(super) fn check_level(node: &Node, feature: &str, level: u16) -> Result<(), 
     if node.feature_level() >= level {
         return Ok(());
     }
-    // Only the leader is sure of the level.
+    // Only the leader is certain to know the current feature level.
     if !node.leads() {
         return Err(node.not_leader().into());
     }

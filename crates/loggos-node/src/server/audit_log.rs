@@ -18,16 +18,16 @@ use super::error::RequestError;
 use crate::node::{Node, Rejection, RequestHandle};
 use crate::wire::{ErrorCode, Request};
 
-/// Of a new audit log: `loggos log set` changes it.
+/// The retention of a new audit log. `loggos log set` can change it.
 const RETENTION: Retention = Retention { age_s: Some(400 * 24 * 3600), bytes: None, records: None };
 
-/// What a client asks for.
+/// An audited action that a client requests.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct AuditEntry {
     action: String,
     subject: String,
     detail: Value,
-    /// It is taken on a full disk, too.
+    /// Whether the entry is accepted even on a full disk.
     frees_space: bool,
 }
 
@@ -37,7 +37,8 @@ impl AuditEntry {
         AuditEntry { action, subject, detail, frees_space: true }
     }
 
-    /// The same, of a command that a full disk refuses. It must not use up the reserve.
+    /// Marks the entry as belonging to a command that a full disk rejects, so that it does not use
+    /// up the reserve.
     pub(super) fn needing_space(self) -> AuditEntry {
         AuditEntry { frees_space: false, ..self }
     }
@@ -118,7 +119,7 @@ fn describe(change: &MemberChange) -> String {
 #[derive(Debug)]
 pub(super) struct AuditLog {
     name: String,
-    /// Its number, once it is known. It is never deleted while it is written.
+    /// The audit log's number, cached once known. The log cannot be deleted while auditing is on.
     log: Option<LogId>,
 }
 
@@ -130,7 +131,7 @@ impl AuditLog {
         }
     }
 
-    /// Whether this is its number within the group. `logs` may have gained it since the last call.
+    /// Whether `log` is the audit log, which may have been created since the last call.
     pub(super) fn is(&mut self, logs: &Logs, log: LogId) -> bool {
         log != LogId(0) && self.find(logs) == Some(log)
     }
@@ -142,8 +143,9 @@ impl AuditLog {
         self.log
     }
 
-    /// Proposes the record that `by` asks for `entry`. Returns whether it did: a group with as many
-    /// logs as it holds has none for that, and must still be able to delete one.
+    /// Proposes an audit record saying that `by` requests `entry`. Returns `false` if the group is
+    /// at its limit of logs and so cannot create the audit log. That is not an error, because
+    /// deleting a log must remain possible.
     ///
     /// # Errors
     /// When the node takes no such command now. The request must then fail too.
@@ -160,7 +162,7 @@ impl AuditLog {
                 warn!(by, %from, action, subject, "there is no room for the audit log");
                 return Ok(false);
             }
-            // Not before it is needed: a restore wants a cluster in which nothing has happened.
+            // Create the log lazily, because a restore needs an untouched cluster.
             let config =
                 LogConfig { retention: RETENTION, ..LogConfig::named(&self.name) }.encode();
             let create = Command::new(CommandKind::CreateLog, LogId(0), &config);

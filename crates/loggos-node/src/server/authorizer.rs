@@ -33,7 +33,7 @@ pub(super) struct Caller {
     pub now: Instant,
 }
 
-/// What a server asks of its clients, and what it has checked.
+/// A server's access requirements, and the state of its token checks.
 #[derive(Debug)]
 pub(super) struct Authorizer {
     options: AccessOptions,
@@ -79,7 +79,8 @@ impl Authorizer {
         token.is_some_and(|token| token.is_none_or(|token| token.has(Action::Admin)))
     }
 
-    /// Looks up a valid secret. That of a certificate is found too, although it proves nothing.
+    /// Looks up a valid secret. This also matches the secret derived from a certificate subject,
+    /// which proves nothing by itself.
     fn identify(&self, node: &Node, secret: &Secret) -> Option<Principal> {
         self.options.identify(secret, node.machine().tokens(), self.now_ms)
     }
@@ -101,7 +102,7 @@ impl Authorizer {
             .ok_or_else(RequestError::unauthenticated)
     }
 
-    /// A connection of this token begins.
+    /// Tracks the expiry of a token that has just been used to connect.
     pub(super) fn watch(&mut self, token: &Token) {
         self.next_expiry_ms = self.next_expiry_ms.min(token.expires_ms.unwrap_or(u64::MAX));
     }
@@ -161,7 +162,7 @@ impl Authorizer {
         if prepares_new_group(node, request) {
             return Ok(());
         }
-        // Under another ballot the earlier record may have been lost.
+        // Compare the ballot too, because a change of leader may have lost the earlier record.
         let (conn, written) = (caller.handle.conn, (node.watermarks().promised, entry));
         if written.1.comes_repeatedly() && clients.last_audited(conn).as_deref() == Some(&written) {
             return Ok(());
@@ -213,7 +214,7 @@ impl Authorizer {
                 let full = RequestError::new(ErrorCode::LimitReached, "there is no audit log");
                 return if is_written { Ok(()) } else { Err(full) };
             }
-            // Only the leader is sure of the level.
+            // Only the leader is certain to know the current feature level.
             _ if !keeps_tokens && !node.leads() => return Err(node.not_leader().into()),
             AccessRequest::Create(..) if !keeps_tokens => {
                 let text = "tokens need feature level 1: run `loggos cluster upgrade --finalize`";

@@ -48,7 +48,7 @@ pub(super) fn largest_block(value: &[u8]) -> usize {
     batch.commands().map(|command| command.block.len()).max().unwrap_or(0)
 }
 
-/// What the values of a restore must fit.
+/// The limits that the values of a restore must satisfy.
 pub(super) struct RestoreLimits {
     pub group: GroupId,
     pub group_count: u16,

@@ -51,7 +51,7 @@ impl ClientHello {
         ClientHello { hello, codecs, to: routing.to, origin, is_relayed }
     }
 
-    /// What the client itself has proved.
+    /// The channel that the client itself has proved, regardless of any relay.
     pub(super) fn channel(&self) -> Channel {
         match self.origin {
             Origin { is_encrypted: false, .. } => Channel::Plain,

@@ -45,11 +45,11 @@ const UPLOAD_STALL_MAX: Duration = Duration::from_millis(500);
 pub(super) enum Phase {
     /// The handshake is pending.
     Handshake,
-    /// Its hello has a token that is not known. The reply is delayed.
+    /// The hello has an unknown token, so the reply is delayed.
     Delayed,
     /// A client, which sends requests.
     Client,
-    /// For another group's thread, to which it is migrated at the end of the turn.
+    /// The connection migrates to another group at the end of the turn.
     Migrating(GroupId),
     /// To be closed once what is queued has been sent.
     Closing,
@@ -58,9 +58,9 @@ pub(super) enum Phase {
 /// What to do with bytes that have arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Input {
-    /// They are to be decoded now.
+    /// Decode the bytes now.
     Decode,
-    /// Nothing: they are kept for later, or the connection is closing.
+    /// Do nothing: the bytes are buffered for later, or the connection is closing.
     Done,
     /// More has arrived than may follow a hello before its reply: the connection must be closed.
     TooMuch,
@@ -70,14 +70,14 @@ pub(super) enum Input {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NextFrame {
     Handshake,
-    /// It is a request, which is charged to the principal if that has a quota.
+    /// The frame is a request, which is charged to the principal if that has a quota.
     Request {
         principal: Principal,
         is_metered: bool,
     },
-    /// It waits until the client has taken its replies, or is no longer throttled.
+    /// The frame waits until the client has read its replies, or is no longer throttled.
     WaitsForClient,
-    /// It waits until the node has room.
+    /// The frame waits until the node has room.
     WaitsForRoom,
     /// The connection is being closed or migrated, and gets no further reply from here.
     Ignored,
@@ -93,7 +93,7 @@ struct Client {
     queue: SendQueue,
     from: SocketAddr,
     handshake_deadline: Instant,
-    /// Whose it is, once it is a client's: also while it is being closed.
+    /// Set once the connection is admitted as a client, and kept while it closes.
     principal: Option<Principal>,
     /// Its principal has a limit on requests or bytes.
     is_metered: bool,
@@ -108,10 +108,10 @@ struct Client {
     /// Input received while the client was backpressured: decoded before anything that arrives
     /// later. Bounded by what was on its way when receiving was paused.
     backlog: Vec<u8>,
-    /// So many of those bytes are decoded already.
+    /// The number of bytes in `backlog` that are already decoded.
     backlog_decoded: usize,
     is_paused: bool,
-    /// It has begun a huge request, and is not among the first of [`Clients::huge_uploads`].
+    /// The client has begun a huge request, and waits for its turn in [`Clients::huge_uploads`].
     awaits_upload: bool,
     /// Its huge request has grown since the uploads were last checked.
     has_uploaded: bool,
@@ -172,7 +172,8 @@ pub(super) struct Clients {
     conns: IdMap<ConnId, Client>,
     admission: Admission,
     accounts: Accounts,
-    /// When the delayed handshakes are answered, in that order. Some may have ended.
+    /// The delayed handshakes, ordered by when they are answered. Some connections may have closed
+    /// since.
     delayed: VecDeque<(Instant, ConnId)>,
     authentication_failures: u64,
     tls_failures: u64,
@@ -185,7 +186,7 @@ pub(super) struct Clients {
     /// The connections that are inside a huge frame, in the order in which they began.
     huge_uploads: Vec<ConnId>,
     uploads_checked_at: Instant,
-    /// The most bytes that have waited for a client while its input was decoded.
+    /// The largest reply queue, in bytes, that any client had while its input was decoded.
     bytes_at_request_max: usize,
     /// Until then, some client counts as a sender of bulk data.
     bulk_until: Instant,
@@ -225,7 +226,7 @@ impl Clients {
         &self.accounts
     }
 
-    /// Returns the connections whose quota lets them go on.
+    /// Begins a turn, and returns the connections whose throttling has ended.
     pub(super) fn begin_turn(&mut self, now: Instant) -> Vec<ConnId> {
         if self.huge_uploads.len() > HUGE_UPLOADS_MAX {
             self.pass_stalled_uploads(now);
@@ -233,14 +234,15 @@ impl Clients {
         self.accounts.begin_turn(now)
     }
 
-    /// When a handshake is to be answered or times out, or a throttled client may go on.
+    /// The next time that a delayed handshake is answered, a handshake times out, or throttling
+    /// ends.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let delayed = self.delayed.front().map(|(until, _)| *until);
         let deadlines = [self.admission.next_deadline(), self.accounts.next_deadline(), delayed];
         Instant::earliest(deadlines)
     }
 
-    /// Whose a connection is; `None` unless it is a client's, and open.
+    /// The principal of a connection; `None` unless it is an open client connection.
     pub(super) fn principal(&self, conn: ConnId) -> Option<Principal> {
         self.conns.get(&conn)?.principal
     }
@@ -265,7 +267,7 @@ impl Clients {
         &mut self.client_mut(conn).last_audited
     }
 
-    /// Who was refused or slowed down.
+    /// The counts of failed handshakes and of throttling.
     pub(super) fn security_status(&self) -> SecurityStatus {
         SecurityStatus {
             authentication_failures: self.authentication_failures,
@@ -297,8 +299,8 @@ impl Clients {
         self.admission.add(deadline, conn);
     }
 
-    /// Closes the connections whose handshake has timed out. To be called after the turn's events:
-    /// so what has arrived in time counts, however long this thread did not run.
+    /// Closes the connections whose handshake has timed out. Call this after the turn's events, so
+    /// that a hello that arrived in time counts even if this thread was stalled.
     pub(super) fn expire_handshakes<I: Io>(&mut self, io: &mut I) {
         while let Some(conn) = self.admission.expired(io.now()) {
             self.reject(io, conn, "its handshake has timed out");
@@ -333,7 +335,8 @@ impl Clients {
         Some(refusal(RefuseReason::TooManyConnections, text))
     }
 
-    /// Puts the reply to a hello off. It stays a pending handshake, with their bound.
+    /// Delays the reply to a hello. The connection still counts towards the limit of pending
+    /// handshakes.
     pub(super) fn delay(&mut self, now: Instant, conn: ConnId, hello: ClientHello) {
         let client = self.client_mut(conn);
         (client.phase, client.delayed) = (Phase::Delayed, Some(Box::new(hello)));
@@ -391,8 +394,7 @@ impl Clients {
         self.admission.promote(deadline, conn);
     }
 
-    /// The connection is for another group: the thread of that group gets it, with every byte since
-    /// the first.
+    /// Marks the connection for migration to another group, along with all bytes received so far.
     pub(super) fn migrate(&mut self, conn: ConnId, group: GroupId) {
         self.client_mut(conn).phase = Phase::Migrating(group);
     }
@@ -413,7 +415,7 @@ impl Clients {
         }
     }
 
-    /// The bytes received are not the protocol: replies so, and closes the connection.
+    /// Replies with a protocol error, and closes the connection.
     pub(super) fn refuse_garbage<I: Io>(&mut self, io: &mut I, conn: ConnId, error: RequestError) {
         let text = error.text().to_owned();
         self.log_refusal(io.now(), conn, &text);
@@ -436,7 +438,7 @@ impl Clients {
     /// Bytes have arrived. `may_migrate`: the connection may be for another group's thread.
     #[inline]
     pub(super) fn on_received(&mut self, conn: ConnId, bytes: &[u8], may_migrate: bool) -> Input {
-        // A connection that is being closed, or was, has nothing more to say.
+        // Ignore input from a connection that has already been removed.
         let Some(client) = self.conns.get_mut(&conn) else { return Input::Done };
         if !client.backlog.is_empty() {
             client.backlog.extend_from_slice(bytes);
@@ -564,8 +566,8 @@ impl Clients {
         (std::mem::take(&mut client.backlog), std::mem::take(&mut client.backlog_decoded))
     }
 
-    /// Gives that input back, of which so many bytes are `decoded` now. Receives again if that is
-    /// all. Returns whether some is left.
+    /// Puts the backlog back, with the number of bytes now `decoded`. Resumes receiving if all of
+    /// it is decoded. Returns whether any input remains.
     pub(super) fn return_backlog<N: Net>(
         &mut self,
         net: &mut N,
@@ -586,7 +588,8 @@ impl Clients {
 
     // ---- replies ----------------------------------------------------------------------------
 
-    /// Whether the client may be sent more: few enough bytes wait for it, and it is not throttled.
+    /// Whether more may be sent to the client: its reply queue is below the limit, and it is not
+    /// throttled.
     pub(super) fn takes_replies(&self, conn: ConnId, limits: &ServerLimits) -> bool {
         self.conns.get(&conn).is_some_and(|client| client.takes_replies(&self.accounts, limits))
     }
@@ -598,7 +601,7 @@ impl Clients {
             .is_some_and(|client| client.queue.queued_bytes() < HUGE_QUEUE_BYTES_MAX)
     }
 
-    /// How many requests were answered with each error, without those that none was.
+    /// The number of failed requests for each error code that has occurred.
     pub(super) fn failures(&self) -> BTreeMap<String, u64> {
         let counted = ErrorCode::ALL.into_iter().zip(self.failures).filter(|(_, count)| *count > 0);
         counted.map(|(code, count)| (code.name().to_owned(), count)).collect()
@@ -632,7 +635,7 @@ impl Clients {
         }
     }
 
-    /// The memory of large replies, also for the reads that collect them.
+    /// The pool of large reply buffers, which reads also collect their records into.
     pub(super) fn buffers(&mut self) -> &mut ReplyBuffers {
         &mut self.buffers
     }
@@ -669,8 +672,8 @@ impl Clients {
         self.fail(conn, request, self.numbers.no_such_log(log));
     }
 
-    /// A send has completed. Returns whether it was one of these connections'; otherwise gives the
-    /// parts back.
+    /// Handles a completed send. Returns the parts as an error if the connection is not managed
+    /// here.
     #[inline]
     pub(super) fn on_sent(
         &mut self,
@@ -721,7 +724,7 @@ impl Clients {
 
     // ---- the end of a connection ------------------------------------------------------------
 
-    /// A connection has ended. Returns whether it was one of these.
+    /// Handles a closed connection. Returns whether it was managed here.
     pub(super) fn on_closed(&mut self, now: Instant, conn: ConnId, reason: &CloseReason) -> bool {
         if self.phase(conn) == Some(Phase::Handshake) && reason.is_of_tls() {
             self.tls_failures += 1;

@@ -17,7 +17,8 @@ use super::error::RequestError;
 use crate::node::Node;
 use crate::wire::{ErrorCode, Request};
 
-/// A gateway trims right after its snapshot, so that is among this many of the newest records.
+/// How many of the newest records are searched for a snapshot. A gateway trims right after writing
+/// one.
 const RECENT_RECORDS: u64 = 1024;
 
 /// Checks any request but an append.
@@ -67,7 +68,8 @@ fn refused_action<'a>(node: &'a Node, request: &Request<'a>) -> Option<(&'a str,
     }
 }
 
-/// Whether the log lists the brokers of another cluster, or an older version has let it be ruined.
+/// Whether the log lists another cluster's brokers, or was made unusable while an older version
+/// lacked these checks.
 fn is_useless(node: &Node, log: &LogState<'_>) -> bool {
     let name = &log.config.name;
     let own = node.identity().cluster_id().map(|id| id.to_string());

@@ -14,7 +14,7 @@ use super::error::RequestError;
 use crate::node::Node;
 use crate::wire::ErrorCode;
 
-/// Each group's thread has a clone.
+/// The shared memory budget of key spaces. Each group's thread has a clone.
 #[derive(Clone, Debug)]
 pub struct KeyMemory {
     bytes_max: u64,
@@ -62,7 +62,7 @@ impl KeyMemory {
         block: &[u8],
     ) -> Result<(), RequestError> {
         let grows = |request: SpaceRequest| match request.change {
-            // A repetition only fetches its remembered reply.
+            // A retry only fetches its stored reply.
             _ if node.machine().keys().is_repeated(owner, &request) => false,
             SpaceChange::Keys(Change::Txn(txn)) => has_put(&txn),
             change => matches!(change, SpaceChange::Stage(_)),

@@ -28,7 +28,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// A larger reply is not queued for a client that does not take its replies.
 const SMALL_REPLY_BYTES: usize = 4096;
 
-/// In one turn, queries that have waited look at about so many changes: a few milliseconds.
+/// Roughly how many changes the woken queries may scan in one turn. This takes a few milliseconds.
 const CHANGES_PER_TURN_MAX: usize = 64 * 1024;
 
 /// A connection, and the number of its request.
@@ -47,7 +47,7 @@ fn check_space(node: &Node, space: &str, is_permitted: bool) -> Result<(), Reque
     Ok(())
 }
 
-/// Checks what can be checked of a change before it is proposed.
+/// Validates a change as far as possible before it is proposed.
 pub(super) fn check_change(
     node: &Node,
     limits: &ServerLimits,
@@ -67,7 +67,7 @@ pub(super) fn check_change(
     if node.feature_level() >= level {
         return if node.leads() { check_room(node, owner, &request) } else { Ok(()) };
     }
-    // Only the leader is sure of the level.
+    // Only the leader is certain to know the current feature level.
     if !node.leads() {
         return Err(node.not_leader().into());
     }
@@ -112,7 +112,7 @@ pub(super) fn respond(node: &Node, clients: &mut Clients, (conn, request): Asker
     clients.respond(conn, &Response::Keys { request, term, leader, reply });
 }
 
-/// What queries are answered with.
+/// The parts of the server that are needed to answer queries.
 pub(super) struct Replica<'a> {
     pub node: &'a Node,
     pub clients: &'a mut Clients,
@@ -164,7 +164,7 @@ struct Woken {
 }
 
 impl Woken {
-    /// Nothing up to the revision `seen` was for it.
+    /// The query has no events up to revision `seen`, so it resumes after that.
     fn new(space: &str, mut poll: Poll, seen: Revision, changes: usize) -> Woken {
         if poll.wanted.from <= seen {
             (poll.wanted.from, poll.wanted.skip) = (seen.next(), 0);
@@ -176,9 +176,9 @@ impl Woken {
 /// The queries that wait in one key space.
 #[derive(Debug)]
 struct Polls {
-    /// None of them has an event up to this revision.
+    /// No waiting query has an event up to this revision.
     seen: Revision,
-    /// By a number that rises with each.
+    /// Keyed by a number that increases with each query.
     waiting: BTreeMap<u64, Poll>,
 }
 
@@ -192,7 +192,7 @@ pub(super) struct KeyService {
 }
 
 impl KeyService {
-    /// When the first query has waited for long enough.
+    /// The earliest deadline of any waiting query.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.by_deadline.first().map(|(deadline, ..)| *deadline)
     }

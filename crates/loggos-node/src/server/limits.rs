@@ -11,7 +11,7 @@ use loggos_base::limits::MIB;
 pub struct ServerLimits {
     /// The most reads that wait for new records, over all clients.
     pub waiting_reads_max: usize,
-    /// The most followers, over all clients.
+    /// The most subscribers, over all clients.
     pub followers_max: usize,
     /// The most reads of the log's files in flight for clients. As many more may wait on each
     /// connection.
@@ -21,21 +21,22 @@ pub struct ServerLimits {
     pub read_bytes_max: usize,
     /// A client is not read from while more than this many bytes of replies wait for it.
     pub client_queue_bytes_max: usize,
-    /// Keys are changed from this feature level on. Simulated clusters stay at level 0.
+    /// The feature level required to change keys. Configurable because simulated clusters stay at
+    /// level 0.
     pub keys_feature_level: u16,
-    /// The same for imports, removal, raised alarms and large values.
+    /// The feature level required for imports, removal, raised alarms and large values.
     pub extended_keys_feature_level: u16,
-    /// The same for compressed appends.
+    /// The feature level required for compressed appends.
     pub compression_feature_level: u16,
-    /// The same for the batches of idempotent producers.
+    /// The feature level required for the batches of idempotent producers.
     pub producers_feature_level: u16,
-    /// The same for guarded appends.
+    /// The feature level required for guarded appends.
     pub guards_feature_level: u16,
-    /// The same for runs that span logs.
+    /// The feature level required for runs that span logs.
     pub spanning_feature_level: u16,
-    /// The same for the backdated batches of a restore.
+    /// The feature level required for the backdated batches of a restore.
     pub backdating_feature_level: u16,
-    /// The same for stored Kafka batches and huge records.
+    /// The feature level required for stored Kafka batches and huge records.
     pub batches_feature_level: u16,
 }
 
@@ -60,8 +61,8 @@ impl Default for ServerLimits {
 }
 
 impl ServerLimits {
-    /// The bytes of records in one reply, where a client asks for at most `wanted`; 0: as many as
-    /// the server gives.
+    /// The byte limit for the records in one reply. `wanted` is the client's limit, or 0 for the
+    /// server's maximum.
     pub(super) fn read_bytes(&self, wanted: u32) -> usize {
         match wanted {
             0 => self.read_bytes_max,
@@ -70,7 +71,7 @@ impl ServerLimits {
     }
 }
 
-/// Reads, and how often a limit was reached, since the server started. Nothing decides by them.
+/// Counts of reads and of limits reached since the server started. They never affect behaviour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ServerCounters {
     /// Reads that were answered with records, or with the tail.
@@ -79,17 +80,17 @@ pub struct ServerCounters {
     pub(crate) cache_hits: u64,
     /// Reads of the log's files.
     pub(crate) cache_misses: u64,
-    /// Reads rejected that would have waited for new records.
+    /// Long polls rejected because too many were waiting.
     pub waiting_reads_refused: u64,
-    /// Followers rejected: there were too many.
+    /// Subscribers rejected because there were too many.
     pub followers_refused: u64,
-    /// Reads of the log's files rejected.
+    /// Disk or tier reads rejected because the connection's queue was full.
     pub disk_reads_refused: u64,
     /// Times that a client was not read from because it did not take its replies.
     pub clients_held_back: u64,
 }
 
-/// What a server holds at the moment. Each of these has a bound.
+/// A server's current resource usage. Each value is bounded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
     /// Block memory in use, in bytes.
@@ -98,7 +99,8 @@ pub struct Gauges {
     pub peer_bytes_max: usize,
     /// The most bytes that wait to be sent to one client.
     pub client_bytes_max: usize,
-    /// The most bytes that have ever waited for a client while more of its requests were taken.
+    /// The largest reply queue, in bytes, that any client had while its requests were still being
+    /// decoded.
     pub client_bytes_at_request_max: usize,
     /// The most bytes of input that are held back for one client.
     pub backpressured_bytes_max: usize,
@@ -108,7 +110,7 @@ pub struct Gauges {
     pub disk_reads: usize,
     /// Reads that wait for new records.
     pub waiting_reads: usize,
-    /// Followers, over all clients.
+    /// Subscribers, over all clients.
     pub followers: usize,
     /// Clients that are connected.
     pub clients: usize,

@@ -35,9 +35,9 @@ impl LogNumbers {
 
     /// The number under which the state machine looks for the log of an append.
     ///
-    /// An append to a log of another group must be refused by the state machine, like one to a
-    /// deleted log: it has a place in its session, and the appends after it are in order only if it
-    /// takes that.
+    /// An append to another group's log must be rejected by the state machine, like one to a
+    /// deleted log. It must consume its sequence number, or the session's later appends would be
+    /// out of order.
     pub(super) fn for_append(self, log: LogId) -> LogId {
         self.within_group(log).unwrap_or(NO_LOG)
     }

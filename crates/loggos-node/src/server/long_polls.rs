@@ -20,7 +20,7 @@ struct LongPoll {
 /// The reads that wait, found by log, connection and deadline.
 #[derive(Debug, Default)]
 pub(super) struct LongPolls {
-    /// By a number that rises with each.
+    /// Keyed by a number that increases with each read.
     all: IdMap<u64, LongPoll>,
     by_log: BTreeMap<LogId, BTreeSet<u64>>,
     by_conn: BTreeMap<ConnId, BTreeSet<u64>>,
@@ -28,7 +28,7 @@ pub(super) struct LongPolls {
     last: u64,
 }
 
-/// Removes a number from one of the sets, and the set with its last number.
+/// Removes a number from the set at `key`, and drops the set once it is empty.
 fn remove_from<K: Ord>(sets: &mut BTreeMap<K, BTreeSet<u64>>, key: &K, number: u64) {
     let set = sets.get_mut(key).expect("inserted together with the read");
     set.remove(&number);

@@ -51,8 +51,8 @@ const HANDSHAKES_MAX: usize = 512;
 /// Reserved for the members: two connections for each, and as many again that are being replaced or
 /// migrated to another group's thread.
 const PEER_CONNECTIONS_RESERVED: usize = 64;
-/// A connection that has not completed its handshake by then is closed. Longer than a peer gives
-/// itself.
+/// A connection is closed if its handshake takes longer than this. It exceeds the peers' own
+/// handshake timeout.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const _: () = assert!(4 * loggos_base::limits::MEMBERS_MAX <= PEER_CONNECTIONS_RESERVED);

@@ -31,7 +31,7 @@ pub(super) enum AwaitingReadIndex {
     Tier { conn: ConnId, request: RequestId, asked: Box<TierRequest> },
     /// A query of a key space.
     Keys { conn: ConnId, request: RequestId, query: Box<QueryRequest> },
-    /// A change of the members, which must start from the newest ones.
+    /// A membership change, which must be based on the newest configuration.
     Change { conn: ConnId, request: RequestId, change: MemberChange, if_epoch: Option<Epoch> },
     /// A change whose permission depends on the newest state.
     Held { conn: ConnId, request: RequestId, held: HeldRequest },
@@ -72,7 +72,7 @@ impl ReadIndexWaits {
         self.waiting.insert(number, request);
     }
 
-    /// The read index of this request is settled.
+    /// Removes the request whose read index has been confirmed or has failed.
     pub(super) fn take(&mut self, number: u64) -> AwaitingReadIndex {
         self.waiting.remove(&number).expect("a read index is settled once")
     }

@@ -34,15 +34,15 @@ use tiered::TieredReads;
 
 /// The longest that a read may wait for new records.
 const READ_WAIT_MAX: Duration = Duration::from_secs(60);
-/// A read that has used the log's files for so long is answered with what it has, which is at least
-/// one record. Clients close a connection that is silent (after 4 s by default), and would ask for
-/// everything again.
+/// After this long on the disk, a read returns the records collected so far, at least one.
+/// Otherwise the client would close the silent connection (after 4 s by default) and repeat the
+/// whole read.
 const COLLECT_TIME_MAX: Duration = Duration::from_millis(500);
 /// The same limit while other reads wait for the disk. The queue shares out turns and not time, so
 /// long reads would otherwise leave almost nothing to a client that reads little in each turn.
 const CONTENDED_COLLECT_TIME_MAX: Duration = Duration::from_millis(50);
 
-/// What a read is served with: the records of the replica, and the connections that get them.
+/// The parts of the server that reads need: the I/O, the replica and the client connections.
 pub(super) struct Backend<'a, I> {
     pub(super) io: &'a mut I,
     pub(super) node: &'a mut Node,
@@ -70,14 +70,14 @@ pub(super) struct ReadService {
     /// Reads of the log's files in flight, by the number in their handle.
     disk_reads: IdMap<u64, RecordRead>,
     disk_reads_started: u64,
-    /// Reads that wait for room among those.
+    /// Reads that wait for room in `disk_reads`.
     queued: FairQueue<ConnId, RecordRead>,
     tiered: TieredReads,
     cache: ReadCache,
     expansions: Expansions,
     long_polls: LongPolls,
     followers: Followers,
-    /// Empty between turns: kept for its memory.
+    /// A scratch buffer, empty between turns.
     changed_logs: Vec<LogId>,
 }
 
@@ -135,7 +135,7 @@ impl ReadService {
         self.followers.drop_conn(conn);
     }
 
-    /// Starts the read of a request, which may wait for new records for so long.
+    /// Starts a request's read, which may wait up to `wait` for new records.
     pub(super) fn start<I: Io>(
         &mut self,
         at: &mut Backend<'_, I>,
@@ -199,8 +199,8 @@ impl ReadService {
         false
     }
 
-    /// Reads the slot with the next record from the log's files, when it is this client's turn. If
-    /// a full limit refused reads instead, one client could lose each time.
+    /// Reads the slot with the next record from disk, queueing fairly at the limit. Rejecting reads
+    /// instead could starve one client.
     pub(super) fn read_disk<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
         let has_begun = read.on_disk_since.is_some();
         if is_tiered(at, &read) {
@@ -274,7 +274,7 @@ impl ReadService {
         while self.has_disk_room()
             && let Some(read) = self.queued.pop()
         {
-            // Its log may have been trimmed or deleted while it waited.
+            // The log may have been trimmed or deleted while the read was queued.
             if is_at_tail(at, &read) || at.check_trimmed(read.log, read.from).is_some() {
                 self.finish(at, read);
             } else if is_tiered(at, &read) {
@@ -297,7 +297,8 @@ impl ReadService {
             Err(_) if is_tiered(at, &read) => return self.read_tier(at, read),
             Err(error) => {
                 warn!(position = %read.next(), %error, "cannot read a stored record");
-                // After a snapshot only an index footer may show that a record is still to come.
+                // After a snapshot, it may take an index footer to reveal that a record is not yet
+                // backfilled.
                 let is_missing = matches!(error, ReadError::Missing);
                 let code = if is_missing { ErrorCode::Unavailable } else { ErrorCode::Corrupted };
                 return self.fail(at, &read, RequestError::new(code, error.to_string()));
@@ -312,8 +313,8 @@ impl ReadService {
         // collected.
         let has_progressed = read.next() > before || read.obstacle.is_some();
         assert!(has_progressed || !read.is_empty(), "the slot that was found has the position");
-        // If as many records follow again, they will hardly fit into any reply. The next read would
-        // then have to load and verify their slot a second time.
+        // Stop after a large slot. Another one like it would hardly fit the reply, so the next read
+        // would have to load and verify that slot a second time.
         let is_large = read.bytes() - bytes_before > self.limits.read_bytes_max / 2
             && at.tail(read.log) >= Some(read.next().plus(read.next().0 - before.0));
         self.continue_or_finish(at, read, can_continue && !is_large);
@@ -384,8 +385,8 @@ impl ReadService {
         }
     }
 
-    /// Serves what the slots applied since the last call have changed: the reads that wait for new
-    /// records, and the followers. Also ends the reads whose deadline has passed.
+    /// Serves the long polls and subscribers of the logs that have changed since the last call.
+    /// Also ends the reads whose deadline has passed.
     pub(super) fn serve_changed_logs<I: Io>(&mut self, at: &mut Backend<'_, I>) {
         let mut logs = std::mem::take(&mut self.changed_logs);
         at.node.take_changed_logs(&mut logs);

@@ -19,12 +19,12 @@ use crate::wire::{RequestId, Response, Timestamps, push_timestamp};
 /// The most bytes of timestamps in one reply; records that arrived together share one.
 const TIMESTAMPS_BYTES_MAX: usize = 4096 * Timestamps::RUN_SIZE;
 
-/// For what records are read.
+/// The consumer of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadPurpose {
     /// A request, which gets one reply.
     Request,
-    /// A follower, which continues after it.
+    /// A subscriber, which continues after this read.
     Follower,
 }
 
@@ -55,7 +55,7 @@ pub(super) struct RecordRead {
     pub(super) from: Position,
     /// Room for the head of the reply, and then the records from `from` on. Empty at first.
     frame: Vec<u8>,
-    /// The size that limits and credit count: that of the records as the client will hold them.
+    /// The size of the records as the client will hold them. Limits and credit count this size.
     bytes: usize,
     /// Blocks in these codecs are sent as they are stored, where all their records are wanted.
     codecs: Codecs,
@@ -66,12 +66,12 @@ pub(super) struct RecordRead {
     /// The node's own limit on a reply. A batch that expands to more is an [`Obstacle`].
     reply_bytes_max: usize,
     pub(super) obstacle: Option<Obstacle>,
-    /// When they arrived: see [`Timestamps`].
+    /// The timestamps of the collected records; see [`Timestamps`].
     timestamps: Vec<u8>,
     records: u32,
     records_max: u32,
     bytes_max: usize,
-    /// When it first went to the log's files.
+    /// When the read first went to the disk.
     pub(super) on_disk_since: Option<Instant>,
 }
 
@@ -110,7 +110,7 @@ impl RecordRead {
         RecordRead { codecs, ..self }
     }
 
-    /// The same read, for a follower.
+    /// The same read, for a subscriber.
     pub(super) fn for_follower(self) -> RecordRead {
         RecordRead { purpose: ReadPurpose::Follower, ..self }
     }
@@ -120,7 +120,7 @@ impl RecordRead {
         (self.kept_from, self.reply_bytes_max) = (kept_from, reply_bytes_max);
     }
 
-    /// Collects into memory that an earlier reply has used, unless it has begun.
+    /// Takes a spare reply buffer, unless the read already has one.
     pub(super) fn reuse_memory(&mut self, buffers: &mut ReplyBuffers) {
         if self.frame.capacity() == 0 {
             self.frame = buffers.take();
@@ -144,7 +144,7 @@ impl RecordRead {
         Span { log: self.log, first: self.next(), records }
     }
 
-    /// The most records, and about the most bytes, that it collects.
+    /// The read's record limit and approximate byte limit.
     pub(super) fn limits(&self) -> (u32, usize) {
         (self.records_max, self.bytes_max)
     }
@@ -214,7 +214,8 @@ impl RecordRead {
         })
     }
 
-    /// Collects the wanted ones of these records. Returns whether there is room for more.
+    /// Collects the records in `stored` that the read needs. Returns whether there is room for
+    /// more.
     pub(super) fn collect_stored(&mut self, stored: StoredRecords<'_>) -> bool {
         if stored.first.plus(stored.records.into()) <= self.next() {
             return true;
@@ -289,7 +290,7 @@ impl RecordRead {
         if is_whole && self.collect_whole(stored, Some(batch.block)) {
             return true;
         }
-        // The next read may be able to take it whole.
+        // Stop before this batch, because the next read may be able to take it whole.
         if !self.is_empty() && !self.fits(0, plain_bytes) {
             return false;
         }

@@ -110,7 +110,8 @@ impl Relays {
             return;
         };
         if has_paused_other {
-            // It may not read its last bytes before its own send has completed.
+            // The other side may not read the last bytes until its own send has completed, so
+            // unblock that send.
             net.resume(other);
         }
         self.update(net, other, |side| side.other = None);

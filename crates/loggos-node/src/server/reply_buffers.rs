@@ -25,7 +25,7 @@ impl ReplyBuffers {
         self.spare.pop().unwrap_or_default()
     }
 
-    /// Takes the memory of a `buffer` that is not needed any more, if it is large.
+    /// Keeps the allocation of a finished `buffer` for reuse, if it is large.
     pub(super) fn reclaim(&mut self, buffer: &mut Vec<u8>) {
         let is_large = (SPARE_BUFFER_BYTES_MAX + 1..=BUFFER_BYTES_MAX).contains(&buffer.capacity());
         if is_large && self.spare.len() < BUFFERS_MAX {

@@ -53,9 +53,11 @@ pub struct Server {
     pool: BlockPool,
     /// Clients whose input is held back. Their principals take turns.
     backpressured: FairQueue<Principal, ConnId>,
-    /// Some of them wait for room in the node, so new input must not pass them.
+    /// Some held-back clients are waiting for room in the node, so new input must not overtake
+    /// them.
     is_contended: bool,
-    /// The bytes of small requests that have passed them since one of them had its turn.
+    /// The bytes of small requests that have overtaken the held-back clients since one of those was
+    /// last served.
     passed_bytes: usize,
     /// Connections that are migrated to other groups' threads at the end of the turn.
     migrating: Vec<ConnId>,
@@ -64,14 +66,14 @@ pub struct Server {
     started: Instant,
     resources: Resources,
     when_founded: Option<WhenFounded>,
-    /// Empty between turns: kept for its memory.
+    /// A scratch buffer, empty between turns.
     replies: Vec<Reply>,
 }
 
 /// Called once, with the founding of the cluster.
 type WhenFounded = Box<dyn FnOnce(&Founding)>;
 
-/// Reports what the process has used (CPU, memory). Passed in by whoever knows the process.
+/// Reports the process's CPU and memory usage. Supplied by the code that starts the server.
 pub(crate) type Resources = fn() -> ResourceStatus;
 
 /// Drives the server until [`Event::Woken`] asks it to stop and the shutdown is done
@@ -137,7 +139,7 @@ impl Server {
         Server { limits, ..self }
     }
 
-    /// The same server, which asks this of those who connect.
+    /// The same server with these access requirements.
     pub fn with_access(self, options: AccessOptions) -> Server {
         Server { authorizer: Authorizer::new(options, &self.node), ..self }
     }
@@ -152,7 +154,8 @@ impl Server {
         self.read_cache_bytes = bytes;
     }
 
-    /// Precedes each chance of the caches to grow, because key spaces may need their memory.
+    /// Updates the cache limits. Called whenever the caches may grow, because key spaces may need
+    /// the memory.
     fn limit_caches(&mut self) {
         let bytes = if self.key_memory.as_ref().is_none_or(KeyMemory::has_spare) {
             self.read_cache_bytes
@@ -188,7 +191,7 @@ impl Server {
         &mut self.node
     }
 
-    /// How far the shutdown is.
+    /// The current stage of the shutdown.
     pub fn stop_stage(&self) -> StopStage {
         self.shutdown.stage()
     }
@@ -198,7 +201,7 @@ impl Server {
         ServerCounters { clients_held_back: self.clients_held_back, ..self.reads.counters() }
     }
 
-    /// What the server holds at the moment.
+    /// The server's current resource usage.
     pub fn gauges(&self) -> Gauges {
         let (client_bytes_max, backpressured_bytes_max) = self.clients.bytes_max();
         let mut gauges = Gauges {
@@ -245,8 +248,8 @@ impl Server {
         self.node.has_tier_jobs()
     }
 
-    /// One turn: waits as told, handles what has happened, and submits what follows from it.
-    /// `events` is memory for reuse; it is empty before and after.
+    /// Runs one turn: waits according to `wait`, handles the events, and submits the resulting I/O.
+    /// `events` is a scratch buffer, empty before and after.
     ///
     /// # Errors
     /// When the log or the ring has failed, or the node must stop: nothing may be done with the
@@ -340,7 +343,8 @@ impl Server {
         reads.resume_followers(&mut at, conn);
     }
 
-    /// To be called before anything is served, if slots may have been applied since the last call.
+    /// Closes the connections with revoked or expired tokens. Call this before serving anything, if
+    /// slots may have been applied since the last call.
     #[inline(always)]
     fn close_invalid<I: Io>(&mut self, io: &mut I) {
         if !self.authorizer.must_check(&self.node) {
@@ -351,19 +355,19 @@ impl Server {
         }
     }
 
-    /// The connection has ended: nothing waits for it any more.
+    /// Drops the waiting reads and queries of a closed connection.
     fn drop_reads(&mut self, conn: ConnId) {
         self.reads.drop_conn(conn);
         self.keys.drop_conn(conn);
     }
 
-    /// The reads, and what they are served with.
+    /// Borrows the read service together with the parts that it needs.
     fn reads<'a, I>(&'a mut self, io: &'a mut I) -> (&'a mut ReadService, Backend<'a, I>) {
         let Server { node, clients, reads, .. } = self;
         (reads, Backend { io, node, clients })
     }
 
-    /// The queries of keys, and what they are answered with.
+    /// Borrows the key service together with the parts that it needs.
     fn keys(&mut self) -> (&mut KeyService, Replica<'_>) {
         let Server { node, clients, keys, limits, .. } = self;
         (keys, Replica { node, clients, limits })
@@ -397,7 +401,7 @@ impl Server {
         if !self.backpressured.is_empty() {
             self.resume_backpressured(io);
         }
-        // Clients first: they wait, while peers only learn what is not urgent.
+        // Reply to clients first: they are waiting, while the messages to peers are not urgent.
         self.node.check()?;
         self.send_replies(io);
         self.node.end_turn(io)?;

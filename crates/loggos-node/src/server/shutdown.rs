@@ -20,15 +20,15 @@ const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The longest that a shutdown waits for a checkpoint to be written.
 const CHECKPOINT_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// How far a shutdown is.
+/// The stage of a shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StopStage {
     /// The server was not asked to stop.
     #[default]
     Serving,
-    /// The leadership is transferred to another member, until then at the latest.
+    /// The leadership is being transferred to another member, with this deadline.
     Transferring(Instant),
-    /// The last checkpoint is being written, until then at the latest.
+    /// The last checkpoint is being written, with this deadline.
     Checkpointing(Instant),
     /// The last replies are being sent; the next turn is the last one.
     Leaving,
@@ -53,7 +53,7 @@ impl Shutdown {
         }
     }
 
-    /// The server is asked to stop. Returns whether it must stop at once: it was asked before.
+    /// Begins the shutdown. Returns `true` on a second request, when the server must stop at once.
     pub(super) fn request(&mut self, now: Instant, node: &mut Node) -> bool {
         if self.stage != StopStage::Serving {
             return true;

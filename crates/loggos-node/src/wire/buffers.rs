@@ -25,7 +25,7 @@ pub(super) fn into_batch(frame: Frame<'_>, pool: &BlockPool) -> Result<Batch, Wi
     if batch.checksum() == checksum { Ok(batch) } else { Err(WireError::PayloadChecksum { kind }) }
 }
 
-/// A sealed batch is not measured again.
+/// The size and checksum of a sealed batch, without recomputing the checksum.
 pub(super) fn stamp_of(batch: &Batch) -> PayloadStamp {
     PayloadStamp { size: batch.value_size(), checksum: batch.checksum() }
 }

@@ -9,8 +9,8 @@ use loggos_protocol::{decode_hello, decode_hello_reply, decode_request, decode_r
 use super::peer::{decode_alive, decode_message};
 use super::{FrameDecoder, FrameEncoder, FrameKind, META_SIZE_MAX, Request, WireError};
 
-/// Decodes `bytes` as a stream received in chunks of `chunk_size` bytes (at least 1), every frame
-/// as everything it could be. Returns the frames seen and the error that ended the stream.
+/// Decodes `bytes` as a stream received in chunks of `chunk_size` bytes (at least 1), and tries
+/// every decoder on each frame. Returns the frames seen and the error that ended the stream.
 pub fn decode_stream(bytes: &[u8], chunk_size: usize) -> (usize, Option<WireError>) {
     let pool = BlockPool::new(0);
     let mut decoder = FrameDecoder::new();
@@ -39,7 +39,7 @@ pub fn decode_stream(bytes: &[u8], chunk_size: usize) -> (usize, Option<WireErro
 }
 
 /// Wraps `bytes` into a valid frame (kind by the first byte, meta size by the second), so that
-/// fuzzing gets behind the checksums to the fields. Returns whether any decoder took it.
+/// fuzzing gets past the checksums to the fields. Returns whether any decoder accepted the frame.
 pub fn decode_fields(bytes: &[u8]) -> bool {
     let [kind_index, meta_share, body @ ..] = bytes else { return false };
     let kind = FrameKind::ALL[*kind_index as usize % FrameKind::ALL.len()];

@@ -28,7 +28,7 @@ pub(crate) use peer::encode_alive;
 pub use peer::{Alive, Resources, decode_alive};
 pub use peer::{decode_message, encode_message};
 
-/// What clients ask, and what they get.
+/// Client requests and their responses.
 pub mod client {
     pub use loggos_protocol::decode_response;
     pub use loggos_protocol::{decode_request, encode_request, encode_response};
@@ -42,7 +42,7 @@ pub mod hello {
     };
 }
 
-/// What a node tells of itself.
+/// The status that a node reports.
 pub mod status {
     pub(crate) use loggos_protocol::{
         ActivityStatus, CompactionStatus, SecurityStatus, StateDiffers, StateStatus,

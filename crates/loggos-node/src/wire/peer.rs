@@ -18,13 +18,13 @@ use loggos_protocol::{
 
 use super::buffers::{Frame, into_batch, stamp_of};
 
-/// Values below this many bytes are copied behind their head instead of being gathered as a part
-/// of their own: a part costs more than the copy.
+/// Values smaller than this are copied after the frame's head, because a separate part in a
+/// vectored send costs more than the copy.
 pub(crate) const INLINE_VALUE_BYTES_MAX: usize = 2 * KIB;
-/// The most slots one promise can tell of.
+/// The most slots that one promise can report.
 pub(crate) const PROMISE_SLOTS_MAX: usize = 64 * KIB;
 
-// A replica accepts no slot further ahead.
+// A promise must be able to report every slot that a replica may have accepted ahead.
 const _: () = assert!(ACCEPT_AHEAD_SLOTS_LIMIT as usize <= PROMISE_SLOTS_MAX);
 
 /// Slot, ballot (round, node) and checksum.
@@ -61,11 +61,11 @@ fn put_range(first: Slot, last: Slot, out: &mut Vec<u8>) {
     out.put_u64(last.0);
 }
 
-/// Adds the frame of `message` to the end of `out`. `Some(value)`: the head alone was added, and
-/// the value must be sent right behind it as a part of its own; `None`: the frame is whole.
+/// Appends the frame of `message` to `out`. Returns `Some(value)` if only the head was appended:
+/// the caller must send the value directly after it. Returns `None` if the frame is complete.
 ///
 /// # Panics
-/// When a promise tells of more than [`PROMISE_SLOTS_MAX`] slots.
+/// When a promise reports more than [`PROMISE_SLOTS_MAX`] slots.
 pub fn encode_message(
     message: &Message<Batch>,
     group: GroupId,
@@ -279,25 +279,24 @@ fn put_snapshot_meta<'m>(
     }
 }
 
-/// What one side of a pair of members tells the other about their two connections, so that one that
-/// has died in silence is found out. No message of the protocol: it says nothing of slots or
-/// ballots.
+/// A keepalive between two members. It reports on both of their connections, so that one that died
+/// silently is detected. It is not a Paxos message, and never reaches the core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alive {
-    /// The sender's number for the connection that this comes on.
+    /// The sender's number for the connection that carries this keepalive.
     pub line: u64,
-    /// The number that the receiver gave the connection that it dialled itself, as it told last; 0:
-    /// none is known.
+    /// The number that the receiver last announced for the connection that it dialled; 0 if
+    /// unknown.
     pub heard_line: u64,
     /// Bytes that have arrived on that connection.
     pub heard_bytes: u64,
-    /// How far the members' directories had come, the sender's own among them, as far as it
-    /// remembers: so that each remembers what one alone has seen.
+    /// The durable progress of all members as known to the sender, including its own. Relaying it
+    /// spreads reports that only one member has seen.
     pub extents: Vec<(NodeId, Extent)>,
     /// Both checkpoints of the sender cover the slots up to here: it will never ask for them.
     pub covered: Slot,
-    /// The sender's disk holds every kept record before this epoch, and that the epoch has begun.
-    /// It is 0 while the sender lacks something.
+    /// The sender durably holds the start of this epoch and every retained record before it. 0
+    /// while the sender lacks any of them.
     pub held: Epoch,
     /// The sender's time of day, in milliseconds since 1970.
     pub time_of_day_ms: u64,
@@ -305,19 +304,19 @@ pub struct Alive {
     pub resources: Option<Resources>,
 }
 
-/// How much more a member can take.
+/// A member's remaining capacity, as reported in keepalives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
     pub level: RoomLevel,
     /// How many bytes of appends fit before its reserve. `None`: more than can be in flight.
     pub append_bytes: Option<u64>,
-    /// Its key spaces have used their share of its memory.
+    /// The member's key spaces have used up their share of its memory.
     pub lacks_key_memory: bool,
-    /// It cannot use the tier's store.
+    /// The member cannot use the tier's store.
     pub lacks_store: bool,
-    /// No client is connected to it, so it is in no hurry to learn what is chosen.
+    /// The member has no clients, so it does not need to learn of chosen slots promptly.
     pub has_no_clients: bool,
-    /// Its segments are too small for huge entries.
+    /// The member's segments are too small for huge entries.
     pub has_small_segments: bool,
     /// The first slot with a record that its state retains.
     pub first_needed: Slot,

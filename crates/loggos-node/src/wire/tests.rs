@@ -153,7 +153,7 @@ fn message() -> impl Strategy<Value = Message<Vec<u8>>> {
     ]
 }
 
-/// The same message with its value turned by `turn`.
+/// The same message with its value converted by `turn`.
 fn map_value<A, B>(message: Message<A>, turn: impl FnOnce(A) -> B) -> Message<B> {
     match message {
         Message::PreVote { ballot, chosen } => Message::PreVote { ballot, chosen },
@@ -224,7 +224,7 @@ fn map_value<A, B>(message: Message<A>, turn: impl FnOnce(A) -> B) -> Message<B>
     }
 }
 
-/// Encodes the messages as one stream, gathered parts behind their heads.
+/// Encodes the messages as one stream, with each separately sent value after its head.
 fn stream_of(messages: &[Message<Vec<u8>>], pool: &BlockPool) -> Vec<u8> {
     let mut encoder = FrameEncoder::new();
     let mut out = Vec::new();
@@ -238,7 +238,7 @@ fn stream_of(messages: &[Message<Vec<u8>>], pool: &BlockPool) -> Vec<u8> {
     out
 }
 
-/// Decodes a stream that comes in chunks of the sizes in `sizes`, over and over.
+/// Decodes a stream in chunks, cycling through the sizes in `sizes`.
 fn messages_in(
     stream: &[u8],
     sizes: &[usize],
@@ -307,7 +307,8 @@ proptest! {
         let (found, end) = messages_in(&stream, &sizes, &pool);
         prop_assert!(found.len() < messages.len());
         prop_assert_eq!(&found[..], &messages[..found.len()]);
-        // A size that has grown may wait for bytes that never come; all else is an error.
+        // A flip that enlarges the size field may leave the decoder waiting for more bytes. Any
+        // other flip is an error.
         let in_frame = index - frame_start(&messages, found.len(), &pool);
         prop_assert!(end.is_err() || (12..14).contains(&in_frame), "byte {} of a frame", in_frame);
     }

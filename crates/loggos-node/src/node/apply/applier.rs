@@ -26,15 +26,15 @@ use crate::node::{NodeFailure, NodeOptions, seam};
 /// Why nothing more is applied.
 #[derive(Debug)]
 enum Halt {
-    /// The slot is of a newer version.
+    /// The slot was written by a newer version.
     NewerVersion(Slot, BatchError),
     /// After the slot, the state differs from that of these members, a majority.
     Diverged(Slot, Vec<NodeId>),
-    /// The node is no member any more.
+    /// The node was removed from the cluster.
     Removed,
 }
 
-/// The state machine and what depends on the applied slots.
+/// The state machine, and the state derived from the applied slots.
 #[derive(Debug)]
 pub(crate) struct Applier {
     node: NodeId,
@@ -43,11 +43,11 @@ pub(crate) struct Applier {
     session_limits: SessionLimits,
     logs_max: usize,
     machine: StateMachine,
-    /// An earlier state, on its way into a checkpoint.
+    /// The incremental encoding of an earlier state, for a checkpoint.
     encoding: Option<StateEncoding>,
-    /// The same for a peer that needs a snapshot.
+    /// The incremental encoding of an earlier state, for a peer that needs a snapshot.
     snapshot_encoding: Option<StateEncoding>,
-    /// Where the records are of slots that the log lacks since the last snapshot.
+    /// The layouts of slots that the last snapshot covers and the log lacks.
     layouts: LayoutTable,
     /// The outcomes of the last slot.
     outcomes: Vec<CommandOutcome>,
@@ -97,7 +97,7 @@ impl Applier {
 
     // ---- start ------------------------------------------------------------------------------
 
-    /// The state machine after `slot`, as a snapshot has it.
+    /// Decodes the state machine of a snapshot taken after `slot`.
     pub(crate) fn decode(slot: Slot, state: &[u8]) -> Result<StateMachine, RestoreError> {
         let restored = StateMachine::decode(state).map_err(|error| match error {
             DecodeError::Newer(_) => RestoreError::Newer(error.to_string()),
@@ -120,7 +120,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies a slot that was chosen before the start.
+    /// Replays a slot that was chosen before the node started.
     pub(crate) fn replay(
         &mut self,
         slot: Slot,
@@ -142,8 +142,8 @@ impl Applier {
 
     // ---- service ----------------------------------------------------------------------------
 
-    /// Replaces the state by that of a snapshot, which is newer, while the node serves. `layouts`:
-    /// of the slots that the log lacks then.
+    /// Installs the state of a newer snapshot while the node is serving. `layouts` describes the
+    /// covered slots that the log lacks.
     pub(crate) fn install(&mut self, machine: StateMachine, layouts: LayoutTable) {
         assert!(!self.is_encoding(), "the log writes a snapshot or a checkpoint, not both");
         (self.layouts, self.snapshot_encoding) = (layouts, None);
@@ -157,9 +157,8 @@ impl Applier {
         self.audit.on_installed(&self.machine);
     }
 
-    /// Applies the next chosen slot. Returns where its records are, and the hash of the state if
-    /// this slot is one after which the replicas compare it. `None`: a newer version wrote the
-    /// slot, and nothing of it is applied.
+    /// Applies the next chosen slot. Returns its layout, and the state hash if replicas compare
+    /// hashes at this slot. Returns `None`, and applies nothing, if a newer version wrote the slot.
     pub(crate) fn apply(
         &mut self,
         slot: Slot,
@@ -227,7 +226,7 @@ impl Applier {
         self.divergence = DivergenceDetector::new(peers);
     }
 
-    /// The cluster is at a feature level that this version does not know.
+    /// Halts because this version does not support the cluster's feature level.
     pub(crate) fn halt_at_level(&mut self, level: u16) {
         self.halt = Some(Halt::NewerVersion(
             self.machine.applied().next(),
@@ -276,12 +275,12 @@ impl Applier {
         &self.cache
     }
 
-    /// What is in memory of the applied slots, for peers that ask for them.
+    /// The in-memory sources of applied slots, for serving peers.
     pub(crate) fn slots(&self) -> AppliedSlots<'_> {
         AppliedSlots { cache: &self.cache, layouts: &self.layouts }
     }
 
-    /// Where the records are of slots that the log lacks, as far as a snapshot has told.
+    /// The layouts that came with a snapshot, for slots that the log lacks.
     pub(crate) fn layouts(&self) -> &LayoutTable {
         &self.layouts
     }
@@ -297,7 +296,7 @@ impl Applier {
         self.encoding.is_some()
     }
 
-    /// Encodes about so many `bytes` more of that state. Returns it when it is whole.
+    /// Encodes roughly `bytes` more of the checkpoint's state. Returns the encoding once complete.
     pub(crate) fn encode_slice(&mut self, bytes: usize) -> Option<Vec<u8>> {
         let state = self.encoding.as_mut()?.advance(&self.machine, bytes)?;
         self.encoding = None;
@@ -309,7 +308,8 @@ impl Applier {
         self.snapshot_encoding = Some(StateEncoding::begin(&self.machine));
     }
 
-    /// As [`Applier::encode_slice`], of that state. It is dropped when another one is installed.
+    /// Like [`Applier::encode_slice`], for the snapshot. Installing another state cancels this
+    /// encoding.
     pub(crate) fn encode_snapshot_slice(&mut self, bytes: usize) -> Option<Vec<u8>> {
         let state = self.snapshot_encoding.as_mut()?.advance(&self.machine, bytes)?;
         self.snapshot_encoding = None;
@@ -355,7 +355,7 @@ impl Applier {
         &mut self.audit
     }
 
-    /// Notes the state that the start goes on from, before anything is replayed.
+    /// Records the restored checkpoint in the audit. Call this before replaying any slot.
     pub(crate) fn audit_checkpoint(&mut self) {
         self.audit.on_restored(&self.machine);
     }

@@ -10,7 +10,7 @@ use loggos_state::StateMachine;
 
 use crate::node::AppliedSlot;
 
-/// What a start has found on the disk.
+/// The state that startup recovered from the disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredState {
     /// The highest promised ballot.
@@ -23,9 +23,9 @@ pub struct RecoveredState {
     pub entries: u64,
     /// Bytes of a torn tail that were cut.
     pub torn_bytes: u64,
-    /// Whether the replica has a vote: no damage was cut.
+    /// Whether the replica may vote, which requires that no damaged entries were truncated.
     pub votes: bool,
-    /// Whether anything was cut that has not been fetched from the peers yet.
+    /// Whether any truncated entries have yet to be fetched from the peers.
     pub cut: bool,
     /// The number of damaged index footers.
     pub footers_damaged: u32,
@@ -35,7 +35,7 @@ pub struct RecoveredState {
     pub checkpoint: (Slot, Vec<u8>),
 }
 
-/// The record. Empty while it is off.
+/// The audit trail of a node. It stays empty while auditing is off.
 #[derive(Debug, Default)]
 pub struct Audit {
     is_on: bool,
@@ -72,7 +72,7 @@ impl Audit {
         }
     }
 
-    /// The log is open.
+    /// Records the result of log recovery.
     pub(crate) fn on_recovered(&mut self, recovered: &LogRecovered) {
         if !self.is_on {
             return;
@@ -95,7 +95,7 @@ impl Audit {
         };
     }
 
-    /// What the start has found.
+    /// The state that startup recovered.
     pub(crate) fn recovered(&self) -> &RecoveredState {
         &self.recovered
     }

@@ -37,7 +37,7 @@ pub(crate) struct SlotCache {
     /// The cache exceeds `bytes_max` by this much while readers lag behind it.
     extra_bytes: usize,
     extra_bytes_max: usize,
-    /// Readers have lately missed this much, and the cache has not grown by it yet.
+    /// The bytes of recent cache misses for which the cache has yet to grow.
     missed_bytes: usize,
 }
 
@@ -59,8 +59,8 @@ impl SlotCache {
         (self.extra_bytes, self.extra_bytes_max) = (self.extra_bytes.min(bytes), bytes);
     }
 
-    /// A reader has needed the disk for this slot. The cache grows with the next slots if it could
-    /// reach that far back.
+    /// Records that a reader had to read `slot` from disk. If a larger cache could have held the
+    /// slot, the cache grows as new slots arrive.
     pub(crate) fn note_miss(&mut self, slot: Slot, bytes: usize) {
         let Some(first) = self.slots.front() else { return };
         let distance = (first.slot.0.saturating_sub(slot.0) as usize)
@@ -92,7 +92,7 @@ impl SlotCache {
         }
     }
 
-    /// The next slot does not follow the last one.
+    /// Empties the cache, for when a snapshot skips slots.
     pub(crate) fn clear(&mut self) {
         *self =
             SlotCache { extra_bytes_max: self.extra_bytes_max, ..SlotCache::new(self.bytes_max) };

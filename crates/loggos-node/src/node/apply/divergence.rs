@@ -19,7 +19,7 @@ use loggos_state::{STATE_HASHES_MAX, SlotStateHash};
 pub(crate) enum Comparison {
     /// Every known hash is the same.
     Equal,
-    /// Some peers differ, but no majority that agrees differs from this replica.
+    /// Some peers differ from this replica, but no majority agrees on another state.
     PeersDiffer {
         /// The slot after which they were compared.
         slot: Slot,

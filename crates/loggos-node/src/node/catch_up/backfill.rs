@@ -20,22 +20,22 @@ use tracing::{debug, info};
 use super::gaps::Gaps;
 use crate::node::peers::links::Peers;
 
-/// About so many bytes of values are asked for at a time.
+/// The approximate size of the values in one request.
 const FETCH_BYTES: usize = MIB;
 /// The most slots that are asked for at a time.
 const FETCH_SLOTS_MAX: u64 = 256;
 
-/// A slot that no peer has sent is passed over until the others are here. Each peer is asked for it
-/// first, and there are at least so many attempts.
+/// The minimum number of attempts before a slot is skipped until the next round. With more peers
+/// than this, there is one attempt per peer.
 const ATTEMPTS_MIN: usize = 4;
 /// The pause before slots that no peer had are asked for again.
 const ROUND_PAUSE: Duration = Duration::from_secs(5);
 
-/// What was asked for.
+/// The outstanding request for slots.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     last: Slot,
-    /// Another peer is asked then.
+    /// When to give up and ask another peer.
     deadline: Instant,
     /// The peer has answered that it lacks the slot.
     is_refused: bool,
@@ -50,13 +50,13 @@ pub(crate) struct Backfill {
     asked: Option<Asked>,
     /// The layout of the slot whose value comes next.
     layout: Option<(Slot, Rc<SlotLayout>)>,
-    /// More is asked for when this is durable.
+    /// The last append that is not yet durable. The next request waits for it.
     unwritten: Option<AppendId>,
     /// Bytes of the last value.
     typical_bytes: usize,
     /// Peers in a row that did not answer.
     attempts: usize,
-    /// No peer has the slot before this one.
+    /// The slot from which this round continues. No peer has sent the slot before it.
     from: Slot,
     pause_until: Option<Instant>,
     fetched: u64,
@@ -64,7 +64,7 @@ pub(crate) struct Backfill {
     has_doubt: bool,
     /// In the last round, every peer has refused every slot that is still missing.
     is_exhausted: bool,
-    /// The records in the missing slots, if the start has worked them out.
+    /// The records in the missing slots, if they were computed at startup.
     gaps: Option<Gaps>,
 }
 
@@ -102,7 +102,7 @@ impl Backfill {
         self.gaps.iter_mut().for_each(|gaps| gaps.note_applied(layout));
     }
 
-    /// A newer snapshot has replaced the state that the gaps were worked out for.
+    /// Drops the gaps, because a newer snapshot has replaced the state that they were computed for.
     pub(crate) fn forget_gaps(&mut self) {
         self.gaps = None;
     }
@@ -112,8 +112,8 @@ impl Backfill {
         self.asked.is_some() || self.unwritten.is_some()
     }
 
-    /// Asks for the next slots if it is time. In the present state no slot before `keep_from` has a
-    /// record that is kept.
+    /// Requests the next missing slots when due. Slots before `keep_from` hold no retained records,
+    /// and are ignored.
     pub(crate) fn advance(
         &mut self,
         now: Instant,
@@ -163,14 +163,14 @@ impl Backfill {
         }
     }
 
-    /// The peer does not have what it was asked for: the next one is asked at once.
+    /// Handles a peer's reply that it lacks the slots. The next peer is asked at once.
     pub(crate) fn on_refused(&mut self, now: Instant, from: NodeId) {
         if let Some(asked) = self.asked.as_mut().filter(|_| self.source == Some(from)) {
             (asked.deadline, asked.is_refused) = (now, true);
         }
     }
 
-    /// The layout of the next slot.
+    /// Stores the layout of the slot whose value arrives next.
     pub(crate) fn on_layout(&mut self, slot: Slot, layout: &Batch) {
         self.layout = decode_layout(layout.value()).ok().map(|layout| (slot, Rc::new(layout)));
     }
@@ -180,7 +180,7 @@ impl Backfill {
         self.layout.as_ref().filter(|(of, _)| *of == slot).map(|(_, layout)| layout.clone())
     }
 
-    /// A slot that a snapshot covers. `applied`: the last applied slot.
+    /// Appends a fetched slot to the log. `applied` is the last applied slot.
     pub(crate) fn on_slot(
         &mut self,
         now: Instant,
@@ -205,7 +205,7 @@ impl Backfill {
         let entry = Entry { slot, ballot, chosen: applied, batch: value, layout_bytes_max };
         match log.append_missing(entry, layout.clone()) {
             Ok(append) => self.unwritten = Some(append),
-            // It was asked for twice.
+            // The slot was requested twice.
             Err(why) => return debug!(%slot, %why, "dropping a slot"),
         }
         self.gaps.iter_mut().for_each(|gaps| gaps.note_held(slot, &layout));
@@ -228,7 +228,7 @@ impl Backfill {
         _ = self.unwritten.take_if(|append| *append <= upto);
     }
 
-    /// When [`Backfill::advance`] has something to do although nothing happens.
+    /// When [`Backfill::advance`] must next run, even if no event arrives.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.asked.map(|asked| asked.deadline).or(self.pause_until)
     }

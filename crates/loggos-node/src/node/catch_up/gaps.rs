@@ -45,8 +45,8 @@ impl Gaps {
         self.last_slot
     }
 
-    /// The log holds this slot. Only the newest copy of a record counts, because the compaction
-    /// looks for no other.
+    /// Closes the gaps that a slot in the log fills. Only the newest copy of a record counts,
+    /// because segment compaction reads no other.
     pub(crate) fn note_held(&mut self, slot: Slot, layout: &SlotLayout) {
         self.close(layout, |gap| gap.is_original != layout.is_relocated() && gap.slot <= slot);
     }
@@ -56,7 +56,7 @@ impl Gaps {
         self.close(layout, |_| layout.is_relocated());
     }
 
-    /// Removes the records of `layout` from the gaps for which they count.
+    /// Removes the records of `layout` from the gaps that `counts_for` selects.
     fn close(&mut self, layout: &SlotLayout, counts_for: impl Fn(&KeptRun) -> bool) {
         for span in &layout.spans {
             let Some(gaps) = self.by_log.get_mut(&span.log) else { continue };

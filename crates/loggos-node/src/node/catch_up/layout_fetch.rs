@@ -8,7 +8,7 @@ use loggos_base::Slot;
 
 use super::layout_table::LayoutTable;
 
-/// So many slots with the largest layouts still fit the table.
+/// The first window is small enough to fit the table even with the largest layouts.
 const FIRST_WINDOW_SLOTS: u64 = 64;
 /// A window has at most this many times the slots that were fetched before it.
 const GROWTH_MAX: u64 = 8;
@@ -64,7 +64,7 @@ impl LayoutFetch {
         true
     }
 
-    /// The next window has so many slots, right below the present one.
+    /// Opens a window of `slots` slots directly below the current one.
     fn open_window(&mut self, slots: u64) {
         let first = Slot(self.window_first.0.saturating_sub(slots)).max(self.lowest);
         self.awaited = (first < self.window_first).then(|| (first, Slot(self.window_first.0 - 1)));
@@ -84,8 +84,8 @@ mod tests {
     const BYTES_MAX: usize = 200_000;
     const HIGHEST: u64 = 3000;
 
-    /// Fetches the slots from 5 on, each of which has records of so many logs. Returns the table,
-    /// and how many bytes were transferred.
+    /// Fetches the slots from 5 on. `logs` gives the number of logs in each slot. Returns the table
+    /// and the bytes transferred.
     fn fetch(logs: impl Fn(u64) -> u32) -> (LayoutTable, usize) {
         let mut fetch = LayoutFetch::new(Slot(5), Slot(HIGHEST), BYTES_MAX);
         let (mut table, mut transferred) = (LayoutTable::default(), 0);

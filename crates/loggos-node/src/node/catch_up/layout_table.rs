@@ -42,7 +42,7 @@ const MAGIC: u32 = u32::from_le_bytes(*b"LgT1");
 const ROW_HEAD_BYTES: usize = 22;
 const CUT_OFF: &str = "the table of layouts is cut off";
 
-/// What is known of a chosen slot without its value.
+/// The metadata of a chosen slot, without its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ChosenSlot {
     /// A value accepted at this ballot or above is the chosen one.
@@ -56,7 +56,7 @@ impl ChosenSlot {
     }
 }
 
-/// What is known of the chosen slots that the log lacks.
+/// The metadata of the chosen slots that the log lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LayoutTable {
     slots: BTreeMap<Slot, ChosenSlot>,
@@ -101,7 +101,7 @@ impl LayoutTable {
         Ok(())
     }
 
-    /// Adds what the other table knows, as far as there is room.
+    /// Adds the rows of `other`, then drops the oldest rows if the table is too large.
     pub(crate) fn merge(&mut self, other: &LayoutTable) {
         other.slots.iter().for_each(|(slot, chosen)| self.insert(*slot, chosen.clone()));
         self.shrink_to(TABLE_BYTES_MAX);
@@ -132,7 +132,7 @@ impl LayoutTable {
         out
     }
 
-    /// The table at the beginning of a checkpoint's state, and the rest of that.
+    /// Splits a checkpoint's state into the leading table and the remaining bytes.
     pub(crate) fn decode(state: &[u8]) -> Result<(LayoutTable, &[u8]), &'static str> {
         let mut table = LayoutTable::default();
         if !state.starts_with(&MAGIC.to_le_bytes()) {

@@ -22,7 +22,7 @@ use crate::node::apply::cache::SlotCache;
 use crate::node::peers::links::Peers;
 use crate::node::{NodeLimits, Reply, RequestHandle};
 
-/// For whom a slot is read.
+/// The consumer of a slot read.
 #[derive(Clone, Copy, Debug)]
 enum Reader {
     Client(RequestHandle),
@@ -33,21 +33,21 @@ enum Reader {
     Scan,
 }
 
-/// What a stream is for: a peer may catch up, and fetch what its snapshot covers beside that.
+/// The purpose of a stream. A peer can catch up and backfill at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StreamKind {
     /// Chosen slots, which the peer applies.
     Learn,
     /// Slots that its snapshot covers, each with its layout.
     Covered,
-    /// Where the records of slots are, without their values.
+    /// The layouts of slots, without their values.
     Layouts,
 }
 
 type ReadResult = Result<ReadEntry, ReadError>;
 type StreamKey = (NodeId, StreamKind);
 
-/// What a slot's messages are made of.
+/// The data needed to send a slot to a peer.
 #[derive(Debug)]
 struct SlotContent {
     ballot: Ballot,
@@ -60,7 +60,7 @@ struct SlotContent {
 struct StreamRead {
     slot: Slot,
     handle: ReadHandle,
-    /// What is to be sent, once the read has completed.
+    /// The result, once the read has completed.
     content: Option<SlotContent>,
 }
 
@@ -102,20 +102,20 @@ impl Stream {
     }
 }
 
-/// The layouts that are sent in one message have at least so many bytes, if there are more.
+/// A message of layouts is filled to at least this size, if enough layouts are ready.
 const LAYOUTS_BYTES: usize = 16 * KIB;
 
 /// Where the slots for a peer come from, besides the disk.
 #[derive(Clone, Copy)]
 pub(crate) struct AppliedSlots<'a> {
     pub cache: &'a SlotCache,
-    /// Of slots that the log lacks.
+    /// The layouts of slots that the log lacks.
     pub layouts: &'a LayoutTable,
 }
 
 impl Stream {
-    /// Where the records of the next slot are, if anybody here knows. `None`: the slot must be read
-    /// first.
+    /// The layout of the next slot. Returns `None` if the slot must be read first, and `Some(None)`
+    /// if this node does not know the layout.
     fn take_layout(&mut self, log: &Log, applied: AppliedSlots<'_>) -> Option<Option<ChosenSlot>> {
         let slot = self.next;
         let known = |ballot, layout| Some(Some(ChosenSlot { ballot, layout }));
@@ -157,7 +157,7 @@ pub(crate) struct LogReader {
     limits: NodeLimits,
     queue_full: u64,
     reads_full: u64,
-    /// By the handle of each read in flight.
+    /// The consumer of each read in flight.
     readers: HashMap<ReadHandle, Reader>,
     /// The number of reads in flight for each peer.
     in_flight: BTreeMap<StreamKey, usize>,
@@ -166,8 +166,8 @@ pub(crate) struct LogReader {
     own: Option<(ReadHandle, Option<Result<ReadEntry, ReadError>>)>,
     /// The reads of a round of tiering, in order, each with its result once it has completed.
     scan: VecDeque<(ReadHandle, Slot, Option<ReadResult>)>,
-    /// Ordered, because the order in which peers are served is visible outside: one seed must give
-    /// one run.
+    /// An ordered map, so that peers are served in a deterministic order and simulations are
+    /// reproducible.
     streams: BTreeMap<StreamKey, Stream>,
 }
 
@@ -181,13 +181,13 @@ impl LogReader {
         LogReader { limits, ..LogReader::default() }
     }
 
-    /// How often a peer's send queue was full, and how often its reads were.
+    /// How often a peer's send queue was full, and how often its read-ahead limit was reached.
     pub(crate) fn full_counts(&self) -> (u64, u64) {
         (self.queue_full, self.reads_full)
     }
 
-    /// A peer asks for these chosen slots. If they continue the peer's present stream, they are
-    /// added to it, and what is being read stays useful. Otherwise a new stream replaces it.
+    /// Starts streaming chosen slots to a peer. A range that continues the current stream extends
+    /// it and keeps its reads. Any other range replaces the stream.
     pub(crate) fn start_stream(&mut self, to: (NodeId, StreamKind), first: Slot, last: Slot) {
         if let Some(stream) = self.streams.get_mut(&to)
             && (stream.next..=stream.last.next()).contains(&first)
@@ -205,8 +205,8 @@ impl LogReader {
         self.begin(Reader::Client(handle))
     }
 
-    /// Reads a slot for the node itself: [`LogReader::take_own`] has the result. That of an earlier
-    /// read is dropped.
+    /// Starts reading a slot for the node itself, and discards any earlier result. Collect the
+    /// result with [`LogReader::take_own`].
     pub(crate) fn read_own<I: Io>(
         &mut self,
         io: &mut I,
@@ -218,7 +218,7 @@ impl LogReader {
         log.read_slot(io, handle, slot).inspect_err(|_| self.abort(handle))
     }
 
-    /// The result of [`LogReader::read_own`], once.
+    /// Takes the result of [`LogReader::read_own`], if it is ready.
     pub(crate) fn take_own(&mut self) -> Option<Result<ReadEntry, ReadError>> {
         self.own.as_mut()?.1.take()
     }
@@ -297,7 +297,8 @@ impl LogReader {
         }
     }
 
-    /// Ends the reads whose entries the log has read ahead, or whose records it has read alone.
+    /// Completes the reads that the log served from read-ahead, or by reading only the requested
+    /// records.
     pub(crate) fn poll<I: Io>(&mut self, io: &mut I, log: &mut Log, replies: &mut Vec<Reply>) {
         while let Some((read, block)) = log.take_records() {
             let Reader::Client(handle) = self.end(read) else { unreachable!("others read slots") };
@@ -337,8 +338,8 @@ impl LogReader {
         }
     }
 
-    /// Queues as many slots as the peers' send queues take, and reads ahead what the cache has
-    /// evicted.
+    /// Fills the peers' send queues with slots, and reads ahead the slots that are no longer
+    /// cached.
     pub(crate) fn pump<I: Io>(
         &mut self,
         io: &mut I,
@@ -365,7 +366,7 @@ impl LogReader {
         }
     }
 
-    /// Sends what is read or cached. Returns whether that was the whole stream.
+    /// Sends the slots that are cached or already read. Returns whether the stream is finished.
     fn send(&mut self, to: StreamKey, cache: &SlotCache, peers: &mut Peers) -> bool {
         let stream = self.streams.get_mut(&to).expect("the caller has found it");
         while stream.next <= stream.last {
@@ -392,8 +393,8 @@ impl LogReader {
         true
     }
 
-    /// Sends where the records of the slots are, as far as that is in memory or has been read.
-    /// Leaves out what nobody here knows. Returns whether that was the whole stream.
+    /// Sends the layouts that are in memory or already read, skipping unknown ones. Returns whether
+    /// the stream is finished.
     fn send_layouts(
         &mut self,
         to: StreamKey,
@@ -444,7 +445,7 @@ impl LogReader {
             }
             let has_reads = !stream.reads.is_empty();
             if has_reads && to.1 == StreamKind::Layouts {
-                // This one brings the layouts of those after it into memory.
+                // The read in flight also loads the layouts of the following slots.
                 return Ok(());
             }
             let handle = self.begin(Reader::Peer(to));
@@ -455,7 +456,7 @@ impl LogReader {
                 }
                 Err(error) => {
                     self.abort(handle);
-                    // It is tried again when the reads before it have completed.
+                    // The read is retried once the earlier reads have completed.
                     return if has_reads { Ok(()) } else { Err((slot, error)) };
                 }
             }

@@ -41,11 +41,10 @@ use crate::node::peers::links::Peers;
 const CHUNK_PAUSE: Duration = Duration::from_millis(1);
 /// A state that nobody asks for is dropped after this time.
 const STATE_KEPT: Duration = Duration::from_secs(10);
-/// A state is given up for a newer one after so many questions about accepted slots without an
-/// answer in a row.
+/// After this many unanswered requests in a row, a received state is abandoned for a newer one.
 const QUESTIONS_MAX: u32 = 16;
 
-/// The state that is being sent, for whoever asks.
+/// The state being sent, shared by all peers that request a snapshot.
 #[derive(Debug)]
 struct SentState {
     slot: Slot,
@@ -60,7 +59,7 @@ struct SentState {
 #[derive(Debug)]
 struct ReceivedState {
     slot: Slot,
-    /// Its size when all of it has come.
+    /// The size of the complete state.
     size: u64,
     bytes: Vec<u8>,
 }
@@ -69,19 +68,19 @@ struct ReceivedState {
 enum Stage {
     #[default]
     Idle,
-    /// A chunk is asked for at `ask_at`, again if that has been done before.
+    /// The next chunk is requested at `ask_at`. If `is_asked`, that request is a retry.
     Receiving { state: Option<ReceivedState>, ask_at: Instant, is_asked: bool },
     /// The state has come, and waits until it can be written.
     Received { state: Box<CompleteState>, bytes: Vec<u8> },
-    /// Its checkpoints are being written.
+    /// The state is being written to both checkpoints.
     Writing(Box<CompleteState>),
 }
 
-/// What the node has itself.
+/// The local state that a snapshot transfer depends on.
 #[derive(Clone, Copy)]
 pub(crate) struct OwnState<'a> {
     pub applier: &'a Applier,
-    /// What it has accepted and not applied, while a complete state waits.
+    /// The slots that are accepted but not applied. Only filled while a complete state waits.
     pub accepted: &'a [AcceptedSlot],
     pub is_founded: bool,
     /// Slots that the log lacks are fetched from here on.
@@ -95,14 +94,14 @@ pub(crate) struct OwnState<'a> {
 pub(crate) struct CompleteState {
     pub slot: Slot,
     pub machine: StateMachine,
-    /// Where the records are of the slots that it covers and the node has not applied.
+    /// The layouts of the covered slots that the node has not applied.
     pub layouts: LayoutTable,
     /// Which of those layouts are still awaited.
     fetch: LayoutFetch,
-    /// The slots that the log holds, not applied, with the chosen value.
+    /// The unapplied slots for which the log is known to hold the chosen value.
     pub confirmed: ConfirmedSlots,
-    /// What other replicas have said of slots that the log holds: the checksum of the chosen
-    /// value, and its layout.
+    /// The checksum and layout of the chosen value, as reported by peers, for slots that the log
+    /// holds.
     known: BTreeMap<Slot, (Checksum, Rc<SlotLayout>)>,
     asked: Option<NodeId>,
     ask_at: Instant,
@@ -110,8 +109,8 @@ pub(crate) struct CompleteState {
 }
 
 impl CompleteState {
-    /// Asks for what must be known before the node can go on from the state: where the records are,
-    /// and which of the accepted slots hold the chosen value. Returns whether that is known.
+    /// Requests the information needed to install the state: the layouts, and which accepted slots
+    /// hold the chosen value. Returns whether all of it has arrived.
     fn prepare(
         &mut self,
         now: Instant,
@@ -140,17 +139,16 @@ impl CompleteState {
         false
     }
 
-    /// Whom to ask next: the `source` of the state at first, then whoever has answered the last
-    /// question. Each peer that lacks the answer costs a timeout, and there may be a question for
-    /// each slot.
+    /// The peer to ask next: first the `source` of the state, then the peer that answered the last
+    /// request. Each peer that cannot answer costs a timeout, and there may be one request per
+    /// slot.
     fn known_to_answer(&self, source: Option<NodeId>) -> Option<NodeId> {
         self.asked.map_or(source, |asked| (self.questions == 0).then_some(asked))
     }
 
-    /// Learns which of the `accepted` slots up to the state's hold the chosen value. They may be
-    /// among the copies that make up an accept quorum: were they replaced before others have sent
-    /// them again, the loss of one disk could lose an acknowledged record. Returns the first one of
-    /// which it is not known.
+    /// Determines which `accepted` slots covered by the state hold the chosen value. These copies
+    /// may be part of an accept quorum. If they were dropped before being fetched again, losing one
+    /// disk could lose an acknowledged record. Returns the first slot that is still undetermined.
     fn confirm(&mut self, accepted: &[AcceptedSlot]) -> Option<Slot> {
         self.confirmed.clear();
         let covered = self.machine.first_needed_slot()..=self.slot;
@@ -167,8 +165,8 @@ impl CompleteState {
         None
     }
 
-    /// A peer says where the records of the slots from `first` to `last` are. If more are to come,
-    /// they are awaited for `timeout`.
+    /// Handles a peer's layouts for the slots from `first` to `last`. If the window is incomplete,
+    /// waits up to `timeout` for the rest.
     fn on_layouts(
         &mut self,
         (now, timeout): (Instant, Duration),
@@ -186,13 +184,13 @@ impl CompleteState {
     }
 }
 
-/// What a node sends and receives of snapshots.
+/// A node's outgoing and incoming snapshot transfers.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     chunk_bytes: usize,
     answer_timeout: Duration,
     sent: Option<SentState>,
-    /// Who has asked for which state, from which byte on.
+    /// The pending chunk requests: peer, snapshot slot and byte offset.
     requests: Vec<(NodeId, Slot, u64)>,
     stage: Stage,
     /// Some peer can be asked for the next chunk.
@@ -202,8 +200,8 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    /// A chunk that has not come after `answer_timeout` is asked for again. `gaps`: what the log
-    /// lacks, if the start has worked that out.
+    /// A chunk is requested again after `answer_timeout`. `gaps` lists the records that the log
+    /// lacks, if they were computed at startup.
     pub(crate) fn new(
         chunk_bytes: usize,
         answer_timeout: Duration,
@@ -225,8 +223,7 @@ impl Snapshots {
         SnapshotCounters { backfilled: self.backfill.fetched(), ..self.counters }
     }
 
-    /// The slot of the snapshot that is being received, how many bytes of its state have come, and
-    /// how many it has.
+    /// The slot, received bytes and total bytes of the incoming snapshot.
     pub(crate) fn progress(&self) -> Option<(Slot, u64, u64)> {
         match &self.stage {
             Stage::Idle | Stage::Receiving { state: None, .. } => None,
@@ -264,13 +261,14 @@ impl Snapshots {
         log: &Log,
         peers: &mut Peers,
     ) {
-        // A state that was begun is sent, however the log has changed since.
+        // Once encoding has begun, the state is sent even if the log has changed since.
         let mut is_fresh = self.sent.as_ref().is_some_and(|sent| sent.bytes.is_none());
         for (to, slot, offset) in std::mem::take(&mut self.requests) {
             let first_needed = applier.machine().first_needed_slot();
             let has_wanted = self.sent.as_ref().is_some_and(|sent| match slot {
-                // Everything after it must still be in the log. So must its records, unless a newer
-                // state needs them too: the receiver may have to ask about them.
+                // The state can be reused only if the log still holds all later slots. The log must
+                // also hold the state's records, unless a newer state needs the same ones: the
+                // receiver may have to ask about them.
                 Slot::NONE => {
                     sent.slot >= log.trimmed()
                         && (sent.first_needed > log.trimmed() || sent.first_needed == first_needed)
@@ -416,8 +414,8 @@ impl Snapshots {
         };
     }
 
-    /// Asks for what comes next if it is time, of `source` if the node needs a snapshot, and has a
-    /// complete state written once the node is founded.
+    /// Sends the next request when due, to `source` if the node needs a snapshot. Starts writing a
+    /// complete state once the node knows the cluster's founding.
     pub(crate) fn advance(
         &mut self,
         now: Instant,
@@ -496,7 +494,7 @@ impl Snapshots {
         &self.backfill
     }
 
-    /// Whether a complete state waits: then [`Snapshots::advance`] must know what is accepted.
+    /// Whether a complete state is waiting. If so, [`Snapshots::advance`] needs the accepted slots.
     pub(crate) fn has_state(&self) -> bool {
         matches!(self.stage, Stage::Received { .. })
     }
@@ -510,8 +508,8 @@ impl Snapshots {
         self.backfill.on_applied(layout);
     }
 
-    /// Both checkpoints hold the snapshot. Returns its state, unless the node has `applied` as much
-    /// meanwhile, or leads.
+    /// Called when both checkpoints hold the snapshot. Returns the state to install, unless the
+    /// node now leads or has already applied `slot`.
     pub(crate) fn on_durable(
         &mut self,
         slot: Slot,
@@ -534,7 +532,7 @@ impl Snapshots {
         is_newer.then_some(state)
     }
 
-    /// When [`Snapshots::advance`] has something to do although nothing happens.
+    /// When [`Snapshots::advance`] must next run, even if no event arrives.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let ask_at = match &self.stage {
             Stage::Receiving { ask_at, .. } if self.has_source => Some(*ask_at),

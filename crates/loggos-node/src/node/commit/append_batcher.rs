@@ -29,8 +29,9 @@ pub(crate) struct AppendBatcher {
     next_builder: BatchBuilder,
     /// That command's request, and when it arrived.
     overflowed: Option<(RequestHandle, Instant)>,
-    /// Clients' commands are accepted while a block of this size fits: that of an ordinary append,
-    /// or after an overflow one that never fits, so that nothing overtakes the waiting command.
+    /// The space that the open batch must have left to accept client commands. Normally this is the
+    /// size of an ordinary append. After an overflow it is too large to ever fit, so that nothing
+    /// overtakes the waiting command.
     headroom_bytes: usize,
     append_bytes_max: usize,
     value_bytes_max: usize,
@@ -64,7 +65,7 @@ impl AppendBatcher {
         }
     }
 
-    /// Whether the open batch takes any ordinary append.
+    /// Whether the open batch has room for the largest ordinary append.
     pub(crate) fn has_room(&self) -> bool {
         self.fits(self.headroom_bytes)
     }
@@ -142,7 +143,7 @@ impl AppendBatcher {
         self.headroom_bytes = self.value_bytes_max;
     }
 
-    /// The open batch was emptied: the command that has overflowed it, if any, moves in.
+    /// Moves the overflowed command, if any, into the open batch, which was just emptied.
     #[inline]
     fn open_next(&mut self) {
         if let Some((handle, arrived_at)) = self.overflowed {
@@ -166,7 +167,8 @@ impl AppendBatcher {
         batch
     }
 
-    /// `slot` is applied: replies to the requests in it. `of_keys`: what key spaces have replied.
+    /// Replies to the requests in `slot`, which was just applied. `of_keys` holds the replies to
+    /// its key space commands.
     pub(crate) fn on_applied(
         &mut self,
         slot: Slot,

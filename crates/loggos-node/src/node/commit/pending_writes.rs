@@ -13,17 +13,18 @@ use loggos_paxos::{Outgoing, PersistId};
 /// What happens once a write is durable.
 #[derive(Debug)]
 pub(crate) struct OnDurable {
-    /// The core learns that this is durable.
+    /// The id to report to the core as durable.
     pub(crate) persist: PersistId,
-    /// These replies are sent.
+    /// The replies to send.
     pub(crate) replies: Vec<Outgoing<Batch>>,
     /// When the log got the write.
     pub(crate) since: Instant,
-    /// The epoch at that time. The watermark of an entry tells a later start that it has begun.
+    /// The epoch at the time of the write. After a restart, the entry's chosen watermark shows that
+    /// this epoch has begun.
     pub(crate) epoch: Epoch,
 }
 
-/// The writes in flight. The log completes the entries in order, and so the promises.
+/// The writes in flight. Entries complete in order, and so do promises.
 #[derive(Debug, Default)]
 pub(crate) struct PendingWrites {
     entries: VecDeque<(AppendId, OnDurable)>,
@@ -41,12 +42,12 @@ impl PendingWrites {
         self.promises.push_back((write, then));
     }
 
-    /// Takes the first entry that is durable, where all up to `upto` are.
+    /// Takes the oldest entry if it is at or below `upto`, the last durable append.
     pub(crate) fn next_durable_entry(&mut self, upto: AppendId) -> Option<OnDurable> {
         pop_durable(&mut self.entries, upto)
     }
 
-    /// Takes the first promise that is durable, where all up to `upto` are.
+    /// Takes the oldest promise if it is at or below `upto`, the last durable promise.
     pub(crate) fn next_durable_promise(&mut self, upto: PromiseId) -> Option<OnDurable> {
         pop_durable(&mut self.promises, upto)
     }

@@ -15,7 +15,7 @@ use crate::wire::status::StageStatus;
 const STAGE_NS_MAX: u64 = 60 * 1_000_000_000;
 /// The histograms are accurate to 1%.
 const SIGNIFICANT_DIGITS: u8 = 2;
-/// The buckets that the status has, for Prometheus.
+/// The histogram buckets that the status reports for Prometheus.
 const BUCKETS_US: [u32; 13] =
     [50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
@@ -60,7 +60,7 @@ impl CommitStage {
     }
 }
 
-/// A slot that this node has proposed and does not know chosen.
+/// A slot that this node has proposed, and that is not yet known to be chosen.
 #[derive(Debug)]
 struct Proposed {
     slot: Slot,
@@ -73,9 +73,9 @@ struct Proposed {
 #[derive(Debug)]
 pub(crate) struct StageLatencies {
     histograms: [Histogram<u64>; CommitStage::ALL.len()],
-    /// By slot, without a gap; bounded by the core's window.
+    /// The proposed slots, consecutive and in order. The core's window bounds their number.
     proposed: VecDeque<Proposed>,
-    /// When the first slot was chosen whose replies are not queued yet.
+    /// When the oldest slot with unqueued replies was chosen.
     chosen_at: Option<Instant>,
 }
 
@@ -110,7 +110,7 @@ impl StageLatencies {
         }
     }
 
-    /// `slot` is chosen: ends the stage of the quorum, and returns its length on the leader.
+    /// Ends the quorum stage of a chosen slot. Returns its duration if this node proposed the slot.
     pub(crate) fn on_chosen(&mut self, slot: Slot, now: Instant) -> Option<Duration> {
         self.chosen_at.get_or_insert(now);
         // Slots are chosen in order. Earlier leaders have proposed the slots before the first one
@@ -129,7 +129,7 @@ impl StageLatencies {
         }
     }
 
-    /// This node has stopped leading: what it had proposed is no longer measured.
+    /// Stops measuring the proposed slots, because this node no longer leads.
     pub(crate) fn on_leadership_lost(&mut self) {
         self.proposed.clear();
     }

@@ -8,7 +8,7 @@ use loggos_base::NodeId;
 
 use crate::node::{Reply, RequestHandle};
 
-/// Who waits for a transfer, and whether the successor is still to show itself.
+/// The requests that wait for a leadership transfer, and whether the new leader is still unknown.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     waiting: Vec<(NodeId, RequestHandle)>,
@@ -26,8 +26,8 @@ impl Transfers {
         self.waiting.push((to, handle));
     }
 
-    /// A transfer from replica `own` to `to` has ended: replies to the requests for it. The change
-    /// of role that it brings follows.
+    /// Replies to the requests for a transfer from `own` to `to`, which has ended. Any resulting
+    /// role change is reported afterwards.
     pub(crate) fn on_ended(
         &mut self,
         own: NodeId,

@@ -1,4 +1,4 @@
-//! Limits the bytes between admission and commit by the time that they take.
+//! Limits the bytes between admission and commit, based on the measured commit latency.
 //!
 //! Slots commit in order, so a request waits for everything that was admitted before it. The window
 //! grows while commits are faster than a target, and shrinks while they are slower. The target is a
@@ -13,9 +13,10 @@ use loggos_base::{Instant, Slot};
 
 const LIMIT_MIN: usize = 64 * KIB;
 const LIMIT_INITIAL: usize = 256 * KIB;
-/// The queueing that the target allows while light traffic shares the group with bulk data.
+/// The queueing delay allowed while light traffic shares the group with bulk data.
 const QUEUEING_MIN: Duration = Duration::from_millis(4);
-/// The same at other times. Larger writes are faster, and a writer only waits for its own backlog.
+/// The queueing delay allowed otherwise. Larger writes are faster, and a writer only waits for its
+/// own backlog.
 const QUEUEING_MAX: Duration = Duration::from_millis(50);
 /// How long the queue stays short after the last light request.
 const SHORT_QUEUE_TIME: Duration = Duration::from_secs(10);
@@ -88,7 +89,7 @@ impl Default for CommitWindow {
 }
 
 impl CommitWindow {
-    /// Requests are admitted while fewer bytes are outstanding.
+    /// New requests are admitted while fewer than this many bytes are outstanding.
     #[inline]
     pub(crate) fn limit(&self) -> usize {
         self.limit

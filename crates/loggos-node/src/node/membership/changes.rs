@@ -20,10 +20,10 @@
 use loggos_base::limits::MEMBERS_MAX;
 use loggos_base::{Configuration, Epoch, Member, MemberChange, NodeId};
 
-/// A learner that has answered all but so many slots may become a voter.
+/// A learner may become a voter when it lags by at most this many slots.
 const LAG_SLOTS_MAX: u64 = 100;
 
-/// Why a change is not made, and what helps.
+/// Why a membership change is rejected. The messages suggest a remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefusal {
     #[error("the epoch has changed to {0}: check `loggos member list` again")]
@@ -69,15 +69,15 @@ pub enum ChangeRefusal {
 /// What the leader knows of a member, itself included.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberProgress {
-    /// It is connected, was heard lately, and has not lost its vote to damage.
+    /// The member is connected, was heard from recently, and has not lost its vote to damage.
     pub answers: bool,
-    /// As [`crate::wire::Alive::held`] has it.
+    /// The member's latest [`crate::wire::Alive::held`].
     pub held: Epoch,
     /// How many slots it is behind, once it has nothing to fetch.
     pub lag: Option<u64>,
-    /// According to its present connection; 0 without one.
+    /// The highest feature level announced on the current connection; 0 if disconnected.
     pub feature_level_max: u16,
-    /// According to its last connection.
+    /// The highest feature level announced on the most recent connection.
     pub announced_level: Option<u16>,
 }
 
@@ -90,7 +90,7 @@ impl MemberProgress {
     }
 }
 
-/// What a leader does about a change.
+/// The leader's next step in a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeStep {
     /// The change is in force, and the epoch is established.
@@ -113,7 +113,7 @@ pub(crate) fn is_established(
     holders.count() >= current.accept_quorum()
 }
 
-/// What the `leader` of the configuration `current` does next about a change.
+/// Decides the next step of a change, for the `leader` of the `current` configuration.
 ///
 /// # Errors
 /// The change cannot be made as things are.
@@ -171,7 +171,8 @@ pub(crate) fn next_step(
     let able = next.voters().filter(|member| member.may_lead() && !is_new(member));
     match (able.filter(answers).max_by_key(is_ready), promoted) {
         (Some(successor), _) => Ok(ChangeStep::Transfer(successor.node)),
-        // Only the newcomer can follow the leader, so both vote for a while.
+        // Only the new voter can succeed the leader, so promote it first and demote the leader
+        // later.
         (None, Some(promoted)) => {
             let first = MemberChange::SetVotes { promote: Some(promoted.node), demote: None };
             next_step(current, (&first, None), leader, progress)
@@ -180,7 +181,7 @@ pub(crate) fn next_step(
     }
 }
 
-/// The configuration in which the change is true, still with the old epoch.
+/// Applies `change` to the configuration, without advancing the epoch.
 fn changed(current: &Configuration, change: &MemberChange) -> Result<Configuration, ChangeRefusal> {
     let mut next = current.clone();
     match change {
@@ -204,7 +205,7 @@ fn changed(current: &Configuration, change: &MemberChange) -> Result<Configurati
         MemberChange::Remove(node) => match current.member(*node) {
             Some(member) if member.votes => return Err(ChangeRefusal::StillVotes(*node)),
             Some(_) => next.remove(*node),
-            // It is removed already, or was only added to other groups.
+            // The node is already removed, or was only added to other groups.
             None => {}
         },
         MemberChange::SetAddress(node, address) => {
@@ -274,7 +275,8 @@ mod tests {
         }
     }
 
-    /// What node 1 does. Members are well (.), down (x), old (o), lack records (r), or lag (l).
+    /// The next step of leader 1. Members are healthy (.), down (x), on an old version (o), missing
+    /// records (r), or lagging (l).
     fn step(roles: &str, states: &str, change: MemberChange) -> Result<ChangeStep, ChangeRefusal> {
         let members = (1..).zip(roles.chars()).map(|(node, role)| member(node, role)).collect();
         let removed = vec![NodeId(9)];

@@ -29,14 +29,14 @@ pub(crate) const FOUNDING_SLOT: Slot = Slot(1);
 /// The most requests to found the cluster that wait.
 const WAITING_MAX: usize = 64;
 
-/// The part of one node in the founding of its cluster.
+/// One node's state in the founding of its cluster.
 #[derive(Debug)]
 pub(crate) struct ClusterFounding {
     /// The cluster gets this id if it is founded from here.
     fresh: ClusterId,
-    /// A request waits until every member has said who it is.
+    /// A founding request is waiting for every member's handshake.
     is_asking: bool,
-    /// What the members said of themselves may be outdated: all of them must be dialled again.
+    /// The members' earlier handshakes may be outdated, so all members must be dialled again.
     must_redial: bool,
     /// The identity has changed: connections that it no longer permits must be closed.
     must_enforce: bool,
@@ -90,8 +90,9 @@ impl ClusterFounding {
         }
     }
 
-    /// A blank node writes a value to its log. If that is a founding, the node finishes it, whoever
-    /// began it: returns whether it may campaign from now on.
+    /// Called when a blank node writes a value to its log. If the value is a founding, this node
+    /// helps to finish it, no matter which node began it. Returns whether the node may now
+    /// campaign.
     pub(crate) fn on_entry(
         &mut self,
         identity: &mut NodeIdentity,
@@ -116,8 +117,8 @@ impl ClusterFounding {
         }
     }
 
-    /// A member of the founded cluster says as what it was founded: this node was away, and the
-    /// slot that says so is gone.
+    /// Learns the founding from a member. This is needed if this node was away, and the founding
+    /// slot has since been removed.
     pub(crate) fn learn(&mut self, identity: &NodeIdentity, founding: &Batch) {
         let founding = Founding::decode(founding.value());
         let lists_this_node =
@@ -169,8 +170,8 @@ impl ClusterFounding {
         replies.extend(waiting.map(|(handle, _)| Reply::Founded { handle, result: Ok(cluster) }));
     }
 
-    /// Looks whether every member has answered as it must. If so, there is a founding to propose,
-    /// and the node may campaign at once: returns `true`.
+    /// Begins the founding if every member has answered and agrees. Returns `true` if there is now
+    /// a founding to propose, so that the node may campaign at once.
     pub(crate) fn try_begin(
         &mut self,
         identity: &mut NodeIdentity,
@@ -208,10 +209,10 @@ impl ClusterFounding {
         for (id, address) in identity.members.iter().filter(|(id, _)| *id != identity.node) {
             let member = format!("member {id} at {address}");
             match peers.state(*id) {
-                // Goes on, so that a refusal of another member is reported at once.
+                // Keep checking, so that another member's rejection is reported at once.
                 PeerState::Waiting(_) => is_complete = false,
                 PeerState::Refused(why) => return Err(format!("{member}: {why}")),
-                // It knows this node as a member: this node learns the founding from it.
+                // The peer is already founded, so this node will learn the founding from it.
                 PeerState::Open(standing, _) if standing.cluster.is_some() => return Ok(None),
                 PeerState::Open(standing, _) if standing.is_used => {
                     return Err(format!(
@@ -278,7 +279,7 @@ impl ClusterFounding {
     }
 }
 
-/// Every member must answer: names those that do not.
+/// Builds the error message that names the members blocking the founding.
 fn missing_members(identity: &NodeIdentity, peers: &Peers) -> String {
     let others = identity.members.iter().filter(|(id, _)| *id != identity.node);
     let missing = others.filter_map(|(id, address)| match peers.state(*id) {
@@ -308,7 +309,7 @@ pub(crate) fn founding_of(value: &[u8]) -> Option<Founding> {
     Founding::decode(found.block)
 }
 
-/// A value with a founding or a configuration, encoded, as its only command.
+/// Builds a value whose only command is an encoded founding or configuration.
 pub(crate) fn value_of(kind: CommandKind, block: &[u8], pool: &BlockPool) -> Batch {
     let mut builder = BatchBuilder::new(pool.clone());
     builder.push(&Command { kind, ..Command::append(LogId(0), 0, block) });
@@ -326,7 +327,7 @@ pub(crate) fn check_founding(
     replayed: Option<&Founding>,
 ) -> Result<(), IdentityError> {
     let why = match (&identity.founding, replayed) {
-        // `loggos recover` changes the id. The incarnations tell clusters apart as well.
+        // Compare incarnations rather than cluster ids, because `loggos recover` changes the id.
         (Some(known), Some(replayed)) if known.members != replayed.members => {
             "it is not the one in the log"
         }
@@ -349,7 +350,7 @@ pub(crate) fn may_accept(
     message: &Message<Batch>,
 ) -> bool {
     if !identity.is_member(from) {
-        // It was removed by a message that came with this one.
+        // An earlier message that arrived together with this one has removed the sender.
         return false;
     }
     if identity.founding.is_some() {

@@ -19,7 +19,8 @@ use crate::wire::{
 const REMEDY: &str = "it was formatted again, or another disk is in its place: put back the disk that it was \
      founded with, or replace the node with `loggos member replace`";
 
-/// What `format` has written to the data directory, and the founding of the cluster since.
+/// The identity that `format` wrote to the data directory, plus the founding and membership learned
+/// since.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeIdentity {
     /// The name of the cluster.
@@ -36,25 +37,26 @@ pub struct NodeIdentity {
     pub group_count: u16,
     /// The founding of the cluster; `None` while the node is blank.
     pub founding: Option<Founding>,
-    /// A founding that the node has accepted or proposes, and does not know chosen.
+    /// A founding that the node has accepted or is proposing, and that is not yet known to be
+    /// chosen.
     pub pending: Option<Founding>,
-    /// The node is blank and holds entries after slot 1: members of a founded cluster have let it
-    /// in.
+    /// The node is blank but holds entries after slot 1, which members of a founded cluster have
+    /// sent it.
     pub is_used: bool,
-    /// The newest configuration that is known as chosen and has this node, from the own log or from
-    /// a peer. None in epoch 0, and before the node has joined.
+    /// The newest chosen configuration that includes this node, learned from the local log or from
+    /// a peer. `None` in epoch 0, and before the node has joined.
     pub configuration: Option<Configuration>,
 }
 
 impl NodeIdentity {
     /// Whether the node has or had peers. A repair leaves the damaged entry in the log, so a node
-    /// must go on passing over damage once it is alone.
+    /// must keep skipping damaged entries even after its peers are removed.
     pub(crate) fn has_had_peers(&self) -> bool {
         self.members.len() > 1
             || self.configuration.as_ref().is_some_and(|known| !known.removed.is_empty())
     }
 
-    /// The identity with which a start begins.
+    /// The identity at startup, as stored in the data directory.
     pub fn of_disk(disk: &Identity) -> NodeIdentity {
         NodeIdentity {
             cluster: ClusterDigest::of_name(&disk.cluster),
@@ -96,7 +98,7 @@ impl NodeIdentity {
         self.newest_configuration().member(node).map(Member::role)
     }
 
-    /// How many clocks make the time of day: a majority of the voters.
+    /// The number of clocks needed to determine the time of day: a majority of the voters.
     pub(crate) fn clock_quorum(&self) -> usize {
         let voters = self.configuration.as_ref().map(|known| known.voters().count());
         voters.unwrap_or(self.members.len()) / 2 + 1
@@ -111,7 +113,7 @@ impl NodeIdentity {
         self.configuration.as_ref().map_or(Epoch(0), |configuration| configuration.epoch)
     }
 
-    /// The newest known configuration, be it that of the founders.
+    /// The newest known configuration, or the founding one if membership has never changed.
     pub(crate) fn newest_configuration(&self) -> Configuration {
         let founder = |(node, address): &(NodeId, String)| Member {
             node: *node,
@@ -126,8 +128,8 @@ impl NodeIdentity {
         })
     }
 
-    /// Takes over a chosen configuration if it is newer and has this very directory. Returns
-    /// whether it is so.
+    /// Adopts a chosen configuration if it is newer and lists this node's incarnation. Returns
+    /// whether it was adopted.
     pub(crate) fn adopt(&mut self, chosen: &Configuration) -> bool {
         let own = chosen.member(self.node).map(|member| member.incarnation);
         let is_newer = chosen.epoch > self.epoch() && own == Some(self.incarnation);
@@ -162,14 +164,14 @@ impl NodeIdentity {
         founding.incarnation_of(node) == Some(at)
     }
 
-    /// What this node says of itself in a handshake with a member, or with a client (`None`).
+    /// This node's standing, for a handshake with a member or, if `peer` is `None`, a client.
     fn standing_to(&self, peer: Option<NodeId>) -> Standing {
         Standing {
             cluster: self.cluster_id(),
             incarnation: self.incarnation,
             expects: peer.and_then(|peer| self.incarnation_of(peer)),
             is_used: self.is_used,
-            // `peer_durability` adds the extents of the disks.
+            // `peer_durability` fills in the fields about durable state.
             ..Standing::default()
         }
     }
@@ -259,7 +261,8 @@ impl NodeIdentity {
                 ..
             } => {
                 self.check_not_removed(*node, standing)?;
-                // Later members follow from the log, and either side may be ahead.
+                // Only founders compare member lists. Later changes come from the log, where either
+                // side may be ahead.
                 let are_founders = self.configuration.is_none() && configuration.is_none();
                 self.check_peer(*node, *to, are_founders.then_some(*members_digest), *group_count)?;
                 self.check_standing(*node, standing)?;
@@ -277,14 +280,14 @@ impl NodeIdentity {
             return Err((RefuseReason::NotFounded, self.not_founded()));
         }
         if hello.group != group {
-            // An existing group has a thread of its own, which replies for it.
+            // A connection for an existing group would have migrated to that group.
             let text = format!("there is no group {}, of {}", hello.group, self.group_count);
             return Err((RefuseReason::NoSuchGroup, text));
         }
         Ok(())
     }
 
-    /// The refusal of whatever only a founded cluster can do.
+    /// The error message for requests that need a founded cluster.
     pub fn not_founded(&self) -> String {
         format!("node {} is blank: the cluster is not yet founded, run `loggos init`", self.node)
     }
@@ -319,7 +322,8 @@ impl NodeIdentity {
         {
             return refused(self.node, listed, self.incarnation);
         }
-        // A founding under way binds the blank members. A founded member overrules it.
+        // Blank peers are checked against the pending founding. Peers that are already founded are
+        // not.
         let list = self.pending.as_ref().filter(|_| cluster.is_none());
         if let Some(listed) = self.incarnation_of(node).or_else(|| list?.incarnation_of(node))
             && listed != incarnation
@@ -333,7 +337,8 @@ impl NodeIdentity {
         Ok(())
     }
 
-    /// Whoever gets this refusal stops for good, so it goes to no node of another cluster.
+    /// Rejects a removed member. The rejection stops that node permanently, so it is never sent to
+    /// a node of another cluster.
     fn check_not_removed(
         &self,
         node: NodeId,

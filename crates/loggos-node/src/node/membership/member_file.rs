@@ -11,12 +11,12 @@ use tracing::{info, warn};
 use super::identity::NodeIdentity;
 use crate::node::options::NodeOptions;
 
-/// What the file says, and when to write it.
+/// The file's current contents, and when it must be rewritten.
 #[derive(Debug)]
 pub(crate) struct MemberFile {
     written: Reachability,
     due_at: Option<Instant>,
-    /// The operator has given new addresses, and has not been told yet that they are recorded.
+    /// The operator has given new addresses, and the confirmation has not been logged yet.
     awaits_addresses: bool,
 }
 
@@ -30,7 +30,7 @@ fn reachability(identity: &NodeIdentity) -> Reachability {
 }
 
 impl MemberFile {
-    /// The options are still as the data directory has given them.
+    /// `options` must still hold the values read from the data directory.
     pub(crate) fn new(options: &NodeOptions) -> MemberFile {
         let written =
             options.reachability.clone().unwrap_or_else(|| reachability(&options.identity));

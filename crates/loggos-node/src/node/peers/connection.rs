@@ -24,7 +24,7 @@ use crate::wire::{
 
 /// Extra keepalives are not added to a send queue of this size.
 const NEWS_QUEUED_BYTES_MAX: usize = 16 << 10;
-/// The least and the most time that a dial or a handshake gets.
+/// The bounds of the timeout for a dial or a handshake.
 const HANDSHAKE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const HANDSHAKE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
@@ -42,15 +42,16 @@ pub(crate) struct OwnReport<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     keepalive_interval: Duration,
-    /// A connection whose count of received bytes has not grown for so long is silent.
+    /// A connection is silent once its count of received bytes has not grown for this long.
     silence_timeout: Duration,
-    /// A look-up, dial or handshake that takes longer is given up. So a member that was unreachable
-    /// is found soon after it can be reached, and not only when the kernel repeats its request.
+    /// The timeout of a lookup, dial or handshake. Redialling finds a member soon after it becomes
+    /// reachable, without waiting for the kernel's next retransmission.
     pub(crate) handshake_timeout: Duration,
 }
 
 impl Timing {
-    /// Derived from the election timeout: nobody is elected sooner, so nothing is lost before.
+    /// Derives the timeouts from the election timeout. A shorter outage cannot cause an election,
+    /// so faster detection is not needed.
     pub(crate) fn of(election_timeout: Duration) -> Timing {
         let keepalive_interval = election_timeout / 4;
         Timing {
@@ -61,17 +62,17 @@ impl Timing {
         }
     }
 
-    /// The longest time until a silent connection is replaced, where each attempt takes up to
-    /// `attempt_max` longer than the handshake timeout: the silence, and two attempts that fail.
+    /// The longest time until a silent connection is replaced: the silence timeout plus two failed
+    /// attempts. Each attempt takes up to the handshake timeout plus `attempt_max`.
     pub(crate) fn replacement_max(self, attempt_max: Duration) -> Duration {
         self.silence_timeout + (self.handshake_timeout + attempt_max) * 2
     }
 }
 
-/// What has been received on the connection that the peer dialled. The peer is told.
+/// The progress of the connection that the peer dialled. Keepalives report it back to the peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Received {
-    /// The peer's number for the connection; 0: it has not told one yet.
+    /// The peer's number for the connection, or 0 until the peer has sent it.
     pub(crate) conn: u64,
     /// The bytes received on it.
     pub(crate) bytes: u64,
@@ -92,9 +93,10 @@ pub(crate) struct PeerConnection {
     no_progress_at: Option<Instant>,
     /// When the next keepalive is due.
     keepalive_at: Instant,
-    /// Bytes that the queue will have sent when the last keepalive has left: one waits at a time.
+    /// The offset in the sent stream at which the last keepalive ends. Used to avoid queueing one
+    /// keepalive behind another.
     keepalive_end: u64,
-    /// The next keepalive has news, so it is not skipped when another one still waits.
+    /// The next keepalive carries an urgent change, so it is queued even behind an unsent one.
     has_news: bool,
 }
 
@@ -151,10 +153,10 @@ impl PeerConnection {
     /// Queues a message.
     ///
     /// # Panics
-    /// Before the first keepalive. That one names the connection, and the peer can report what it
-    /// receives only then. Example: a leader sends a lagging peer 16 MiB over a link of 100 Mbit/s,
-    /// with the keepalive behind them. The peer reports nothing for more than a second, the
-    /// connection counts as silent, and the next one goes the same way, for ever.
+    /// If no keepalive has been queued yet. The first keepalive carries the connection's number,
+    /// which the peer needs to report its progress. Suppose that a leader queued 16 MiB ahead of it
+    /// on a 100 Mbit/s link. The peer would report nothing for over a second, the connection would
+    /// count as silent, and every replacement would fail in the same way.
     pub(crate) fn push(&mut self, message: &Message<Batch>, group: GroupId) {
         assert!(self.keepalive_end > 0, "a connection begins with the keepalive that names it");
         let PeerConnection { encoder, queue, .. } = self;
@@ -174,7 +176,7 @@ impl PeerConnection {
         self.queue.on_sent(parts);
     }
 
-    /// The peer reports what it has received. Returns by how many bytes that has grown.
+    /// Handles the peer's keepalive. Returns the number of bytes newly reported as received.
     pub(crate) fn on_alive(&mut self, now: Instant, alive: &Alive) -> u64 {
         let before = self.received_bytes;
         let has_grown = alive.heard_line == self.id.0 && alive.heard_bytes > self.received_bytes;
@@ -186,13 +188,13 @@ impl PeerConnection {
         self.received_bytes - before
     }
 
-    /// When this connection counts as silent, if nothing changes. `heard_at`: when anything has
-    /// arrived from the peer last.
+    /// When this connection will count as silent if nothing changes. `heard_at` is when data last
+    /// arrived from the peer.
     pub(crate) fn silent_at(&self, timing: Timing, heard_at: Instant) -> Instant {
         let no_progress_until = self.progress_at + timing.silence_timeout;
         let unheard_until = self.progress_at.max(heard_at) + timing.silence_timeout;
-        // The peer's report may wait behind much other data. So as long as anything arrives from
-        // it, only its own report that nothing reaches it counts.
+        // The peer's report may be queued behind a lot of data. So while data keeps arriving, only
+        // an explicit report of no progress makes the connection silent.
         match self.no_progress_at {
             Some(at) if at >= no_progress_until => at.min(unheard_until),
             _ => unheard_until,
@@ -222,7 +224,8 @@ impl PeerConnection {
             return;
         }
         self.keepalive_at = now + timing.keepalive_interval;
-        // The data queued before it proves as much as a keepalive would.
+        // Skip this keepalive if the last one is still unsent: the queued data tests the connection
+        // just as well.
         let has_news =
             std::mem::take(&mut self.has_news) && self.queue.queued_bytes() < NEWS_QUEUED_BYTES_MAX;
         if !has_news && self.queue.sent_bytes() < self.keepalive_end {

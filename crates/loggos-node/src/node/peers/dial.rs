@@ -41,8 +41,8 @@ const ADDRESSES_MAX: usize = 16;
 /// The most different failures in a row that are logged. A repeated one is not logged again.
 const FAILURES_LOGGED_MAX: usize = 8;
 
-/// The longest time until a connection that has died in silence is replaced, where both nodes run
-/// and new connections work.
+/// The longest time to replace a connection that died silently, provided that both nodes are
+/// running and new connections work.
 pub fn redial_time_max(election_timeout: Duration) -> Duration {
     Timing::of(election_timeout).replacement_max(REDIAL_MAX)
 }
@@ -50,7 +50,7 @@ pub fn redial_time_max(election_timeout: Duration) -> Duration {
 /// A connection that is being made.
 #[derive(Debug)]
 enum Dial {
-    /// None is. None will be before `retry_at`.
+    /// No attempt is in progress, and none starts before `retry_at`.
     Idle { retry_at: Instant },
     /// Waits for the addresses of the member's name.
     LookingUp { since: Instant },
@@ -60,19 +60,19 @@ enum Dial {
     Handshake { connection: Box<PeerConnection>, since: Instant },
 }
 
-/// The way to one member: the connection in use, and the one that is being made.
+/// The outgoing link to one member: the connection in use, and the one being dialled.
 #[derive(Debug)]
 pub(crate) struct Outbound {
     id: NodeId,
     /// `host:port`, from the member list.
     address: String,
-    /// The same, if it needs no look-up.
+    /// The parsed address, if it is a literal that needs no lookup.
     literal: Option<SocketAddr>,
     /// The look-up in flight: there is one at a time.
     lookup: Option<LookupId>,
     /// The addresses that the last look-up found.
     found: Vec<SocketAddr>,
-    /// Those of them that are to be tried before the next look-up.
+    /// The addresses still to try before the next lookup.
     untried: VecDeque<SocketAddr>,
     /// The address that was dialled last, and the one at which the member last answered.
     dialled: Option<SocketAddr>,
@@ -80,14 +80,14 @@ pub(crate) struct Outbound {
     current: Option<Box<PeerConnection>>,
     dial: Dial,
     backoff: Duration,
-    /// When anything has arrived from the member last.
+    /// When data last arrived from the member.
     heard_at: Instant,
     /// Failures logged since a connection was last established.
     failures_logged: Vec<String>,
     last_failure: Option<String>,
     /// The last failure is a refusal, by the member or by this node.
     is_refused: bool,
-    /// What the member has said of itself, and the founding that it has accepted.
+    /// The member's standing and pending founding, from its handshake.
     standing: Standing,
     pending: Option<Founding>,
     /// The present silence has been logged.
@@ -95,7 +95,7 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
-    /// Not connected; [`Outbound::tick`] dials.
+    /// Starts without a connection; [`Outbound::tick`] dials.
     pub(crate) fn new(id: NodeId, address: String) -> Outbound {
         Outbound {
             id,
@@ -133,7 +133,7 @@ impl Outbound {
         self.current.iter().map(|current| current.id()).chain(self.dial.conn())
     }
 
-    /// When anything has arrived from the member last.
+    /// When data last arrived from the member.
     pub(crate) fn heard_at(&self) -> Instant {
         self.heard_at
     }
@@ -179,7 +179,7 @@ impl Outbound {
         if let Some(conn) = self.dial.conn() {
             Net::close(io, conn);
         }
-        // A look-up in flight ends in a dial.
+        // A lookup in flight will dial when it completes.
         if !matches!(self.dial, Dial::LookingUp { .. }) {
             self.dial = Dial::Idle { retry_at: io.now() };
         }
@@ -207,8 +207,8 @@ impl Outbound {
         event
     }
 
-    /// Closes the connection if more is known of the member's disk, or of this node's, than was at
-    /// the handshake. The next handshake shows which of them is outdated.
+    /// Closes the connection if reports since the handshake show that either side's disk may be
+    /// outdated. The next handshake determines which.
     pub(crate) fn close_outdated<I: Io>(
         &mut self,
         io: &mut I,
@@ -256,7 +256,7 @@ impl Outbound {
 
     // ---- dialling ---------------------------------------------------------------------------
 
-    /// Dials if that is due, gives up what takes too long, and sends keepalives.
+    /// Dials when due, times out slow attempts, and sends keepalives.
     pub(crate) fn tick<I: Io>(
         &mut self,
         io: &mut I,
@@ -313,8 +313,8 @@ impl Outbound {
         self.current.as_ref().map_or(dial, |current| current.keepalive_at().min(dial))
     }
 
-    /// From when on a new connection is needed: at once without one, or when the present one is
-    /// silent.
+    /// When a new connection is needed: at once if there is none, otherwise when the current one
+    /// falls silent.
     fn needed_at(&self, timing: Timing) -> Instant {
         let Some(current) = &self.current else { return Instant(0) };
         current.silent_at(timing, self.heard_at)
@@ -469,7 +469,7 @@ impl Outbound {
         self.on_ended(now, self.is_current(conn), reason.to_string(), rng)
     }
 
-    /// The connection in use (`was_current`) has ended, or the one that was being made.
+    /// Handles the end of the connection in use if `was_current`, or else of the one being dialled.
     fn on_ended(
         &mut self,
         now: Instant,
@@ -490,8 +490,8 @@ impl Outbound {
         Some(PeerEvent::Disconnected(self.id))
     }
 
-    /// Notes a failure, and when to dial again: at once while there are addresses left, else after
-    /// a pause that grows with each failure and is not in step with other nodes.
+    /// Records a failure and schedules the next dial: at once while untried addresses remain,
+    /// otherwise after an exponential backoff with jitter.
     fn fail(&mut self, now: Instant, rng: &mut Rng, failure: String) {
         self.last_failure = Some(failure.clone());
         self.is_refused = false;
@@ -520,8 +520,8 @@ impl Outbound {
         self.heard_at = now;
     }
 
-    /// The member has dialled this node and completed the handshake. So it is up, and a pause
-    /// before dialling it ends.
+    /// Called when the member has dialled this node and completed the handshake. The member is up,
+    /// so any backoff ends.
     pub(crate) fn on_inbound(&mut self, now: Instant) {
         self.on_heard(now);
         self.backoff = REDIAL_MIN;
@@ -530,8 +530,7 @@ impl Outbound {
         }
     }
 
-    /// The member reports what it has received on the connection from here. Returns by how many
-    /// bytes that has grown.
+    /// Handles the member's keepalive. Returns the number of bytes newly reported as received.
     pub(crate) fn on_alive(&mut self, now: Instant, alive: &Alive) -> u64 {
         let bytes = self.current.as_mut().map_or(0, |current| current.on_alive(now, alive));
         if bytes > 0 {
@@ -547,7 +546,7 @@ impl Dial {
         self.in_flight().map(|(conn, _)| conn)
     }
 
-    /// The connection that is being made, and since when its present step takes.
+    /// The connection being dialled, and when its current step began.
     fn in_flight(&self) -> Option<(ConnId, Instant)> {
         match self {
             Dial::Idle { .. } | Dial::LookingUp { .. } => None,

@@ -30,7 +30,7 @@ use crate::wire::{
     decode_alive, decode_message,
 };
 
-/// More than the heartbeats between two keepalives take.
+/// This many bytes must include part of a value: the heartbeats between two keepalives are smaller.
 const VALUE_PART_BYTES_MIN: u64 = 1024;
 
 /// A connection that a member dialled.
@@ -40,7 +40,7 @@ struct Inbound {
     standing: Standing,
     decoder: FrameDecoder,
     received: Received,
-    /// What it last reported on this connection. `None`: its version reports no resources.
+    /// The member's latest resource report on this connection. `None` if its version sends none.
     resources: Option<Resources>,
 }
 
@@ -65,7 +65,8 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// No member is connected; [`Peers::tick`] dials. `extent`: how far this node's disk has come.
+    /// Starts without connections; [`Peers::tick`] dials them. `extent` is this node's durable
+    /// progress.
     pub(crate) fn new(options: &NodeOptions, extent: Extent) -> Peers {
         let (identity, group, pool) =
             (options.identity.clone(), options.group, options.pool.clone());
@@ -111,7 +112,8 @@ impl Peers {
         self.inbound.contains_key(&conn)
     }
 
-    /// Takes over the members of these options. Returns those that are not connected any more.
+    /// Adopts the members in `options`. Returns the peers that were disconnected because they were
+    /// removed or changed their address.
     pub(crate) fn set_members(&mut self, options: &NodeOptions) -> Vec<NodeId> {
         let Peers { outbound, inbound, closing, .. } = self;
         let (identity, addresses) = (&options.identity, options.addresses());
@@ -133,12 +135,14 @@ impl Peers {
         gone.iter().map(Outbound::id).collect()
     }
 
-    /// The highest feature level that the member knows, by its present connection; 0 without one.
+    /// The highest feature level that the member announced on its current connection; 0 if it has
+    /// none.
     pub(crate) fn feature_level_max(&self, id: NodeId) -> u16 {
         self.announced_level(id).filter(|_| self.has_inbound(id)).unwrap_or(0)
     }
 
-    /// The same by its last connection, if it has had one since this node started.
+    /// The highest feature level that the member last announced, if it has connected since this
+    /// node started.
     pub(crate) fn announced_level(&self, id: NodeId) -> Option<u16> {
         self.announced_levels.get(&id).copied()
     }
@@ -148,12 +152,12 @@ impl Peers {
         self.peer(id).is_some_and(|peer| peer.is_open() && now.since(peer.heard_at()) < within)
     }
 
-    /// How far the members' disks had come, as far as this node knows.
+    /// The members' durable progress, as known to this node.
     pub(crate) fn durability(&self) -> &PeerDurability {
         &self.durability
     }
 
-    /// What time of day it is for the other members.
+    /// The time of day that the other members report.
     pub(crate) fn clocks(&self) -> &MemberClocks {
         &self.clocks
     }
@@ -163,13 +167,13 @@ impl Peers {
         &self.coverage
     }
 
-    /// This node's disk has come so far, and holds this.
+    /// Updates the durable progress and the holdings that this node reports.
     pub(crate) fn advance(&mut self, extent: Extent, holdings: Holdings) {
         self.durability.advance(extent);
         self.coverage.set_own(holdings);
     }
 
-    /// What the member has reported on its present connection.
+    /// The resources that the member has reported on its current connection.
     pub(crate) fn resources(&self, id: NodeId) -> Option<Resources> {
         self.inbound.values().find(|from| from.node == id)?.resources
     }
@@ -220,7 +224,8 @@ impl Peers {
         self.outbound.iter().all(Outbound::is_open)
     }
 
-    /// The connected member after `id`, in a round; the first one after none.
+    /// The next connected member after `id` in round-robin order, or the first one if `id` is
+    /// `None`.
     pub(crate) fn connected_after(&self, id: Option<NodeId>) -> Option<NodeId> {
         let at = self.outbound.iter().position(|peer| Some(peer.id()) == id);
         let (before, after) = self.outbound.split_at(at.map_or(0, |at| at + 1));
@@ -254,8 +259,8 @@ impl Peers {
 
     // ---- ending connections -----------------------------------------------------------------
 
-    /// Closes every connection that was dialled from here, and dials anew at once: what the peers
-    /// said of themselves may be outdated.
+    /// Closes and immediately redials every outgoing connection, because the peers' handshakes may
+    /// be outdated.
     pub(crate) fn redial_all<I: Io>(&mut self, io: &mut I, events: &mut Vec<PeerEvent>) {
         events.extend(self.outbound.iter_mut().filter_map(|peer| peer.restart(io)));
     }
@@ -274,7 +279,7 @@ impl Peers {
         close_inbound_unless(io, inbound, permits, events);
     }
 
-    /// Closes the connections that the known extents of the members' disks do not permit.
+    /// Closes the connections on which either side may be running from an outdated disk.
     fn close_outdated<I: Io>(&mut self, io: &mut I, events: &mut Vec<PeerEvent>) {
         if !self.durability.take_changed() {
             return;
@@ -296,7 +301,7 @@ impl Peers {
         }
     }
 
-    /// Dials the members that are due, gives up what takes too long, and sends keepalives.
+    /// Dials the members that are due, times out slow attempts, and sends keepalives.
     pub(crate) fn tick<I: Io>(&mut self, io: &mut I) {
         self.closing.drain(..).for_each(|conn| Net::close(io, conn));
         let Peers { group, timing, rng, inbound, durability, coverage, own_resources, .. } = self;
@@ -402,7 +407,7 @@ impl Peers {
                 let known = (&*pool, &*identity, durability);
                 let event = peer.on_received(io, conn, bytes, known, rng);
                 if let Some(PeerEvent::Connected(_)) = event {
-                    // Its first keepalive goes before everything else.
+                    // The first keepalive must precede all other messages.
                     self.tick(io);
                 }
                 events.extend(event);
@@ -439,8 +444,8 @@ impl Peers {
             if peer.on_alive(now, &alive) >= VALUE_PART_BYTES_MIN {
                 events.push(PeerEvent::Sending(node));
             }
-            // Only a member that this node reaches counts: where that fails, another member's disk
-            // may be at the address.
+            // Trust the report only if this node can also reach the member. Otherwise another
+            // member's disk may be at that address.
             let is_reached = peer.is_open();
             if is_reached && self.identity.founding.is_some() {
                 self.durability.learn(&alive.extents);

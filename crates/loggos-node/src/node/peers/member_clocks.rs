@@ -35,13 +35,13 @@ impl MemberClocks {
         self.reports.push(Report { node, time_of_day_ms, heard_at: now });
     }
 
-    /// Forgets the nodes that are no members.
+    /// Forgets the nodes that are not members.
     pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.reports.retain(|report| is_member(report.node));
     }
 
-    /// The time of day by the clocks of a quorum, of which this node's shows `own_ms`. `None`: too
-    /// few members have reported lately.
+    /// The time of day according to a quorum of clocks. `own_ms` is this node's clock. Returns
+    /// `None` if too few members have reported recently.
     pub(crate) fn quorum_ms(&self, now: Instant, own_ms: u64, quorum: usize) -> Option<u64> {
         let age = |report: &Report| now.since(report.heard_at);
         let recent = self.reports.iter().filter(|report| age(report) <= REPORT_AGE_MAX);
@@ -72,7 +72,7 @@ mod tests {
     fn one_clock_decides_nothing() {
         let (now, right) = (Instant(0), 100 * DAY_MS);
         for wrong in [right + 9 * DAY_MS, right - 9 * DAY_MS] {
-            // This node's clock, or another one's.
+            // The wrong clock may be this node's or a peer's.
             assert_eq!(clocks(&[right, right]).quorum_ms(now, wrong, 2), Some(right));
             assert_eq!(clocks(&[right, wrong]).quorum_ms(now, right, 2), Some(right));
             let five = clocks(&[right, wrong, right, wrong]);

@@ -18,16 +18,16 @@ pub struct Holdings {
     pub held: Epoch,
 }
 
-/// What is known of one member.
+/// The latest coverage reported by one member.
 #[derive(Clone, Copy, Debug, Default)]
 struct Covered {
     node: NodeId,
     /// The directory that it runs from; `None`: it was not heard since this node started.
     incarnation: Option<Incarnation>,
     through: Slot,
-    /// What it reported last.
+    /// The held epoch in the member's latest report.
     held: Epoch,
-    /// What it covered when it last lacked no record.
+    /// The value of `through` when the member last reported that it held every record.
     whole_through: Slot,
 }
 
@@ -45,7 +45,7 @@ impl MemberCoverage {
         coverage
     }
 
-    /// The other members are these from now on.
+    /// Replaces the set of other members.
     pub(crate) fn set_members(&mut self, others: impl Iterator<Item = NodeId>) {
         self.others = others.map(|node| self.of(node)).collect();
     }
@@ -72,7 +72,7 @@ impl MemberCoverage {
         known.through = known.through.max(through);
     }
 
-    /// With the same report, the member says which epoch it holds.
+    /// Records the held epoch from the same keepalive.
     pub(crate) fn learn_held(&mut self, node: NodeId, held: Epoch) {
         let Some(known) = self.others.iter_mut().find(|known| known.node == node) else { return };
         known.held = held;
@@ -85,19 +85,19 @@ impl MemberCoverage {
         self.of(node).held
     }
 
-    /// Each of these members has every kept record of the slots up to here on its disk. A
-    /// checkpoint alone does not show that: the records of a snapshot come after it.
+    /// The slot up to which all of `nodes` have every retained record on disk. A checkpoint alone
+    /// does not prove this, because a snapshot's records are fetched afterwards.
     pub(crate) fn whole_at_all(&self, nodes: impl Iterator<Item = NodeId>) -> Slot {
         nodes.map(|node| self.of(node).whole_through).min().unwrap_or_default()
     }
 
-    /// The other member whose checkpoints cover least, and what they cover.
+    /// The other member whose checkpoints are furthest behind, and the last slot that they cover.
     pub(crate) fn last(&self) -> Option<(NodeId, Slot)> {
         let last = self.others.iter().min_by_key(|known| known.through)?;
         Some((last.node, last.through))
     }
 
-    /// Every other member covers the slots up to here.
+    /// The slot up to which every other member's checkpoints reach.
     pub(crate) fn by_all_others(&self) -> Slot {
         self.others.iter().map(|known| known.through).min().unwrap_or(Slot::MAX)
     }

@@ -35,22 +35,22 @@ use crate::wire::{RefuseReason, Standing};
 const REMEDY: &str = "it runs from an older copy of its disk, or the disk has lost writes: put back the latest \
      disk, or replace the node with `loggos member replace`";
 
-/// How far the members' disks had come, as far as one node knows.
+/// The members' durable progress, as known to one node.
 #[derive(Debug)]
 pub(crate) struct PeerDurability {
     node: NodeId,
-    /// This node's disk when this life began, and now.
+    /// This node's extent when the process started. `current` is its extent now.
     initial: Extent,
     current: Extent,
-    /// The other members' disks.
+    /// The last known extents of the other members.
     others: Vec<(NodeId, Extent)>,
-    /// A peer remembers more of this node than its disk holds.
+    /// A peer remembers more progress by this node than its disk holds.
     runs_from_older_copy: bool,
-    /// Something was learnt that may end a connection.
+    /// New information may require closing a connection.
     has_changed: bool,
 }
 
-/// Whether a life that began with `initial` lacks what an earlier life had reported.
+/// Whether a process that started at `initial` lacks progress that an earlier process reported.
 fn is_overtaken(initial: &Extent, known: &Extent) -> bool {
     known.life != 0 && known.life != initial.life && initial.lacks(known)
 }
@@ -67,23 +67,23 @@ impl PeerDurability {
         }
     }
 
-    /// This node's disk has come so far.
+    /// Updates this node's durable progress.
     pub(crate) fn advance(&mut self, current: Extent) {
         self.current = current;
     }
 
-    /// How far this node's disk had come when this life began.
+    /// This node's durable progress when the process started.
     pub(crate) fn initial(&self) -> Extent {
         self.initial
     }
 
-    /// How far the member's disk had come; the default if nothing is known.
+    /// The member's last known durable progress, or the default if it is unknown.
     pub(crate) fn known(&self, node: NodeId) -> Extent {
         let known = self.others.iter().find(|(known, _)| *known == node);
         known.map_or(Extent::default(), |(_, extent)| *extent)
     }
 
-    /// Adds the extents to what this node says of itself in a handshake with a member.
+    /// Adds the extents to this node's standing, for a handshake with a member.
     pub(crate) fn fill(&self, to: NodeId, standing: &mut Standing) {
         (standing.holds, standing.remembers) = (self.initial, self.known(to));
     }
@@ -136,7 +136,7 @@ impl PeerDurability {
         }
         match self.others.iter_mut().find(|(known, _)| *known == node) {
             None => self.others.push((node, reported)),
-            // An outdated report, or an older copy: what is known stays.
+            // Ignore a stale report, or one from an older copy.
             Some((_, known)) if reported.lacks(known) => {}
             Some((_, known)) => {
                 self.has_changed |= known.life != reported.life;
@@ -145,12 +145,12 @@ impl PeerDurability {
         }
     }
 
-    /// Forgets the nodes that are no members.
+    /// Forgets the nodes that are not members.
     pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.others.retain(|(node, _)| is_member(*node));
     }
 
-    /// A peer refuses this node because it remembers more of it.
+    /// Called when a peer remembers more progress by this node than its disk holds.
     pub(crate) fn on_refused(&mut self) {
         if !std::mem::replace(&mut self.runs_from_older_copy, true) {
             self.has_changed = true;
@@ -163,8 +163,9 @@ impl PeerDurability {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Whether a connection with a member of this standing must end. Either the member has
-    /// restarted, or is an older copy, which the next handshake shows; or this node is one.
+    /// Whether a connection to a member with this standing must be closed. Either this node runs
+    /// from an older copy, or the member has restarted or runs from one. The next handshake tells
+    /// which.
     pub(crate) fn is_outdated(&self, node: NodeId, theirs: &Standing) -> bool {
         self.runs_from_older_copy || is_overtaken(&theirs.holds, &self.known(node))
     }
@@ -205,7 +206,7 @@ mod tests {
         let older = standing(at(21, 129));
         assert_eq!(reason(&durability, 2, &older), Some(RefuseReason::OlderCopy));
         assert_eq!(reason(&durability, 3, &standing(at(31, 60))), Some(RefuseReason::OlderCopy));
-        // Damage was cut, and counted as a loss before.
+        // The member recorded a loss before it truncated damaged entries.
         let cut = Extent { losses: 1, ..at(21, 90) };
         assert_eq!(reason(&durability, 2, &standing(cut)), None);
     }
@@ -223,7 +224,7 @@ mod tests {
         assert_eq!(reason(&older, 3, &ignorant), refused);
     }
 
-    /// Node 3 has let an older copy in, and learns later what that lacks.
+    /// Node 3 admits an older copy, and only later learns of the progress that the copy lacks.
     #[test]
     fn late_report_ends_the_connection() {
         let mut durability = PeerDurability::new(NodeId(3), at(3, 1));

@@ -6,7 +6,7 @@ use loggos_paxos::Message;
 
 use crate::wire::Standing;
 
-/// What happens on the peers' connections.
+/// An event on a connection to or from a peer.
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
     /// Messages can be sent to the peer. What was sent before may be lost.
@@ -45,7 +45,7 @@ pub(crate) enum PeerState<'a> {
     Waiting(&'a str),
     /// The member refuses this node, or this node the member: why.
     Refused(&'a str),
-    /// Connected: what the member said of itself, and the founding that it has accepted.
+    /// Connected. Holds the member's standing and its pending founding.
     Open(Standing, Option<&'a Founding>),
 }
 

@@ -22,7 +22,7 @@ use crate::node::commit::stage_latency::StageLatencies;
 use crate::node::{Gaps, NodeIdentity, NodeOptions, Rejection, Reply, RequestHandle};
 use crate::wire::{Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION};
 
-/// How far a node has come.
+/// A node's ballot and slot watermarks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watermarks {
     /// The highest promised ballot.
@@ -37,8 +37,8 @@ pub struct Watermarks {
     pub tail: Position,
 }
 
-/// Whether the command is taken on a full disk, too: it lets segments of the log go, at once or by
-/// the trims that follow from it. Or it stops the client that fills the disk.
+/// Whether the command is accepted even on a full disk. Such a command frees segments, directly or
+/// through later trims, or stops the client that is filling the disk.
 fn frees_space(kind: CommandKind) -> bool {
     use CommandKind::{DeleteLog, ResetTime, RevokeToken, SetRetention, Trim};
     matches!(kind, Trim | DeleteLog | SetRetention | ResetTime | RevokeToken)
@@ -73,7 +73,7 @@ impl Node {
         self.proposer.window.keep_short(now);
     }
 
-    /// Proposes the open batch if it has its share of the window.
+    /// Proposes the open batch once it has reached the commit window's batch size.
     pub(crate) fn propose_if_large(&mut self, now: Instant) {
         let is_large = self.proposer.appends.open_bytes() >= self.proposer.window.batch_bytes();
         if is_large && self.may_propose() {
@@ -119,7 +119,7 @@ impl Node {
         self.role == Role::Leader
     }
 
-    /// The rejection of what only the leader does.
+    /// The error that a follower returns for a leader-only request.
     pub(crate) fn not_leader(&self) -> Rejection {
         Rejection::NotLeader { hint: self.core.leader() }
     }
@@ -143,8 +143,8 @@ impl Node {
         self.submit_as(now, handle, command, frees_space(command.kind))
     }
 
-    /// As [`Node::submit`]. A command that `frees_space`, or belongs to one that does, is taken on
-    /// a full disk.
+    /// Like [`Node::submit`]. If `frees_space` is set, the command is accepted even on a full disk.
+    /// That is for commands that free space, or are part of a request that does.
     #[inline]
     pub(crate) fn submit_as(
         &mut self,
@@ -223,7 +223,7 @@ impl Node {
         if self.proposer.appends.try_push(now, handle, command) {
             return Ok(());
         }
-        // At most twice: the open batch, and the command that has overflowed it.
+        // This loops at most twice: for the open batch, and for the command that overflowed it.
         while self.may_propose() && !self.proposer.appends.is_empty() {
             self.propose(now);
             if self.proposer.appends.try_push(now, handle, command) {
@@ -260,8 +260,8 @@ impl Node {
         if !is_proposed || !(self.may_propose() || values.last().is_some_and(is_backdated)) {
             return Err(Rejection::Overloaded);
         }
-        // It changes nothing, and carries the reply. With the time of day in it, no later record
-        // could keep an older timestamp.
+        // This no-op carries the reply. Its batch has no timestamp, because the current time would
+        // prevent later restored records from keeping their older ones.
         let last = Command { kind: CommandKind::StartAt, ..Command::append(LogId(0), 0, &[0; 8]) };
         self.proposer.appends.push(now, handle, &last);
         if self.may_propose() {
@@ -294,8 +294,8 @@ impl Node {
         Ok(())
     }
 
-    /// Gives up the records of a slot that neither this replica nor its peers can read. Returns
-    /// whether it is such a slot, or one that nobody needs any more.
+    /// Abandons the records of a slot that neither this replica nor its peers can read. Returns
+    /// whether the slot is indeed lost, or no longer needed.
     ///
     /// # Errors
     /// When this replica does not lead.
@@ -335,13 +335,13 @@ impl Node {
         Ok(time_of_day.status(now, self.applier.machine().timestamp_ms()).log_ahead_ms > 0)
     }
 
-    /// The node is about to stop: it transfers its leadership, also one that it wins from now on.
+    /// Prepares to stop by transferring the leadership, including any that the node wins later.
     pub(crate) fn resign(&mut self) {
         self.core.retire();
     }
 
-    /// Whether a node that is about to stop has transferred its leadership, as far as any member
-    /// takes it, and has redirected the waiting clients to the new leader.
+    /// Whether a stopping node has transferred its leadership, if any member can take it, and has
+    /// redirected the waiting clients to the new leader.
     pub(crate) fn has_resigned(&self) -> bool {
         !self.core.can_transfer() && !self.transfers.awaits_successor()
     }
@@ -361,7 +361,8 @@ impl Node {
         if lease && self.core.lease_index(now).is_some() {
             return Ok(true);
         }
-        // Not as unavailable: the client would leave the leader for a node that must ask it.
+        // Report overload rather than unavailability. Otherwise the client would switch to a
+        // follower, which has to ask this leader anyway.
         if !self.core.has_room_for_read(lease) {
             self.counters.round_reads_refused += 1;
             return Err(Rejection::Overloaded);
@@ -535,7 +536,7 @@ impl Node {
         self.applier.audit_mut()
     }
 
-    /// How far the node has come. Allocates nothing.
+    /// The node's ballot and slot watermarks. Does not allocate.
     pub fn watermarks(&self) -> Watermarks {
         let machine = self.applier.machine();
         Watermarks {

@@ -40,7 +40,7 @@ impl Node {
         self.founding.request(identity, (handle, now + wait), &mut self.replies);
     }
 
-    /// Advances the founding by what the turn has brought. To be called before the turn's sends.
+    /// Advances the founding after the turn's events. Call this before the turn's sends.
     ///
     /// # Errors
     /// When the chosen founding cannot be written to the data directory, or does not list it: the
@@ -53,7 +53,7 @@ impl Node {
                 let why = "the cluster was founded without this directory".to_owned();
                 return Err(NodeFailure::Founding(IdentityError::FoundingDamaged(why)));
             }
-            // The disk first: what the node says as a member must still be true after a crash.
+            // Persist first: once the node acts as a member, it must still be one after a crash.
             match DataDir::adopt(io, &founding) {
                 Ok(()) => self.adopt_founding(io, founding),
                 Err(error) if error.is_shortage() => {
@@ -80,8 +80,7 @@ impl Node {
         Ok(())
     }
 
-    /// The cluster is founded, and that is durable: this group has learnt it, or another group of
-    /// the node.
+    /// Adopts a durable founding, learned by this group or by another group of the node.
     pub fn adopt_founding<I: Io>(&mut self, io: &mut I, founding: Founding) {
         let cluster = founding.cluster;
         if self.options.group == GroupId(0) {
@@ -102,7 +101,8 @@ impl Node {
 
     fn propose_founding(&mut self, now: Instant) {
         let Some(founding) = &self.options.identity.pending else { return };
-        // In any other slot, phase 1 has found an accepted founding and proposes that.
+        // If the next slot is a later one, phase 1 has found an accepted founding and proposed it
+        // again.
         if self.role == Role::Leader
             && self.core.can_propose()
             && self.core.next_slot() == FOUNDING_SLOT
@@ -112,15 +112,16 @@ impl Node {
         }
     }
 
-    /// Whether a value decides over the founding of this blank node's cluster.
+    /// Whether this is group 0 of a blank node, whose first slot decides the founding.
     pub(super) fn is_founding_group(&self) -> bool {
         self.options.group == GroupId(0) && self.identity().is_blank()
     }
 
     // ---- the leader changes the members -----------------------------------------------------
 
-    /// Takes the next step towards a change, and returns it. The caller has confirmed a read
-    /// before: a deposed leader would call a change done that has been undone since.
+    /// Takes the next step of a membership change, and returns it. The caller must first confirm a
+    /// read. Otherwise a deposed leader could report a change as done although it has since been
+    /// undone.
     ///
     /// # Errors
     /// When this replica does not lead, cannot propose, or refuses the change.
@@ -158,7 +159,8 @@ impl Node {
         Ok(step)
     }
 
-    /// Only a later entry makes it durable that an epoch has begun, so an idle leader proposes one.
+    /// The start of an epoch becomes durable only with a later entry, so an idle leader proposes a
+    /// no-op.
     fn establish_epoch(&mut self, now: Instant) {
         // Callers repeat this while they wait, which must not use up the reserves of full disks.
         if self.core.next_slot() == self.core.chosen().next() && self.log.has_room_for_copies() {
@@ -195,14 +197,14 @@ impl Node {
         }
     }
 
-    /// Growing large counts as the first use of a feature level. The founders' level is 0 in a
-    /// cluster that was upgraded, so this never takes away its way back.
+    /// Raises the feature level once the log is large enough to need a paged index. An upgraded
+    /// cluster's founders have level 0, so this never prevents a rollback.
     pub(super) fn raise_level_for_paging(&mut self, now: Instant) {
         let (logs, bytes) = (self.machine().logs().count(), self.log.sealed_bytes());
         let is_large = PAGED_FROM.iter().any(|from| logs >= from.0 && bytes >= from.1);
         let is_due = is_large && self.feature_level() == 0 && self.role == Role::Leader;
         if is_due && !self.may_propose() {
-            // Its window is full, so the next turn tries again.
+            // The proposal window is full, so retry in the next turn.
             return;
         }
         self.check_paging_at = now + self.options.paxos.election_timeout;
@@ -213,7 +215,7 @@ impl Node {
 
     /// Raises a group from level 0, if every founder was formatted with the `needed` level.
     pub(crate) fn raise_to_founders_level(&mut self, now: Instant, needed: u16, why: &str) {
-        // A silent member may be on its way to an older version.
+        // A silent member may be in the middle of a rollback to an older version.
         let timeout = self.options.paxos.election_timeout;
         let answers = |node| node == self.core.id() || self.peers.answers(node, now, timeout);
         if self.feature_level() > 0 || !self.identity().member_ids().into_iter().all(answers) {
@@ -301,7 +303,7 @@ impl Node {
 
     // ---- every member follows ---------------------------------------------------------------
 
-    /// Another configuration is in force.
+    /// Called when a new configuration has come into force.
     pub(super) fn on_configured(&mut self) {
         self.upkeep.request();
         let Some(configuration) = self.applier.machine().configuration().cloned() else { return };
@@ -313,7 +315,8 @@ impl Node {
         }
     }
 
-    /// Learns newer members from a handshake, before that is judged: the sender may be one of them.
+    /// Learns a newer configuration from a handshake. This runs before the handshake is checked,
+    /// because the sender may be a new member.
     pub(crate) fn learn_members(&mut self, now: Instant, hello: &Hello) {
         let HelloRole::Peer { configuration: Some(theirs), standing, .. } = &hello.role else {
             return;
@@ -327,7 +330,7 @@ impl Node {
         }
     }
 
-    /// Tells every part but the core of the newest known members.
+    /// Passes the newest known members to every component except the core.
     pub(super) fn on_members_changed(&mut self) {
         let (identity, group) = (&self.options.identity, self.options.group);
         let members = identity.member_ids();
@@ -346,7 +349,7 @@ impl Node {
         self.update_priority();
     }
 
-    /// Writes the members to the data directory, if a start needs that.
+    /// Updates the member information in the data directory, if startup depends on the change.
     pub(super) fn write_members<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
         let identity = &self.options.identity;
         if self.durable_epoch < identity.epoch() || identity.is_blank() {

@@ -20,7 +20,7 @@ pub struct KeptSlots<'a> {
     pub(super) applier: &'a Applier,
     /// What the other members have reported of their disks.
     pub(super) coverage: &'a MemberCoverage,
-    /// The epoch in which a start would begin.
+    /// The epoch that a restart would recover.
     pub(super) durable_epoch: Epoch,
 }
 
@@ -30,7 +30,7 @@ impl KeptSlots<'_> {
         Holdings { covered: self.log.covered(), held: self.held_epoch() }
     }
 
-    /// As [`crate::wire::Alive::held`] has it.
+    /// The value to report as [`crate::wire::Alive::held`].
     pub(super) fn held_epoch(&self) -> Epoch {
         let is_whole = || self.holds_all_records() && self.core.has_vote();
         Some(self.durable_epoch).filter(|epoch| epoch.0 > 0 && is_whole()).unwrap_or_default()
@@ -42,7 +42,7 @@ impl KeptSlots<'_> {
         self.missing_slots() == 0 && self.log.unrecorded().is_empty()
     }
 
-    /// How many slots the log lacks that a snapshot covers and that may have kept records.
+    /// The number of missing slots that a snapshot covers and that may hold retained records.
     pub fn missing_slots(&self) -> u64 {
         self.log.missing_count_from(self.fetch_from())
     }
@@ -66,23 +66,25 @@ impl KeptSlots<'_> {
             .max(self.held_by_voters().unwrap_or_default().next())
     }
 
-    /// The first slot that is fetched if the log lacks it. A witness that has not heard every voter
-    /// fetches nothing: else it would fill its disk with the whole log after a start.
+    /// The first slot to fetch if the log lacks it. A witness fetches nothing until it has heard
+    /// from every voter. Otherwise it would fill its disk with the whole log after a restart.
     ///
-    /// But it does before it gets its vote. It may replace the witness that holds the second copy
-    /// of what an absent voter has missed, which would leave those records on one disk.
+    /// A witness that does not vote yet fetches anyway. It may be replacing the witness that holds
+    /// the second copy of records that an absent voter missed, which would leave those records on
+    /// one disk.
     pub fn fetch_from(&self) -> Slot {
         let votes = || self.identity.own_member().is_some_and(|member| member.votes);
         let waits = self.held_by_voters() == Some(Slot::NONE) && votes();
         if waits { Slot::MAX } else { self.keep_from() }
     }
 
-    /// Nobody needs the slots up to here from this node. A witness leaves learners to the voters.
+    /// The slot up to which no peer needs this node's copies. A witness relies on the voters to
+    /// serve learners.
     pub(super) fn covered_elsewhere(&self) -> Slot {
         self.coverage.by_all_others().max(self.held_by_voters().unwrap_or_default())
     }
 
-    /// On a witness: every voter that keeps records has those of the slots up to here.
+    /// On a witness, the slot up to which every full voter holds all retained records.
     fn held_by_voters(&self) -> Option<Slot> {
         let known = self.identity.configuration.as_ref().filter(|_| self.identity.is_witness())?;
         let full = known.members.iter().filter(|member| member.may_lead());

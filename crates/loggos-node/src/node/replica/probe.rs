@@ -22,7 +22,7 @@ pub struct NodeProbe<'a> {
 }
 
 impl<'a> NodeProbe<'a> {
-    /// What the start has found on the disk. Empty unless audited.
+    /// The state that startup recovered from the disk. Empty unless auditing is on.
     pub fn recovered(&self) -> &'a RecoveredState {
         self.applier.audit().recovered()
     }
@@ -32,31 +32,29 @@ impl<'a> NodeProbe<'a> {
         self.applier.latest_state_hash()
     }
 
-    /// How far this node's disk had come when it started.
+    /// This node's durable progress when it started.
     pub fn initial_extent(&self) -> Extent {
         self.peers.durability().initial()
     }
 
-    /// How far the disk of another member had come, as far as this node knows; the default if it
-    /// knows nothing.
+    /// Another member's last known durable progress, or the default if it is unknown.
     pub fn known_extent(&self, member: NodeId) -> Extent {
         self.peers.durability().known(member)
     }
 
-    /// The first member whose connection the core believes to be in another state than it is. There
-    /// must be none.
+    /// The first member whose actual connection state differs from the core's view of it. Any such
+    /// member indicates a bug.
     pub fn mismatched_connection(&self) -> Option<NodeId> {
         let mut members = self.identity.members.iter().map(|(id, _)| *id);
         members.find(|id| self.core.is_connected(*id) != self.peers.is_connected(*id))
     }
 
-    /// The leadership transfer under way, if there is one: to whom, and how far it is.
+    /// The target and stage of the current leadership transfer, if any.
     pub fn transfer_under_way(&self) -> Option<(NodeId, TransferStage)> {
         self.core.transfer_target().zip(self.core.transfer_stage())
     }
 
-    /// The slot of the snapshot that is being received, how many bytes of its state have come, and
-    /// how many it has.
+    /// The slot, received bytes and total bytes of the incoming snapshot.
     pub fn snapshot_progress(&self) -> Option<(Slot, u64, u64)> {
         self.snapshots.progress()
     }

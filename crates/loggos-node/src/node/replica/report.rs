@@ -20,7 +20,7 @@ use crate::wire::status::{
     StateStatus,
 };
 
-/// The status lists no further lost slot after so many ranges of records.
+/// The status stops listing lost slots after this many ranges of records.
 const LOST_LISTED_MAX: usize = 256;
 
 /// A view of the parts that the status and the counters are collected from.
@@ -150,7 +150,8 @@ impl NodeReport<'_> {
     fn clock_status(&self, now: Instant) -> ClockStatus {
         let machine = self.applier.machine();
         let status = self.proposer.time_of_day.status(now, machine.timestamp_ms());
-        // After an idle time every start finds such a jump, which matters only to retention by age.
+        // Every restart of an idle group looks like a clock jump. Report it only if some log has
+        // retention by age.
         let has_age = |log| machine.logs().get(log).and_then(|log| log.config.retention.age_s);
         if status.jump_at_start && machine.logs().limited(LogId(0)).find_map(has_age).is_none() {
             return ClockStatus { log_ahead_ms: status.log_ahead_ms, ..ClockStatus::default() };
@@ -211,7 +212,7 @@ impl NodeReport<'_> {
 
     fn snapshot_status(&self) -> Option<SnapshotStatus> {
         let progress = self.snapshots.progress();
-        // Damaged slots are missing too.
+        // Damaged slots also count as missing, but are reported separately.
         let missing_slots =
             self.kept_slots.missing_slots().saturating_sub(self.log.stats().unrepaired_slots);
         let (_, received_bytes, state_bytes) = progress.unwrap_or_default();

@@ -124,7 +124,8 @@ impl Node {
         self.proposer.tiering.throttle.is_pausing()
     }
 
-    /// Charges what one connection has added to the admitted bytes since they were `before`.
+    /// Charges the throttle for the bytes admitted from one connection. `before` is the earlier
+    /// value of [`Node::admitted_bytes`].
     #[cold]
     pub(crate) fn charge_tier_limit(&mut self, now: Instant, before: usize) {
         let bytes = self.admitted_bytes().saturating_sub(before);
@@ -158,7 +159,7 @@ impl Node {
                 JobOwner::Round => tiering.on_round_taken(),
                 JobOwner::Garbage => tiering.upkeep.on_garbage_job(now, result),
                 JobOwner::Monitor => {
-                    // If the damage is in an index, the search has it rebuilt.
+                    // If an index is damaged, the garbage search triggers its rebuild.
                     if tiering.monitor.on_probed(now, from, result) {
                         tiering.upkeep.garbage.search_soon();
                     }
@@ -186,7 +187,8 @@ impl Node {
             };
             tiering.monitor.probe_if_due(now, at);
             tiering.close_abandoned_upload(at);
-            // From an older state, the last leader's uploads would look like another cluster's.
+            // A leader with stale state would mistake its predecessor's uploads for another
+            // cluster's.
             if runs_tiering && self.core.is_current_leader() {
                 tiering.advance(io, at);
             }

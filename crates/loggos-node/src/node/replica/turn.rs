@@ -19,7 +19,7 @@ impl Node {
     }
 
     /// Ends the turn: seals the open batch if the log can start a write (or is far behind the
-    /// quorum), lets the core send what waits, and starts every write and send.
+    /// quorum), lets the core send its pending messages, and starts every write and send.
     ///
     /// # Errors
     /// As [`Node::check`]; nothing has been sent then.
@@ -34,7 +34,7 @@ impl Node {
                 self.step(now, Input::EndOfTurn);
             }
         }
-        // Those steps may have had more than routine effects.
+        // Check again, because the steps above may have requested upkeep.
         if self.is_upkeep_due(now) {
             return self.end_turn_with_upkeep(io);
         }
@@ -82,7 +82,8 @@ impl Node {
         self.update_room(now);
         self.tick_if_due(now);
         if self.transfers.awaits_successor() && self.core.is_pre_voting() {
-            // Its campaign for the next epoch has failed: the clients must look for a leader.
+            // This replica's campaign for the next epoch has failed, so clients must look for a
+            // leader.
             self.change_role(now, Role::Candidate);
         }
         self.remove_abandoned(now);
@@ -116,7 +117,7 @@ impl Node {
         self.step(now, Input::EndOfTurn);
         self.check()?;
         self.log_reader.pump(io, &mut self.log, self.applier.slots(), &mut self.peers);
-        // Peers first: their path to the disk is the longer one.
+        // Send before writing, because the peers' writes also have to wait for the network.
         self.peers.flush(io);
         self.log.submit(now, io);
         // The log may just have found its disk full, which must limit the next turn's writes.
@@ -133,7 +134,7 @@ impl Node {
         Ok(())
     }
 
-    /// Whether some work goes on with each write, send or commit.
+    /// Whether background work is in progress that any write, send or commit may advance.
     fn has_upkeep_in_progress(&self) -> bool {
         self.identity().is_blank()
             || self.transfers.awaits_successor()
@@ -173,8 +174,8 @@ impl Node {
 
     // ---- checkpoints ------------------------------------------------------------------------
 
-    /// To be called first in a turn, before its events: encodes a slice of a checkpoint if it is
-    /// time for one. Returns whether it was. `time_of_day_ms`: see [`loggos_io::Clock`].
+    /// Call this at the start of a turn, before its events. Encodes a slice of a checkpoint if one
+    /// is due, and returns whether it did. For `time_of_day_ms`, see [`loggos_io::Clock`].
     #[inline]
     pub fn begin_turn(&mut self, time_of_day_ms: u64) -> bool {
         self.proposer.time_of_day.set_own(time_of_day_ms);

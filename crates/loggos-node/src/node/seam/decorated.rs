@@ -6,15 +6,15 @@ use std::cell::Cell;
 use loggos_base::{Batch, Instant, NodeId, Slot};
 use loggos_paxos::{Config, Core, Effects, Input, Recovered};
 
-/// What changes the things that pass.
+/// Functions that alter the data passing through the hooks.
 pub struct Decorators {
-    /// What the core starts with.
+    /// Alters the core's initial state.
     pub start: fn(&mut Config, &mut Recovered<Batch>, &mut Instant),
-    /// What the core is told, in this order, instead of one input.
+    /// Replaces one input to the core with a sequence of inputs.
     pub inputs: fn(&Core<Batch>, Input<Batch>) -> Vec<Input<Batch>>,
-    /// What the core asks for.
+    /// Alters the core's effects.
     pub effects: fn(&mut Effects<Batch>),
-    /// What the state machine applies instead of a chosen value.
+    /// Replaces a chosen value before the state machine applies it.
     pub applied: for<'v> fn(NodeId, Slot, &'v [u8]) -> Cow<'v, [u8]>,
 }
 
@@ -22,7 +22,7 @@ thread_local! {
     static DECORATORS: Cell<Option<&'static Decorators>> = const { Cell::new(None) };
 }
 
-/// Has everything on this thread pass through `decorators` from now on.
+/// Installs `decorators` for all nodes on this thread.
 pub fn decorate(decorators: &'static Decorators) {
     DECORATORS.set(Some(decorators));
 }

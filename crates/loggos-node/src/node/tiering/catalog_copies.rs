@@ -22,7 +22,7 @@ struct Catalog {
     copy: CopiedLog,
     /// The next record to copy.
     next: Position,
-    /// That record was not appended before this slot.
+    /// A lower bound on the slot of the next record.
     next_slot: Slot,
 }
 

@@ -204,10 +204,10 @@ impl Custody {
         Action::Submit(TierTask::Inspect { head_number: lineage.head_number, lists_objects })
     }
 
-    /// Why the tier is read-only, if it is. [`Custody::prepare`] has returned `None`.
+    /// Why the tier is read-only, if it is. Call only after [`Custody::prepare`] returns `None`.
     pub(super) fn refusal(&self, view: &TierView, at: &TieringContext<'_>) -> Option<&str> {
         let store = self.store()?;
-        // This comes first, because the take-over that the others advise would accept the loss.
+        // Check this first: the other messages advise a take-over, which would accept the loss.
         if store.is_behind && store.head_cluster == view.lineage.cluster {
             Some(BEHIND)
         } else if view.lineage.cluster.is_some_and(|cluster| cluster != at.cluster()) {
@@ -223,7 +223,8 @@ impl Custody {
         }
     }
 
-    /// Returns `None` if the leader may write. [`Custody::prepare`] has returned `None`.
+    /// Returns the action needed before the leader may write, if any. Call only after
+    /// [`Custody::prepare`] returns `None`.
     pub(super) fn guard(
         &mut self,
         now: Instant,
@@ -231,13 +232,14 @@ impl Custody {
         at: &TieringContext<'_>,
     ) -> Option<Action> {
         let (lineage, store) = (&view.lineage, self.store().expect("it has been read"));
-        // Without a lineage, only the mark can make a move outlast the next restart.
+        // Without a lineage, the fork marker is the only record of a move that survives a restart.
         let has_moved = !at.has_heads && !at.options.new_addresses.is_empty();
         if has_moved && store.not_owned.is_none() && !store.is_fork_marked && !view.root.is_empty()
         {
             return Some(Action::Submit(TierTask::MarkFork(view.clone())));
         }
-        // The barrier's own commit brings the group one version closer to its rival.
+        // Committing the barrier advances this group's version by one, which must not hide that the
+        // other copy was ahead.
         let was_overtaken = self.known.barrier.is_some() && store.newest_version > view.version;
         let refusal = self.refusal(view, at).or(was_overtaken.then_some(FORKED));
         let Some(refusal) = refusal.map(str::to_owned) else {
@@ -299,8 +301,8 @@ impl Custody {
         self.known.has_unrecorded_upload = true;
     }
 
-    /// The lineage that records the head of the last upload, for a leader that announces no further
-    /// one soon. Until it is chosen, a copy of the store without that upload would be accepted.
+    /// The lineage that records the last upload's head, for when no further announcement is due
+    /// soon. Until it is chosen, a copy of the store without that upload would be accepted.
     pub(super) fn record_upload(
         &mut self,
         view: &TierView,
@@ -330,7 +332,8 @@ impl Custody {
     }
 }
 
-/// Only such a cluster marks a fork. One that was moved or recovered writes nothing.
+/// Whether this cluster may be the original, and so may mark a fork. A moved or recovered cluster
+/// writes nothing.
 fn may_be_original(store: &StoreState, lineage: &Lineage, options: &NodeOptions) -> bool {
     let is_recovered = match lineage.cluster {
         Some(cluster) => options.identity.founding.as_ref().is_none_or(|of| of.cluster != cluster),
@@ -341,7 +344,8 @@ fn may_be_original(store: &StoreState, lineage: &Lineage, options: &NodeOptions)
     !is_recovered && !has_moved
 }
 
-/// Without heads, a fork shows only in uploads that are ahead of this group's.
+/// Whether another copy of the cluster has written to the store. Without heads, the only evidence
+/// is an upload ahead of this group's version.
 pub(super) fn is_forked(store: &StoreState, view: &TierView) -> bool {
     let has_foreign_head = store.head.is_some_and(|head| !view.lineage.has_chosen(&head));
     has_foreign_head && !store.is_behind || store.newest_version > view.version + 1

@@ -35,7 +35,7 @@ const REBUILD_PAUSE_FACTOR: u32 = 20;
 enum Job {
     Search(Arc<TierView>),
     Deletion,
-    /// Its result is ignored.
+    /// A job whose result will be ignored.
     Outdated,
 }
 
@@ -205,7 +205,8 @@ impl GarbageCollector {
         found: Inventory,
     ) -> MaintenanceReport {
         let Inventory { mut garbage, mut unknown, root, loss, is_overtaken, is_in_memory } = found;
-        // Without heads, this is the only sign that another copy of the cluster needs the objects.
+        // Without heads, being overtaken is the only sign that another copy of the cluster needs
+        // the objects.
         if is_overtaken && view.lineage.cluster.is_none() {
             garbage.clear();
         }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use loggos_base::Instant;
 
-/// Each new leader waits again, so without this limit a period of months could never be corrected.
+/// The longest wait before a shorter period applies. Each new leader restarts the wait, so without
+/// this limit a period of months could never be corrected.
 const SHORTENING_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Default)]

@@ -16,7 +16,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) enum Stage {
     TakingOver(Takeover),
-    /// The first step after a take-over, and of the other tasks.
+    /// The first stage of every task except a take-over, which reaches it afterwards.
     Starting(TierMaintenance),
     /// Waits for a search of the store to succeed, which may need a rebuild first.
     Searching(TierMaintenance),

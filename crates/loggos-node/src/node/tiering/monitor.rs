@@ -29,7 +29,7 @@ pub(crate) struct StoreMonitor {
     failures: u32,
     write_failures: u32,
     written_at: Instant,
-    /// The probes that have ended since this member began to lack the store.
+    /// The number of probes since this member lost access to the store.
     probes_without_store: u32,
     error: Option<String>,
     /// Records that could not be read. They are tried again until they are readable or trimmed.

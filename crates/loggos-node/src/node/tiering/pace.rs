@@ -8,12 +8,13 @@
 
 use std::time::Duration;
 
-/// The share of that time. Collecting the round may take another third, at the throttle for scans.
+/// An upload is spread over this percentage of the time that the group takes to append a round.
+/// Collecting the round may take another third, because scans are throttled.
 const SPREAD_PERCENT: u128 = 45;
 /// Even in a quiet group, a full round is spread over no more than this.
 const SPREAD_MAX: Duration = Duration::from_millis(450);
 
-/// The default is full speed.
+/// The speed of an upload. The default is full speed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
     /// The time for a full round.
@@ -34,7 +35,7 @@ impl Pace {
         Pace { spread: Duration::from_micros(self.spread.as_micros() as u64 / 2), ..self }
     }
 
-    /// The time over which an upload of so many bytes is spread.
+    /// The time over which to spread an upload of this size.
     pub(super) fn spread(self, bytes: usize) -> Duration {
         self.spread * bytes.min(self.round_bytes) as u32 / self.round_bytes.max(1) as u32
     }

@@ -15,7 +15,8 @@ use super::pace::Pace;
 use super::scan::ScanStep;
 use super::{JobOwner, TieringContext, TieringOptions};
 
-/// No space is freed before the commit, and a failure wastes all rounds of an upload.
+/// The most rounds in one upload. No space is freed before the commit, and a failure wastes all of
+/// the rounds.
 pub(super) const ROUNDS_MAX: usize = 4;
 
 #[derive(Default)]
@@ -27,9 +28,9 @@ pub(super) struct Pipeline {
     pub waiting: usize,
     /// Due records remain after the rounds of the upload.
     pub has_backlog: bool,
-    /// The size of those rounds.
+    /// The total size of the upload's rounds.
     pub bytes: usize,
-    /// The first of them was a whole one, so the upload shows how fast the store is.
+    /// The upload's first round was full, so its duration is a fair measure of the store's speed.
     pub began_full: bool,
 }
 

@@ -16,9 +16,9 @@ use super::survey::DueLog;
 /// The records of one log in a round.
 struct Collected {
     due: DueLog,
-    /// Its end is the record that is wanted next.
+    /// The eviction so far. Its `end` is the next record to collect.
     eviction: Eviction,
-    /// It wants more records.
+    /// The round still collects records of this log.
     is_open: bool,
     blocks: Vec<RecordBlock>,
     // The block that is being filled.
@@ -49,12 +49,13 @@ impl Collected {
         }
     }
 
-    /// Whether only its own records can show that it is done, and not the slot or time of others.
+    /// Whether the log's end in this round depends on its own records, so that the round's slot and
+    /// time limits do not apply.
     fn ends_by_itself(&self) -> bool {
         self.due.excess_bytes > 0 || !self.due.run.is_original
     }
 
-    /// Adds these records from the wanted one on. Returns how much memory that takes.
+    /// Adds the records from `eviction.end` on. Returns the memory that they take.
     fn push(&mut self, stored: &StoredRecords<'_>) -> usize {
         let (start, timestamp_ms) = (self.data.len(), stored.timestamp_ms);
         let end = stored.first.plus(stored.records.into()).min(self.due.run.end);
@@ -93,18 +94,20 @@ impl Collected {
 pub(super) struct Round {
     options: TieringOptions,
     logs: IdMap<LogId, Collected>,
-    /// Where the runs begin, the lowest slot last. The last one is of an open log.
+    /// The first slot of each run, in descending order. The last entry always belongs to an open
+    /// log.
     starts: Vec<(Slot, LogId)>,
-    /// How many open logs end by themselves. The others are done beyond both of the next limits.
+    /// The number of open logs for which `ends_by_itself` holds. The others are done once the
+    /// cursor has passed both `through_slot` and `before_ms`.
     ending_by_themselves: usize,
     through_slot: Slot,
     before_ms: u64,
     /// The last applied slot when the round began, and the group's time then.
     last_slot: Slot,
     newest_ms: u64,
-    /// The slots below it have been seen, or have nothing that is wanted.
+    /// All slots below the cursor have been collected or are not needed.
     cursor: Slot,
-    /// No record that was appended at the cursor or later arrived before this time.
+    /// A lower bound on the timestamps of records appended at or after the cursor.
     cursor_ms: u64,
     bytes: usize,
 }
@@ -206,7 +209,8 @@ impl Round {
             }
         }
         if log.eviction.end == run.end && !run.is_original {
-            // Behind copies comes another run, which may begin in an earlier slot.
+            // A run of relocated records is followed by another run, which may begin in an earlier
+            // slot.
             log.eviction.rest_from = Slot::NONE;
         }
         if !is_due || log.eviction.end == run.end {
@@ -215,7 +219,8 @@ impl Round {
         }
     }
 
-    /// The blocks by log and position, and an eviction for each log about which something is new.
+    /// Returns the blocks, sorted by log and position, and an eviction for each log that made
+    /// progress.
     pub(super) fn finish(self) -> (Vec<RecordBlock>, Vec<Eviction>) {
         let (mut blocks, mut evictions) = (Vec::new(), Vec::new());
         let mut logs = Vec::from_iter(self.logs.into_values());

@@ -17,14 +17,14 @@ const BYTES_PER_TURN_MAX: usize = 128 * KIB;
 const LOOKS_PER_TURN_MAX: usize = 1024;
 /// The most reads in flight.
 const READS_MAX: usize = 8;
-/// The pause before a read is tried again for which the log had no room.
+/// The pause before retrying a read that the log could not accept.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone)]
 pub(super) enum ScanStep {
-    /// At this time, or else when a read completes.
+    /// Continue at this time or, if `None`, when a read completes.
     Continue(Option<Instant>),
-    /// With the reason, if a needed slot cannot be read.
+    /// The scan is over. Holds the reason if a needed slot could not be read.
     Done(Option<String>),
 }
 
@@ -34,9 +34,9 @@ fn unreadable(slot: Slot, why: &str) -> ScanStep {
 
 pub(super) struct Scan {
     pub round: Round,
-    /// The needed slots below it have been collected, or are being read.
+    /// All needed slots below this one have been collected or are being read.
     next: Slot,
-    /// Its last step, once it is done.
+    /// The final result, once the scan is done.
     end: Option<ScanStep>,
 }
 
@@ -45,7 +45,7 @@ impl Scan {
         Scan { round, next: Slot::NONE, end: None }
     }
 
-    /// Once it is done, every further call returns the same result.
+    /// Advances the scan. Once it is done, every further call returns the same result.
     pub(super) fn advance<I: Io>(&mut self, io: &mut I, at: &mut TieringContext<'_>) -> ScanStep {
         if let Some(end) = &self.end {
             return end.clone();
@@ -79,7 +79,7 @@ impl Scan {
             self.round.skip_to(self.next);
             return step;
         }
-        // An end or an obstacle comes up again once the reads before it are collected.
+        // `step` can be dropped: any end or error recurs once the pending reads are collected.
         ScanStep::Continue((bytes >= BYTES_PER_TURN_MAX).then(|| io.now()))
     }
 
@@ -100,7 +100,7 @@ impl Scan {
                 self.round.collect(slot, &cached.layout, cached.batch.value());
                 bytes += cached.batch.entry_size();
             } else {
-                // A damaged slot is no obstacle if its layout shows nothing that is wanted.
+                // A damaged slot can be skipped if its layout has no needed records.
                 let layout = match at.log.layout_of(slot) {
                     LayoutLookup::Unknown => at.log.layout_of_damaged(slot),
                     layout => layout,

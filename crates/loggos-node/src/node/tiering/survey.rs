@@ -13,9 +13,10 @@ pub(super) const LOGS_PER_TURN_MAX: usize = 512;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DueLog {
     pub log: LogId,
-    /// Its first local records. A round goes no further, since the next run may be in older slots.
+    /// The log's first local run. A round goes no further, since the next run may be in older
+    /// slots.
     pub run: KeptRun,
-    /// The first of them did not arrive before this time.
+    /// A lower bound on the timestamp of the run's first record.
     pub first_ms: u64,
     /// The lowest slot of any of its runs.
     pub lowest_slot: Slot,
@@ -31,7 +32,7 @@ impl DueLog {
             || self.excess_bytes > 0
     }
 
-    /// What is still due of its run once the eviction is applied.
+    /// The part of the run that is still due after the eviction.
     pub(super) fn after(mut self, eviction: &Eviction) -> Option<DueLog> {
         // An eviction has no effect if a trim has overtaken it.
         if eviction.end >= self.run.first {
@@ -52,11 +53,12 @@ pub(super) struct Findings {
 }
 
 pub(super) struct Survey {
-    /// Taken together with the root, so no log of that manifest is missed.
+    /// The logs still to visit. They are listed when the root is read, so no log in that manifest
+    /// is missed.
     logs: std::vec::IntoIter<LogId>,
     /// This host's clock is good enough: a wrong one moves records early or late, and loses none.
     now_ms: u64,
-    /// The slots up to here are beyond the cluster's local size.
+    /// The slots up to here exceed the cluster's size limit for local retention.
     horizon: Slot,
     findings: Findings,
 }

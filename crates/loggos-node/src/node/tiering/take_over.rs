@@ -36,7 +36,7 @@ enum Stage {
 
 #[derive(Default)]
 pub(super) struct Takeover {
-    /// It ends after the checks.
+    /// The take-over only runs the checks.
     pub is_dry_run: bool,
     stage: Stage,
     /// How much longer the head must stay unchanged.
@@ -59,7 +59,7 @@ impl Takeover {
         }
     }
 
-    /// Returns the next action, or `None` at the end. The store's state is known.
+    /// Returns the next action, or `None` when finished. The store's state must have been read.
     pub(super) fn advance(
         &mut self,
         now: Instant,
@@ -68,7 +68,7 @@ impl Takeover {
         at: &TieringContext<'_>,
     ) -> Result<Option<Action>, &'static str> {
         let store = custody.store().expect("it has been read");
-        // A cluster that may write already only clears the mark of a fork.
+        // If the cluster may already write, the take-over only clears the fork marker.
         let is_read_only = custody.refusal(view, at).is_some();
         Ok(Some(match &self.stage {
             Stage::New => {

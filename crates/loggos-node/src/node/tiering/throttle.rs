@@ -50,8 +50,8 @@ impl Throttle {
     pub(super) fn limit(&mut self, now: Instant, round_bytes: u64, spare_bytes: i64) {
         let lag = self.outrun_since.map(|since| now.since(since)).filter(|lag| *lag >= LAG_MIN);
         self.bytes_per_s = lag.map(|lag| {
-            // Until the first round is stored, it may be about to be. Assuming so also lowers the
-            // limit gradually, which lets clients shrink their windows.
+            // Until the first round is stored, assume that it is just about to finish. This also
+            // lowers the limit gradually, which lets clients shrink their windows.
             let uploads = self.upload_bytes_per_s.max(bytes_per_s(round_bytes, lag));
             let rate = uploads.saturating_add_signed(spare_bytes / HORIZON_S);
             rate.max(uploads / 2).max(BYTES_PER_S_MIN)

@@ -18,7 +18,7 @@ use super::grace::GracePeriod;
 use super::maintenance::{Maintenance, Stage};
 use crate::node::NodeOptions;
 
-/// However short the grace period is, another copy gets this many heads to notice the fork.
+/// The minimum grace period in head intervals, so that another copy has time to notice the fork.
 const GRACE_HEADS_MIN: u32 = 3;
 
 const FULL: &str = "the store is full, so its description of the logs and catalogs is out of date";
@@ -30,7 +30,7 @@ pub(crate) struct Upkeep {
     pub(crate) garbage: GarbageCollector,
     pub(crate) maintenance: Maintenance,
     grace: GracePeriod,
-    /// When the last head that has succeeded was begun.
+    /// When the last successful write of a head began.
     pub(super) head_at: Instant,
 }
 
@@ -49,7 +49,7 @@ impl Upkeep {
         self.custody.stop();
         self.garbage.reset();
         self.maintenance = Maintenance::default();
-        // A follower does not see the mark of a fork.
+        // A follower would not notice a fork marker, so the wait must start over.
         self.grace.postpone_shortening();
     }
 
@@ -90,8 +90,9 @@ impl Upkeep {
         action.or_else(|| self.purge(view))
     }
 
-    /// Finds and deletes garbage without a new head. The highest head is of this history, because
-    /// the leader may write, and the deletion checks that nobody else has added one.
+    /// Finds and deletes garbage without writing a new head. This is safe because the leader may
+    /// write, so the highest head belongs to this history, and the deletion checks that no other
+    /// cluster has added one.
     fn purge(&mut self, view: &Arc<TierView>) -> Option<Action> {
         let stage = self.maintenance.stage()?;
         if matches!(stage, Stage::Searching(TierMaintenance::Purge))
@@ -117,7 +118,8 @@ impl Upkeep {
         view: &Arc<TierView>,
         at: &TieringContext<'_>,
     ) -> Option<Action> {
-        // Older clients ask only one group. The others learn of it from the store's owner.
+        // Older clients send the take-over to only one group. The other groups infer it from the
+        // store's new owner.
         let store = self.custody.store()?;
         let has_old_head = store.head_cluster.is_some_and(|cluster| cluster != at.cluster());
         let is_pending = view.lineage.cluster != Some(at.cluster()) && !view.lineage.is_held;
@@ -127,7 +129,7 @@ impl Upkeep {
         let stage = self.maintenance.stage()?;
         let Stage::TakingOver(take_over) = stage else { return None };
         if !take_over.is_dry_run {
-            // It may clear a mark that this leader has not acted on yet.
+            // The take-over may clear a fork marker that this leader has not acted on yet.
             self.grace.postpone_shortening();
             self.garbage.postpone_deletions(now);
         }
@@ -172,7 +174,8 @@ impl Upkeep {
         }
     }
 
-    /// Such a job, an upload or a head has failed. Returns whether a purge begins because of that.
+    /// Handles the failure of an upkeep job, an upload or a head. Returns whether this starts a
+    /// purge.
     pub(super) fn on_failed(&mut self, error: &TierError) -> bool {
         self.custody.forget_store();
         if error.kind == TierErrorKind::Full
@@ -187,7 +190,7 @@ impl Upkeep {
         false
     }
 
-    /// The head or the rebuild that must come before the next round. The leader may write.
+    /// The head or rebuild that must precede the next round. Call only if the leader may write.
     pub(super) fn due_change(
         &mut self,
         now: Instant,
@@ -249,7 +252,7 @@ impl Upkeep {
         }
     }
 
-    /// Has these unknown objects deleted after a grace period.
+    /// Schedules these unknown objects for deletion after a grace period.
     pub(crate) fn discard(&mut self, now: Instant, objects: &[ObjectId]) -> Result<(), String> {
         match self.custody.obstacle() {
             Some(obstacle) => Err(obstacle.clone()),

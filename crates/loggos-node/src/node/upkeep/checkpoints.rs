@@ -26,7 +26,7 @@ const WINDOW_MS: u64 = 256;
 /// When a replica takes its checkpoints.
 #[derive(Debug)]
 pub(crate) struct CheckpointSchedule {
-    /// The index of this replica among so many `members`.
+    /// This replica's index among the members, sorted by id.
     member: usize,
     members: usize,
     slice_bytes: usize,
@@ -54,13 +54,13 @@ impl CheckpointSchedule {
         (self.member, self.members) = (members.partition_point(|id| *id < own), members.len());
     }
 
-    /// Both checkpoints hold the snapshot of this slot.
+    /// Records that a snapshot at `slot` was written to both checkpoints.
     pub(crate) fn note_snapshot(&mut self, slot: Slot) {
         self.last = slot;
     }
 
-    /// Whether it is time for a checkpoint, or for the next slice of one. Slots that have arrived
-    /// late wait for theirs while the node `is_fetching` more of them.
+    /// Whether a checkpoint, or the next slice of one, is due. Backfilled slots do not trigger one
+    /// while the node `is_fetching` more of them.
     pub(crate) fn is_due(&self, log: &Log, applier: &Applier, is_fetching: bool) -> bool {
         let records_slots = !is_fetching && log.checkpoint_records_slots();
         let is_own_time = || is_own_window(applier.machine().time_ms(), self.member, self.members);
@@ -84,8 +84,8 @@ impl CheckpointSchedule {
         }
     }
 
-    /// The node is asked to stop: begins a checkpoint if that is fast and saves the next start some
-    /// work. Returns whether it has.
+    /// Begins a final checkpoint at shutdown, if that is fast and shortens the next startup.
+    /// Returns whether one was begun.
     pub(crate) fn prepare_stop(&mut self, log: &mut Log, applier: &mut Applier) -> bool {
         let applied = applier.machine().applied();
         let is_worthwhile = log.checkpoint_worthwhile_at_stop()
@@ -106,7 +106,7 @@ impl CheckpointSchedule {
 
 /// Whether this log time is in a window of the replica at index `member` of `members`.
 fn is_own_window(time_ms: u64, member: usize, members: usize) -> bool {
-    // Of two members both are needed for a quorum: it costs least if they encode at the same time.
+    // With two members, the quorum needs both, so it is cheapest if they encode at the same time.
     members <= 2
         || (time_ms / WINDOW_MS % members as u64 == member as u64
             && time_ms % WINDOW_MS < WINDOW_MS / 2)

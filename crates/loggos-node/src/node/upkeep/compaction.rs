@@ -48,17 +48,19 @@ const BYTES_PER_S: u64 = 64 * MIB as u64;
 /// The size of a batch of copies. Appends of clients wait behind it, and the read of a single
 /// record reads all of it.
 const BATCH_BYTES: usize = 128 * KIB;
-/// The compaction gets one batch for each commit. While it is behind, that batch grows to what
-/// clients have appended since the previous one, which the links are known to carry, up to this.
+/// The largest batch of copies. Compaction gets one batch per commit. While it is behind, the batch
+/// grows to match the clients' appends since the previous one, a volume that the links are known to
+/// handle.
 const URGENT_BATCH_BYTES_MAX: usize = MIB;
 /// The most logs whose size is added up in one turn.
 const LOGS_PER_TURN_MAX: usize = 1024;
-/// The least slack, in segments: the first and the last one are in use in part.
+/// The minimum slack in segments, since the first and last segments are only partly used.
 const SLACK_SEGMENTS_MIN: u64 = 4;
-/// The pause before a read is tried again for which the log had no room.
+/// The pause before retrying a read that the log could not accept.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
-// How far the log is over the size of its records, in sixteenths of that and eighths of the slack.
+// Thresholds for how far the log exceeds the size of its records. One unit is a sixteenth of that
+// size plus an eighth of the slack.
 const EXCESS_TO_END: u64 = 4;
 const EXCESS_TO_END_TRIMMED: u64 = 7;
 const EXCESS_TO_BEGIN: u64 = 8;
@@ -68,7 +70,7 @@ const EXCESS_TO_HURRY: u64 = 12;
 enum CompactionStep {
     #[default]
     Idle,
-    /// Adds up the kept bytes; these `logs` are left.
+    /// Sums up the retained bytes. `logs` are the logs not yet counted.
     Measuring {
         logs: Vec<LogId>,
         bytes: u64,
@@ -91,13 +93,14 @@ struct Pass {
     written_bytes: u64,
 }
 
-/// The compaction of a group, as far as this replica leads it.
+/// The segment compaction state of a group, used while this replica leads.
 #[derive(Debug)]
 pub(crate) struct Compaction {
     slack_bytes: u64,
     slack_bytes_min: u64,
     round_bytes: usize,
-    /// For a full disk. Only the end of a round frees slots, so all of it must fit the reserve.
+    /// The round size on a full disk. Slots are freed only at the end of a round, so the whole
+    /// round must fit the reserve.
     short_round_bytes: usize,
     value_bytes_max: usize,
     /// How often the sizes are compared.
@@ -107,7 +110,7 @@ pub(crate) struct Compaction {
     pass: Option<Pass>,
     /// The present pass, or the last one, has dealt with the logs that begin below this slot.
     scanned: Slot,
-    /// Nothing is done before then, nor before this slot is applied.
+    /// The next step waits until `resume_at`, and until the `proposed` slot is applied.
     resume_at: Instant,
     proposed: Slot,
     /// [`Log::appended_bytes`] after the last step, including the batch that it proposed.
@@ -117,10 +120,10 @@ pub(crate) struct Compaction {
     /// How much more than `live_bytes` the last whole pass has written. Without it, records that
     /// cannot be packed as tightly as estimated would be copied for ever.
     overhead_bytes: u64,
-    /// That counts while at least so many bytes are kept.
+    /// `overhead_bytes` applies only while at least this many bytes are retained.
     overhead_live_bytes_min: u64,
-    /// A pass has ended since this replica leads. The first one tells nothing of the overhead: it
-    /// may finish what another leader has begun, and then copy those records once more.
+    /// A pass has finished during this leadership. The first pass cannot measure the overhead: it
+    /// may finish another leader's work, and then copy those records again.
     has_passed: bool,
     is_urgent: bool,
     /// The lost slots that an operator has given up.
@@ -167,7 +170,7 @@ impl Compaction {
         self.pass.is_some()
     }
 
-    /// This replica has stopped leading. The state tells the next leader where to go on.
+    /// Called when this replica stops leading. The next leader resumes from the replicated state.
     pub(crate) fn stop(&mut self) {
         self.counters.interrupted += u64::from(self.pass.take().is_some());
         (self.step, self.proposed) = (CompactionStep::Idle, Slot::NONE);
@@ -175,7 +178,8 @@ impl Compaction {
         self.abandoned.clear();
     }
 
-    /// The records of this slot may be replaced, if it still cannot be read when its turn comes.
+    /// Allows the slot's records to be replaced with lost-record markers, if the slot is still
+    /// unreadable when the pass reaches it.
     pub(crate) fn abandon(&mut self, slot: Slot) {
         if self.abandoned.insert(slot) {
             self.scanned = Slot::NONE;
@@ -204,7 +208,7 @@ impl Compaction {
         lost: Option<&Gaps>,
     ) -> Option<Batch> {
         let now = io.now();
-        // Missing slots without a kept record cost nothing, so no operator is asked.
+        // Missing slots without retained records can be abandoned without asking an operator.
         if let Some(gaps) = lost.filter(|gaps| gaps.kept(machine.logs()).next().is_none()) {
             self.abandon(gaps.last_slot());
         }
@@ -270,7 +274,8 @@ impl Compaction {
         CompactionStep::Idle
     }
 
-    /// So many bytes were read or proposed.
+    /// Delays the next step according to the bytes just read or proposed, unless compaction is
+    /// urgent.
     fn throttle(&mut self, now: Instant, bytes: usize) {
         if !self.is_urgent {
             self.resume_at = now + Duration::from_nanos(bytes as u64 * 1_000_000_000 / BYTES_PER_S);
@@ -296,7 +301,8 @@ impl Compaction {
         let over = |excess| self.last_slot_over(excess, live_bytes, log).min(machine.applied());
         let [usual, trimmed, to_begin, to_hurry] =
             [EXCESS_TO_END, EXCESS_TO_END_TRIMMED, EXCESS_TO_BEGIN, EXCESS_TO_HURRY].map(over);
-        // A sixth more of the records, and the same slack.
+        // Trimmed logs are copied only at a higher threshold: a sixth more records, with the same
+        // slack.
         let copy_trimmed =
             self.last_slot_over(EXCESS_TO_BEGIN, live_bytes * 7 / 6, log).min(trimmed);
         let is_due = first_unscanned(machine, self.scanned) <= to_begin || first <= copy_trimmed;

@@ -27,17 +27,17 @@ const LOGS_PER_TURN_MAX: usize = 512;
 /// The most logs that are trimmed in one turn while the disk is full.
 const TRIMS_ON_FULL_DISK_MAX: usize = 128;
 
-// They fit the entry for which a full disk has room.
+// The trims of one turn must fit the entry that a full disk keeps in reserve.
 const _: () = {
     let trims = TRIMS_ON_FULL_DISK_MAX * command_size_max(size_of::<Position>());
     assert!(entry_size(BATCH_HEADER_SIZE + trims) <= RESERVED_ENTRY_BYTES);
 };
 
-/// When which logs are looked at.
+/// Tracks when retention is next checked, and where the check resumes.
 #[derive(Debug, Default)]
 pub(crate) struct RetentionSchedule {
     due_at: Instant,
-    /// The number from which on logs are looked at next.
+    /// The log at which the next check resumes.
     next: LogId,
 }
 
@@ -70,7 +70,8 @@ impl RetentionSchedule {
         let trims_max = if is_disk_full { TRIMS_ON_FULL_DISK_MAX } else { LOGS_PER_TURN_MAX };
         let mut trims = 0;
         for (looked_at, log) in logs.limited(self.next).enumerate() {
-            // One large append closes a batch to clients, and must not keep the trims out as well.
+            // Check only that a trim fits: one large append closes a batch to clients, but must not
+            // keep trims out.
             let is_full = !appends.fits(size_of::<u64>());
             if looked_at == LOGS_PER_TURN_MAX || trims == trims_max || is_full {
                 self.next = log;
@@ -81,7 +82,8 @@ impl RetentionSchedule {
                 continue;
             }
             let Some(before) = logs.expired(log, now_ms(log)) else { continue };
-            // The log's own token: whoever has fenced it wants its retention, too.
+            // Present the log's current fencing token, because retention also applies to fenced
+            // logs.
             let fence = logs.get(log).map(|state| state.fence);
             let conditions = AppendConditions { fence, ..AppendConditions::default() };
             let before = before.0.to_le_bytes();
@@ -105,7 +107,7 @@ mod tests {
 
     const LOGS: u32 = 300;
 
-    /// Each of the logs keeps one record, and has more.
+    /// A state in which each log has nine records and a retention of one.
     fn machine_with_expired_records() -> StateMachine {
         let mut builder = BatchBuilder::new(BlockPool::new(0));
         let mut block = Vec::new();

@@ -18,7 +18,7 @@ const APPENDED_BYTES_MAX: u64 = 128 * KIB as u64;
 
 #[derive(Debug, Default)]
 pub(crate) struct UpkeepSchedule {
-    /// Only routine has happened since the last upkeep, and that left no work in progress.
+    /// Only routine events have occurred since the last upkeep, which left no work in progress.
     is_quiet: bool,
     due_at: Instant,
     due_at_appended_bytes: u64,
@@ -28,7 +28,7 @@ pub(crate) struct UpkeepSchedule {
 }
 
 impl UpkeepSchedule {
-    /// Something other than routine has happened.
+    /// Requests upkeep after an event that is not routine.
     #[inline]
     pub(crate) fn request(&mut self) {
         self.is_quiet = false;

@@ -7,10 +7,11 @@
 
 use loggos_state::{KeySpaces, Tick};
 
-/// Since when this leader counts. It begins anew with each leadership.
+/// Measures the log time between ticks. Reset for each leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Ticker {
-    /// The next tick follows so many, and tells of the log time since then, in milliseconds.
+    /// The number of ticks that precede the next one, and the log time in milliseconds from which
+    /// it counts.
     since: Option<(u64, u64)>,
 }
 

@@ -27,12 +27,12 @@ use tracing::warn;
 use crate::node::peers::member_clocks::MemberClocks;
 use crate::node::{NodeIdentity, NodeOptions};
 
-/// At a start, the clocks may be this far ahead of the newest record.
+/// How far the clocks may be ahead of the newest record at startup before that counts as a jump.
 const START_STEP_MS_MAX: u64 = 5 * 60 * 1000;
 /// How often a replica that proposes nothing looks at the clocks.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The monotonic clock, as a [`SteadyClock`] takes it.
+/// Converts `now` to the form that [`SteadyClock`] expects.
 fn monotonic(now: Instant) -> Duration {
     now.since(Instant(0))
 }
@@ -44,9 +44,9 @@ pub(crate) struct TimeOfDay {
     own_ms: u64,
     dating: SteadyClock,
     ageing: SteadyClock,
-    /// When the newest record had arrived at the start; 0 if there was none.
+    /// The timestamp of the newest record at startup; 0 if there was none.
     newest_at_start_ms: u64,
-    /// The jump of `ageing` is the distance that the start has found.
+    /// The pending jump of `ageing` was inferred at startup, not observed.
     is_jump_at_start: bool,
     started: Instant,
     watch_at: Instant,
@@ -96,7 +96,8 @@ impl TimeOfDay {
         self.watch_at = now + WATCH_INTERVAL;
         let Some(quorum_ms) = clocks.quorum_ms(now, self.own_ms, quorum) else { return false };
         let now = monotonic(now);
-        // The own clock is more exact than a report, so it counts unless it disagrees.
+        // The local clock is more precise than the reports, so use it unless it disagrees with
+        // them.
         let agrees = quorum_ms.abs_diff(self.own_ms) <= STEP_MS_MAX;
         self.dating.observe(now, offset_of(now, if agrees { self.own_ms } else { quorum_ms }));
         let newest_ms = self.newest_at_start_ms;
@@ -133,8 +134,9 @@ impl TimeOfDay {
         self.observe(now, clocks, quorum);
         let time_ms =
             self.dating.trusted.map_or(self.own_ms, |offset| time_ms_of(monotonic(now), offset));
-        // The state machine lets no timestamp go back, but a slot that it need not correct has a
-        // smaller layout. A time that is far ahead is not repeated, since it may just be set back.
+        // The state machine keeps timestamps monotonic anyway, but a slot that needs no correction
+        // has a smaller layout. A `newest_ms` that is far ahead is not reused, because the group's
+        // time may be about to be set back.
         if newest_ms.abs_diff(time_ms) <= STEP_MS_MAX { time_ms.max(newest_ms) } else { time_ms }
     }
 
@@ -255,7 +257,7 @@ mod tests {
     fn brief_jumps_of_a_majority_leave_no_trace() {
         for wrong in [[YEAR_MS, YEAR_MS, 0], [0, YEAR_MS, YEAR_MS]] {
             let time = &mut started(TODAY_MS);
-            // The time for which the clocks were wrong does not add up.
+            // Separate periods of wrong clocks do not accumulate.
             for start in (0..200).map(|round| round * 60) {
                 assert_eq!(errors_ms(time, start, [0; 3]), [0, 0]);
                 assert_eq!(errors_ms(time, start + 1, wrong), [0, 0]);

@@ -31,11 +31,12 @@ impl CachedSlot {
 
 #[derive(Debug, Default)]
 pub(super) struct ReadCache {
-    /// In the order in which they were read.
+    /// The cached slots, in the order in which they were read.
     slots: VecDeque<Rc<CachedSlot>>,
-    /// Each slot under the last position of each of its logs.
+    /// The cached slots, indexed by the last position of each log that they contain.
     positions: BTreeMap<(LogId, Position), Rc<CachedSlot>>,
-    /// The total cost of all slots so far, and its value when each recent slot was read.
+    /// The running total of the cost of all slots read. `history` holds its value at each recent
+    /// read.
     read_bytes: usize,
     history: BTreeMap<Slot, usize>,
     history_order: VecDeque<(Slot, usize)>,
@@ -70,7 +71,8 @@ impl ReadCache {
         layout: Rc<SlotLayout>,
         batch: Batch,
     ) {
-        // Reads that have shared a request to the disk end one after the other.
+        // Reads that shared a disk request complete consecutively, so checking the last slot avoids
+        // duplicates.
         if layout.spans.len() > SPANS_MAX || self.slots.back().is_some_and(|last| last.slot == slot)
         {
             return;

@@ -19,11 +19,11 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 const UNFINISHED_MAX: usize = 16;
 const UNFINISHED_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// A place in a batch.
+/// The progress of expanding one batch.
 #[derive(Debug)]
 struct Cursor {
     log: LogId,
-    /// The position behind the batch, and the number of records before it that are still to come.
+    /// The position just past the batch. `left` counts the records still to expand.
     end: Position,
     left: u64,
     expansion: Expansion<'static>,

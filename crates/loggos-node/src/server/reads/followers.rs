@@ -16,7 +16,7 @@ use crate::server::error::RequestError;
 use crate::server::record_read::{ReadPurpose, RecordRead};
 use crate::wire::{ErrorCode, RequestId, Response};
 
-/// Names a follower: its connection and the number of its request.
+/// Identifies a subscriber by its connection and request number.
 pub(super) type FollowerKey = (ConnId, RequestId);
 
 #[derive(Debug)]
@@ -28,11 +28,11 @@ struct Follower {
     /// credit. The client grants new credit for all of it: if the excess were forgiven, the bytes
     /// in flight to that client would grow with each such record.
     credit_bytes: i64,
-    /// A read of the log's files for it is in flight.
+    /// A disk read for this subscriber is in flight.
     is_reading: bool,
 }
 
-/// The followers of a server.
+/// The subscribers of a server.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     all: BTreeMap<FollowerKey, Follower>,
@@ -40,7 +40,7 @@ pub(super) struct Followers {
 }
 
 impl Followers {
-    /// The number of followers.
+    /// The number of subscribers.
     pub(super) fn count(&self) -> usize {
         self.all.len()
     }
@@ -109,21 +109,21 @@ impl ReadService {
         self.serve_follower(at, key);
     }
 
-    /// A client grants a follower more credit.
+    /// Adds the credit that a client has granted to its subscription.
     pub(in crate::server) fn add_credit<I: Io>(
         &mut self,
         at: &mut Backend<'_, I>,
         key: FollowerKey,
         bytes: u32,
     ) {
-        // The follower may have ended, with that reply still on its way to the client.
+        // The subscription may have ended, with its final reply still on the way to the client.
         if let Some(follower) = self.followers.all.get_mut(&key) {
             follower.credit_bytes = follower.credit_bytes.saturating_add(i64::from(bytes));
             self.serve_follower(at, key);
         }
     }
 
-    /// A client ends a follower.
+    /// Ends a subscription at the client's request.
     pub(in crate::server) fn unfollow<I: Io>(&mut self, at: &mut Backend<'_, I>, key: FollowerKey) {
         if self.followers.remove(key).is_some() {
             at.clients.respond(key.0, &Response::Done { request: key.1 });
@@ -148,7 +148,7 @@ impl ReadService {
         keys.into_iter().for_each(|key| self.serve_follower(at, key));
     }
 
-    /// Sends a follower what there is, as far as its credit and its connection permit.
+    /// Sends a subscriber the available records, as far as its credit and its connection permit.
     fn serve_follower<I: Io>(&mut self, at: &mut Backend<'_, I>, key: FollowerKey) {
         let (conn, request) = key;
         while let Some(follower) = self.followers.all.get_mut(&key) {
@@ -179,8 +179,8 @@ impl ReadService {
         }
     }
 
-    /// Drops the queued read of a follower whose connection has become full meanwhile, and returns
-    /// whether it did. The follower goes on when a send completes.
+    /// Drops the queued read of a subscriber whose connection has become full meanwhile, and
+    /// returns whether it did. The subscriber resumes when a send completes.
     pub(super) fn pause_follower_if_full<I: Io>(
         &mut self,
         at: &mut Backend<'_, I>,
@@ -194,7 +194,7 @@ impl ReadService {
         pauses
     }
 
-    /// A read of the log's files for a follower has completed.
+    /// Handles a completed disk read for a subscriber.
     pub(super) fn on_follower_read<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
         let key = (read.conn, read.request);
         if let Some(follower) = self.followers.all.get_mut(&key) {
@@ -209,8 +209,8 @@ impl ReadService {
         }
     }
 
-    /// A follower cannot go on: its next record was trimmed, or cannot be read here. In the second
-    /// case the client tries another replica.
+    /// Ends a subscription because its next record was trimmed, or cannot be read here. In the
+    /// second case the client tries another replica.
     pub(super) fn end_follower<I: Io>(
         &mut self,
         at: &mut Backend<'_, I>,

@@ -21,7 +21,7 @@ pub(super) struct TieredReads {
 }
 
 impl ReadService {
-    /// The next record of `read` is tiered.
+    /// Continues a read whose next record is in the tier.
     pub(super) fn read_tier<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
         if !read.is_empty() {
             self.finish(at, read);
@@ -41,7 +41,7 @@ impl ReadService {
     }
 
     fn start_tier_read<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
-        // Its log may have been trimmed or deleted while it waited.
+        // The log may have been trimmed or deleted while the read was queued.
         let range = at.node.tiered_range(read.log, read.from);
         let Some(range) = range.filter(|_| at.check_trimmed(read.log, read.from).is_none()) else {
             return self.finish(at, read);
@@ -78,7 +78,8 @@ impl ReadService {
             Err(error) => {
                 let is_outage = error.kind == TierErrorKind::Unavailable;
                 let error = RequestError::from(error).with_leader(at.node.core().leader());
-                // If each waited for its own timeout, their clients would take the node for dead.
+                // Fail the queued reads too. If each waited for its own timeout, their clients
+                // would consider the node dead.
                 while is_outage && let Some(queued) = self.tiered.queued.pop() {
                     self.fail(at, &queued, error.clone());
                 }

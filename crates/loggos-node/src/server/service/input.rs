@@ -23,13 +23,13 @@ use crate::wire::{
     RefuseReason, Standing, WireError,
 };
 
-/// The input that one principal has decoded in its turn, while others wait.
+/// The bytes decoded for one principal in its turn, while others wait.
 const QUANTUM_BYTES: usize = 64 * KIB;
-/// Input up to this size may pass the connections that wait, up to a quantum in all.
+/// Input up to this size may overtake waiting connections, by at most one quantum in total.
 const SMALL_INPUT_BYTES_MAX: usize = 8 * KIB;
 /// The result of a handshake.
 enum HandshakeOutcome {
-    /// The connection is a member's, which knows the feature levels up to this one.
+    /// The connection is a member's. Holds its id, standing and highest feature level.
     Peer((NodeId, Standing, u16)),
     /// The connection is a client's, is relayed, is being closed, or waits for its reply.
     Stays,
@@ -114,7 +114,8 @@ impl Server {
         let is_shared =
             self.clients.accounts().principals().len() > 1 && !self.node.is_limited_by_tier();
         let mut blocked = Vec::new();
-        // It ends: each round sets a connection aside, or decodes some of its input.
+        // The loop terminates, because each iteration sets a connection aside or decodes some of
+        // its input.
         while self.has_room()
             && let Some(conn) = self.backpressured.pop()
         {
@@ -147,7 +148,7 @@ impl Server {
         blocked.into_iter().for_each(|conn| self.hold_back(conn));
     }
 
-    /// Decodes frames until the bytes end, there is no room for what they ask, or the node has
+    /// Decodes frames until the bytes end, there is no room for another request, or the node has
     /// admitted `limit` bytes. Returns the bytes that must wait.
     fn decode<'b, I: Io>(
         &mut self,
@@ -177,7 +178,7 @@ impl Server {
                 (Ok(None), _) => break,
                 (Ok(Some(frame)), NextFrame::Request { principal, is_metered }) => {
                     if frame.payload().len() > PAYLOAD_SIZE_MAX {
-                        // Its next huge request must queue behind those of others.
+                        // This client's next huge request must queue behind those of other clients.
                         self.clients.note_upload(conn, false);
                     }
                     if is_metered {
@@ -246,7 +247,8 @@ impl Server {
         if let Some(refused) = options.check_channel(io.channel(conn), &hello.role) {
             return self.refuse(io, conn, &refused);
         }
-        // Another version is answered here: nothing is known of what follows its first frame.
+        // A hello of another protocol version is answered here, because the format of its later
+        // frames is unknown.
         if hello.protocol_version == PROTOCOL_VERSION && self.is_for_other_thread(hello.group) {
             return match self.refuse_for_other_thread(io, conn, &hello) {
                 None => HandshakeOutcome::OtherGroup(hello.group),
@@ -284,15 +286,15 @@ impl Server {
         HandshakeOutcome::Stays
     }
 
-    /// Answers the hellos whose delay is over, by the tokens of now.
+    /// Answers the hellos whose delay is over, checking them against the current tokens.
     pub(super) fn answer_delayed<I: Io>(&mut self, io: &mut I) {
         while let Some((conn, hello)) = self.clients.take_delayed(io.now()) {
             self.answer_client(io, conn, &hello);
         }
     }
 
-    /// Welcomes, relays or refuses a client. A valid token holds its client to its scope, also
-    /// where none is required.
+    /// Welcomes, relays or rejects a client. A valid token restricts its client even if the node
+    /// requires no token.
     #[cold]
     fn answer_client<I: Io>(&mut self, io: &mut I, conn: ConnId, client: &ClientHello) {
         let (node, options) = (&self.node, self.authorizer.options());
@@ -316,7 +318,7 @@ impl Server {
         };
         if let (HelloReply::Welcome(_), Some(member)) = (&reply, onward) {
             match self.relays.start(io, node, (conn, client), member) {
-                // Every `status` asks for a relay to a member that is down.
+                // Not logged, because every `status` requests a relay to each member that is down.
                 Some(refused) => self.clients.reply_quietly(io, conn, &refused),
                 None => _ = self.clients.remove(conn),
             }
@@ -350,7 +352,8 @@ impl Server {
             return Some(refusal(RefuseReason::NotFounded, self.node.identity().not_founded()));
         }
         if hello.role != HelloRole::Client || Net::is_served(io, hello.group) {
-            // Keys stay in their thread. A client that did name the group came a moment too early.
+            // TLS keys cannot move between threads. A client that did name the group by ALPN
+            // connected a moment too early.
             let text = format!("under TLS, name the group by ALPN: loggos/{}", hello.group);
             return (io.channel(conn) != Channel::Plain)
                 .then(|| refusal(RefuseReason::Starting, text));

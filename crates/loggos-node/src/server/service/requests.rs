@@ -184,7 +184,7 @@ impl Server {
         Ok(())
     }
 
-    /// Checks what can be checked of every request.
+    /// The checks that apply to every request.
     #[inline(always)]
     fn check(&self, request: &Request<'_>) -> Result<(), RequestError> {
         if self.node.identity().is_blank()
@@ -229,7 +229,7 @@ impl Server {
             let log = self.numbers.for_append(log);
             let is_denied =
                 |token| check_log(token, Some(Action::Append), node.machine().logs(), log).is_err();
-            // One that will be refused in its turn has no place in the audit log.
+            // Do not audit an append that sets no fence, or that the state machine will reject.
             if conditions.fence.is_none() || log == NO_LOG || token.is_some_and(is_denied) {
                 return Ok(());
             }
@@ -281,8 +281,8 @@ impl Server {
                         level 2: run `loggos cluster upgrade --finalize`, and repeat this";
             return Err(RequestError::new(ErrorCode::Unsupported, text));
         }
-        // Without its token, which has been checked by the clock: by the group's time it may have
-        // expired.
+        // The command carries no token. The token was already checked against the clock, and might
+        // look expired by the group's time.
         let reset = Command::new(CommandKind::ResetTime, LogId(0), &[]);
         self.node.submit(caller.now, caller.handle, &reset)?;
         Ok(false)
@@ -316,7 +316,7 @@ impl Server {
         let token = principal.token();
         let submitted = match *request {
             Request::Append { log, conditions, records, block, .. } => {
-                // It is refused in its turn, as one to an audit log is.
+                // The state machine rejects it in session order, like an append to the audit log.
                 let is_refused =
                     locks_gateway_out(&self.node, self.numbers.for_append(log), conditions.fence);
                 let log = if is_refused { NO_LOG } else { log };
@@ -456,7 +456,8 @@ impl Server {
 
     fn serve_read<I: Io>(&mut self, io: &mut I, confirmed: AwaitingReadIndex) {
         let (conn, request) = confirmed.client();
-        // Its connection may have been closed for its token, and then no member may be changed.
+        // The connection may have been closed because its token became invalid. Its request, such
+        // as a membership change, must then not run.
         let Some(principal) = self.clients.principal(conn) else { return };
         if let Err(error) = self.check_read(principal, &confirmed) {
             return self.clients.fail(conn, request, error);
@@ -628,7 +629,8 @@ impl Server {
             let limit = |max| LimitStatus { name: name.to_owned(), max, ..LimitStatus::default() };
             status.limits.extend(rate.map(limit));
         }
-        // It is full under any heavy load, which is no danger, so its usage is not listed either.
+        // The commit window is full under any heavy load, which is harmless, so its usage is not
+        // listed either.
         let (name, max) =
             ("commit_window_bytes".to_owned(), self.node.admitted_bytes_max().max(1) as u64);
         status.limits.push(LimitStatus { name, max, ..LimitStatus::default() });
@@ -726,7 +728,7 @@ impl Server {
     }
 }
 
-/// A command of a client that appends nothing.
+/// Builds a client command without records.
 fn command(token: TokenId, kind: CommandKind, log: LogId, arguments: &[u8]) -> Command<'_> {
     Command { token, ..Command::new(kind, log, arguments) }
 }

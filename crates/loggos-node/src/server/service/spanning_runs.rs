@@ -41,7 +41,8 @@ impl Server {
         Ok(self.node.submit_spanning(caller.now, caller.handle, &Command { block, ..run })?)
     }
 
-    /// Tells a client whether its runs may span logs. Asking counts as a first use of the level.
+    /// Tells a client whether its runs may span logs. The probe counts as a first use of the
+    /// feature, and so may raise the feature level.
     fn answer_probe(&mut self, caller: Caller) -> Result<(), RequestError> {
         let level = self.limits.spanning_feature_level;
         check_level(&self.node, "a run that spans logs", level).inspect_err(|_| {

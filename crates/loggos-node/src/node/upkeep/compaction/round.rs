@@ -37,21 +37,21 @@ pub(super) enum ScanStep {
     Done,
 }
 
-/// A log that the next round goes on with.
+/// A log whose relocation continues in the next round.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MovingLog {
-    /// It moves up to this position.
+    /// The position up to which the log is relocated.
     end: Position,
-    /// When its last record that was found arrived.
+    /// The timestamp of the last record found.
     timestamp_ms: u64,
 }
 
 /// The records of one log in a round.
 #[derive(Debug)]
 struct Copies {
-    /// What is to move. Its beginning advances as commands are made.
+    /// The records to relocate. `run.first` advances as commands are built.
     run: KeptRun,
-    /// Whether it moves only as far as it must ([`is_trimmed`]).
+    /// Whether the log is relocated only as far as necessary; see [`is_trimmed`].
     is_trimmed: bool,
     /// The record that is wanted next.
     next: Position,
@@ -62,7 +62,7 @@ struct Copies {
     block: Vec<u8>,
     /// How much of the block is in commands already.
     taken_bytes: usize,
-    /// Of the rest: how many records arrived when.
+    /// The record counts and timestamps for the rest of the block.
     arrivals: VecDeque<(u32, u64)>,
 }
 
@@ -77,7 +77,8 @@ impl Copies {
         self.rest_from.is_none() && span.holds(span.log, self.next)
     }
 
-    /// Adds the wanted ones of these records. Returns their bytes. Compressed records stay so.
+    /// Adds the records that are still needed, and returns their size. Compressed records stay
+    /// compressed.
     fn add(&mut self, stored: StoredRecords<'_>) -> usize {
         let end = self.run.end.min(stored.first.plus(stored.records.into()));
         if !(stored.first..end).contains(&self.next) {
@@ -98,8 +99,8 @@ impl Copies {
         !self.arrivals.is_empty() || self.rest_from > Some(self.run.slot)
     }
 
-    /// The number of records and the block of the next command, with as many pieces as `fits`
-    /// permits for the size of the block and their number. `None`: not even one.
+    /// Builds the next command's block, and returns it with its record count. Pieces are added
+    /// while `fits(block_bytes, pieces)` holds. Returns `None` if not even one fits.
     fn take(&mut self, fits: impl Fn(usize, u32) -> bool) -> Option<(u32, Vec<u8>)> {
         let rest = &self.block[self.taken_bytes..];
         let (mut count, mut bytes, mut runs) = (0, 0, Vec::new());
@@ -128,18 +129,19 @@ impl Copies {
     }
 }
 
-/// The slots that a round is to free: those up to these.
+/// The highest slots that a round should free.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Horizons {
     pub(super) usual: Slot,
-    /// Not above the usual one. It takes its place where a trimmed log begins.
+    /// Replaces `usual` once the scan reaches the start of a trimmed log. Never above `usual`.
     pub(super) trimmed: Slot,
-    /// Not above either. Records of trimmed logs in later slots stay where they are.
+    /// Records of trimmed logs in later slots are not copied. Never above the other two horizons.
     pub(super) copy_trimmed: Slot,
 }
 
-/// Whether `run` has never moved, and is of a log that has been trimmed or tiered. More of that
-/// will probably free the slots, and a copy would be dropped as soon as it is written.
+/// Whether `run` was never relocated and belongs to a log that has been trimmed or tiered. Further
+/// trims or tiering will probably free its slots, so a copy would be dropped right after being
+/// written.
 fn is_trimmed(logs: &Logs, log: LogId, run: KeptRun) -> bool {
     run.is_original && logs.first_local(log) > Some(Position(0))
 }
@@ -148,7 +150,8 @@ fn begins_trimmed_log(logs: &Logs, slot: Slot) -> bool {
     logs.beginning_in(slot).any(|(log, run)| is_trimmed(logs, log, run))
 }
 
-/// The first needed slot; or `scanned`, if a scan up to there has left a trimmed log in that slot.
+/// The first needed slot. If a trimmed log begins there, skips ahead to `scanned`, because the
+/// earlier scan left that log in place.
 pub(super) fn first_unscanned(machine: &StateMachine, scanned: Slot) -> Slot {
     let first = machine.first_needed_slot();
     if begins_trimmed_log(machine.logs(), first) { first.max(scanned) } else { first }
@@ -161,19 +164,20 @@ pub(super) struct Round {
     cursor: Slot,
     /// Logs that need a slot up to here join the round.
     horizon: Slot,
-    /// What the horizon falls to when the cursor meets a trimmed log.
+    /// The lower horizon that applies once the cursor meets a trimmed log.
     horizon_trimmed: Slot,
     /// Records of trimmed logs are copied up to here.
     copy_trimmed: Slot,
     logs: BTreeMap<LogId, Copies>,
-    /// How many of them want more records.
+    /// The number of logs that still need records.
     open: usize,
     bytes: usize,
 }
 
 impl Round {
-    /// A round for the logs that are `moving`, and for those that need a slot up to the horizon.
-    /// `None`: there is no such log. `scanned`: [`Round::scanned`] of the pass's last round.
+    /// Begins a round for the `moving` logs, and for the logs that need a slot up to the horizon.
+    /// Returns `None` if there are none. `scanned` is [`Round::scanned`] of the pass's previous
+    /// round.
     pub(super) fn begin(
         machine: &StateMachine,
         moving: &BTreeMap<LogId, MovingLog>,
@@ -231,10 +235,10 @@ impl Round {
         ScanStep::Continue
     }
 
-    /// Adds the logs that begin at the cursor, which is not behind the horizon.
+    /// Adds the logs that begin at the cursor, which must not be past the horizon.
     fn join(&mut self, logs: &Logs) {
         if begins_trimmed_log(logs, self.cursor) {
-            // Never below the cursor: `pass_slot` must see it go by.
+            // Never below the cursor, because `pass_slot` must see the cursor cross the horizon.
             self.horizon = self.horizon_trimmed.max(self.cursor);
             if self.cursor > self.horizon_trimmed {
                 return;
@@ -261,8 +265,8 @@ impl Round {
         self.pass_slot();
     }
 
-    /// Passes the slot at the cursor, whose value is lost, if it has no wanted record or those may
-    /// be replaced. Returns whether it has.
+    /// Skips the lost slot at the cursor, if it has no needed records or they may be replaced.
+    /// Returns whether it was skipped.
     pub(super) fn pass_lost(
         &mut self,
         layout: &SlotLayout,
@@ -293,7 +297,7 @@ impl Round {
         }
     }
 
-    /// Takes a marked record without a body for each position of the span.
+    /// Adds a lost-record marker for each position of the span.
     fn add_lost(&mut self, Span { log, first, records }: Span, logs: &Logs) {
         let mut record = Vec::new();
         push_lost_record(&mut record);
@@ -311,7 +315,8 @@ impl Round {
         }
         self.bytes += copies.add(stored);
         if copies.next == copies.run.end && copies.rest_from.is_none() {
-            // Behind copies comes another run, which may begin in an earlier slot.
+            // A run of relocated records is followed by another run, which may begin in an earlier
+            // slot.
             copies.rest_from = Some(if copies.run.is_original { self.cursor } else { Slot::NONE });
             self.open -= 1;
         }
@@ -322,8 +327,8 @@ impl Round {
         if self.cursor != self.horizon.next() {
             return;
         }
-        // The state knows only roughly where a trimmed log begins. One that turns out to begin
-        // behind the horizon need not move: it is enough to say so.
+        // The state knows only roughly where a trimmed log begins. A log that turns out to begin
+        // after the horizon need not move: recording its later start is enough.
         let need_not_move = |of: &&mut Copies| {
             of.last_ms.is_none() && of.rest_from.is_none() && of.run.slot <= self.horizon
         };
@@ -333,7 +338,7 @@ impl Round {
         }
     }
 
-    /// Ends the scan. Returns the logs that the next round goes on with.
+    /// Ends the scan. Returns the logs whose relocation continues in the next round.
     pub(super) fn end_scan(&mut self) -> BTreeMap<LogId, MovingLog> {
         let open = self.logs.iter().filter(|(_, of)| of.rest_from.is_none());
         let moving = open.filter_map(|(log, of)| {
@@ -403,7 +408,7 @@ mod tests {
         Round::begin(machine, &BTreeMap::new(), Horizons { usual, trimmed, copy_trimmed }, scanned)
     }
 
-    /// The logs that join a round whose usual horizon is behind both. `None`: none begins.
+    /// The logs that join a round whose usual horizon covers both logs. `None` if no round begins.
     fn joined(machine: &StateMachine, trimmed: u64) -> Option<Vec<LogId>> {
         let mut round = begin(machine, [5, trimmed, 0], Slot::NONE)?;
         while round.cursor <= round.horizon {
