@@ -96,24 +96,25 @@ pub enum CommandKind {
     Found = 6,
     /// Drops the records of its log below a position, which the block holds (u64).
     Trim = 7,
-    /// Changes how much of its log is kept; the block holds a [`loggos_base::Retention`].
-    /// From feature level 6 on, a longer block holds a change to the tier (`tier_change.rs`).
+    /// Sets its log's retention; the block holds a [`loggos_base::Retention`]. From feature level 6
+    /// on, a longer block holds a change to the tier (`tier_change.rs`).
     SetRetention = 8,
-    /// Holds copies of kept records of its log (`relocation.rs`). A batch with such commands has no
-    /// others, and their logs rise.
+    /// Holds copies of retained records of its log (`relocation.rs`). A batch of relocations
+    /// contains no other commands, and is sorted by log.
     Relocate = 9,
     /// Begins the next epoch; the block holds its [`Configuration`]. It is alone in its batch.
     Configure = 10,
     /// Lets a log that never had a record begin at the position in the block (u64), for a restore.
     /// With an empty block, it is [`Command::backdate`].
     StartAt = 11,
-    /// Creates the token in its block, behind the hash of its secret. From feature level 1 on.
+    /// Creates an access token. The block holds the hash of the secret, then the token. From
+    /// feature level 1 on.
     CreateToken = 12,
     /// Revokes the token whose name its block holds. From feature level 1 on.
     RevokeToken = 13,
     /// Changes a key space; the block holds a [`SpaceRequest`]. From feature level 1 on.
     ChangeKeys = 14,
-    /// Lets time pass for the leases of key spaces (`kv/clock.rs`). From feature level 1 on.
+    /// Advances the clock of key leases (`kv/clock.rs`). From feature level 1 on.
     Tick = 15,
     /// Sets the group's time back to the timestamp of its batch. From feature level 2 on.
     ResetTime = 16,
@@ -149,11 +150,11 @@ impl CommandKind {
 pub struct Command<'a> {
     /// What the command does when applied.
     pub kind: CommandKind,
-    /// The log that it is for.
+    /// The log that the command applies to.
     pub log: LogId,
-    /// Its sequence in its session, and its conditions.
+    /// The command's session, sequence number and conditions.
     pub conditions: AppendConditions,
-    /// Its client's token, which must permit it when it is applied.
+    /// The client's access token. Its permissions are checked when the command is applied.
     pub token: TokenId,
     /// How many records the block contains; 0 unless it is an append or a relocation.
     pub records: u32,
@@ -192,14 +193,14 @@ impl<'a> Command<'a> {
     /// The feature level from which [`Command::backdate`] may be proposed.
     pub const BACKDATE_FEATURE_LEVEL: u16 = 7;
 
-    /// As the first command of a batch, it gives the batch's records the batch's own timestamp,
+    /// A marker command. If it comes first in a batch, the records get the batch's own timestamp,
     /// even if the group's time is later. A restore needs this, because the cluster keeps
     /// committing its own commands at the present time.
     pub fn backdate() -> Command<'a> {
         Command::new(CommandKind::StartAt, LogId(0), &[])
     }
 
-    /// What it says, if it is a relocation.
+    /// The decoded relocation, if the command is one.
     pub fn relocation(&self) -> Option<Relocation<'a>> {
         let block = (self.kind == CommandKind::Relocate).then_some(self.block);
         Relocation::decode(block?, self.records)
@@ -248,7 +249,8 @@ impl<'a> Command<'a> {
             CommandKind::Relocate => self.relocation().is_some(),
             CommandKind::CreateToken => StoredToken::decode(self.block).is_some(),
             CommandKind::RevokeToken => str::from_utf8(self.block).is_ok(),
-            // What cannot be decoded in this format is rejected, alike by every version.
+            // Only the format byte matters: every version rejects an undecodable change in the same
+            // way.
             CommandKind::ChangeKeys => {
                 matches!(self.block, [ChangeRequest::FORMAT | SpaceRequest::FORMAT, ..])
             }
@@ -287,10 +289,10 @@ impl TierChange {
 /// Why this version does not understand a value, and so does not apply it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// It has no batch header.
+    /// The value has no batch header.
     #[error("the value does not start with a batch header")]
     Magic,
-    /// Its format is unknown.
+    /// The batch's format version is unknown.
     #[error("batch format {0} is not known to this version")]
     Format(u16),
     /// The sizes or counts in the headers do not match the bytes.
@@ -372,7 +374,8 @@ impl BatchBuilder {
     /// Adds a command.
     ///
     /// # Panics
-    /// When it does not even fit a huge value. Ordinary batches keep to [`BatchBuilder::fits`].
+    /// If the batch would exceed even the limit for huge values. Callers check
+    /// [`BatchBuilder::fits`] for ordinary batches.
     pub fn push(&mut self, command: &Command<'_>) {
         let command =
             if command.kind == CommandKind::Append { command } else { &command.canonical() };
@@ -418,7 +421,7 @@ impl BatchBuilder {
         self.records += command.records;
     }
 
-    /// Whether the batch can name the logs of another spanning run.
+    /// Whether the batch's limit on distinct logs leaves room for another spanning run.
     pub fn fits_parts(&self) -> bool {
         self.logs.len() + spanning::PARTS_MAX <= LOGS_PER_BATCH_MAX
     }
@@ -441,10 +444,11 @@ impl BatchBuilder {
         self.records += command.records;
     }
 
-    /// As [`BatchBuilder::seal_at`], without a timestamp: that of the batch before counts.
+    /// Like [`BatchBuilder::seal_at`], but without a timestamp, so the previous batch's timestamp
+    /// applies.
     ///
     /// # Panics
-    /// As there.
+    /// When the builder is empty.
     pub fn seal(&mut self, log_time_ms: u64) -> Batch {
         self.seal_at(log_time_ms, 0)
     }
@@ -468,8 +472,8 @@ impl BatchBuilder {
         value[28..32].copy_from_slice(&(self.logs.len() as u32).to_le_bytes());
         value[32..40].copy_from_slice(&timestamp_ms.to_le_bytes());
         let batch = Batch::seal(buffer, self.size);
-        // Follow growth at once and shrinking slowly: a larger buffer costs nothing, a move costs a
-        // copy.
+        // The estimate grows at once but shrinks slowly: an oversized buffer is free, while
+        // outgrowing one costs a copy.
         self.size_expected = self.size.max(self.size_expected - self.size_expected / 8);
         self.start_empty();
         batch
@@ -512,7 +516,7 @@ pub struct BatchView<'a> {
     commands: u32,
     records: u32,
     logs: u32,
-    /// How many commands are for another log than `default`.
+    /// The number of commands for logs other than `default`.
     commands_of_others: u32,
     log_time_ms: u64,
     timestamp_ms: u64,
@@ -598,7 +602,7 @@ impl<'a> BatchView<'a> {
         self.body.first() == Some(&(CommandKind::Relocate as u8))
     }
 
-    /// How many records all commands have.
+    /// The total number of records in all commands.
     pub fn records(&self) -> u32 {
         self.records
     }
@@ -620,7 +624,8 @@ impl<'a> BatchView<'a> {
 
     /// Whether the commands have more logs than [`BatchView::logs`] says.
     pub fn names_too_many_logs(&self) -> bool {
-        // Mostly each command has another log, or all have `default`. Then their count is enough.
+        // Usually the commands all have different logs, or all use `default`. Their count then
+        // settles the question without building a set.
         let others = || self.commands().map(|command| command.log).filter(|log| *log != LogId(0));
         self.commands_of_others > self.logs
             && others().collect::<LogSet>().len() > self.logs as usize

@@ -20,17 +20,17 @@ use super::state::StateMachine;
 use super::tier::Tier;
 use super::tier_change::TierChange;
 
-/// What a token with a few patterns takes at most.
+/// A generous estimate of the encoded size of an access token with a few patterns.
 const TOKEN_BYTES_ESTIMATE: usize = 1024;
 
 /// The logs, or the sessions, that are still to be encoded.
 #[derive(Debug)]
 struct Table<Id> {
-    /// What stands before its rows, until that is written.
+    /// The table's header, until it is written.
     head: Encoder,
     /// The rows that are left, in order.
     ids: VecDeque<Id>,
-    /// Those of them that may have changed since, as they were.
+    /// The original encodings of the remaining rows that may have changed since encoding began.
     preserved: BTreeMap<Id, Encoder>,
 }
 
@@ -67,7 +67,7 @@ impl<Id: Copy + Ord> Table<Id> {
     }
 }
 
-/// A state that is being encoded. Each method takes the state machine that it was begun with.
+/// An incremental encoding of the state. Every method must be given the same state machine.
 #[derive(Debug)]
 pub struct StateEncoding {
     out: Encoder,
@@ -82,7 +82,8 @@ impl StateEncoding {
     pub fn begin(machine: &StateMachine) -> StateEncoding {
         let (logs, sessions) = (machine.logs(), machine.session_table());
         let mut out = machine.encode_head();
-        // Memory that is not used costs nothing, and growing would copy everything at once.
+        // Reserve generously: untouched memory is free, while growing would copy everything in one
+        // step.
         out.reserve(machine.tables_bytes_max());
         let keys = Some(machine.keys()).filter(|keys| keys.is_used());
         let has_producers = machine.parts() >= Parts::Producers;
@@ -96,7 +97,7 @@ impl StateEncoding {
         }
     }
 
-    /// To be called before the next slot's `value` is applied.
+    /// Saves the rows that the next slot's `value` may change. Call this before applying the slot.
     pub fn preserve(&mut self, machine: &StateMachine, value: &[u8]) {
         // A value that is not understood is not applied.
         let Ok(batch) = BatchView::parse(value) else { return };
@@ -124,13 +125,13 @@ impl StateEncoding {
                 opens = true;
             }
         }
-        // Each command takes at most one session from those that make room for new ones.
+        // Each command uses up at most one of the sessions that could be evicted.
         let evictions_max = if opens { batch.commands().count() } else { 0 };
         let now_ms = machine.time_ms().max(batch.log_time_ms());
         sessions.may_end(now_ms, evictions_max).for_each(preserve_session);
     }
 
-    /// Encodes about so many `bytes` more. Returns the whole state after its last slice.
+    /// Encodes roughly `bytes` more. Returns the whole state after the last slice.
     pub fn advance(&mut self, machine: &StateMachine, bytes: usize) -> Option<Vec<u8>> {
         let (logs, sessions, out) = (machine.logs(), machine.session_table(), &mut self.out);
         let until = out.bytes().len().saturating_add(bytes);
@@ -153,7 +154,8 @@ impl StateMachine {
             + self.producers().encoded_bytes_max()
     }
 
-    /// About the most bytes that [`StateMachine::encode`] would return. Takes constant time.
+    /// An approximate upper bound on the size of [`StateMachine::encode`]'s result. Takes constant
+    /// time.
     pub fn encoded_bytes_estimate(&self) -> usize {
         self.tables_bytes_max()
             + self.tokens().count() * TOKEN_BYTES_ESTIMATE
@@ -176,7 +178,7 @@ mod tests {
     use super::*;
     use crate::{BatchBuilder, Command, SessionLimits};
 
-    /// A few commands of any kind, for the logs and sessions that there are around this slot.
+    /// A few random commands, for logs and sessions that are likely to exist at this slot.
     fn random_batch(rng: &mut Rng, slot: u64) -> Batch {
         let mut builder = BatchBuilder::new(BlockPool::new(0));
         for _ in 0..1 + rng.below(4) {

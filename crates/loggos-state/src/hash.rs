@@ -23,7 +23,7 @@ pub const STATE_HASHES_MAX: usize = 64;
 pub struct SlotStateHash {
     /// The last slot that the hash covers.
     pub slot: Slot,
-    /// The hash after it.
+    /// The hash after that slot was applied.
     pub hash: u64,
 }
 
@@ -40,7 +40,7 @@ fn mix(hash: u64, number: u64) -> u64 {
 }
 
 impl StateHash {
-    /// Adds an applied slot. `counters`: more of the state that it led to.
+    /// Adds an applied slot to the chain. `counters` are further values from the resulting state.
     pub(super) fn add(
         &mut self,
         slot: Slot,

@@ -32,12 +32,12 @@ const POINT_SIZE: usize = 32;
 /// The most bytes that the kept records of a log take in a snapshot.
 pub(super) const ENCODED_SIZE_MAX: usize =
     9 + POINTS_MAX * POINT_SIZE + relocation::ENCODED_SIZE + boundary::ENCODED_SIZE;
-/// Set in the number of a log's points, in a snapshot, if records of it were relocated.
+/// A flag in a log's encoded point count: some of the log's records were relocated.
 const RELOCATED_BIT: u8 = 0x80;
-/// The same if it has a [`Boundary`].
+/// A flag in a log's encoded point count: the log has a [`Boundary`].
 const TIERED_BIT: u8 = 0x40;
 
-/// A slot with records of a log.
+/// An entry of the sparse index: a slot with records of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IndexPoint {
     pub(super) slot: Slot,
@@ -45,7 +45,8 @@ pub(super) struct IndexPoint {
     pub(super) first: Position,
     /// When the records of that slot arrived.
     pub(super) timestamp_ms: u64,
-    /// The bytes of the log's records before this one, counted from an earlier point.
+    /// The cumulative size of the log's records before this point. Only differences between points
+    /// are meaningful.
     pub(super) bytes: u64,
 }
 
@@ -62,11 +63,12 @@ pub(super) struct LogEnd {
 struct KeptLog {
     /// The position of the first record that is kept; the tail if none is.
     first: Position,
-    /// By slot. The first one is at or before `first`. Empty when no record is kept.
+    /// The sparse index, sorted by slot. The first point is at or before `first`. Empty when no
+    /// record is retained.
     points: Vec<IndexPoint>,
-    /// Since its first relocation or eviction, while any record is kept.
+    /// Set from the log's first relocation or eviction on, for as long as any record is retained.
     relocated: Option<Box<Relocated>>,
-    /// The first local record, from an eviction until a trim passes it.
+    /// The first local record. Set by an eviction, and cleared when a trim passes it.
     local: Option<Box<Boundary>>,
 }
 
@@ -75,7 +77,8 @@ impl KeptLog {
         self.local.as_ref().map_or(self.first, |local| local.position)
     }
 
-    /// Its first record, its first local one and its end. `None` if it keeps no records.
+    /// The boundaries at the log's first record, first local record and end. `None` if it retains
+    /// no records.
     fn boundaries(&self, LogEnd { tail, bytes }: LogEnd) -> Option<[Boundary; 3]> {
         let last = self.points.last()?;
         let bytes = last.bytes + u64::from(bytes);
@@ -95,7 +98,7 @@ impl KeptLog {
         Some(self.relocated.as_deref().copied().unwrap_or(unmoved))
     }
 
-    /// Records that are added from this slot on need a point.
+    /// The first slot in which an append needs a new index point.
     fn next_point(&self) -> Slot {
         let (Some(first), Some(last)) = (self.points.first(), self.points.last()) else {
             return Slot::NONE;
@@ -107,7 +110,7 @@ impl KeptLog {
         Slot(last.slot.0 + spread.max(1))
     }
 
-    /// Removes the point without which the index loses least.
+    /// Removes the inner point whose neighbours are closest together.
     fn thin_out(&mut self) {
         let gap = |at: &usize| self.points[at + 1].slot.0 - self.points[at - 1].slot.0;
         let least = (1..self.points.len() - 1).min_by_key(gap);
@@ -124,7 +127,7 @@ pub(super) struct KeptRecords {
 }
 
 impl KeptRecords {
-    /// The log is created, or its kept records have been decoded.
+    /// Registers a log that was created or decoded.
     pub(super) fn insert(&mut self, log: LogId) {
         self.logs.entry(log).or_default();
     }
@@ -140,9 +143,9 @@ impl KeptRecords {
         self.first_slots.first().map(|(slot, _)| *slot)
     }
 
-    /// `log` gets records in `slot`, which arrived then, the first of them at the position `first`.
-    /// To be called for the first records in or after the slot that the last call returned. Returns
-    /// the next such slot. `bytes`: those of the records since the last call.
+    /// Adds an index point for records appended to `log` in `slot`, starting at position `first`.
+    /// `bytes` is the size of the records appended since the last call. Returns the slot from which
+    /// the next append must call this again.
     pub(super) fn add(
         &mut self,
         log: LogId,
@@ -166,9 +169,8 @@ impl KeptRecords {
         kept.next_point()
     }
 
-    /// Drops the records of `log` below `before`, which is not above its `tail`. Returns the
-    /// position of the first one that is kept, and the slot from which on [`KeptRecords::add`] is
-    /// due.
+    /// Drops the records of `log` below `before`, which must not exceed `tail`. Returns the first
+    /// retained position, and the slot from which [`KeptRecords::add`] is next due.
     pub(super) fn trim(
         &mut self,
         log: LogId,
@@ -196,8 +198,8 @@ impl KeptRecords {
         result
     }
 
-    /// `slot` holds copies of records of `log`. If they take the place of the older ones, returns
-    /// the slot from which on [`KeptRecords::add`] is due.
+    /// Applies a relocation of `log` in `slot`. If the copies replace the older ones, returns the
+    /// slot from which [`KeptRecords::add`] is next due.
     pub(super) fn relocate(
         &mut self,
         slot: Slot,
@@ -215,8 +217,8 @@ impl KeptRecords {
         Some(due)
     }
 
-    /// Records have moved to the tier. Unless a trim has overtaken them, returns the slot from
-    /// which on [`KeptRecords::add`] is due.
+    /// Notes that records have moved to the tier. Returns the slot from which [`KeptRecords::add`]
+    /// is next due, or `None` if a trim has overtaken the eviction.
     pub(super) fn evict(&mut self, eviction: &Eviction, log_end: LogEnd) -> Option<Slot> {
         let Eviction { log, end: position, bytes, rest_from, rest_ms: timestamp_ms } = *eviction;
         let kept = self.logs.get_mut(&log)?;
@@ -256,12 +258,12 @@ impl KeptRecords {
         })
     }
 
-    /// The logs whose lowest slot this is.
+    /// The logs whose lowest needed slot is `slot`.
     pub(super) fn beginning_in(&self, slot: Slot) -> impl Iterator<Item = LogId> + '_ {
         self.first_slots.range((slot, LogId(0))..(slot.next(), LogId(0))).map(|(_, log)| *log)
     }
 
-    /// The run of `log` that `pick` takes, which is also given the log's first local position.
+    /// The run of `log` that `pick` selects, given the log's runs and its first local position.
     pub(super) fn run(
         &self,
         log: LogId,
@@ -326,7 +328,7 @@ impl KeptRecords {
     }
 
     /// Decodes what [`KeptRecords::encode`] has written for `log`, whose tail is `tail`, in a state
-    /// after `applied`. Returns the slot from which on [`KeptRecords::add`] is due.
+    /// after `applied`. Returns the slot from which [`KeptRecords::add`] is next due.
     pub(super) fn decode(
         &mut self,
         log: LogId,
@@ -395,8 +397,8 @@ mod tests {
 
     const LOG: LogId = LogId(3);
 
-    /// A log that gets two records in every slot, and is trimmed now and then, beside a plain list
-    /// of its slots.
+    /// Appends two records in every slot, trims occasionally, and compares the index with an exact
+    /// list of slots.
     #[test]
     fn first_slot_is_close_and_never_late() {
         for keep in [1, 3, 100, 5_000] {

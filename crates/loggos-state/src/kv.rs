@@ -49,20 +49,23 @@ const SWEPT_BYTES_MAX: usize = 8 << 20;
 const LOST_REVISIONS_MAX: u64 = 1_000_000_000;
 /// The most bytes of replies that a group remembers. One key space may use half of that.
 const REPLY_BYTES_MAX: u64 = 128 << 20;
-/// Once the changes of a slot have looked at so many keys, its others are refused, and sent again.
+/// Once a slot's changes have visited this many keys, its remaining changes are rejected, and the
+/// clients retry them.
 const SLOT_KEYS_MAX: usize = 2 * TXN_KEYS_MAX;
-/// So are they once its replies have so many bytes: a request of 50 bytes can ask for 2 MB.
+/// The same limit for the bytes of a slot's replies. A request of 50 bytes can ask for 2 MB.
 const SLOT_REPLY_BYTES_MAX: usize = 16 << 20;
-/// A tick ends no further lease, client or old version after so many keys: a few milliseconds.
+/// A tick stops removing leases, clients or old versions after this many keys, which take a few
+/// milliseconds.
 const TICK_KEYS_MAX: usize = 2048;
 
-/// The largest encoding of all key spaces, in bytes. Each row counts for more than its encoding.
+/// An upper bound on the encoded size of all key spaces. It holds because each row is charged more
+/// than its encoded size.
 pub const ENCODED_BYTES_MAX: u64 = GROUP_BYTES_MAX + 2 * REPLY_BYTES_MAX;
 
-/// Rows of a checkpoint. Each call adds one, and returns whether one was left.
+/// Encodes the rows of a checkpoint, one per call. Returns `false` when finished.
 type Rows = Box<dyn FnMut(&mut Vec<u8>) -> bool + Send>;
 
-/// What the key spaces hold, together or one of them.
+/// The resources used by one key space, or by all of them.
 #[derive(Clone, Copy, Debug, Default)]
 struct Usage {
     bytes: u64,
@@ -90,9 +93,9 @@ impl Usage {
 pub struct KeySpaces {
     spaces: BTreeMap<String, Space>,
     clock: LeaseClock,
-    // What follows is no part of the state.
+    // This field and the following ones are not part of the replicated state.
     usage: Usage,
-    /// Something may have ended that is not removed yet.
+    /// Some expired or compacted data may still await removal.
     has_backlog: bool,
     /// How many keys the changes of the present slot have looked at.
     slot_keys: usize,
@@ -111,7 +114,7 @@ impl PartialEq for KeySpaces {
 
 impl Eq for KeySpaces {}
 
-/// Whether the token may do `action` to a key space.
+/// Whether the access token permits `action` on a key space.
 pub fn permits(token: &Token, action: Action, space: &str) -> bool {
     token.permits(action, &format!("{SCOPE_PREFIX}{space}"))
 }
@@ -200,7 +203,8 @@ impl KeySpaces {
         true
     }
 
-    /// The removed key space at whose revision new ones start: see [`FLOOR_PREFIX`].
+    /// The removed key space whose revision is the starting revision of new ones; see
+    /// [`FLOOR_PREFIX`].
     fn floor(&self) -> Option<(&String, &Space)> {
         let from = (Bound::Included(FLOOR_PREFIX), Bound::Unbounded);
         let first = self.spaces.range::<str, _>(from).next();
@@ -226,7 +230,8 @@ impl KeySpaces {
         self.spaces.remove(&name.clone());
     }
 
-    /// `None`: there is no room for its reply at the moment.
+    /// Applies a change and returns its reply. Returns `None` if there is currently no room to
+    /// remember the reply.
     fn change(&mut self, slot: Slot, owner: TokenId, request: &SpaceRequest) -> Option<Bytes> {
         let space = self.spaces.get_mut(&request.space).expect("the caller has created it");
         let (before, clock) = (space.usage(), self.clock);
@@ -270,7 +275,7 @@ impl KeySpaces {
 
     // ---- time -------------------------------------------------------------------------------
 
-    /// How many ticks have counted.
+    /// The number of ticks that have taken effect.
     pub fn ticks(&self) -> u64 {
         self.clock.ticks()
     }
@@ -286,13 +291,15 @@ impl KeySpaces {
         }
     }
 
-    /// Lets time pass, and removes some of what has ended. Returns whether the tick has counted.
+    /// Advances the clock, and removes a bounded amount of expired data. Returns whether the tick
+    /// took effect.
     pub(super) fn tick(&mut self, tick: Tick) -> bool {
         if !self.is_used() || !self.clock.advance(tick) {
             return false;
         }
         self.has_backlog = false;
-        // Leases have a budget of their own: the garbage of one key space delays none of another.
+        // Leases have a separate budget, so that one key space's garbage cannot delay the expiry of
+        // another's leases.
         let (mut of_leases, mut of_garbage) = (TICK_KEYS_MAX, TICK_KEYS_MAX);
         for space in self.spaces.values_mut() {
             let before = space.usage();
@@ -347,7 +354,7 @@ impl KeySpaces {
 
     // ---- checkpoints ------------------------------------------------------------------------
 
-    /// At least the size of the encoding, in bytes.
+    /// An upper bound on the encoded size, in bytes.
     pub(super) fn encoded_bytes_max(&self) -> usize {
         (self.usage.bytes + self.usage.reply_bytes) as usize + 1024 * (1 + self.spaces.len())
     }
@@ -368,7 +375,7 @@ impl KeySpaces {
         KeysEncoding { parts }
     }
 
-    /// Decodes what a [`KeysEncoding`] has written. `None`: no key spaces can be like that.
+    /// Decodes the output of a [`KeysEncoding`]. Returns `None` if it is invalid.
     pub(super) fn decode(from: &mut Reader<'_>) -> Option<KeySpaces> {
         let clock = LeaseClock::take(from)?;
         let mut decoded = KeySpaces { clock, ..KeySpaces::default() };
@@ -388,7 +395,7 @@ fn reply(slot: Slot, revision: Revision, outcome: Result<Outcome, Rejection>) ->
 
 /// Key spaces that are being encoded.
 pub(super) struct KeysEncoding {
-    /// The last one comes next.
+    /// The remaining parts, in reverse order.
     parts: Vec<Rows>,
 }
 
@@ -420,14 +427,14 @@ fn row_of(mut bytes: Vec<u8>) -> Rows {
     })
 }
 
-/// Removes the first entry. A clone is encoded this way, so that what only it still holds is freed
-/// bit by bit, and not in one long pause at the end.
+/// Removes the first entry. Encoding drains its clone this way, so that data held only by the clone
+/// is freed gradually rather than in one long pause.
 pub(super) fn pop_first<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>) -> Option<(K, V)> {
     let key = map.get_min()?.0.clone();
     map.remove_with_key(&key)
 }
 
-/// Decodes a number that only rises.
+/// Decodes a counter, rejecting values large enough to overflow later.
 fn counter(from: &mut Reader<'_>) -> Option<u64> {
     u64::take(from).filter(|number| *number <= super::snapshot::COUNTER_MAX)
 }

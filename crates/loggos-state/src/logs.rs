@@ -23,7 +23,7 @@ use super::tier_change::Eviction;
 
 /// The most logs of a group.
 pub const LOGS_MAX: usize = 1024 * 1024;
-/// The same at feature level 0: version 0.2 refuses more, and every replica must decide alike.
+/// The limit at feature level 0. Version 0.2 rejects more logs, and all replicas must agree.
 const LOGS_MAX_AT_LEVEL_0: usize = 64 * 1024;
 /// The largest size of a log in a snapshot, without its name.
 const ENCODED_LOG_SIZE_MAX: usize = 38 + Retention::ENCODED_SIZE + kept_records::ENCODED_SIZE_MAX;
@@ -47,15 +47,15 @@ pub struct LogState<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LogTail {
     tail: Position,
-    /// Records that are added from this slot on are to be noted in [`KeptRecords`].
+    /// The first slot in which an append must add an index point to [`KeptRecords`].
     note_from: Slot,
     /// When the last record arrived.
     timestamp_ms: u64,
-    /// The bytes of the records that were added since something was noted.
+    /// The bytes appended since the last index point.
     bytes: u32,
-    /// The index of its span, if the current slot has added records.
+    /// The log's index in `Logs::spans`, valid if the current slot has added records.
     span: u16,
-    /// Its [`LogSettings`] must be asked before records are added.
+    /// Whether appends must be checked against the log's [`LogSettings`].
     has_rules: bool,
 }
 
@@ -76,7 +76,7 @@ impl LogSettings {
         LogSettings { config, fence: FenceToken(0) }
     }
 
-    /// Whether some appends are refused for their token or the size of a record.
+    /// Whether the log has a fence or a lowered record size limit.
     fn has_rules(&self) -> bool {
         self.fence > FenceToken(0) || (self.config.record_bytes_max as usize) < RECORD_BYTES_MAX
     }
@@ -106,7 +106,7 @@ impl LogSettings {
         Ok(())
     }
 
-    /// Accepts the token of a command that takes effect.
+    /// Raises the fence to the fencing token of a command that takes effect.
     fn accept_fence(&mut self, token: Option<FenceToken>) {
         self.fence = self.fence.max(token.unwrap_or_default());
     }
@@ -129,12 +129,12 @@ pub struct Logs {
     tails: LogMap<LogTail>,
     kept: KeptRecords,
     by_name: BTreeMap<String, LogId>,
-    /// The logs that are not kept without a limit.
+    /// The logs that have a retention limit.
     limited: BTreeSet<LogId>,
     /// The number of the last log created.
     last: LogId,
     count_max: usize,
-    /// What the current slot has added, in the order of its commands.
+    /// The spans that the current slot has added, in the order of its commands.
     spans: Vec<Span>,
 }
 
@@ -169,7 +169,8 @@ impl Logs {
         self.settings.insert(log, settings);
     }
 
-    /// Sets the most logs that there may be: the same on every replica, before anything is applied.
+    /// Sets the limit on logs. It must be the same on every replica, and set before anything is
+    /// applied.
     pub(super) fn set_count_max(&mut self, count_max: usize) {
         self.count_max = count_max;
     }
@@ -193,7 +194,7 @@ impl Logs {
         self.kept.first(log)
     }
 
-    /// The lowest slot that may have a record of a log that is kept; `None` if there is no record.
+    /// The lowest slot that may hold a retained record; `None` if no record is retained.
     pub(super) fn first_slot(&self) -> Option<Slot> {
         self.kept.first_slot()
     }
@@ -268,12 +269,12 @@ impl Logs {
         self.limited.remove(&log);
         self.tails.remove(log);
         self.kept.remove(log);
-        // So is what the current slot has added to it.
+        // Also drop the records that the current slot has added to this log.
         self.spans.iter_mut().filter(|span| span.log == log).for_each(|span| span.records = 0);
         true
     }
 
-    /// Appends records, which arrived then, if the conditions hold.
+    /// Appends records with the given slot and timestamp, if the conditions hold.
     #[inline(always)]
     pub(super) fn append(
         &mut self,
@@ -340,8 +341,8 @@ impl Logs {
         Ok(first)
     }
 
-    /// Lets a log that never had a record begin at `first`. Returns whether it is such a log, and
-    /// has positions left from there.
+    /// Makes an unused log begin at `first`. Returns `false` if the log is missing or was used, or
+    /// if `first` is too large.
     pub(super) fn start_at(&mut self, log: LogId, first: Position) -> bool {
         let Some(state) = self.tails.get_mut(log) else { return false };
         let is_taken = state.tail == Position(0) && first.0 <= COUNTER_MAX / 2;
@@ -351,8 +352,7 @@ impl Logs {
         is_taken
     }
 
-    /// `slot` holds copies of records of a log. Returns whether they take the place of the older
-    /// ones.
+    /// Applies a relocation in `slot`. Returns whether its copies replace the older ones.
     pub(super) fn relocate(&mut self, slot: Slot, log: LogId, relocation: &Relocation<'_>) -> bool {
         let Some(state) = self.tails.get_mut(log) else { return false };
         let Some(due) = self.kept.relocate(slot, (log, state.tail), relocation) else {
@@ -364,7 +364,7 @@ impl Logs {
         true
     }
 
-    /// The logs that need the slots from `slot` on, each with the records that must move first.
+    /// The logs whose lowest needed slot is `slot`, each with the run that must be relocated first.
     pub fn beginning_in(&self, slot: Slot) -> impl Iterator<Item = (LogId, KeptRun)> + '_ {
         self.kept.beginning_in(slot).filter_map(|log| {
             let tail = self.tail(log)?;
@@ -372,7 +372,7 @@ impl Logs {
         })
     }
 
-    /// The records of a log that come behind those that were relocated last.
+    /// The run that follows the log's most recently relocated records.
     pub fn rest_of_lap(&self, log: LogId) -> Option<KeptRun> {
         let tail = self.tail(log)?;
         self.kept.run(log, |runs, _| runs.rest_of_lap(tail))
@@ -399,7 +399,7 @@ impl Logs {
         }
     }
 
-    /// The kept record at `position` did not arrive before this time.
+    /// A lower bound on the timestamp of the retained record at `position`.
     pub fn timestamp_ms_min(&self, log: LogId, position: Position) -> u64 {
         let before = self.kept.points(log).iter().rfind(|point| point.first <= position);
         before.map_or(0, |point| point.timestamp_ms)
@@ -410,14 +410,15 @@ impl Logs {
         self.tails.sorted().map(|(log, _)| log).collect()
     }
 
-    /// About how many bytes the local records of a log take as copies, with a timestamp for each.
+    /// The approximate size of a log's local records once relocated, assuming one timestamp per
+    /// record.
     pub fn live_bytes(&self, log: LogId) -> u64 {
         let Some((placed, tail)) = self.tier_split(log).zip(self.tail(log)) else { return 0 };
         let times = (tail.0 - placed.first_local.0).saturating_mul(Timestamps::RUN_SIZE as u64);
         placed.local_bytes.saturating_add(times)
     }
 
-    /// The kept records of a log below this position are in the tier, and need no slot.
+    /// The log's first local position. Retained records below it are in the tier, and need no slot.
     pub fn first_local(&self, log: LogId) -> Option<Position> {
         self.kept.first_local(log)
     }
@@ -446,7 +447,7 @@ impl Logs {
         }
     }
 
-    /// Changes how much of a log is kept.
+    /// Sets the retention of a log.
     pub(super) fn set_retention(
         &mut self,
         log: LogId,
@@ -462,15 +463,16 @@ impl Logs {
         Ok(())
     }
 
-    /// The logs with a number from `from` on of which not everything is kept, by number.
+    /// The logs that have a retention limit, in order of their numbers, starting at `from`.
     pub fn limited(&self, from: LogId) -> impl Iterator<Item = LogId> + '_ {
         self.limited.range(from..).copied()
     }
 
-    /// Up to where the log's retention wants it trimmed, if it is worth a trim. `now_ms`: the time
-    /// of day; without it, age is left out.
+    /// The position up to which retention should trim the log, if a trim is worthwhile. `now_ms` is
+    /// the time of day; if it is `None`, age is ignored.
     ///
-    /// The sparse index tells it: at least what the retention asks for is kept, and little more.
+    /// The result relies on the sparse index, so slightly more than the retention requires may be
+    /// kept, but never less.
     pub fn expired(&self, log: LogId, now_ms: Option<u64>) -> Option<Position> {
         let Retention { bytes, records, .. } = self.settings.get(&log)?.config.retention;
         let (state, first) = (self.tails.get(log)?, self.kept.first(log)?);
@@ -495,7 +497,7 @@ impl Logs {
         let before = if state.timestamp_ms < oldest_ms {
             state.tail
         } else {
-            // The records before a point are at least as old as its own.
+            // The records before a point are at least as old as the point.
             self.kept.points(log).iter().rfind(|point| point.timestamp_ms < oldest_ms)?.first
         };
         (before > self.kept.first(log)?).then_some(before)
@@ -506,7 +508,7 @@ impl Logs {
         8 + self.count() * (ENCODED_LOG_SIZE_MAX + LOG_NAME_BYTES_MAX)
     }
 
-    /// Encodes what stands before the logs, and returns these in their order. Only between slots.
+    /// Encodes the table's header, and returns the logs in encoding order. Call only between slots.
     pub(super) fn encode_head(&self, out: &mut Encoder) -> Vec<LogId> {
         assert!(self.spans.is_empty(), "no slot is being applied");
         out.put_u32(self.last.0);
@@ -560,7 +562,7 @@ impl Logs {
             before = Some(log);
             let record_bytes_max = from.u32()?;
             let tail = Position(from.counter("a log's tail")?);
-            // Clients choose it, and it is never incremented: any value is valid.
+            // Clients choose the fencing token, and it is never incremented, so any value is valid.
             let fence = FenceToken(from.u64()?);
             let (timestamp_ms, bytes) = (from.u64()?, from.u32()?);
             let retention = Retention::decode(from.array()?);

@@ -41,7 +41,7 @@ pub enum AppendRejection {
         /// The sequence that comes next.
         expected: Sequence,
     },
-    /// The result is not remembered any more, since the client has said that it has it.
+    /// The result was dropped, because the client has already acknowledged it.
     Forgotten,
     /// The client has as many unanswered appends as its window allows.
     WindowFull,
@@ -56,7 +56,8 @@ pub enum AppendRejection {
 }
 
 impl AppendRejection {
-    /// Whether it concerns one part of a spanning run, and not the run's place in its session.
+    /// Whether the rejection applies to a single part of a spanning run, rather than to the whole
+    /// run.
     pub fn is_of_part(self) -> bool {
         use AppendRejection::{Denied, Fenced, NoSuchLog, RecordTooLarge};
         matches!(self, Denied | Fenced { .. } | NoSuchLog(_) | RecordTooLarge { .. })
@@ -109,7 +110,7 @@ pub enum CommandOutcome {
     LogDeleted(LogId),
     /// There is no such log to delete.
     NoLogDeleted(LogId),
-    /// The group is in this epoch: the next one, unless the configuration came too late.
+    /// The resulting epoch: the next one, unless the configuration was outdated.
     Configured(Epoch),
     /// Whether the log now begins at the given position.
     Started(bool),
@@ -117,19 +118,19 @@ pub enum CommandOutcome {
     Founded,
     /// The log's retention has been changed.
     RetentionSet,
-    /// A token was to be created or revoked.
+    /// The outcome of creating or revoking an access token.
     Token(TokenOutcome),
-    /// A key space has replied, with bytes of this checksum.
+    /// A key space has handled a change. Holds the checksum of its reply.
     KeysChanged(Checksum),
-    /// Whether time has passed for the key spaces.
+    /// Whether the tick advanced the key spaces' clock.
     Ticked(bool),
-    /// The group's time is that of the command's batch now.
+    /// The group's time was set to the timestamp of the command's batch.
     TimeReset,
-    /// The tier was to be changed.
+    /// The outcome of a change to the tier.
     Tier(TierOutcome),
-    /// Copies of kept records were proposed.
+    /// The outcome of a relocation.
     Relocated {
-        /// Whether they take the place of the older ones.
+        /// Whether the copies replace the older ones.
         is_taken: bool,
     },
     /// The log keeps its records from this position on.
@@ -147,7 +148,7 @@ impl From<AppendResult> for CommandOutcome {
 }
 
 impl CommandOutcome {
-    /// The outcome as numbers, a different pair for each.
+    /// A unique pair of numbers for each outcome, for the state hash.
     pub(super) fn numbers(&self) -> [u64; 2] {
         let of_append = |result: AppendResult| {
             let (kind, small, large) = numbers_of(&result);
@@ -182,7 +183,7 @@ impl CommandOutcome {
     }
 }
 
-/// The result of an append as numbers: kind, a small and a large one.
+/// The result of an append as a kind code, a 32-bit value and a 64-bit value.
 pub(super) fn numbers_of(result: &AppendResult) -> (u32, u32, u64) {
     match *result {
         Ok(PositionRange { first, records }) => (0, records, first.0),

@@ -65,7 +65,7 @@ pub(super) struct Producers {
     pub(super) limits: ProducerLimits,
 }
 
-/// The rest follows from the rows and the logs, or is no part of the state.
+/// Compares only the rows. The other fields are derived, or are not part of the state.
 impl PartialEq for Producers {
     fn eq(&self, other: &Producers) -> bool {
         self.rows == other.rows
@@ -179,7 +179,7 @@ impl Producers {
         self.count() * (ENCODED_KEY_SIZE + Row::ENCODED_SIZE_MAX) + size_of::<u32>()
     }
 
-    /// Encodes the number of rows. The result encodes the rows themselves, as they are now.
+    /// Encodes the number of rows, and returns an encoder for the rows as they are now.
     pub(super) fn begin_encoding(&self, out: &mut Encoder) -> ProducersEncoding {
         out.put_u32(self.count() as u32);
         ProducersEncoding { rows: self.rows.clone() }

@@ -30,17 +30,17 @@ const HEAD_SIZE: usize = 20;
 /// The size of [`Relocated`] in a snapshot.
 pub(super) const ENCODED_SIZE: usize = 40;
 
-/// What a command of the kind [`super::CommandKind::Relocate`] says.
+/// The payload of a [`super::CommandKind::Relocate`] command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Relocation<'a> {
     /// The position of the first record.
     pub first: Position,
-    /// The record behind the last one has its newest copy in this slot or a later one. Copies only
-    /// move to later slots, so this stays true however late the command is chosen.
+    /// A lower bound on the slot of the newest copy of the record that follows these. Copies only
+    /// move to later slots, so the bound holds however late the command is chosen.
     pub rest_from: Slot,
     /// When the records arrived.
     pub timestamps: Timestamps<'a>,
-    /// Records and compressed blocks. It is empty where only `rest_from` is new.
+    /// Records and compressed blocks. Empty if the command only advances `rest_from`.
     pub records: &'a [u8],
 }
 
@@ -56,7 +56,7 @@ impl<'a> Relocation<'a> {
         [&first[..], &rest_from, &size, timestamps, self.records].concat()
     }
 
-    /// Decodes the block of a command with so many `records`. Does not look into the records.
+    /// Decodes the block of a command with the given record count. The records are not validated.
     pub(super) fn decode(block: &'a [u8], records: u32) -> Option<Relocation<'a>> {
         let (first, rest) = block.split_first_chunk()?;
         let (rest_from, rest) = rest.split_first_chunk()?;
@@ -70,8 +70,8 @@ impl<'a> Relocation<'a> {
         is_whole.then_some(Relocation { first, rest_from, timestamps, records: rest })
     }
 
-    /// The records that arrived together: how many, when, and their bytes. A compressed block is
-    /// returned by itself.
+    /// Groups the records by timestamp, as (count, timestamp, bytes). Each compressed block is a
+    /// group of its own.
     pub(super) fn arrivals(&self) -> impl Iterator<Item = (u32, u64, &'a [u8])> + use<'a> {
         let (mut rest, mut runs) = (self.records, self.timestamps.runs());
         let (mut left, mut timestamp_ms) = (0, 0);
@@ -94,26 +94,26 @@ impl<'a> Relocation<'a> {
     }
 }
 
-/// Kept records of a log whose slots rise with their positions.
+/// A range of a log's retained records in which later positions are never in earlier slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeptRun {
     pub first: Position,
-    /// The position behind the last one.
+    /// The position just past the last record.
     pub end: Position,
-    /// None of them has its newest copy below this slot.
+    /// A lower bound on the slots of these records' newest copies.
     pub slot: Slot,
-    /// They are where they were appended, so later records of the log are in later slots.
+    /// The records were never relocated, so later records of the log are in later slots.
     pub is_original: bool,
 }
 
 /// Where the kept records of a log are. Each method takes the log's `first` local position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Relocated {
-    /// This lap has copied the kept records below it.
+    /// The current lap has copied the retained records below this position.
     next: Position,
     /// No record from here on was ever copied.
     originals: Position,
-    // The first slots of the three runs. That of an empty run of copies means nothing.
+    // The first slots of the three runs. The value is meaningless for an empty run of copies.
     lap_slot: Slot,
     last_lap_slot: Slot,
     /// `None` while every record has been copied.
@@ -121,7 +121,7 @@ pub(super) struct Relocated {
 }
 
 impl Relocated {
-    /// Nothing was copied yet, and no kept record is below `slot`.
+    /// The state of a log that was never relocated, and has no retained record below `slot`.
     pub(super) fn new(first: Position, slot: Slot) -> Relocated {
         let (lap_slot, last_lap_slot, originals_slot) = (Slot::NONE, Slot::NONE, Some(slot));
         Relocated { next: first, originals: first, lap_slot, last_lap_slot, originals_slot }
@@ -147,7 +147,7 @@ impl Relocated {
         ]
     }
 
-    /// The run with which the lap goes on; `None` if it has reached the `tail`.
+    /// The run that the current lap copies next; `None` if the lap has reached the `tail`.
     pub(super) fn rest_of_lap(&self, tail: Position) -> Option<KeptRun> {
         let is_original = self.next == self.originals;
         let (end, slot) = if is_original {
@@ -158,8 +158,8 @@ impl Relocated {
         Some(KeptRun { first: self.next, end, slot, is_original })
     }
 
-    /// The run that must move next for the lowest slot to go: the rest of this lap, or its copies
-    /// in a new one.
+    /// The run to relocate next in order to free the lowest slot: either the rest of this lap, or
+    /// this lap's own copies, which begins a new lap.
     pub(super) fn oldest_run(&self, first: Position, tail: Position) -> KeptRun {
         let comes_first =
             |rest: &KeptRun| !rest.is_original || first == self.next || rest.slot <= self.lap_slot;
@@ -167,7 +167,7 @@ impl Relocated {
         self.rest_of_lap(tail).filter(comes_first).unwrap_or(copies)
     }
 
-    /// Whether the next append must be noted.
+    /// Whether the next append must call [`Relocated::note_append`].
     pub(super) fn awaits_append(&self) -> bool {
         self.originals_slot.is_none()
     }
@@ -177,13 +177,13 @@ impl Relocated {
         self.originals_slot.get_or_insert(slot);
     }
 
-    /// The log is trimmed, and keeps some records.
+    /// Applies a trim up to `first` that leaves some records.
     pub(super) fn trim(&mut self, first: Position) {
         (self.next, self.originals) = (self.next.max(first), self.originals.max(first));
     }
 
-    /// The records below `first` have moved to the tier. The one there has its newest copy in
-    /// `rest_from` or later, and so has the rest of its run.
+    /// Notes that the records below `first` have moved to the tier. The rest of that run has its
+    /// newest copies in `rest_from` or later.
     pub(super) fn evict(&mut self, (first, tail): (Position, Position), rest_from: Slot) {
         self.trim(first);
         if first < self.next {

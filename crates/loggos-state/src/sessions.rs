@@ -72,13 +72,13 @@ impl Default for SessionLimits {
 }
 
 impl SessionLimits {
-    /// At so many results, no session is opened.
+    /// The number of remembered results at which new sessions are rejected.
     fn results_opening_max(&self) -> u64 {
         self.results_max / 4 * 3
     }
 }
 
-/// What was counted since the start; not a part of the state.
+/// Session counters since startup. They are not part of the replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SessionCounters {
     /// Sessions that were newly opened.
@@ -111,9 +111,9 @@ struct Session {
     /// encoded, so that a snapshot only copies them.
     results: VecDeque<EncodedResult>,
     parts: PartResults,
-    /// It is in the list of sessions without results.
+    /// Whether the session is listed in `Sessions::empty`.
     is_empty: bool,
-    /// Its time in the expiry queue, which is not after its expiry.
+    /// The session's key in the expiry queue. It is never later than the actual expiry.
     queued_ms: u64,
 }
 
@@ -172,19 +172,19 @@ impl Session {
 
 /// The largest size of a session in a snapshot, without its results.
 const ENCODED_SESSION_SIZE_MAX: usize = 60;
-/// Set in a session's window, in a snapshot: the number of its owner follows.
+/// A flag in a session's encoded window: the owner's number follows.
 const HAS_OWNER: u32 = 1 << 31;
-/// Set in the same place: the results of spanning runs follow the others.
+/// A flag in a session's encoded window: the results of spanning runs follow the other results.
 const HAS_PARTS: u32 = 1 << 30;
 
-/// What a session knows of a command.
+/// The result of checking a command against its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DuplicateCheck {
-    /// It was new, and has been applied with this result.
+    /// The command was new, and has been applied with this result.
     New(AppendResult),
-    /// It was applied before, with this result.
+    /// The command was applied before, with this result.
     Duplicate(AppendResult),
-    /// It must not be applied.
+    /// The command must not be applied.
     Rejected(AppendRejection),
 }
 
@@ -200,7 +200,7 @@ pub(super) struct Sessions {
     expiry: BTreeSet<(u64, SessionId)>,
     /// The number of the last session opened.
     last: SessionId,
-    /// How many results all of them remember.
+    /// The total number of results that the sessions remember.
     results: u64,
     limits: SessionLimits,
     pub counters: SessionCounters,
@@ -221,7 +221,7 @@ impl Sessions {
         self.open.len()
     }
 
-    /// How many results they remember.
+    /// The total number of results that the sessions remember.
     pub(super) fn results(&self) -> u64 {
         self.results
     }
@@ -336,8 +336,8 @@ impl Sessions {
         self.by_nonce.get(&nonce).copied()
     }
 
-    /// The sessions that expire by `now_ms`, and the first so many of those that make room for new
-    /// ones after that.
+    /// The sessions that expire by `now_ms`, followed by the next `evictions` candidates for
+    /// eviction.
     pub(super) fn may_end(&self, now_ms: u64, evictions: usize) -> impl Iterator<Item = SessionId> {
         let expires = move |id: &&SessionId| self.open[*id].has_expired(now_ms);
         let due = self.expiry.range(..(now_ms, SessionId::NONE)).map(|(_, id)| id);
@@ -355,7 +355,7 @@ impl Sessions {
         self.limits.sessions_max
     }
 
-    /// Encodes what stands before the sessions, and returns these in their order.
+    /// Encodes the table's header, and returns the sessions in encoding order.
     pub(super) fn encode_head(&self, out: &mut Encoder) -> Vec<SessionId> {
         let mut open: Vec<SessionId> = self.expiry.iter().map(|(_, id)| *id).collect();
         open.sort_unstable();
@@ -437,13 +437,15 @@ impl Sessions {
         Ok(sessions)
     }
 
-    /// Remembers the results of a spanning run that [`Sessions::apply_once`] has just found new.
+    /// Stores the part results of a spanning run that [`Sessions::apply_once`] has just reported as
+    /// new.
     pub(super) fn remember_parts(&mut self, run: &AppendConditions, results: &[AppendResult]) {
         let session = self.open.get_mut(&run.session).expect("the run was just applied");
         self.results += session.parts.push(run.sequence, results);
     }
 
-    /// The first result of a part of a run that [`Sessions::apply_once`] has found a duplicate.
+    /// The original result of one part of a run that [`Sessions::apply_once`] has reported as a
+    /// duplicate.
     #[cold]
     pub(super) fn part_result(&self, run: &AppendConditions, part: usize) -> AppendResult {
         let found = self.open[&run.session].parts.get(run.sequence, part);
@@ -466,7 +468,7 @@ impl Sessions {
             return expired;
         };
         if session.has_expired(now_ms) {
-            // The sweep has removed it already. This is a guard, should that ever change.
+            // Defensive: the sweep should already have removed the session.
             self.remove(conditions.session);
             return expired;
         }
@@ -540,7 +542,7 @@ mod tests {
             let result = DuplicateCheck::Duplicate(placed(sequence * 10));
             assert_eq!(sessions.check(&conditions(id, sequence, 3), NOBODY, 0), result);
         }
-        // The client has the first two.
+        // The client acknowledges the first two results.
         sessions.assert_new(&conditions(id, 4, 1), 0, placed(40));
         assert_eq!(
             sessions.check(&conditions(id, 3, 0), NOBODY, 0),
@@ -599,7 +601,7 @@ mod tests {
             assert!(sessions.open(wide, NOBODY, 0).is_some());
         }
         assert_eq!(sessions.counters.evicted, 0);
-        // A hundred thousand more, one after another, of clients that never came to append.
+        // Open a hundred thousand more, for clients that never append.
         for _ in 0..100_000 {
             assert!(sessions.open(wide, NOBODY, 500).is_some());
         }
@@ -615,7 +617,7 @@ mod tests {
             (0..3).map(|_| sessions.open(CONFIG, NOBODY, 0).unwrap()).collect();
         append(&mut sessions, held[0], 1, 0);
         append(&mut sessions, held[1], 1, 0);
-        // The third holds nothing: it makes room.
+        // The third session holds no results, so it is evicted.
         let fourth = sessions.open(CONFIG, NOBODY, 1).unwrap();
         let gone = DuplicateCheck::Rejected(AppendRejection::SessionExpired);
         assert_eq!(sessions.check(&conditions(held[2], 1, 0), NOBODY, 1), gone);
@@ -626,7 +628,7 @@ mod tests {
             let repeated = DuplicateCheck::Duplicate(placed(1));
             assert_eq!(sessions.check(&conditions(id, 1, 0), NOBODY, 1), repeated);
         }
-        // Its client has the result, and says so: then it holds none.
+        // The client acknowledges its result, which leaves the session empty.
         let ahead = conditions(held[1], 3, 1);
         assert!(matches!(sessions.check(&ahead, NOBODY, 1), DuplicateCheck::Rejected(_)));
         assert!(sessions.open(CONFIG, NOBODY, 1).is_some());
@@ -644,7 +646,7 @@ mod tests {
         (7..=8).for_each(|sequence| append(&mut sessions, id, sequence, 0));
         let full = DuplicateCheck::Rejected(AppendRejection::WindowFull);
         assert_eq!(sessions.check(&conditions(id, 9, 8), NOBODY, 0), full);
-        // The client has some: the command behind them is taken.
+        // Once the client acknowledges some results, the next command is accepted.
         sessions.assert_new(&conditions(id, 9, 5), 0, placed(9));
         assert_eq!(sessions.results(), 6);
     }

@@ -25,8 +25,9 @@ pub struct StoredRecords<'a> {
     pub block: &'a [u8],
 }
 
-/// Why stored records can be decompressed. Checksums have covered them ever since. The leader has
-/// checked only the header of a Kafka batch, but expanding one never fails.
+/// The reason why decompressing stored records cannot fail. Checksums have protected them since the
+/// leader's check. For a Kafka batch the leader checks only the header, but expanding one never
+/// fails.
 const VALIDATED: &str = "the leader decompressed the block before proposing it";
 
 impl<'a> StoredRecords<'a> {
@@ -94,9 +95,9 @@ pub fn visit_blocks(value: &[u8], layout: &SlotLayout, visit: &mut dyn FnMut(Spa
     });
 }
 
-/// Calls `visit` for the records in the `value` of a slot, until it returns `false`. Returns
-/// whether it never did. `next`: the logs that are wanted, sorted, each with the first position of
-/// its span in the `layout`.
+/// Calls `visit` for the records in a slot's `value`. Stops and returns `false` as soon as `visit`
+/// does. `next` lists the wanted logs, sorted, each with the first position of its span in
+/// `layout`.
 pub fn visit_records<'a>(
     value: &'a [u8],
     layout: &SlotLayout,

@@ -39,11 +39,10 @@ use loggos_protocol::kv::Reader;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
 const VERSION: u16 = Parts::SpanningRuns as u16;
-/// The oldest version that is still read. No log of it was relocated; the rest is the same.
+/// The oldest readable version. It differs only in having no relocated logs.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
-/// The checksum is updated whenever so many bytes were written: they are still in the processor's
-/// cache.
+/// The checksum is updated after this many bytes, while they are still in the CPU cache.
 const FOLD_BYTES: usize = 64 * KIB;
 
 /// The highest position, sequence, session number, number of records or log time that is accepted.
@@ -51,17 +50,17 @@ const FOLD_BYTES: usize = 64 * KIB;
 /// of appends.
 pub(super) const COUNTER_MAX: u64 = 1 << 62;
 
-/// What a state has besides logs and sessions, and so its version. Each has all that is before it.
-/// The lowest one that will do is written, so that an upgrade can be taken back.
+/// The optional parts of a state, which determine its format version. Each version includes the
+/// earlier ones. The lowest sufficient version is written, so that an upgrade can be rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Parts {
     Logs = 4,
     Tokens = 5,
     Keys = 6,
-    /// Key spaces at feature level 4, which earlier versions would take for damage.
+    /// Key spaces at feature level 4, which earlier versions would mistake for corruption.
     ExtendedKeys = 7,
-    /// Any state at feature level 5: even without producers, a session may remember a rejection of
-    /// one. Key spaces are optional.
+    /// Any state at feature level 5, because even without producers a session may remember a
+    /// producer rejection. Key spaces are optional.
     Producers = 8,
     /// Any state with a tier.
     Tier = 9,
@@ -84,19 +83,19 @@ impl Parts {
 /// Why bytes are not a valid state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// They are too short or too long.
+    /// The input is too short or too long.
     #[error("the state is too short or too long")]
     Size,
-    /// They do not begin like a state.
+    /// The input does not begin with the magic number.
     #[error("the data is not an encoded state")]
     Magic,
-    /// An older version wrote them.
+    /// An unsupported older version wrote the state.
     #[error("the state has version {0}, but version {VERSION} is expected")]
     Version(u16),
-    /// A newer version wrote them.
+    /// A newer version wrote the state.
     #[error("the state has version {0}, but the newest supported version is {VERSION}")]
     Newer(u16),
-    /// Their checksum does not match.
+    /// The checksum does not match.
     #[error("the state's checksum does not match")]
     Checksum,
     /// A counter is too high: it would overflow later.
@@ -107,7 +106,7 @@ pub enum DecodeError {
     Wrong(&'static str),
 }
 
-/// Encodes a state piece by piece. The default is for a piece alone.
+/// Encodes a state piece by piece. The default value encodes a single piece, without a header.
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
     out: Vec<u8>,
@@ -133,7 +132,7 @@ impl Encoder {
         &self.out
     }
 
-    /// Reserves memory for so many more bytes, and for the end of the state.
+    /// Reserves memory for `bytes` more bytes, plus the final checksum.
     pub(super) fn reserve(&mut self, bytes: usize) {
         self.out.reserve_exact(bytes + CHECKSUM_SIZE);
     }
@@ -162,7 +161,7 @@ impl Encoder {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Adds bytes at the end of a log or a session.
+    /// Appends the last bytes of a row, and updates the checksum if enough bytes have accumulated.
     pub(super) fn put_last(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
         if self.out.len() - self.folded >= FOLD_BYTES {
@@ -170,7 +169,7 @@ impl Encoder {
         }
     }
 
-    /// Has `put` add bytes to the end.
+    /// Lets `put` append bytes, and then updates the checksum.
     pub(super) fn put_with<T>(&mut self, put: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let result = put(&mut self.out);
         self.fold();
@@ -190,7 +189,7 @@ impl Encoder {
     }
 }
 
-/// Decodes a state: what is left of it.
+/// A cursor over the undecoded rest of a state.
 pub(super) struct Decoder<'a> {
     rest: &'a [u8],
     parts: Parts,
@@ -244,7 +243,7 @@ impl<'a> Decoder<'a> {
         self.parts
     }
 
-    /// Has `decode` take a part that is in the encoding of key spaces.
+    /// Runs `decode` on a part that uses the key spaces' encoding.
     pub(super) fn take_with<T>(
         &mut self,
         decode: impl FnOnce(&mut Reader<'_>) -> Option<T>,
@@ -294,7 +293,7 @@ impl<'a> Decoder<'a> {
         self.array().map(|bytes| u128::from_le_bytes(*bytes))
     }
 
-    /// A number that only rises.
+    /// Decodes a counter, rejecting values above [`COUNTER_MAX`].
     pub(super) fn counter(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         match self.u64()? {
             value if value <= COUNTER_MAX => Ok(value),

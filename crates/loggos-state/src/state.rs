@@ -35,7 +35,7 @@ pub struct StateMachine {
     records: u64,
     time_ms: u64,
     timestamp_ms: u64,
-    /// None in epoch 0.
+    /// The configuration in force; `None` in epoch 0.
     configuration: Option<Configuration>,
     hash: StateHash,
     logs: Logs,
@@ -79,11 +79,11 @@ impl StateMachine {
         self.logs.tail(LogId(0)).expect("the log `default` always exists")
     }
 
-    /// Below this slot, no slot has a kept record that is not tiered: none of them is ever read
-    /// again. It never goes back. Slots above it may be without such records, too.
+    /// The lowest slot that may hold a retained local record. Earlier slots are never read again.
+    /// The value never decreases. Later slots need not all hold such records.
     ///
-    /// The same on every replica that has applied the same slots, and kept in checkpoints. Costs
-    /// nothing.
+    /// The value is the same on every replica that has applied the same slots, survives
+    /// checkpoints, and is cheap to get.
     pub fn first_needed_slot(&self) -> Slot {
         self.logs.first_slot().unwrap_or(self.applied.next())
     }
@@ -117,7 +117,7 @@ impl StateMachine {
         self.tier.as_ref()
     }
 
-    /// The tokens of the cluster, as this group has them.
+    /// This group's copy of the cluster's access tokens.
     pub fn tokens(&self) -> &Tokens {
         &self.tokens
     }
@@ -160,7 +160,7 @@ impl StateMachine {
         self.hash.hashes()
     }
 
-    /// Counts one record too many: for tests of what compares states.
+    /// Corrupts the record count, for tests of divergence detection.
     #[doc(hidden)]
     pub fn miscount(&mut self) {
         self.records += 1;
@@ -172,8 +172,8 @@ impl StateMachine {
         self.producers.limits = limits.producers;
     }
 
-    /// Sets how many logs there may be at most ([`super::LOGS_MAX`]), `default` included: as
-    /// [`StateMachine::set_session_limits`].
+    /// Sets the limit on logs, including `default`; see [`super::LOGS_MAX`]. It must be the same on
+    /// every replica, and set before anything is applied.
     pub fn set_logs_max(&mut self, count: usize) {
         self.logs.set_count_max(count);
     }
@@ -183,12 +183,12 @@ impl StateMachine {
         (self.sessions.count(), self.sessions.results())
     }
 
-    /// What was counted of sessions since the state machine was created or decoded.
+    /// The session counters since the state machine was created or decoded.
     pub fn session_counters(&self) -> SessionCounters {
         self.sessions.counters
     }
 
-    /// Counts sessions on from where `before` was, whose place this state takes.
+    /// Takes over the session counters of `before`, which this state replaces.
     pub fn keep_session_counters(&mut self, before: &StateMachine) {
         self.sessions.counters = before.sessions.counters;
     }
@@ -311,7 +311,7 @@ impl StateMachine {
         assert_eq!(slot, self.applied.next(), "slots are applied in order, each once");
         let batch = BatchView::parse(value)?;
         if batch.names_too_many_logs() {
-            // Its layout might need more bytes than are reserved for it.
+            // The batch's layout might exceed the space reserved for it.
             return Err(BatchError::Inconsistent);
         }
         if let Some(next) = configuration_of(value)
@@ -359,12 +359,13 @@ impl StateMachine {
         Ok(layout)
     }
 
-    /// Takes on the time of a backdated batch, and returns the time to go back to afterwards.
+    /// Switches to a backdated batch's timestamp, and returns the time to restore afterwards.
     #[cold]
     fn backdate(&mut self, batch: &BatchView<'_>) -> u64 {
         for append in batch.commands().filter(|command| command.kind == CommandKind::Append) {
-            // A log's timestamps fall where the source's time was reset. A repeated append has no
-            // effect, and must not make the records after it look older to the retention.
+            // A restored log's timestamps decrease where the source cluster's time was reset. A
+            // repeated append has no effect, so it must not make later records look older to
+            // retention.
             let tail = self.logs.tail(append.log);
             if append.conditions.if_tail.is_none_or(|expected| Some(expected) == tail) {
                 self.logs.limit_timestamps_of(append.log, batch.timestamp_ms());
@@ -394,14 +395,14 @@ impl StateMachine {
             CommandKind::DeleteLog | CommandKind::SetRetention => on_log(Action::Manage),
             CommandKind::CreateLog => LogConfig::decode(command.block)
                 .is_some_and(|config| token.permits(Action::Manage, &config.name)),
-            // The name of its key space is in its block.
+            // Checked by the key spaces, which decode the key space's name from the block.
             CommandKind::ChangeKeys => true,
             _ => token.has(Action::Admin),
         };
         if is_permitted { Ok(()) } else { Err(AppendRejection::Denied) }
     }
 
-    /// The outcome, and whether it is new (`false`: it is remembered).
+    /// Returns the outcome, and `false` if it is the remembered result of a duplicate.
     fn apply_command(&mut self, command: &Command<'_>, sealed_ms: u64) -> (CommandOutcome, bool) {
         match (command.kind, self.authorize(command)) {
             (CommandKind::Append, permitted @ (Ok(()) | Err(AppendRejection::Denied))) => {
@@ -412,7 +413,7 @@ impl StateMachine {
         }
     }
 
-    /// Applies a command that is no append. `sealed_ms` is the timestamp of its batch.
+    /// Applies a command other than an append. `sealed_ms` is the timestamp of its batch.
     #[inline(never)]
     fn change(&mut self, command: &Command<'_>, sealed_ms: u64) -> CommandOutcome {
         match command.kind {
@@ -449,7 +450,8 @@ impl StateMachine {
             }
             CommandKind::Configure => {
                 let next = Configuration::decode(command.block).expect("parsed");
-                // A leader may propose again what an earlier epoch has left behind its end.
+                // Ignore a stale configuration: a leader may propose again a value left over from
+                // after the end of an earlier epoch.
                 if next.epoch.0 == self.epoch().0 + 1 {
                     self.configure(next);
                 }
@@ -503,7 +505,7 @@ impl StateMachine {
         }
     }
 
-    /// An append that is not `permitted` still takes its turn in its session.
+    /// Applies an append. One that is not `permitted` still consumes its sequence number.
     fn append(
         &mut self,
         command: &Command<'_>,
@@ -564,7 +566,7 @@ impl StateMachine {
     }
 }
 
-/// Calls `apply` unless the append's session rejects it, or remembers its result. Returns the
+/// Calls `apply`, unless the session rejects the append or already has its result. Returns the
 /// outcome, and whether it is new.
 #[inline(always)]
 fn in_session(
@@ -736,7 +738,7 @@ mod tests {
         assert_eq!(fixture.machine.first_needed_slot(), Slot(7), "no record is kept");
         let missing = CommandOutcome::Rejected(AppendRejection::NoSuchLog(LogId(9)));
         assert_eq!(trim(&mut fixture, 9, 1), missing);
-        // In one slot: what is appended behind the trim is kept.
+        // Within one slot, records appended after the trim are kept.
         fixture.append(0, 2, NONE).command(CommandKind::Trim, 0, &12_u64.to_le_bytes());
         let (outcomes, layout) = fixture.append(0, 1, NONE).apply();
         assert_eq!(outcomes, [appended(10, 2), trimmed(12), appended(12, 1)]);
@@ -788,7 +790,7 @@ mod tests {
             layout,
             SlotLayout { spans: vec![span(0, 0, 3)], refused: vec![0b110], timestamp_ms: 0 }
         );
-        // Again, much later: even the refusal is the first one, though the tail is elsewhere.
+        // A later retry gets the original rejection, although the tail has moved since.
         let (outcomes, layout) = fixture.append(0, 1, lost).append(0, 1, nth(3)).apply();
         assert_eq!(outcomes, [moved, appended(2, 1)]);
         assert!(layout.spans.is_empty());

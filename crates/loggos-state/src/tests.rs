@@ -81,7 +81,7 @@ fn append_conditions(rng: &mut Rng) -> AppendConditions {
     }
 }
 
-/// A history: applies the next batch to each machine.
+/// Generates random batches, and applies each one to several state machines.
 struct History {
     rng: Rng,
     builder: BatchBuilder,
@@ -170,7 +170,7 @@ proptest! {
         bytes[end..].copy_from_slice(&checksum.0.to_le_bytes());
         if let Ok(mut forged) = StateMachine::decode(&bytes) {
             prop_assert_eq!(forged.encode(), bytes);
-            // It works, whatever it is.
+            // Any state that decodes must also be able to apply further slots.
             if forged.applied() < machine.applied().next() {
                 (0..20).for_each(|_| drop(history.apply(&mut [&mut forged])));
             }
@@ -200,8 +200,8 @@ fn rejects_other_bytes() {
     assert_eq!(of_version(200), Err(DecodeError::Newer(200)));
 }
 
-/// A state with a log, a session and a result of it, and the number at `at` bytes before its end,
-/// or behind its start, set to `number`.
+/// Encodes a state with one log, session and result, and overwrites the u64 at offset `at` with
+/// `number`. A negative offset counts back from the checksum.
 fn with_number(at: isize, number: u64) -> Vec<u8> {
     let mut builder = BatchBuilder::new(BlockPool::new(0));
     let mut machine = StateMachine::new();
@@ -227,9 +227,9 @@ fn with_number(at: isize, number: u64) -> Vec<u8> {
 
 #[test]
 fn rejects_overflowing_counters() {
-    // From the start: head, slot, records, time, timestamp, hash, then the logs: last, count, log 0
-    // with its name.
-    // From the end: the result's number, the session's head, the sessions' last number and count.
+    // The offset of each counter. Positive ones pass the header, slot, record count, log time,
+    // timestamp and hash, and reach the table of logs. Negative ones go back through the result and
+    // the session to the header of the session table.
     let counters = [
         (16, "its records"),
         (24, "its log time"),
@@ -247,7 +247,7 @@ fn rejects_overflowing_counters() {
             assert_eq!(decoded(number), Err(DecodeError::Counter(what)));
         }
     }
-    // A fence's token is the clients' to choose, and never counted on from.
+    // Clients choose fencing tokens, which are never incremented, so any value is valid.
     assert!(StateMachine::decode(&with_number(76, u64::MAX)).is_ok());
 }
 
@@ -274,7 +274,7 @@ fn remembers_positions_above_the_limit() {
     assert_eq!(outcomes, [0, 1, 1].map(|after| CommandOutcome::Appended(placed(after))));
 }
 
-/// What it costs at its largest but for results: told in the documentation of `encode`.
+/// A state with thousands of logs and sessions survives encoding and decoding.
 #[test]
 fn large_state_round_trip() {
     let mut builder = BatchBuilder::new(BlockPool::new(0));
@@ -300,7 +300,7 @@ fn large_state_round_trip() {
     assert_eq!(StateMachine::decode(&bytes).map(|machine| machine.encode()), Ok(bytes));
 }
 
-/// A replica of version 0.2 refuses the 65,537th log, so all do until the level rises.
+/// Version 0.2 rejects the 65,537th log, so all replicas must do so until the feature level rises.
 #[test]
 fn more_logs_come_with_the_feature_level() {
     let mut machine = StateMachine::new();

@@ -4,8 +4,9 @@
 //! the tiered data. Each log's first local position is in [`super::kept_records`].
 //!
 //! Guarantee: a commit takes effect only on the version that it was built from. Example: a deposed
-//! leader uploads on version 7, and its command is chosen after its successor has committed version
-//! 8. Its root lacks the objects of version 8, whose records have left the disks, so it is ignored.
+//! leader uploads on version 7, but its command is chosen after its successor commits version 8.
+//! The deposed leader's root lacks the objects of version 8, whose records have left the disks, so
+//! that commit is ignored.
 
 #[cfg(test)]
 mod tests;
@@ -96,7 +97,8 @@ impl Tier {
             if !self.root.is_empty() {
                 return TierOutcome::InUse;
             }
-            // An upload to the old store may be under way.
+            // Advance the version to invalidate any upload to the old store that is still in
+            // progress.
             self.version += 1;
             self.lineage.clear();
         }
@@ -117,7 +119,7 @@ impl Tier {
         if base_version != self.version {
             return TierOutcome::Stale;
         }
-        // A take-over derives the version from names in the store, which anybody may have chosen.
+        // Clamp the version, because a take-over derives it from untrusted object names.
         (self.version, self.lineage) =
             (version.min(COUNTER_MAX / 2).max(base_version + 1), lineage);
         TierOutcome::Done

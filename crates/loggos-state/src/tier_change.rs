@@ -14,10 +14,11 @@ const MARKER: [u8; Retention::ENCODED_SIZE] = [0xff; Retention::ENCODED_SIZE];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TierChange {
     Configure(TierSettings),
-    /// For the log of its command.
+    /// Sets the local retention of the command's log.
     SetLocalRetention(Option<LocalRetention>),
     Commit(TierCommit),
-    /// From feature level 7 on. Like a commit, it takes effect only on `base_version`.
+    /// Replaces the lineage, from feature level 7 on. Like a commit, it takes effect only on
+    /// `base_version`.
     SetLineage {
         base_version: u64,
         version: u64,
@@ -25,7 +26,7 @@ pub enum TierChange {
     },
 }
 
-/// Makes an upload count: replaces the root of the manifest, and drops the local records.
+/// Commits an upload: replaces the manifest's root, and releases the local copies of its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TierCommit {
     pub base_version: u64,

@@ -19,14 +19,14 @@ pub(crate) const TOKENS_MAX: usize = 4096;
 /// The SHA-256 of a token's secret.
 pub type SecretHash = [u8; 32];
 
-/// What became of a command that creates or revokes a token.
+/// The outcome of a command that creates or revokes an access token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenOutcome {
     /// The token exists with this secret, or has just been revoked.
     Done,
     /// Another token has its name, or its secret.
     Exists,
-    /// There are as many tokens as there may be.
+    /// The limit on access tokens is reached.
     TooMany,
     /// There is no such token to revoke.
     Unknown,
@@ -48,7 +48,7 @@ impl Tokens {
         self.by_id.len()
     }
 
-    /// Differs after each creation and each revocation.
+    /// A value that changes whenever a token is created or revoked.
     pub fn version(&self) -> (TokenId, usize) {
         (self.last, self.count())
     }
@@ -74,7 +74,8 @@ impl Tokens {
         rest.map(|(_, id)| &self.by_id[id])
     }
 
-    /// Creates a token, or finds the very same one. Expired ones make room if there is none.
+    /// Creates a token, or succeeds if an identical one exists. A full table evicts an expired
+    /// token.
     pub(super) fn create(&mut self, new: StoredToken, now_ms: u64) -> TokenOutcome {
         if let Some(id) = self.by_name.get(&new.token.name).or(self.by_hash.get(&new.hash)) {
             return if self.by_id[id] == new { TokenOutcome::Done } else { TokenOutcome::Exists };
@@ -104,7 +105,7 @@ impl Tokens {
         TokenOutcome::Done
     }
 
-    /// Whether there ever was one. Until then a snapshot has no part for them.
+    /// Whether any token was ever created. If not, a snapshot need not include the token table.
     pub(super) fn is_used(&self) -> bool {
         self.last != TokenId::NONE
     }
@@ -124,7 +125,7 @@ impl Tokens {
         let wrong = DecodeError::Wrong("its tokens cannot be read, or are out of order");
         let last = TokenId(from.counter("its last token's number")?);
         let (mut tokens, count) = (Tokens { last, ..Tokens::default() }, from.u32()? as usize);
-        // A state with keys has the table also while that is empty.
+        // Later format versions include the token table even if it was never used.
         if count > TOKENS_MAX || (!tokens.is_used() && from.parts() == Parts::Tokens) {
             return Err(wrong);
         }
@@ -184,7 +185,7 @@ mod tests {
         outcomes[0]
     }
 
-    /// Tokens 1 and 2, of which the second expires in slot 9; log 1 is theirs.
+    /// A state with tokens 1 and 2, both permitted on log 1. Token 2 expires in slot 9.
     fn machine() -> StateMachine {
         let mut machine = StateMachine::new();
         for stored in [stored(1, None), stored(2, Some(9))] {
@@ -234,7 +235,7 @@ mod tests {
         let expired = CommandOutcome::Rejected(AppendRejection::SessionExpired);
         assert_eq!(apply(machine, 2, fence(1, 1, 1)), expired);
         apply(machine, 2, Command { kind: CommandKind::CloseSession, ..fence(0, 1, 0) });
-        // A denied append takes its turn, so the next one is in order.
+        // A denied append consumes its sequence number, so the next one is in order.
         assert_eq!(apply(machine, 1, fence(0, 1, 1)), DENIED);
         assert!(matches!(apply(machine, 1, fence(1, 1, 2)), CommandOutcome::Appended(_)));
     }

@@ -188,7 +188,7 @@ fn rejects_payloads_of_wrong_size() {
         (CommandKind::SetRetention, 16),
     ] {
         let block = vec![0; size];
-        // By hand: no builder makes such a command.
+        // Patch the kind byte, because the builder cannot produce such a command.
         let mut builder = BatchBuilder::new(BlockPool::new(0));
         builder.push(&Command::append(LogId(0), 0, &block));
         let mut value = builder.seal(0).value().to_vec();

@@ -20,9 +20,9 @@ pub(super) const ENCODED_SIZE: usize = 24;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Boundary {
     pub position: Position,
-    /// The bytes before it, on the scale of [`IndexPoint::bytes`].
+    /// The cumulative bytes before this position, comparable with [`IndexPoint::bytes`].
     pub bytes: u64,
-    /// The record there did not arrive before this time.
+    /// A lower bound on the timestamp of the record at `position`.
     pub timestamp_ms: u64,
 }
 
@@ -31,14 +31,16 @@ impl Boundary {
         Boundary { position: point.first, bytes: point.bytes, timestamp_ms: point.timestamp_ms }
     }
 
-    /// The nearest known places around `position`. Both are the same if it is one itself.
+    /// The nearest known boundaries before and after `position`. They are equal if `position` is
+    /// itself known.
     fn around(position: Position, points: &[IndexPoint], end: Boundary) -> [Boundary; 2] {
         let known = || points.iter().map(Boundary::of).chain([end]);
         let before = known().rfind(|place| place.position <= position).unwrap_or(end);
         [before, known().find(|place| place.position >= position).unwrap_or(end)]
     }
 
-    /// Estimates the place at `position`. The records between two points count as equally large.
+    /// Interpolates the boundary at `position`, assuming that the records between two points are
+    /// equally large.
     pub(super) fn estimate(position: Position, points: &[IndexPoint], end: Boundary) -> Boundary {
         let [before, after] = Boundary::around(position, points, end);
         let share = u128::from(after.bytes - before.bytes)
@@ -47,7 +49,8 @@ impl Boundary {
         Boundary { position, bytes: before.bytes + share as u64, ..before }
     }
 
-    /// Corrects the bytes by the index, so that the error of an estimate does not last.
+    /// Clamps the byte count between the neighbouring index points, so that estimation errors do
+    /// not persist.
     pub(super) fn within(self, points: &[IndexPoint], end: Boundary) -> Boundary {
         let [before, after] = Boundary::around(self.position, points, end);
         Boundary { bytes: self.bytes.clamp(before.bytes, after.bytes), ..self }
@@ -77,9 +80,9 @@ pub struct TierSplit {
     pub first: Position,
     /// Equals `first` if no record is tiered, and the tail if all are.
     pub first_local: Position,
-    /// The first local record did not arrive before this time.
+    /// A lower bound on the timestamp of the first local record.
     pub first_local_ms: u64,
-    /// Uncompressed, and an estimate after a trim.
+    /// The uncompressed size of the tiered records. After a trim, it is an estimate.
     pub tiered_bytes: u64,
     pub local_bytes: u64,
 }

@@ -13,23 +13,23 @@ use loggos_protocol::kv::{Encoded, Reader};
 
 use super::counter;
 
-/// Between two ticks while there are leases, in milliseconds.
+/// The interval between ticks while any key lease exists.
 pub(super) const LEASE_INTERVAL_MS: u64 = 250;
-/// Between two ticks while only replies wait for their end, in milliseconds.
+/// The interval between ticks while only remembered replies are waiting to expire.
 pub(super) const REPLY_INTERVAL_MS: u64 = 5000;
-// The most that one tick counts for. The first tick after a renewal tells of time before that, so
-// each deadline is so much later.
+// The most that one tick advances the clock. The first tick after a renewal includes time from
+// before the renewal, so each deadline is extended by this much.
 const LEASE_STEP_MS_MAX: u64 = 400;
 const REPLY_STEP_MS_MAX: u64 = 2 * REPLY_INTERVAL_MS;
 
 const _: () = assert!(LEASE_INTERVAL_MS < LEASE_STEP_MS_MAX);
 
-/// What a command of the kind [`crate::CommandKind::Tick`] says.
+/// The payload of a [`crate::CommandKind::Tick`] command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tick {
     /// How many ticks its leader had applied.
     pub after: u64,
-    /// So much has passed since all commands before the last of those had arrived.
+    /// The time elapsed since all commands before the previous tick had arrived.
     pub elapsed_ms: u64,
 }
 
@@ -58,7 +58,7 @@ impl LeaseClock {
         self.ticks
     }
 
-    /// Returns whether the tick counts.
+    /// Advances the clock, unless the tick is out of sequence. Returns whether it took effect.
     pub(super) fn advance(&mut self, tick: Tick) -> bool {
         if tick.after != self.ticks {
             return false;
@@ -69,22 +69,22 @@ impl LeaseClock {
         true
     }
 
-    /// The time of leases, in milliseconds.
+    /// The current time for expiring key leases, in milliseconds.
     pub(super) fn lease_ms(self) -> u64 {
         self.lease_ms
     }
 
-    /// When a lease ends that is renewed now.
+    /// The deadline of a key lease that is renewed now.
     pub(super) fn lease_deadline_ms(self, ttl_s: u64) -> u64 {
         self.lease_ms + ttl_s * 1000 + LEASE_STEP_MS_MAX
     }
 
-    /// The time of remembered replies, in milliseconds.
+    /// The current time for expiring remembered replies, in milliseconds.
     pub(super) fn reply_ms(self) -> u64 {
         self.reply_ms
     }
 
-    /// When the replies of a client end that is heard of now.
+    /// The deadline for the replies of a client that is active now.
     pub(super) fn reply_deadline_ms(self, keep_s: u64) -> u64 {
         self.reply_ms + keep_s * 1000 + REPLY_STEP_MS_MAX
     }

@@ -54,8 +54,8 @@ pub(super) struct History {
     compacted: Revision,
     /// The keys that exist at the newest revision. No list is empty.
     live: OrdMap<Bytes, Versions>,
-    /// Those whose last version is a tombstone. Apart from the others, since each use of a lock
-    /// leaves one, and most reads would have to pass over all of them.
+    /// The keys whose last version is a tombstone. They are stored separately because each use of a
+    /// lock leaves one, and most reads would otherwise have to skip them all.
     deleted: OrdMap<Bytes, Versions>,
     /// The versions that were not swept, without a gap in their numbers.
     changes: Versions,
@@ -115,7 +115,8 @@ impl History {
         as_of(self.versions(key)?, revision)
     }
 
-    /// The keys of a range that may have existed at `revision`, each as it was then if it did.
+    /// The keys in a range that may have existed at `revision`, each with its version at that
+    /// revision, or `None` if it did not exist.
     pub(super) fn range<'a>(
         &'a self,
         keys: &'a KeyRange,
@@ -231,8 +232,8 @@ impl History {
         self.compacted = self.compacted.max(revision);
     }
 
-    /// Compacts to a new revision that has no change. A compaction keeps what its own revision has
-    /// deleted, for watches; and in a full key space no put could make a later one.
+    /// Compacts up to a new, empty revision. History compaction keeps the versions that its own
+    /// revision deleted, for watches, and in a full key space no put can create a later revision.
     pub(super) fn compact_all(&mut self) {
         self.skip_to(self.revision.next());
     }
@@ -242,7 +243,7 @@ impl History {
         self.changes.front().is_some_and(|oldest| oldest.kv.mod_revision < self.compacted)
     }
 
-    /// Frees what nobody can read, and counts the versions that it looks at down from `budget`.
+    /// Frees compacted versions, and deducts each one visited from `budget`.
     pub(super) fn sweep(&mut self, budget: &mut usize, mut keep: impl FnMut(SweptEvent)) {
         while *budget > 0 && self.has_garbage() {
             *budget -= 1;
@@ -266,7 +267,7 @@ impl History {
 
     // ---- checkpoints ------------------------------------------------------------------------
 
-    /// The counters, and then each key with its versions: first those that exist.
+    /// Encodes the counters, and then each key with its versions. Live keys come first.
     pub(super) fn rows(&self) -> [Rows; 2] {
         let mut head = Vec::new();
         let (changes, keys) =
@@ -292,7 +293,8 @@ impl History {
         [row_of(head), Box::new(rows)]
     }
 
-    /// Decodes those rows, and shows `on_live` each key that exists, which may refuse it.
+    /// Decodes the output of [`History::rows`]. Calls `on_live` for each live key, and fails if it
+    /// returns `None`.
     pub(super) fn decode(
         from: &mut Reader<'_>,
         mut on_live: impl FnMut(&KeyValue) -> Option<()>,

@@ -12,11 +12,11 @@ use loggos_protocol::kv::{
 use super::clock::LeaseClock;
 use super::{Rows, counter, pop_first, row_of};
 
-/// The most leases of a key space: their numbers fit one reply.
+/// The most leases in a key space, chosen so that all their ids fit one reply.
 pub(super) const LEASES_MAX: usize = 128 * 1024;
-/// What a lease counts for in a quota, in bytes.
+/// The bytes that a lease is charged against the quota.
 pub(super) const LEASE_BYTES: u64 = 256;
-/// Numbers are given out from here on, far from those that people choose.
+/// The first generated lease id, far above the ids that people choose.
 const GIVEN_FIRST: u64 = 1 << 48;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -31,7 +31,7 @@ struct Lease {
 pub(super) struct Leases {
     by_id: OrdMap<LeaseId, Lease>,
     by_deadline: OrdSet<(u64, LeaseId)>,
-    /// How many numbers were given out, or passed over.
+    /// How many ids were generated, including skipped ones.
     given: u64,
 }
 
@@ -48,7 +48,7 @@ impl Leases {
         self.by_id.get(&id).ok_or(Rejection::LeaseNotFound)
     }
 
-    /// The lease without its keys, and those.
+    /// Returns the lease's status, with an empty key list, and a reference to its keys.
     pub(super) fn status(
         &self,
         id: LeaseId,
@@ -59,7 +59,7 @@ impl Leases {
         Ok((LeaseStatus { id, ttl_s: *ttl_s, remaining_ms, keys: Vec::new() }, keys))
     }
 
-    /// Adds a lease, under a new number if `wanted` is none.
+    /// Adds a lease, and generates an id if `wanted` is `LeaseId::NONE`.
     pub(super) fn grant(
         &mut self,
         wanted: LeaseId,
@@ -102,7 +102,7 @@ impl Leases {
         }
     }
 
-    /// The lease that has been over for longest, if any is.
+    /// The lease that expired first, if any has expired.
     pub(super) fn expired(&self, clock: LeaseClock) -> Option<LeaseId> {
         let (deadline_ms, id) = self.by_deadline.get_min()?;
         (*deadline_ms < clock.lease_ms()).then_some(*id)
@@ -141,7 +141,8 @@ impl Leases {
 
     // ---- checkpoints ------------------------------------------------------------------------
 
-    /// The counters, and then each lease. Its keys name it themselves.
+    /// Encodes the counters, and then each lease. Keys are omitted, because each key records its
+    /// own lease.
     pub(super) fn rows(&self) -> [Rows; 2] {
         let mut head = Vec::new();
         [self.given, self.count()].iter().for_each(|number| number.put(&mut head));
@@ -154,7 +155,8 @@ impl Leases {
         [row_of(head), Box::new(rows)]
     }
 
-    /// Decodes those rows. [`Leases::restore_key`] follows for each key.
+    /// Decodes the output of [`Leases::rows`]. Call [`Leases::restore_key`] for each key
+    /// afterwards.
     pub(super) fn decode(from: &mut Reader<'_>) -> Option<Leases> {
         let mut leases = Leases { given: counter(from)?, ..Leases::default() };
         let mut last = LeaseId::NONE;
@@ -166,7 +168,7 @@ impl Leases {
         Some(leases)
     }
 
-    /// `None`: its lease is not there, or is full.
+    /// Attaches a decoded key to its lease. Returns `None` if the lease is missing or full.
     pub(super) fn restore_key(&mut self, kv: &KeyValue) -> Option<()> {
         self.move_key(&kv.key, LeaseId::NONE, kv.lease, WIDE_TXN_KEYS_MAX).ok()
     }

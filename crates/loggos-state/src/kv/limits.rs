@@ -25,7 +25,7 @@ use super::replies::ClientUsage;
 use super::space::Space;
 use super::{KeySpaces, REPLY_BYTES_MAX, SPACES_MAX};
 
-/// The marks are counted in this many parts of the table.
+/// The denominator of the admission marks in the table above.
 const PARTS: u64 = 32;
 const LOWEST_MARK: u64 = 28;
 /// The longest time for which a reply counts as kept briefly. The client library asks for less.
@@ -90,7 +90,8 @@ impl KeySpaces {
         largest.map(|(name, of)| KeySpaceStatus::new(name, of.revision(), &of.status())).collect()
     }
 
-    /// Checks that a change of the token `owner` may take room for its reply.
+    /// Checks that there is room to remember the reply to a change sent with the access token
+    /// `owner`.
     ///
     /// # Errors
     /// The key space's or the group's replies have reached the mark of this kind of client.
@@ -175,7 +176,7 @@ mod tests {
         Ok(())
     }
 
-    /// A change whose reply holds the previous value, which has so many bytes.
+    /// A put of `bytes` bytes whose reply holds the previous value.
     fn swap(bytes: usize) -> Change {
         Change::Txn(Txn::of(Put { returns_previous: true, ..Put::new("k", vec![7; bytes]) }))
     }

@@ -18,19 +18,18 @@ use loggos_protocol::kv::{Encoded, Once, Reader, Rejection, SpaceChange};
 use super::clock::LeaseClock;
 use super::{Rows, counter, pop_first, row_of};
 
-/// The most bytes of replies of one client, but for the one that it has waited for longest.
+/// The most bytes of replies per client. The client's oldest outstanding change is exempt.
 const CLIENT_BYTES_MAX: u64 = 4 << 20;
-/// What a client counts for without its replies, in bytes.
+/// The bytes charged for a client, excluding its replies.
 const CLIENT_BYTES: u64 = 256;
-/// What a reply counts for besides its own bytes.
+/// The overhead charged for each reply, in bytes.
 const REPLY_BYTES: u64 = 64;
 
-/// An access token whose clients hold no more bytes than this is not the one that fills the table.
-/// Each client counts for [`CLIENT_BYTES`] at least, so this also bounds the work of adding them
-/// up.
+/// Up to this many bytes, an access token's clients are not considered to be filling the table.
+/// Each client is charged at least [`CLIENT_BYTES`], so this also bounds the work of summing them.
 const SIBLING_BYTES_FEW: u64 = 1024 * CLIENT_BYTES;
 
-/// The number of a token, and a name. So no token gets the replies of another.
+/// An access token's number and a client name. Including the token keeps its replies private.
 type ClientId = (u64, Bytes);
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -56,14 +55,14 @@ impl Client {
     }
 }
 
-/// What is known of a change.
+/// The result of looking up a change among the remembered replies.
 pub(super) enum Lookup<'a> {
-    /// Nothing: make it, and [`Replies::remember`] its reply.
+    /// The change is new: apply it, and pass its reply to [`Replies::remember`].
     New(NewChange<'a>),
-    /// It was made, with this reply.
+    /// The change was already applied, with this reply.
     Repeated(Bytes),
     Rejected(Rejection),
-    /// It is new, and its reply could not be kept.
+    /// The change is new, but there is no room for its reply.
     Full,
 }
 
@@ -74,7 +73,7 @@ pub(super) struct NewChange<'a> {
     checksum: u32,
 }
 
-/// What the replies hold of one client, as one of its changes finds them.
+/// A client's use of the reply table, at the time that one of its changes arrives.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClientUsage {
     /// The change needs no room, because its reply is remembered or forgotten already.
@@ -96,7 +95,7 @@ pub(super) struct Replies {
 }
 
 impl Replies {
-    /// What all of them count for.
+    /// The total bytes charged for all clients and replies.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -122,8 +121,8 @@ impl Replies {
         }
     }
 
-    /// Forgets what the client has, and looks for this change. `has_room`: the group may remember
-    /// more.
+    /// Drops the replies that the client has acknowledged, and looks up this change. `has_room`
+    /// says whether the group can remember more replies.
     pub(super) fn look_up<'a>(
         &mut self,
         owner: TokenId,
@@ -141,7 +140,8 @@ impl Replies {
         self.bytes -= known.reply_bytes;
         known.forget_below(once.sequence_min);
         self.bytes += known.reply_bytes;
-        // The client cannot confirm any reply before it has that of its oldest change.
+        // The oldest change is exempt from the client's limit, because the client can acknowledge
+        // nothing until it has that reply.
         let is_oldest = once.sequence == known.sequence_min;
         let has_room = has_room && (is_oldest || known.reply_bytes < CLIENT_BYTES_MAX);
         match known.replies.get(&once.sequence) {
@@ -183,7 +183,7 @@ impl Replies {
         self.by_deadline.get_min().is_some_and(|(deadline_ms, _)| *deadline_ms < clock.reply_ms())
     }
 
-    /// Forgets clients that have been silent, and counts them down from `budget`.
+    /// Removes expired clients, and deducts the work from `budget`.
     pub(super) fn sweep(&mut self, clock: LeaseClock, budget: &mut usize) {
         while *budget > 0 && self.has_expired(clock) {
             let (_, id) = self.by_deadline.remove_min().expect("it has expired");
@@ -195,7 +195,7 @@ impl Replies {
 
     // ---- checkpoints ------------------------------------------------------------------------
 
-    /// The count, and then each client with its replies.
+    /// Encodes the count, and then each client with its replies.
     pub(super) fn rows(&self) -> [Rows; 2] {
         let mut head = Vec::new();
         (self.clients.len() as u64).put(&mut head);

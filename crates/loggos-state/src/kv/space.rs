@@ -19,8 +19,8 @@ use super::replies::{ClientUsage, Replies};
 use super::txn::{Budget, Transaction, read_range, tombstone};
 use super::{Rows, Usage, counter, row_of};
 
-/// So many old versions are freed with each change, and one more for each key that it looks at. So
-/// a history of a fixed length needs no ticks.
+/// The old versions swept with each change, plus one for each key that the change visits. A history
+/// of fixed length therefore needs no ticks.
 const SWEPT_PER_CHANGE: usize = 2;
 
 /// A key space with less room than this may refuse a put.
@@ -33,7 +33,7 @@ const WAS_REPLACED: u64 = 4;
 const HAS_RAISED_ALARMS: u64 = 8;
 const HAS_IMPORT: u64 = 16;
 
-/// What the group lets a change use.
+/// The space and the clock that the group provides to a change.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
     /// How many bytes are left of the group's limit.
@@ -41,7 +41,7 @@ pub(super) struct Allowance {
     pub clock: LeaseClock,
 }
 
-/// Everything that is kept under one name.
+/// The complete state of one key space.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Space {
     history: History,
@@ -81,7 +81,7 @@ impl Space {
         &mut self.replies
     }
 
-    /// What the remembered replies hold of the client of this change.
+    /// How much of the reply table this change's client uses.
     pub(super) fn client_usage(&self, owner: TokenId, once: &Once) -> ClientUsage {
         self.replies.usage_of(owner, once)
     }
@@ -228,7 +228,7 @@ impl Space {
         }
     }
 
-    /// Returns how many keys it had.
+    /// Removes a lease and deletes its keys. Returns the number of keys.
     fn end_lease(&mut self, id: LeaseId) -> Result<usize, Rejection> {
         let (keys, revision) = (self.leases.remove(id)?, self.revision().next());
         keys.iter().for_each(|key| self.history.push(tombstone(key.clone(), revision)));
@@ -242,7 +242,8 @@ impl Space {
             || self.history.has_garbage()
     }
 
-    /// Removes what has ended, and counts the keys of that down from the two budgets.
+    /// Removes expired leases, charged to `of_leases`, and expired replies and old versions,
+    /// charged to `budget`.
     pub(super) fn sweep(&mut self, clock: LeaseClock, of_leases: &mut usize, budget: &mut usize) {
         let bytes = self.usage().bytes;
         while *of_leases > 0
@@ -304,7 +305,7 @@ impl Space {
         }
     }
 
-    /// What [`super::KeySpaces::changed_keys`] says of this key space.
+    /// Implements [`super::KeySpaces::changed_keys`] for this key space.
     pub(super) fn changed_keys(&self, after: Revision) -> Option<Vec<&[u8]>> {
         self.history.check_watchable(after.next()).ok().filter(|()| after >= self.replaced_at)?;
         let changes = self.history.changes_from(after.next(), 0);

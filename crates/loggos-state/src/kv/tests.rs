@@ -107,7 +107,7 @@ fn a_tick_counts_only_behind_the_one_that_it_names() {
     let mut keys = Fixture::default();
     keys.change(Change::Grant(LeaseId(7), 1));
     keys.op(Put::new("k", "v").with_lease(LeaseId(7)));
-    // The first tick tells of time before the lease.
+    // The first tick covers time from before the lease was granted.
     [3_600_000, 250, 250, 250, 250].into_iter().for_each(|elapsed_ms| keys.tick(elapsed_ms));
     assert!(!keys.0.tick(Tick { after: 2, elapsed_ms: 250 }));
     assert_eq!(keys.status().keys, 1);
@@ -161,7 +161,7 @@ fn no_request_does_unbounded_work() {
     assert!(keys.send(None, scan()).is_ok());
     assert_eq!(keys.send(None, scan()), Err(AppendRejection::Busy), "it is the third of its slot");
 
-    // One revision, in several pages.
+    // The events of this one revision span several pages.
     keys.op(Delete::new(most));
     let from = keys.0.revision("s");
     let mut wanted = EventQuery { keys: all, from, skip: 0, with_previous: true, wait_ms: 0 };

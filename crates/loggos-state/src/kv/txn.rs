@@ -16,7 +16,7 @@ use super::leases::Leases;
 /// The most keys that a page of a range or a watch looks at: about a millisecond.
 const PAGE_KEYS_MAX: usize = 16 * 1024;
 
-/// What is left of the work that one request may cause.
+/// The remaining work that one request may cause.
 #[derive(Debug)]
 pub(super) struct Budget {
     keys_max: usize,
@@ -51,7 +51,7 @@ impl Budget {
     }
 }
 
-/// Reads a range as far as the budget goes. Returns also the key at which that has run out.
+/// Reads a range until the budget runs out. If it does, also returns the key at which to continue.
 pub(super) fn read_range(
     history: &History,
     range: &Range,
@@ -90,9 +90,9 @@ pub(super) struct Transaction<'a> {
     history: &'a mut History,
     leases: &'a mut Leases,
     budget: &'a mut Budget,
-    /// The history may grow to so many bytes by puts.
+    /// The size to which puts may grow the history.
     bytes_max: u64,
-    /// The revision before it.
+    /// The revision before the transaction.
     base: Revision,
 }
 
@@ -108,8 +108,8 @@ impl<'a> Transaction<'a> {
 
     /// Applies all of a valid transaction, or nothing.
     pub(super) fn run(mut self, txn: &Txn) -> Result<TxnResult, Rejection> {
-        // A single operation checks before it writes. It is the usual case, and the clones would
-        // have each of its writes copy a path of the maps.
+        // A single operation checks before it writes, so it needs no rollback copy. That is the
+        // common case, and a copy would make each write clone a path of the persistent maps.
         let is_single = |ops: &[Op]| ops.len() <= 1 && !matches!(ops, [Op::Txn(_)]);
         let may_fail_late = !is_single(&txn.success) || !is_single(&txn.failure);
         let before = may_fail_late.then(|| (self.history.clone(), self.leases.clone()));
@@ -183,7 +183,7 @@ impl<'a> Transaction<'a> {
         Ok(previous)
     }
 
-    /// No quota refuses a deletion: it is the way to free space.
+    /// Deletions are exempt from the quota, because they are the way to free space.
     fn delete(&mut self, delete: &Delete) -> Result<OpResult, Rejection> {
         let (revision, mut found) = (self.base.next(), Vec::new());
         for (_, kv) in self.history.range(&delete.keys, revision) {

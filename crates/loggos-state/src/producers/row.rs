@@ -11,7 +11,7 @@ use loggos_protocol::{ProducerBatch, ProducerRejection};
 use crate::outcome::PositionRange;
 use crate::snapshot::{DecodeError, Decoder, Encoder};
 
-/// The positions of so many batches are remembered: as many as a Kafka client has in flight.
+/// The number of batches whose positions are remembered: as many as a Kafka client has in flight.
 const BATCHES_MAX: usize = 5;
 /// Sequences wrap, so at most half of them count as past.
 const SEEN_RECORDS_MAX: u32 = 1 << 30;
@@ -23,7 +23,7 @@ pub(super) struct Row {
     pub(super) used_ms: u64,
     epoch: u16,
     next_sequence: u32,
-    /// So many records before `next_sequence` were appended in this epoch.
+    /// The number of records before `next_sequence` that were appended in this epoch.
     seen_records: u32,
     /// The latest batches, the newest first. Unused places have no records.
     batches: [PositionRange; BATCHES_MAX],
@@ -67,7 +67,7 @@ impl Row {
         self.position_of(distance, records).map(Some).ok_or(ProducerRejection::AlreadyAppended)
     }
 
-    /// Finds the batch of so many `records` that begins `distance` before the next sequence.
+    /// Finds the batch of `records` records that begins `distance` before the next sequence.
     fn position_of(&self, mut distance: u32, records: u32) -> Option<Position> {
         for batch in self.remembered() {
             distance = distance.checked_sub(batch.records)?;

@@ -19,7 +19,7 @@ struct Fixture {
     machine: StateMachine,
     limits: SessionLimits,
     time_ms: u64,
-    // Those of the next batches.
+    // The log, producer and conditions for the next batches.
     log: LogId,
     producer: u64,
     epoch: u16,
@@ -104,7 +104,7 @@ fn new_epoch_starts_at_zero_and_ends_the_old_one() {
 fn overtaken_first_batch_is_not_taken_for_a_repetition() {
     let mut log = Fixture::default();
     assert_eq!([log.send(2, 2), log.send(0, 2)], [Ok(0), rejected(SequenceGap)]);
-    // Empty batches hold the place of the lowest sequence.
+    // Empty batches make the row expect the lowest sequence that it has seen.
     log.producer = 1;
     assert_eq!([log.send(2, 0), log.send(0, 0)], [Ok(2); 2]);
     assert_eq!([log.send(2, 2), log.send(0, 2)], [rejected(SequenceGap), Ok(2)]);

@@ -52,7 +52,7 @@ pub(super) fn decode_result(encoded: &EncodedResult) -> Result<AppendResult, Dec
 fn check_result(encoded: &EncodedResult) -> Result<(), DecodeError> {
     let result = decode_result(encoded)?;
     let (_, _, large) = numbers_of(&result);
-    // Clients choose tokens; the other numbers only rise.
+    // Clients may choose any fencing token. The other numbers are counters, and must not overflow.
     if large > COUNTER_MAX && !matches!(result, Err(AppendRejection::Fenced { .. })) {
         return Err(DecodeError::Counter("a remembered position or sequence"));
     }
@@ -73,7 +73,7 @@ pub(super) fn decode_results(
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PartResults(VecDeque<(Sequence, Vec<EncodedResult>)>);
 
-/// What a run adds to the remembered results. The extra one covers its header in a snapshot.
+/// The number of results that a run is charged. The extra one covers its header in a snapshot.
 fn weight(results: &[EncodedResult]) -> u64 {
     results.len() as u64 + 1
 }
@@ -117,7 +117,7 @@ impl PartResults {
         }
     }
 
-    /// Decodes at least one run. The session remembers the sequences `after` one, up to `last`.
+    /// Decodes one or more runs, whose sequences must be above `after` and at most `last`.
     pub(super) fn decode(
         from: &mut Decoder<'_>,
         mut after: Sequence,

@@ -1,7 +1,7 @@
 //! Applies a run that spans logs.
 //!
-//! The run takes one turn in its session. If it is new, each part is checked and appended by
-//! itself, and the session remembers all results. Otherwise no part has an effect.
+//! The run consumes one sequence number of its session. If it is new, each part is checked and
+//! appended by itself, and the session remembers all results. Otherwise no part has an effect.
 
 use loggos_base::{Position, SlotLayout};
 
@@ -24,7 +24,8 @@ impl StateMachine {
         outcomes.push(CommandOutcome::Spanning { parts: count });
         let check = match self.authorize(&head) {
             Ok(()) | Err(AppendRejection::Denied) => {
-                // A void that follows the run gets this result, and must not take it for its own.
+                // An empty append that later tries to void this sequence number gets this result.
+                // The nonzero count shows that the result is not its own.
                 let result = || Ok(PositionRange { first: Position(0), records: count as u32 });
                 self.sessions.apply_once(&head.conditions, head.token, self.time_ms, result)
             }

@@ -22,7 +22,7 @@ fn apply(machine: &mut StateMachine, command: Command<'_>) -> CommandOutcome {
 }
 
 fn change(machine: &mut StateMachine, change: TierChange) -> TierOutcome {
-    // Not the evicted log, which a checkpoint must preserve all the same.
+    // The command names another log than the evicted one, which a checkpoint must still preserve.
     match apply(machine, Command::new(TierChange::KIND, LogId(1), &change.encode())) {
         CommandOutcome::Tier(outcome) => outcome,
         other => panic!("{other:?}"),
