@@ -22,7 +22,7 @@ use crate::memory::MemoryBudget;
 use crate::pipes::Pipes;
 use crate::{BackendOptions, RunError};
 
-/// Returned buffers kept for reuse, in bytes, by all groups together.
+/// The total size of the idle buffers that all groups keep for reuse.
 const POOL_IDLE_BYTES_MAX: usize = 32 * MIB;
 /// With more groups than this, an almost empty log has no spare segments.
 const GROUPS_WITH_SPARES_MAX: u16 = 4;
@@ -30,7 +30,7 @@ const GROUPS_WITH_SPARES_MAX: u16 = 4;
 /// Starts to listen at an address, and returns the address that was bound.
 pub type Bind<'a> = dyn FnMut(SocketAddr) -> io::Result<SocketAddr> + 'a;
 
-/// What a node leaves to the program that runs it.
+/// The hooks that the program running a node must provide.
 pub trait Host: Send + Sync {
     /// Opens the node's port. `node` is the replica of group 0.
     ///
@@ -57,16 +57,16 @@ pub struct NodePlan {
     pub backend: BackendOptions,
     /// The cores of the serving threads. If it is empty, there is an unpinned thread for each core.
     pub pin: Vec<usize>,
-    /// `None`: what the process may use.
+    /// The memory budget. `None` means all memory available to the process.
     pub memory_bytes: Option<u64>,
     pub preallocate_bytes: u64,
-    /// The most that the logs keep for members that are away.
+    /// The most bytes that the logs retain for members that are down.
     pub held_bytes: u64,
     pub compaction_slack_bytes: u64,
     /// The connections that each group may hold.
     pub group_connections_max: usize,
     pub access: AccessOptions,
-    /// The options of group 0. The other groups get a copy.
+    /// The TLS options of group 0. The other groups get a copy.
     pub tls: Option<TlsOptions>,
     pub resources: fn() -> ResourceStatus,
     pub pipes: Pipes,
@@ -76,7 +76,7 @@ pub struct NodePlan {
 /// A replica whose log is open, and the files of that log.
 pub(crate) type Opened = Result<(Node, DirectStorage), RunError>;
 
-/// What the threads of a node share.
+/// The state shared by all threads of a node.
 pub(crate) struct Assembly {
     pub plan: NodePlan,
     pub layout: ThreadLayout,
@@ -84,7 +84,7 @@ pub(crate) struct Assembly {
     pub wakers: Vec<OnceLock<Waker>>,
     memory: MemoryBudget,
     key_memory: KeyMemory,
-    /// Drawn for the cluster that this node may found.
+    /// A random cluster id, used if this node founds the cluster.
     fresh_cluster: ClusterId,
     founding: OnceLock<Founding>,
     has_failed: AtomicBool,
@@ -118,7 +118,7 @@ impl Assembly {
         })
     }
 
-    /// Ends all threads at once: a node is there as a whole or not at all.
+    /// Stops all threads at once, because a node never runs with only some of its groups.
     pub(crate) fn fail(&self) {
         self.has_failed.store(true, Ordering::Release);
         self.nudge_threads();

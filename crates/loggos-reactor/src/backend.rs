@@ -1,4 +1,4 @@
-//! What a serving thread needs from its backend besides [`Io`].
+//! The operations that a serving thread needs from its backend, beyond [`Io`].
 
 use std::path::Path;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub(crate) struct BackendSetup<'a> {
 }
 
 pub(crate) trait Backend: Io + Sized {
-    /// Sets it up for the calling thread.
+    /// Creates the backend for the calling thread.
     fn start(setup: BackendSetup<'_>) -> Result<(Self, Waker, DrainStatus), RunError>;
 
     /// Takes over the files of a log that another thread has opened.

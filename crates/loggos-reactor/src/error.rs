@@ -5,7 +5,7 @@ use loggos_node::node::NodeFailure;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The host does not permit what the node needs.
+    /// The host cannot provide a resource or feature that the node needs.
     #[error("{0}")]
     Setup(String),
     #[error("group {0}: {1}")]

@@ -1,5 +1,5 @@
-//! Divides the open files that a process may have among its groups. Connections must leave each log
-//! its files: a log that cannot open its next segment appends nothing more.
+//! Divides the process's limit on open files among its groups. Connections must leave enough for
+//! each log, because a log that cannot open its next segment stops accepting appends.
 
 use loggos_log::Identity;
 use loggos_node::server::{CONNECTIONS_MAX, ConnectionLimits};
@@ -9,14 +9,15 @@ use tracing::warn;
 
 use crate::RunError;
 
-/// Files of a process that are not a connection's or a log's: rings, events, standard streams.
+/// File descriptors needed besides those of connections and logs: rings, events and standard
+/// streams.
 const FILES_BESIDES: u64 = 64;
 
 /// Files that a group's log cannot do without: the promise file, a few segments, a checkpoint.
 const FILES_OF_LOG_LEAST: usize = 16;
 
 pub struct FileBudget {
-    /// The limit that is in force.
+    /// The effective limit on open files.
     pub files: u64,
     wanted: u64,
     groups: usize,
@@ -49,7 +50,8 @@ impl FileBudget {
         Ok(FileBudget { files, wanted, groups, members })
     }
 
-    /// How many connections each group may hold, if the gateways take so many files.
+    /// How many connections each group may hold, after reserving `of_gateways` files for the
+    /// gateways.
     pub fn connections_per_group(&self, of_gateways: u64) -> usize {
         let FileBudget { files, wanted, groups, members } = *self;
         let files_left = files.saturating_sub(FILES_BESIDES + of_gateways);
@@ -69,20 +71,20 @@ impl FileBudget {
     }
 }
 
-/// The fewest open files with which a node of `groups` groups and so many members serves a client:
-/// each group needs two connections to each peer, one to a client, and its log's files.
+/// The minimum number of open files with which a node can serve a client. Each group needs two
+/// connections per peer, one for the client, and its log's files.
 fn files_least(groups: usize, members: usize) -> u64 {
     let connections = 2 * members;
     ((connections + FILES_OF_LOG_LEAST.max(connections)) * groups) as u64 + FILES_BESIDES
 }
 
-/// The open files that a node with so many groups can use.
+/// The most open files that a node with this many groups can use.
 pub fn files_wanted(groups: usize) -> u64 {
     ((CONNECTIONS_MAX + FILES_MAX) * groups) as u64 + FILES_BESIDES
 }
 
-/// Of so many files for `groups` groups: the connections of each. Its log gets what it can use, or
-/// half of the group's share.
+/// The connections per group when `groups` groups share `files` descriptors. Each log first gets as
+/// many as it can use, up to half of its group's share.
 fn connections_within(files: u64, groups: usize) -> usize {
     let share = usize::try_from(files).unwrap_or(usize::MAX) / groups;
     (share - FILES_MAX.min(share / 2)).min(CONNECTIONS_MAX)

@@ -8,23 +8,24 @@ use std::path::Path;
 
 use loggos_base::limits::MIB;
 
-/// A smaller budget is more likely a size without its unit.
+/// The smallest memory budget. A lower value is probably a size whose unit was forgotten.
 pub const MEMORY_BYTES_MIN: u64 = 8 * MIB as u64;
-/// A round is in memory twice while it is encoded or read back, and the next one is collected then.
+/// The peak memory of tiering, in rounds: two copies of the round being encoded or read back, plus
+/// the next round being collected.
 const ROUND_COPIES: usize = 3;
-/// Ten bytes of keys take this much memory while a checkpoint is written.
+/// The memory that keys take while a checkpoint is written, in tenths of their size.
 const KEY_COST_TENTHS: usize = 22;
 
-/// All sizes but `key_bytes` are for one group.
+/// The shares of a node's memory. All sizes except `key_bytes` are per group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemoryBudget {
     pub slot_cache_bytes: usize,
-    /// How far the caches of records may grow beyond that, while readers gain from it.
+    /// How far the record caches may grow beyond `slot_cache_bytes`, while readers benefit.
     pub read_cache_bytes: usize,
     pub index_cache_bytes: usize,
     pub tier_cache_bytes: usize,
     pub tier_round_bytes: usize,
-    /// The keys of all groups, as their quotas count them.
+    /// The limit for the keys of all groups together, measured as their quotas measure them.
     pub key_bytes: u64,
 }
 
@@ -33,7 +34,7 @@ impl MemoryBudget {
     pub(crate) fn new(bytes: Option<u64>, group_count: u16) -> MemoryBudget {
         let total = bytes.unwrap_or_else(available_bytes).max(MEMORY_BYTES_MIN) as usize;
         let groups = usize::from(group_count);
-        // With many groups, each still gets a quarter of what a single one would.
+        // With many groups, each one's cap is still a quarter of a single group's.
         let share =
             |divisor: usize, useful: usize| (total / divisor / groups).min(useful / groups.min(4));
         let slot_cache_bytes = (total / 8 / groups).min(32 * MIB / groups.min(8));
@@ -45,7 +46,7 @@ impl MemoryBudget {
             + ROUND_COPIES * tier_round_bytes;
         let key_bytes = match bytes {
             Some(_) => (total - of_group * groups) / KEY_COST_TENTHS * 10,
-            // Nobody has asked for a limit, so only keys that cannot fit at all are refused.
+            // No budget was configured, so only keys that cannot fit in memory at all are rejected.
             None => total,
         } as u64;
         MemoryBudget {

@@ -14,14 +14,14 @@ use loggos_sys::shared::Waker;
 
 pub(crate) use self::served::{Piped, ServedPipes};
 
-/// Sockets never have ids this high.
+/// The first connection id for pipes. Sockets never have ids this high.
 const FIRST_CONN: u64 = u64::MAX << 40;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What has happened since a group's last turn.
+/// The pipes that were opened or changed since a group's last turn.
 #[derive(Default)]
 struct News {
     opened: Vec<(ConnId, NodeEnd)>,
@@ -29,7 +29,7 @@ struct News {
     opened_count: u64,
 }
 
-/// Where the pipes to one group begin. It lives for as long as the group serves.
+/// The endpoint at which pipes to one group are opened. It exists while the group is serving.
 struct Port {
     news: Mutex<News>,
     has_news: AtomicBool,
@@ -53,7 +53,7 @@ impl Port {
     }
 }
 
-/// The groups of a node that are serving.
+/// The registry of a node's serving groups, through which gateways open pipes.
 #[derive(Clone, Debug, Default)]
 pub struct Pipes(Arc<Mutex<BTreeMap<GroupId, Weak<Port>>>>);
 

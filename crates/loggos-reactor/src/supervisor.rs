@@ -14,8 +14,8 @@ use crate::assembly::Assembly;
 use crate::worker::{self, Progress, Running};
 use crate::{NodePlan, RunError};
 
-/// How long a node that was asked to stop waits for what it has in flight. A slow disk needs far
-/// less, but a write may hang in the kernel for as long as its disk does.
+/// How long a stopping node waits for its I/O in flight. Even a slow disk needs far less, but a
+/// write to a hung disk may block in the kernel indefinitely.
 const STOP_MAX: Duration = Duration::from_secs(5);
 
 /// Asks a node to stop, from any thread.
@@ -23,7 +23,8 @@ const STOP_MAX: Duration = Duration::from_secs(5);
 pub struct Stopper(Sender<Progress>);
 
 impl Stopper {
-    /// The node first transfers its leaderships and takes checkpoints. A second call skips that.
+    /// Requests a graceful stop, which transfers leaderships and takes checkpoints. A second call
+    /// skips those steps.
     pub fn stop(&self) {
         // The node may have ended already.
         drop(self.0.send(Progress::StopAsked));
@@ -35,7 +36,8 @@ pub struct RunningNode {
     progress: Sender<Progress>,
     reports: Receiver<Progress>,
     running: Vec<Running>,
-    /// It holds the directory's lock, so it must end with the threads.
+    /// A weak reference, because the assembly holds the directory lock, which must be released when
+    /// the threads end.
     assembly: Weak<Assembly>,
     threads_left: u16,
     stop_max: Duration,
@@ -83,13 +85,14 @@ impl RunningNode {
         self.assembly.upgrade().is_some_and(|assembly| !assembly.has_failed())
     }
 
-    /// Its requests take effect while a thread waits in [`RunningNode::supervise`].
+    /// Returns a handle for stopping the node. Its requests take effect only while a thread waits
+    /// in [`RunningNode::supervise`].
     pub fn stopper(&self) -> Stopper {
         Stopper(self.progress.clone())
     }
 
-    /// Waits until another group serves, and returns the node's address if that is group 0. Returns
-    /// `None` once the node has stopped.
+    /// Waits until the next group starts serving. The inner value is the listen address if that is
+    /// group 0. Returns `None` once the node has stopped.
     ///
     /// # Errors
     /// When the node has failed, or a thread has not ended in time.
@@ -119,7 +122,7 @@ impl RunningNode {
         Ok(None)
     }
 
-    /// Names each thread that has not ended by its first group.
+    /// Builds the error that lists the threads still running, each identified by its first group.
     fn hung(&self) -> RunError {
         let describe = |Running { thread, drain_status, .. }: &Running| {
             let why = drain_status.in_flight();

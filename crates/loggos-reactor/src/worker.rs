@@ -1,4 +1,4 @@
-//! A serving thread. It has the logs of its groups opened elsewhere, and then runs their servers.
+//! A serving thread. It opens its groups' logs on helper threads, and then runs their servers.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ use crate::pipes::{Piped, ServedPipes};
 /// How many logs of one thread are opened at a time.
 const OPENING_MAX: usize = 4;
 
-/// What the supervisor is told.
+/// A message to the supervisor.
 pub(crate) enum Progress {
     Running(Running),
     /// A group has begun to serve. Group 0 also listens at this address.
@@ -37,12 +37,12 @@ pub(crate) enum Progress {
 pub(crate) struct Running {
     pub thread: u16,
     pub waker: Waker,
-    /// What it waits for once it has left its loop.
+    /// The I/O that the thread is still waiting for after leaving its loop.
     pub drain_status: DrainStatus,
 }
 
-/// The whole life of the thread with this index. Nobody listens to `progress` once the node has
-/// failed, so errors of sending are ignored.
+/// The main function of a serving thread. Send errors on `progress` are ignored, because the
+/// supervisor stops listening once the node has failed.
 pub(crate) fn run<B: Backend>(
     assembly: Arc<Assembly>,
     thread: u16,
@@ -74,7 +74,7 @@ struct Worker<'a, B: Backend> {
     progress: &'a Sender<Progress>,
     thread: u16,
     scheduler: Scheduler<B::Chunk>,
-    /// By each group's index on this thread.
+    /// The groups, ordered by their index on this thread.
     groups: Vec<Group<B::Chunk>>,
     unopened: VecDeque<GroupId>,
     opening: Vec<Offloaded<Opened>>,
@@ -190,7 +190,8 @@ impl<'a, B: Backend> Worker<'a, B> {
             let (name, assembly) = (format!("loggos-open-{group}"), self.assembly.clone());
             let open = move || assembly.open(group);
             #[allow(unsafe_code)]
-            // SAFETY: a replica that has just been opened consists of memory and files.
+            // SAFETY: a freshly opened replica holds only memory and files, so it is not tied to
+            // the thread that built it.
             let opening = unsafe { Offloaded::start(name, self.waker.clone(), open) };
             self.opening.push(opening.map_err(RunError::Thread)?);
         }
@@ -201,7 +202,8 @@ impl<'a, B: Backend> Worker<'a, B> {
         let ((node, files), plan) = (opened?, &self.assembly.plan);
         let group = node.options().group;
         self.io.adopt_files(files);
-        // Until now, whoever connected was refused at once and could ask another node.
+        // Listen only now. While the log was opening, connections were refused at once, so clients
+        // could try another node.
         let listen = || plan.host.listen(&node, &mut |address| self.io.listen(address));
         let address = (group == GroupId(0)).then(listen).transpose()?;
         let server = self.assembly.server(node, self.io.measure(), self.waker.clone());

@@ -43,7 +43,8 @@ struct Pipe {
 /// The pipes of one group. Dropping this closes them.
 pub(crate) struct ServedPipes {
     port: Arc<Port>,
-    /// What the node's own credentials would prove on a socket.
+    /// The channel reported for every pipe: the one that the node's own credentials would prove on
+    /// a socket.
     channel: Channel,
     open: BTreeMap<ConnId, Pipe>,
     /// The pipes to look at in the next turn.
@@ -117,7 +118,7 @@ impl ServedPipes {
 pub(crate) struct Piped<'a, I: Io> {
     pub io: &'a mut I,
     pub pipes: &'a mut ServedPipes,
-    /// Empty between turns: kept for its memory.
+    /// A scratch buffer, empty between turns.
     pub socket_events: &'a mut Vec<Event<I::Chunk>>,
 }
 
