@@ -17,16 +17,16 @@ use rcgen::{
 };
 use ring::digest::{SHA256, digest};
 
-/// A certificate is valid from so long before it was made: clocks differ.
+/// Certificates are backdated by this much, to allow for clock skew.
 const CLOCK_ALLOWANCE: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The algorithm of the keys.
 #[derive(Clone, Copy, Debug)]
 pub enum KeyKind {
-    /// Every client knows it, browsers too.
+    /// Supported by all clients, including browsers.
     EcdsaP256,
-    /// Its signatures have one length, so a simulated run repeats.
+    /// Has fixed-length signatures, which keeps simulations reproducible.
     Ed25519,
 }
 
@@ -38,7 +38,7 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// So many days from `from` on; from now on without it.
+    /// A period of `days` days that starts at `from`, or now if that is `None`.
     pub fn days(days: u16, from: Option<SystemTime>) -> Validity {
         let now = SystemTime::now();
         let until = from.unwrap_or(now) + DAY * days.into();
@@ -54,21 +54,21 @@ pub struct Issued {
 }
 
 impl Issued {
-    /// Writes `NAME.pem`, and `NAME.key` for the owner alone. Each replaces its file at once, so a
-    /// node that watches them never reads half of one. Returns their paths.
+    /// Writes `NAME.pem`, and `NAME.key` with owner-only permissions. Each file is replaced
+    /// atomically, so a watching node never reads a partial one. Returns both paths.
     ///
     /// # Errors
-    /// When the folder does not take them.
+    /// When the files cannot be written.
     pub fn write(&self, folder: &Path, name: &str) -> io::Result<(PathBuf, PathBuf)> {
         let key = write_file(folder, &format!("{name}.key"), &self.key, 0o600)?;
         Ok((write_file(folder, &format!("{name}.pem"), &self.certificate, 0o644)?, key))
     }
 }
 
-/// Makes or replaces a file with these permissions, at once.
+/// Atomically creates or replaces a file with these permissions.
 ///
 /// # Errors
-/// When the folder does not take it.
+/// When the file cannot be written.
 pub fn write_file(folder: &Path, name: &str, text: &str, mode: u32) -> io::Result<PathBuf> {
     let (path, new) = (folder.join(name), folder.join(format!(".{name}.{}", std::process::id())));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
@@ -85,7 +85,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// One with a new key.
+    /// Creates an authority with a new key.
     pub fn generate(cluster: &str, kind: KeyKind) -> Result<Authority, Error> {
         let key = KeyPair::generate_for(match kind {
             KeyKind::EcdsaP256 => &rcgen::PKCS_ECDSA_P256_SHA256,
@@ -94,12 +94,13 @@ impl Authority {
         Ok(Authority { cluster: cluster.to_owned(), key })
     }
 
-    /// The one whose key [`Authority::certificate`] has given.
+    /// Loads an authority from the PEM key that [`Authority::certificate`] returned.
     pub fn of_key(cluster: &str, pem: &str) -> Result<Authority, Error> {
         Ok(Authority { cluster: cluster.to_owned(), key: KeyPair::from_pem(pem)? })
     }
 
-    /// Its own certificate, which everybody is to trust.
+    /// The authority's self-signed certificate, which all nodes and clients must trust, and its
+    /// key.
     pub fn certificate(&self, validity: Validity) -> Result<Issued, Error> {
         let params = self.params(Role::Authority, &[], &self.key, validity)?;
         Ok(Issued {
@@ -108,7 +109,7 @@ impl Authority {
         })
     }
 
-    /// A new key, and a certificate that names it as `role` and as these hosts.
+    /// Generates a key, and issues a certificate for `role` and `hosts`.
     pub fn issue(&self, role: Role, hosts: &[String], validity: Validity) -> Result<Issued, Error> {
         let key = KeyPair::generate_for(self.key.algorithm())?;
         let issuer =
@@ -137,13 +138,14 @@ impl Authority {
                 params.extended_key_usages = vec![ServerAuth, ClientAuth];
                 format!("node {node}")
             }
-            // With hosts it is a gateway's, which serves HTTP.
+            // A client certificate with hosts belongs to a gateway, which also serves HTTP.
             Role::Client(name) => {
                 let serves = (!hosts.is_empty()).then_some(ServerAuth);
                 params.extended_key_usages = serves.into_iter().chain([ClientAuth]).collect();
                 format!("client {name}")
             }
-            // The old one and the new one differ by name while both are trusted.
+            // Include the key's hash, so that the old and new authority have different names during
+            // a rotation.
             Role::Authority => {
                 params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
                 params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

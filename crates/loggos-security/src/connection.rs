@@ -24,7 +24,7 @@ pub(super) fn too_long() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "TLS: the handshake is too long")
 }
 
-/// Empty buffers of one thread.
+/// A per-thread pool of empty buffers.
 #[derive(Clone, Default)]
 pub(super) struct SpareBuffers(Rc<RefCell<Vec<Vec<u8>>>>);
 
@@ -42,7 +42,7 @@ impl SpareBuffers {
     }
 }
 
-/// Bytes that have arrived encrypted. Their memory is used again.
+/// Decrypted input. Its buffer returns to the pool on drop.
 pub struct Decrypted(Vec<u8>, SpareBuffers);
 
 impl Drop for Decrypted {
@@ -68,22 +68,23 @@ impl<C: Deref<Target = [u8]>> Deref for Chunk<C> {
     }
 }
 
-/// Without the bytes: they may hold a token.
+/// Omits the bytes, which may contain an access token.
 impl<C: Deref<Target = [u8]>> fmt::Debug for Chunk<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Chunk({} bytes)", self.len())
     }
 }
 
-/// A connection with a session.
+/// A connection with a TLS session.
 pub(super) struct Connection {
     session: Session,
-    /// None while the handshake is under way.
+    /// The authenticated role of the other side; `None` until the handshake completes.
     channel: Option<Channel>,
     handshake_bytes: usize,
-    /// Encrypted, and not yet with the socket; and the caller's parts among that.
+    /// Encrypted bytes not yet passed to the socket, and the caller's plaintext parts that they
+    /// carry.
     queued: (Vec<u8>, Option<Vec<SendPart>>),
-    /// While a send is in flight: the caller's parts that it carries.
+    /// `Some` while a send is in flight. Holds the caller's parts, if that send carries any.
     in_flight: Option<Option<Vec<SendPart>>>,
     spare: SpareBuffers,
 }
@@ -94,7 +95,7 @@ impl Connection {
         Connection { session, channel: None, handshake_bytes: 0, queued, in_flight: None, spare }
     }
 
-    /// What the handshake has proved, once it is done.
+    /// The authenticated role of the other side, once the handshake is complete.
     pub(super) fn channel(&self) -> Option<Channel> {
         self.channel
     }
@@ -107,7 +108,7 @@ impl Connection {
         self.in_flight.is_some()
     }
 
-    /// Takes bytes of the socket. Returns what they carry, if anything.
+    /// Decrypts bytes from the socket. Returns the plaintext, if there is any.
     ///
     /// # Errors
     /// When the connection must end. [`Connection::flush`] may then have an alert to send.
@@ -143,7 +144,7 @@ impl Connection {
         self.flush(net, conn);
     }
 
-    /// Sends what waits, unless a send is in flight.
+    /// Sends the queued output, unless a send is in flight.
     pub(super) fn flush(&mut self, net: &mut impl Net, conn: ConnId) {
         if self.in_flight.is_some() {
             return;

@@ -9,7 +9,7 @@ use loggos_base::Secret;
 use loggos_client::{ClientOptions, Tls};
 use loggos_tls::{Certificates, Destination};
 
-/// A secret for a root token.
+/// Generates a random secret for a root token.
 ///
 /// # Errors
 /// When the system gives no random bytes.
@@ -19,24 +19,26 @@ pub fn random_secret() -> io::Result<Secret> {
     Ok(Secret::of_random(random.expose()))
 }
 
-/// The default: plain text, and no token.
+/// A client's TLS settings and access token. The default is plaintext without a token.
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
-    /// With them everything goes over TLS.
+    /// If set, all connections use TLS.
     pub certificates: Option<Certificates>,
-    /// The cluster whose members are dialled. None: that which the authority names, if it does.
+    /// The name of the cluster to connect to. If `None`, the name in the authority's certificate is
+    /// used, if it has one.
     pub cluster: Option<String>,
     pub token: Option<Secret>,
 }
 
 impl Credentials {
-    /// Who must answer a dial of a node: a member of the cluster, or else the host that is dialled.
+    /// The identity that a node's certificate must prove: membership of the cluster if its name is
+    /// known, otherwise the dialled host.
     pub fn destination(&self) -> Destination {
         let cluster = self.cluster.clone().or_else(|| self.certificates.as_ref()?.cluster());
         cluster.map_or(Destination::Host, Destination::Cluster)
     }
 
-    /// The default options of a client that shows them.
+    /// The default client options, with these credentials.
     pub fn client_options(&self) -> ClientOptions {
         let options = ClientOptions { token: self.token.clone(), ..ClientOptions::default() };
         let Some(certificates) = self.certificates.clone() else { return options };

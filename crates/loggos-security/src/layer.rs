@@ -22,12 +22,14 @@ use loggos_tls::{
 
 use super::connection::{Chunk, Connection, HANDSHAKE_BYTES_MAX, SpareBuffers, too_long};
 
-/// A thread answers one ClientHello in this time, on average. One takes about a sixth of it.
+/// On average, a thread answers at most one ClientHello per interval. Answering takes about a sixth
+/// of the interval.
 const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(1);
-/// After a quiet time so many are answered without that pause, still one in each turn.
+/// After an idle period, this many ClientHellos are answered without delay, though still only one
+/// per turn.
 const HANDSHAKE_BURST: u32 = 64;
 
-/// The steps from a cluster without TLS to one with it. Neighbours work together.
+/// The stages of migrating a cluster to TLS. Nodes in adjacent modes can communicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum TlsMode {
     /// Accept both TLS and plaintext; connect to members in plaintext
@@ -38,53 +40,58 @@ pub enum TlsMode {
     Require,
 }
 
-/// What the thread of a group needs for TLS.
+/// The TLS settings of one group.
 #[derive(Clone, Debug)]
 pub struct TlsOptions {
     pub certificates: Certificates,
     pub mode: TlsMode,
-    /// The name that the certificates of members and clients must have.
+    /// The cluster name that the certificates of members and clients must contain.
     pub cluster: String,
     pub group: GroupId,
     pub group_count: u16,
 }
 
 enum State {
-    /// Accepted. Its ClientHello is not whole; it may not even be one, before the first byte.
+    /// Accepted, and reading the ClientHello. Until the first byte arrives, the connection may
+    /// still turn out to be plaintext.
     Reading { from: SocketAddr, reader: Box<ClientHelloReader>, received: Vec<u8> },
-    /// It waits for its turn, with what came behind the ClientHello.
+    /// The ClientHello waits to be answered. `rest` holds the bytes received after it.
     Waiting { hello: Box<ClientHello>, rest: Vec<u8> },
-    /// It goes to another thread when the events of this turn are through.
+    /// The connection migrates to another group after this turn's events.
     Migrating { group: GroupId, received: Vec<u8> },
     /// The socket to this member is not open yet.
     Dialing { address: SocketAddr, member: NodeId },
-    /// It has a session. The caller of a dialled one waits for the end of the handshake.
+    /// The connection has a TLS session. A dialled one is reported as connected only after the
+    /// handshake.
     Open { connection: Connection, is_dialled: bool },
-    /// It ends for this reason once the alert is sent.
+    /// The connection closes with this error once the alert is sent.
     Alerting(io::Error),
-    /// The caller was told of its end, and may still ask what it had proved.
+    /// The close was reported to the caller, which may still query the channel in this turn.
     Ended(Channel),
 }
 
-/// The state of TLS in one group; `C` is the sockets' chunk. Connections in plain text have none.
+/// The TLS state of one group. `C` is the sockets' chunk type. Plaintext connections have no state
+/// here.
 pub struct TlsLayer<C> {
     options: Option<TlsOptions>,
     states: BTreeMap<ConnId, State>,
-    /// Some of them may have ended since. They leave when their turn comes.
+    /// The connections whose ClientHello waits to be answered. Closed ones are skipped when their
+    /// turn comes.
     waiting: FairQueue<Source, ConnId>,
-    /// The handshakes so far have used up their time until then. A thread's groups share it.
+    /// The time up to which earlier handshakes have used the rate limit. Shared by a thread's
+    /// groups.
     busy_until: Rc<Cell<Instant>>,
-    /// Those that are `Migrating` or `Ended`.
+    /// The connections in the state `Migrating` or `Ended`.
     leaving: Vec<ConnId>,
     spare: SpareBuffers,
-    /// Empty between turns: kept for its memory.
+    /// A scratch buffer, empty between turns.
     pub(super) socket_events: Vec<Event<C>>,
 }
 
 type Events<C> = Vec<Event<Chunk<C>>>;
 
 impl<C: Deref<Target = [u8]>> TlsLayer<C> {
-    /// Without options it passes everything on.
+    /// Creates the layer. Without options, it passes all events through unchanged.
     pub fn new(options: Option<TlsOptions>) -> TlsLayer<C> {
         TlsLayer {
             options,
@@ -104,7 +111,7 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
         TlsLayer { busy_until, spare, ..TlsLayer::new(options) }
     }
 
-    /// The connections that it keeps something of.
+    /// The number of connections for which the layer holds state.
     #[doc(hidden)]
     pub fn connection_count(&self) -> usize {
         self.states.len()
@@ -143,7 +150,7 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
         }
     }
 
-    /// The caller has closed the connection. Returns whether it was not in plain text.
+    /// Drops the connection's TLS state. Returns whether it had any.
     pub(super) fn forget(&mut self, conn: ConnId) -> bool {
         self.states.remove(&conn).is_some()
     }
@@ -160,7 +167,7 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
         }
     }
 
-    /// How long a turn may sleep that would else sleep for `wait`.
+    /// Shortens `wait`, so that the thread wakes up when the next handshake is due.
     pub fn limit_wait(&self, now: Instant, wait: Wait) -> Wait {
         match wait {
             Wait::AtMost(time) if !self.waiting.is_empty() => match self.next_handshake_in(now) {
@@ -199,7 +206,7 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
         }
     }
 
-    /// Migrates connections, and answers one ClientHello if there is time for it.
+    /// Migrates connections, and answers one ClientHello if the rate limit allows.
     pub(super) fn end_turn(&mut self, net: &mut impl Net, now: Instant, out: &mut Events<C>) {
         for conn in self.leaving.clone() {
             if let Some(State::Migrating { group, received }) = self.states.get_mut(&conn) {
@@ -221,7 +228,7 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
         self.options.is_some() && bytes.first().copied().is_some_and(is_handshake)
     }
 
-    /// Whether these bytes of the connection are plain text. The first ones decide.
+    /// Whether the connection is plaintext, which its first bytes determine.
     fn is_plain(&mut self, conn: ConnId, bytes: &[u8]) -> bool {
         match self.states.get(&conn) {
             None => true,
@@ -249,7 +256,7 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
             return out.push(Event::Connected { conn });
         };
         let destination = Destination::Member(options.cluster.clone(), member);
-        // Without an IPv6 address's zone, which is no part of a name.
+        // Drop any IPv6 zone, which is not valid in a server name.
         let target = SocketAddr::new(address.ip(), address.port()).to_string();
         match Session::dial(&options.certificates, destination, &target, options.group) {
             Ok(session) => self.open(net, conn, session, true),
@@ -318,7 +325,8 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
             Ok(None) => return,
             Err(error) => return self.fail(net, conn, error, alert, out),
         };
-        // For a group that is not served, this thread says why.
+        // A connection for a group that is not serving stays here, so that this group can send the
+        // rejection.
         let is_of_other_thread = |group: &GroupId| {
             *group != options.group && group.0 < options.group_count && net.is_served(*group)
         };
@@ -369,7 +377,7 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
         }
     }
 
-    /// Ends the connection for `error`, behind the alert if there is one.
+    /// Closes the connection with `error`, after sending the alert if there is one.
     fn fail(
         &mut self,
         net: &mut impl Net,
@@ -387,7 +395,8 @@ impl<C: Deref<Target = [u8]>> TlsLayer<C> {
         }
     }
 
-    /// Tells the caller of the end, once. Later events of this turn are dropped.
+    /// Reports the close to the caller, once. The connection's later events in this turn are
+    /// dropped.
     fn end(&mut self, conn: ConnId, reason: CloseReason, out: &mut Events<C>) {
         let reason = match self.states.insert(conn, State::Ended(self.channel(conn))) {
             Some(State::Ended(_)) => return,

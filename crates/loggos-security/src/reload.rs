@@ -15,10 +15,10 @@ use tracing::{info, warn};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 const DAY_S: u64 = 24 * 3600;
-/// From so many days before a certificate expires, logs and status say so.
+/// The log and the status warn this many days before a certificate expires.
 const WARNING_DAYS: u64 = 30;
 
-/// What expires first, with a warning if that is soon.
+/// The status of the certificate that expires first, with a warning if that is soon.
 pub fn certificate_status(certificates: &Certificates) -> Option<CertificateStatus> {
     let expiry = certificates.expiry()?;
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -34,7 +34,7 @@ pub fn certificate_status(certificates: &Certificates) -> Option<CertificateStat
     Some(CertificateStatus { file, expires_ms: expiry.time_s.saturating_mul(1000), warning })
 }
 
-/// The handle of the thread that watches the files. It ends with the last clone.
+/// A handle to the thread that watches the files. The thread ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Reloader {
     certificates: Certificates,
@@ -43,7 +43,7 @@ pub struct Reloader {
 
 struct Watched {
     files: TlsFiles,
-    /// As whom the own certificate must be accepted.
+    /// The identity for which this process's certificate must be valid.
     own: Option<Destination>,
     pem: Pem,
 }
@@ -86,7 +86,8 @@ impl Watched {
                     (failures, warn_at) = (0, Instant::now());
                 }
                 Err(error) => {
-                    // From the second look on, and then once an hour.
+                    // Warn on the second failure, then once an hour. The first may be a brief
+                    // mismatch between certificate and key.
                     if is_asked || failures % 3600 == 1 {
                         warn!(
                             "failed to reload the certificates, so the previous ones stay in use: \
@@ -101,11 +102,11 @@ impl Watched {
 }
 
 impl Reloader {
-    /// Reads the files, and keeps reading them. With `own`, the own certificate must be one that
-    /// others accept as that.
+    /// Loads the files, and starts a thread that watches them. If `own` is set, this process's
+    /// certificate must be valid for that identity.
     ///
     /// # Errors
-    /// When the files do not work now, or no thread starts.
+    /// When the files are unreadable or invalid, or the thread cannot be started.
     pub fn start(files: TlsFiles, own: Option<Destination>) -> io::Result<Reloader> {
         let mut watched = Watched { files, own, pem: Pem::default() };
         let loaded = watched.files.read().and_then(|pem| watched.load(pem));
@@ -116,14 +117,14 @@ impl Reloader {
         Ok(Reloader { certificates, wake })
     }
 
-    /// Those of the files, whenever they are used.
+    /// The certificates, which are updated in place when the files change.
     pub fn certificates(&self) -> &Certificates {
         &self.certificates
     }
 
     /// Reads the files at once, and logs the result.
     pub fn reload(&self) {
-        // It fails only when that was asked for already.
+        // Sending fails only if a reload is already pending.
         self.wake.try_send(()).ok();
     }
 }

@@ -14,19 +14,19 @@ use loggos_io::{
 use super::connection::Chunk;
 use super::layer::TlsLayer;
 
-/// `io`, with TLS on its connections as `layer` has it.
+/// Wraps `io`, and applies the TLS state in `layer` to its connections.
 pub struct Secured<'a, I: Io> {
     io: &'a mut I,
     layer: &'a mut TlsLayer<I::Chunk>,
 }
 
 impl<'a, I: Io> Secured<'a, I> {
-    /// From the first call on, the connections of `io` must be used through `layer` alone.
+    /// Wraps `io`. From the first call on, its connections must be used only through `layer`.
     pub fn new(io: &'a mut I, layer: &'a mut TlsLayer<I::Chunk>) -> Secured<'a, I> {
         Secured { io, layer }
     }
 
-    /// The backend, for what is no part of [`Io`].
+    /// The wrapped backend, for operations outside the [`Io`] trait.
     pub fn backend(&mut self) -> &mut I {
         self.io
     }
@@ -95,7 +95,7 @@ impl<I: Io> Net for Secured<'_, I> {
         self.io.is_served(group)
     }
 
-    /// Keys stay in their thread: a connection that has some is closed instead.
+    /// TLS keys cannot move between threads, so a TLS connection is closed instead of migrated.
     fn migrate(&mut self, conn: ConnId, group: GroupId, received: Vec<u8>) {
         if self.layer.forget(conn) {
             Net::close(self.io, conn);
