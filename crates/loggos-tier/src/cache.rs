@@ -40,8 +40,8 @@ impl<T: Clone> Cache<T> {
         self.bytes
     }
 
-    /// How many more bytes may be read ahead. With more, many scans would evict each other's blocks
-    /// before they are used.
+    /// How many more bytes may be read ahead. Without this limit, concurrent scans would evict each
+    /// other's blocks before they are used.
     pub(crate) fn read_ahead_room(&self) -> usize {
         (self.bytes_max / 2).saturating_sub(self.unread_bytes)
     }

@@ -32,14 +32,14 @@ pub struct StoredGroup {
     pub group_count: u16,
     /// Sorted by number. The `tiered_end` of a catalog includes its copies.
     pub logs: Vec<StoredLog>,
-    /// Each log's positions rise in this order.
+    /// The record objects, ordered so that each log's positions increase.
     pub objects: Vec<ObjectId>,
     /// The records of the gateways' catalogs, by log and position. They follow or overlap any
     /// records of the same logs in `objects`.
     pub copies: Vec<RecordBlock>,
     /// The reasons why this description may be incomplete.
     pub damage: Vec<String>,
-    /// How many objects are newer than the head, and have records that cannot be placed.
+    /// The number of objects newer than the head whose records cannot be added to a log.
     pub unplaced_objects: usize,
 }
 
@@ -121,7 +121,8 @@ fn add_copy(
 ) -> Vec<RecordBlock> {
     let copied_from = blocks.first().map_or(positions.end, |block| block.first);
     if log.first == log.tiered_end && copied_from <= positions.start {
-        // A catalog trims itself after a snapshot, which the copy may lack.
+        // Use the copy's range: a catalog trims itself after a snapshot, and the copy may predate
+        // that snapshot.
         (log.first, log.tiered_end) = (positions.start, positions.end);
     } else if (copied_from..positions.end).contains(&log.tiered_end) {
         log.tiered_end = positions.end;
@@ -131,7 +132,7 @@ fn add_copy(
     blocks
 }
 
-/// The objects with the records that `view` retains. Each log's positions rise in this order.
+/// The objects with the records that `view` retains, ordered so that each log's positions increase.
 pub async fn find_record_objects(
     store: Rc<dyn Store>,
     url: &str,
@@ -152,7 +153,8 @@ pub fn decode_record_object(object: ObjectId, bytes: &Bytes) -> Result<Vec<Recor
     entries.iter().map(|entry| decode_block(entry, &open_chunk(entry.at, 0, bytes)?)).collect()
 }
 
-/// As [`decode_record_object`], but leaves out damaged blocks. Without its footer, none is found.
+/// Like [`decode_record_object`], but skips damaged blocks. Returns nothing if the footer is
+/// damaged.
 pub fn decode_intact_blocks(object: ObjectId, bytes: &Bytes) -> Vec<RecordBlock> {
     let decode = |entry: &Entry| decode_block(entry, &open_chunk(entry.at, 0, bytes)?);
     read_footer(object, bytes).unwrap_or_default().iter().flat_map(decode).collect()

@@ -12,8 +12,9 @@
 //! failed attempt to the committed upload of the same version. So objects of records are kept while
 //! the manifest has a gap, or refers to another attempt at their version.
 //!
-//! This argument covers one history, but a copy of the disks starts a second one. So garbage also
-//! needs evidence that this history created it, and [`crate::heads`] protects the common past.
+//! This argument covers one history, but a copy of the disks starts a second one. So an object is
+//! garbage only with evidence that this history created it, and [`crate::heads`] protects the
+//! objects that both histories share.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -32,15 +33,15 @@ use crate::owner;
 const DELETES_MAX: usize = 16;
 /// The store is checked for a fork again after this many deletions.
 const DELETES_PER_CHECK: usize = 256;
-/// The most objects that are requested because the listing lacks them.
+/// The most referenced objects that are probed directly because the listing lacks them.
 const PROBES_MAX: usize = 8;
 
 /// The versions and nonces of the uploads that a committed manifest has referred to. This is the
 /// only evidence for objects whose writer the log does not record.
 pub(crate) type CommittedUploads = RefCell<BTreeSet<(u64, u64)>>;
 
-/// `writer` is this process. Fails if any needed index cannot be read, because the objects behind
-/// it would look unused.
+/// Finds garbage, unknown and lost objects. `writer` identifies this process. Fails if a needed
+/// index cannot be read, because the objects that it refers to would look unused.
 pub(crate) async fn find(
     objects: &Objects,
     view: &TierView,
@@ -81,7 +82,7 @@ pub(crate) async fn find(
             || WriterId::of_nonce(object.nonce) == writer
             || committed.contains(&upload(object));
         if object.version > view.version {
-            // A failed upload becomes garbage only when its version has been taken.
+            // A failed upload becomes garbage only once the tier has reached its version.
             has_undecided |= object.version == view.version + 1;
             found.is_overtaken |= object.version > view.version + 1 && !is_own;
         } else if is_own {
@@ -108,8 +109,8 @@ async fn find_loss(objects: &Objects, unlisted: &[ObjectId]) -> Result<Option<St
     Ok(None)
 }
 
-/// Stops once a fork is marked or somebody other than `writer` has added a head. An object that
-/// cannot be deleted does not keep the others. Returns the first error.
+/// Deletes `garbage`. Stops once a fork is marked or another writer has added a head. A failed
+/// deletion does not prevent the others. Returns the first error.
 pub(crate) async fn delete(
     objects: &Objects,
     cluster: ClusterId,

@@ -22,15 +22,16 @@ use crate::owner;
 use crate::store::PutMode;
 use crate::writer::{Writer, digest};
 
-/// The extensions of the objects in the folder, by their part.
+/// The file extensions in the folder of heads, indexed by part number.
 const KINDS: [&str; 3] = ["head", "logs", "copies"];
 const LOGS_PART: u32 = 1;
 const COPIES_PART: u32 = 2;
 const FORK_MARK: &str = "fork";
 const FORK_TEXT: &[u8] = b"Two copies of one cluster use this tier. See `loggos tier status`.\n";
-/// Readers that have just listed the folder still find this many of the latest heads.
+/// The number of recent heads to keep, so that a reader can still fetch those it has just listed.
 const KEPT_HEADS: u64 = 4;
-/// Nothing reads an attachment before a restore, so it is written again after this many heads.
+/// An attachment is rewritten after this many heads. Only a restore reads it, so damage would
+/// otherwise go unnoticed.
 const REUSES_MAX: u64 = 120;
 /// Old heads are deleted in batches, so that most uploads do not wait for that.
 const DELETIONS_MIN: usize = 8;
@@ -52,7 +53,8 @@ fn mark_name(objects: &Objects) -> String {
     format!("{}/{FORK_MARK}", objects.heads_folder())
 }
 
-/// The objects in the folder by number, and whether the mark of a fork is listed too.
+/// Lists the folder of heads. Returns the objects sorted by number, and whether the fork marker is
+/// present.
 async fn list(objects: &Objects) -> Result<(Vec<ObjectId>, bool), TierError> {
     let names = objects.list_folder(&objects.heads_folder()).await?;
     let parse = |name: &String| ObjectId::parse(name).filter(|object| file_name(*object) == *name);
@@ -65,7 +67,8 @@ fn head_numbers(listed: &[ObjectId]) -> impl DoubleEndedIterator<Item = u64> {
     listed.iter().filter(|object| **object == head_id(object.version)).map(|head| head.version)
 }
 
-/// Returns `None` if the stored head is damaged. A single bad read does not show that.
+/// Returns `None` if the stored head is damaged. One bad read is no proof, so several must return
+/// the same bytes.
 async fn read_head(objects: &Objects, number: u64) -> Result<Option<Head>, TierError> {
     let (name, mut reads) = (name(objects, head_id(number)), Vec::new());
     let unusable = |why| objects.error(TierErrorKind::Unavailable, &name, why);
@@ -142,7 +145,8 @@ pub(crate) async fn clear_fork_mark(objects: &Objects) -> Result<(), TierError> 
     if is_fork_marked(objects).await? { objects.delete(&mark_name(objects)).await } else { Ok(()) }
 }
 
-/// Reads who uses the store. The group has seen the head with the number `from` in it.
+/// Reads the store's owner and highest head. `from` is the number of a head that the group has
+/// already seen there.
 pub(crate) async fn inspect(
     objects: &Objects,
     cluster: ClusterId,
@@ -336,7 +340,8 @@ impl<'a> Heads<'a> {
         }
     }
 
-    /// The names of the objects that are older than the `kept` heads up to the `newest`.
+    /// The names of the deletable objects: those older than the last `kept` heads and no longer
+    /// referenced.
     fn old(&self, newest: &Head, lineage: &Lineage, kept: u64) -> Vec<String> {
         let Some(previous) = &self.top else { return Vec::new() };
         let numbers = lineage.inherited_head + 1..=self.next_number.saturating_sub(kept);

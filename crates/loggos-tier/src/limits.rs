@@ -1,4 +1,4 @@
-//! The sizes that a worker keeps to. None is part of the format, so nodes may differ in them.
+//! A worker's size limits. None is part of the format, so they may differ between nodes.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub struct TierLimits {
     pub merged_entries_max: usize,
     /// A longer list of logs is stored beside its head instead of inside it.
     pub inline_logs_bytes_max: usize,
-    /// The decoded blocks and pages in memory, including those that are being fetched.
+    /// The memory limit for decoded blocks and pages, including those being fetched.
     pub cache_bytes: usize,
     /// How far a scan reads ahead.
     pub read_ahead_bytes: usize,

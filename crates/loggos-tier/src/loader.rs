@@ -36,10 +36,10 @@ pub(crate) type Spawned = Rc<RefCell<Vec<Pending<'static, ()>>>>;
 pub(crate) struct Loader {
     pub objects: Rc<Objects>,
     pub spawned: Spawned,
-    /// Apart from the blocks, so that a scan does not evict the manifest.
+    /// Pages are cached separately from blocks, so that a scan does not evict the manifest.
     pages: RefCell<Cache<Download<Rc<[Entry]>>>>,
     blocks: RefCell<Cache<Download<Arc<RecordBlock>>>>,
-    /// Only verifications use it.
+    /// Raw windows of objects, used only by verification.
     windows: RefCell<Cache<Download<Bytes>>>,
     /// The blocks that one step of a verification was still waiting for at its deadline.
     unverified: RefCell<Vec<(Entry, Download<Arc<RecordBlock>>)>>,
@@ -162,7 +162,7 @@ impl Loader {
         }
     }
 
-    /// Does not use the blocks that reads have cached.
+    /// Downloads a block for verification, bypassing the read cache.
     pub(crate) fn block_to_verify(&self, entry: Entry) -> Download<Arc<RecordBlock>> {
         let mut unverified = self.unverified.borrow_mut();
         if let Some(index) = unverified.iter().position(|(kept, _)| kept.at == entry.at) {
@@ -201,7 +201,7 @@ impl Loader {
         self.spawn(async move { download(&objects, object, range).await })
     }
 
-    /// The `request` returns the bytes of the block's object from `base` on.
+    /// Decodes a block from `request`, which returns its object's bytes from offset `base` on.
     fn decode(
         &self,
         entry: Entry,

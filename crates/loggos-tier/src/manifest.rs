@@ -35,7 +35,7 @@ pub(crate) struct TopIndex {
 }
 
 impl TopIndex {
-    /// If not, the index need not be read.
+    /// Whether the index may cover retained records. If not, it need not be read.
     fn may_have_retained(&self, view: &TierView) -> bool {
         let at = view.firsts.partition_point(|(log, _)| *log < self.footer.start.0);
         view.firsts.get(at).is_some_and(|first| *first < self.footer.end)
@@ -68,7 +68,8 @@ impl TopIndex {
     }
 }
 
-/// The oldest index comes first. Levels never rise towards the end, except to [`UNMERGED_LEVEL`].
+/// The top-level indexes, oldest first. Their levels never increase along the list, except to
+/// [`UNMERGED_LEVEL`].
 #[derive(Debug)]
 pub(crate) struct Root(pub Vec<TopIndex>);
 
@@ -105,7 +106,7 @@ impl Root {
         Ok(is_complete)
     }
 
-    /// The manifest refers to no object of a later version.
+    /// The highest version of any object that the manifest refers to.
     pub(crate) fn last_version(&self) -> u64 {
         self.0.last().map_or(0, |top| top.footer.at.object.version)
     }
@@ -131,7 +132,8 @@ impl Root {
         out.into()
     }
 
-    /// Removes the indexes that the next one absorbs, and returns them with its level.
+    /// Removes the indexes that the next index will absorb. Returns them, and the new index's
+    /// level.
     fn carry(&mut self, merge_width: usize) -> (Vec<TopIndex>, u64) {
         let (mut start, mut level) = (self.0.len(), 0);
         loop {
@@ -193,7 +195,7 @@ pub(crate) async fn extend(
     absorbed.retain(|top| top.may_have_retained(view));
     let inputs = absorbed.iter().map(|top| Index::load(objects, top.footer.at.object));
     let inputs = match try_join_all(inputs).await {
-        // A lost index must not stop uploads. The next search for garbage has it rebuilt.
+        // A lost index must not stop uploads. The next garbage search triggers its rebuild.
         Err(error) if error.kind != TierErrorKind::Unavailable => {
             root.0.extend(absorbed.iter().map(|top| TopIndex { level: UNMERGED_LEVEL, ..*top }));
             level = 0;

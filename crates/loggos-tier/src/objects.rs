@@ -27,12 +27,14 @@ pub fn object_name(group: GroupId, object: ObjectId) -> String {
     format!("{}/{}", folder(group), object.file_name())
 }
 
-/// The object whose name has this last component. Other files in the store are left alone.
+/// Parses the last component of an object's name. Returns `None` for unrelated files, which are
+/// left alone.
 pub fn parse_object_name(name: &str) -> Option<ObjectId> {
     ObjectId::parse(name).filter(|object| object.file_name() == name)
 }
 
-/// Stands for the objects that the rebuild of this version has not found. It never exists.
+/// A placeholder id for the objects that this version's rebuild could not find. No such object ever
+/// exists.
 pub(crate) fn gap(version: u64) -> ObjectId {
     ObjectId { version, nonce: 0, part: u32::MAX }
 }

@@ -14,7 +14,7 @@ use crate::store::PutMode;
 
 pub(crate) const NAME: &str = "owner";
 const MISSING: &str = "is missing: every node must reach the same store under this URL";
-/// How much of a foreign mark an error quotes.
+/// How much of another cluster's owner marker is quoted in an error.
 const QUOTED_BYTES_MAX: usize = 64;
 
 pub(crate) async fn read(objects: &Objects) -> Result<Option<String>, TierError> {
@@ -56,7 +56,7 @@ pub(crate) async fn check_present(objects: &Objects) -> Result<(), TierError> {
         .ok_or_else(|| objects.error(TierErrorKind::Unavailable, NAME, MISSING))
 }
 
-/// Takes a single request if the store is already marked.
+/// Marks an unused store as this cluster's. Needs only one request if it is already marked.
 pub(crate) async fn claim(objects: &Objects, cluster: ClusterId) -> Result<(), TierError> {
     let mut owner = read(objects).await?;
     if owner.is_none() {
@@ -68,7 +68,7 @@ pub(crate) async fn claim(objects: &Objects, cluster: ClusterId) -> Result<(), T
         }
         let written = objects.put(NAME, format!("{cluster}\n").into(), PutMode::Create).await;
         owner = read(objects).await?;
-        // If another claim came first, the comparison says whose.
+        // If another claim won, ignore the write error: the check below reports the owner.
         if owner.is_none() {
             written?;
         }

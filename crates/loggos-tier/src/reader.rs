@@ -25,7 +25,7 @@ const BLOCKS_MAX: usize = 16;
 const BLOCKS_AHEAD_MAX: usize = 64;
 /// About the most bytes in one step of a verification.
 const VERIFIED_BYTES_MAX: usize = 8 * MIB;
-/// No manifest is nearly this deep.
+/// Guards against cycles among pages. No valid manifest is nearly this deep.
 const DEPTH_MAX: usize = 64;
 pub(crate) const TIMED_OUT: &str = "cannot be read: the store has not answered in time";
 
@@ -36,7 +36,7 @@ pub(crate) struct Reader {
     deadline: Shared<Pending<'static, ()>>,
 }
 
-/// The shortest prefix with `bytes` decoded bytes or `count` blocks.
+/// The shortest prefix that reaches either `bytes` decoded bytes or `count` blocks.
 fn prefix(entries: &[Entry], bytes: usize, count: usize) -> &[Entry] {
     let mut sum = 0;
     let last = entries.iter().position(|entry| {
@@ -127,11 +127,11 @@ impl Reader {
             match self.wait(entry.at, download).await {
                 Ok(block) => blocks.push(block),
                 Err(error) if blocks.is_empty() => return Err(error),
-                // The next read meets the error.
+                // Return the blocks so far. The next read will report the error.
                 Err(_) => return Ok(blocks),
             }
         }
-        // A search by time reads single records, and is no scan.
+        // Do not read ahead for a search by time, which reads single records.
         if records_max > 1 && until >= wanted[0].end.1 {
             let spawned = self.loader.spawned.clone();
             let ahead = self.read_ahead(wanted[wanted.len() - 1].end.1, read_ahead_bytes);

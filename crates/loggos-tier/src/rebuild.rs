@@ -106,7 +106,7 @@ impl<'a> Selection<'a> {
         wanted.map_or(0, |wanted| end.0.saturating_sub(wanted.start.max(*start).0))
     }
 
-    /// Takes the footer of the next object. Versions must fall.
+    /// Adds the footer of the next object. Objects must come in descending order of version.
     fn add_object(&mut self, entries: Vec<Entry>) {
         let version = |entries: &[Entry]| entries.first().map(|entry| entry.at.object.version);
         if !entries.is_empty() && version(&entries) != version(&self.undecided) {
@@ -115,7 +115,8 @@ impl<'a> Selection<'a> {
         self.undecided.extend(entries);
     }
 
-    /// Chooses among the attempts at one version. None adds more records than the committed one.
+    /// Picks the upload attempt at one version that adds the most records. No failed attempt adds
+    /// more than the committed one.
     fn decide_version(&mut self) {
         let mut entries = std::mem::take(&mut self.undecided);
         entries.retain(|entry| self.view.retains(entry.end.0, entry.end.1));

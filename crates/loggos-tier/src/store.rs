@@ -1,4 +1,4 @@
-//! What a worker needs from an object store and from its thread.
+//! The interfaces through which a worker uses an object store and its thread's runtime.
 
 use std::io;
 use std::ops::Range;

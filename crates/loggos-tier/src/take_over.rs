@@ -31,7 +31,7 @@ pub(crate) async fn check(
         lineage.origin(*object) == Origin::Own
             || root.0.iter().any(|top| top.footer.at.object == index)
     };
-    // Such a group has left no trace by which it could recognize its store.
+    // A group that has never written has no way to recognize its store.
     let has_never_written = root.0.is_empty() && lineage.cluster.is_none();
     let is_own_store = is_own_id(cluster)
         || lineage.cluster.is_some_and(is_own_id)

@@ -79,7 +79,8 @@ async fn try_upload(
     let info = head.info;
     let prepared = async {
         let (root, head) = if is_continued {
-            // The leader has described the logs as they are after the first round.
+            // The leader's description of the logs covers only the first round, so add the later
+            // rounds.
             let (root, ends) = next_root.await?;
             for (log, end) in ends {
                 if let Ok(index) = head.logs.binary_search_by_key(&log, |stored| stored.log) {
@@ -102,8 +103,8 @@ async fn try_upload(
     Ok(TierOutput::Uploaded(head.root, state))
 }
 
-/// Awaits the `next` head, and says whether that took longer than the interval between heads. The
-/// last one is repeated meanwhile, so that a busy cluster neither looks stopped nor misses a fork.
+/// Awaits the `next` head, and returns whether that took longer than the head interval. Meanwhile
+/// the previous head is repeated, so that a busy cluster neither looks stopped nor misses a fork.
 async fn while_repeating<F: Future<Output = Result<Option<StoreState>, TierError>>>(
     writer: &Writer<'_>,
     HeadInfo { interval_ms, .. }: HeadInfo,
@@ -119,7 +120,7 @@ async fn while_repeating<F: Future<Output = Result<Option<StoreState>, TierError
         was_slow = true;
         match select(&mut next, pin!(repeat())).await {
             Either::Left((next, repeated)) => {
-                // If it were cancelled, it could still take the number of the next head.
+                // Let the repeat finish. A cancelled write could still take the next head's number.
                 _ = repeated.await;
                 return Ok((next?, was_slow));
             }

@@ -24,7 +24,7 @@ use crate::{garbage, heads, owner, take_over, upload};
 pub struct Worker {
     environment: Rc<dyn Environment>,
     limits: TierLimits,
-    /// For the store of the latest job.
+    /// The loader for the store that the latest job used.
     loader: Option<Rc<Loader>>,
     counters: Rc<RefCell<TierCounters>>,
     jobs: FuturesUnordered<Pending<'static, (JobId, TierResult)>>,
@@ -32,7 +32,7 @@ pub struct Worker {
     background: FuturesUnordered<Pending<'static, ()>>,
     spawned: Spawned,
     committed: Rc<garbage::CommittedUploads>,
-    /// Leads to the last upload.
+    /// Sends further rounds to the most recent upload.
     rounds: Option<mpsc::UnboundedSender<LaterRound>>,
 }
 
@@ -83,7 +83,8 @@ impl Worker {
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<(JobId, TierResult)> {
         loop {
             self.background.extend(self.spawned.take());
-            // First, so that a stream of cached reads does not starve its own read-ahead.
+            // Poll background work first, so that a stream of cached reads does not starve its own
+            // read-ahead.
             if self.background.poll_next_unpin(context) == Poll::Ready(Some(())) {
                 continue;
             }
@@ -128,7 +129,8 @@ async fn run(
     let deadline = || environment.sleep(limits.request_timeout);
     match task {
         TierTask::Claim => {
-            // It outlives the deadline, so that a retry finds the mark even in a slow store.
+            // The claim keeps running after the deadline, so that a retry finds the marker even in
+            // a slow store.
             let shared = loader.objects.clone();
             let (claim, result) =
                 async move { owner::claim(&shared, cluster).await }.remote_handle();
@@ -175,7 +177,8 @@ async fn run(
         TierTask::FindGarbage(view, writer) => {
             owner::check(objects, cluster).await?;
             let found = garbage::find(objects, &view, writer, committed).await;
-            // If the store has gone away meanwhile, its objects are not lost.
+            // Check again: if the store has become unreachable meanwhile, its objects must not be
+            // reported as lost.
             owner::check(objects, cluster).await?;
             found.map(TierOutput::Inventory)
         }
@@ -185,7 +188,7 @@ async fn run(
     }
 }
 
-/// Limits an operator's request about the store's owner.
+/// Applies a deadline to a request about the store's owner.
 async fn in_time(
     objects: &Objects,
     deadline: Pending<'static, ()>,

@@ -77,7 +77,8 @@ impl Writer<'_> {
         self.retry_if(is_transient, name, request).await
     }
 
-    /// Retries one of the checks after the objects of an upload, whose failure would waste them.
+    /// Retries a check that follows an upload's writes, since a transient failure would waste the
+    /// whole upload.
     pub(crate) async fn check<T, F: Future<Output = Result<T, TierError>>>(
         &self,
         check: impl Fn() -> F,
@@ -96,7 +97,7 @@ impl Writer<'_> {
                 Err(error) if is_transient(&error) => {}
                 result => return result,
             }
-            // The objects of an upload were refused together, and must not return together.
+            // Add jitter, so that objects that were throttled together are not retried together.
             let percent = 50 + (digest(name.as_bytes()).rotate_left(retry * 7) % 100) as u32;
             let pause = self.limits.retry_pause * (1 << retry.min(PAUSE_DOUBLINGS_MAX));
             self.environment.sleep(pause * percent / 100).await;
@@ -119,7 +120,8 @@ fn is_transient(error: &io::Error) -> bool {
     )
 }
 
-/// Not a CRC: over chunks that end in their own CRC, it would not depend on their content.
+/// Hashes an object's bytes. A CRC would not work: over chunks that end in their own CRC, it does
+/// not depend on their content.
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
     twox_hash::XxHash3_64::oneshot(bytes)
 }

@@ -16,9 +16,9 @@ use crate::objects::Objects;
 use crate::rebuild::footers;
 
 pub(super) struct NewerObjects {
-    /// From the oldest object on. An unreadable footer is empty.
+    /// The footers of the usable objects, oldest first. An unreadable footer is empty.
     footers: Vec<Vec<Entry>>,
-    /// How many others may belong to another history.
+    /// The number of further objects, left out because they may belong to another history.
     doubtful: usize,
 }
 
@@ -34,7 +34,7 @@ impl NewerObjects {
             !is_forked && lineage.inherited_head == 0 && lineage.set_aside.is_empty();
         let is_usable = |object: &ObjectId| match lineage.origin(*object) {
             Origin::Own => true,
-            // The head cannot know a later leader.
+            // An unknown writer may be a later leader, which the head's lineage could not record.
             Origin::Foreign => has_one_history,
             Origin::Unrecorded => false,
         };
@@ -47,8 +47,9 @@ impl NewerObjects {
         Ok(NewerObjects { footers, doubtful: doubtful.len() })
     }
 
-    /// Adds the objects that continue `logs` to `found`. Returns how many have other new records.
-    /// Adds to `damage` if more is left out than the rest of an interrupted upload.
+    /// Adds the objects that continue `logs` to `found`. Returns the number of objects with new
+    /// records that could not be used. Adds to `damage` if more is left out than the rest of an
+    /// interrupted upload.
     pub(super) fn extend(
         &self,
         logs: &mut [StoredLog],
@@ -70,7 +71,8 @@ impl NewerObjects {
                     continue;
                 };
                 log.tail = log.tail.max(end);
-                // Only a retry repeats records. It may end before the gap, or have the same one.
+                // Only a retried upload repeats records. The retry may end before the gap, or have
+                // the same gap.
                 if end <= log.tiered_end {
                     retries.insert(at.object.version);
                     continue;
@@ -96,7 +98,8 @@ impl NewerObjects {
         unplaced
     }
 
-    /// Whether this object follows a lost part of its upload, which a later upload has again.
+    /// Whether this object follows a lost part of its upload, whose records a later upload
+    /// contains.
     fn was_retried(&self, index: usize, logs: &[StoredLog]) -> bool {
         let Some(&Entry { start: (id, start), .. }) = self.footers[index].first() else {
             return false;

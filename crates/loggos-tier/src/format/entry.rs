@@ -9,7 +9,7 @@ use loggos_protocol::kv::{Encoded, Reader};
 
 use super::{Flaw, put_all, take};
 
-/// A record. The manifest is sorted by it.
+/// The log and position of a record: the sort key of the manifest.
 pub(crate) type Key = (LogId, Position);
 
 /// Where a chunk is stored.
@@ -33,7 +33,8 @@ impl Location {
     }
 }
 
-/// Only an entry for a page of the same index, or for a whole index, spans several logs.
+/// Maps a range of records to a chunk. The range spans several logs only if the entry refers to a
+/// page of the same index, or to a whole index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub start: Key,

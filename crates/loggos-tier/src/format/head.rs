@@ -1,5 +1,5 @@
-//! A head, the list of the group's logs, and the copies of the gateways' catalogs. Each object
-//! with one of them is a single chunk.
+//! The encodings of a head, the list of a group's logs, and the copies of the gateways' catalogs.
+//! Each such object is a single chunk.
 
 use bytes::Bytes;
 use loggos_base::{ClusterId, FenceToken, LogConfig, LogId, Position};
@@ -29,7 +29,7 @@ pub(crate) struct Head {
 /// Where a head keeps the list of its group's logs.
 #[derive(Clone, Debug)]
 pub(crate) enum LogList {
-    /// This saves two requests, and makes the head independent of the others.
+    /// The list is inside the head, which saves two requests and makes the head self-contained.
     Inline(Bytes),
     /// The list is too long to be read and written with every head.
     Attached(Attachment),
@@ -47,7 +47,7 @@ impl LogList {
 /// An object beside the heads. Consecutive heads share it until its content changes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attachment {
-    /// Its version is the number of the first head that refers to it.
+    /// The attachment's id, whose version is the number of the first head that refers to it.
     pub object: ObjectId,
     pub digest: u64,
 }

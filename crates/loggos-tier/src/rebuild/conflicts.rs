@@ -83,8 +83,8 @@ fn records(block: &RecordBlock) -> BTreeMap<Position, (u64, Option<Piece<'_>>)> 
     records
 }
 
-/// A trim may have cut a compressed piece in one block only. Such records are compared by their
-/// timestamps alone.
+/// The last position at which two blocks disagree. If a trim has cut a compressed piece in only one
+/// of them, its records are compared by timestamp alone.
 fn last_difference(one: &RecordBlock, other: &RecordBlock) -> Option<Position> {
     let others = records(other);
     records(one).into_iter().rev().find_map(|(position, (timestamp_ms, piece))| {

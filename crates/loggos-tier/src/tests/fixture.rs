@@ -23,13 +23,13 @@ pub(super) struct Memory {
     /// Reads never end, and deadlines pass at once.
     pub hangs: Cell<bool>,
     pub truncates_writes: Cell<bool>,
-    /// So many of the next writes are refused.
+    /// The number of upcoming writes to reject.
     pub throttled_writes: Cell<u32>,
     /// The most objects that fit.
     pub capacity: Cell<Option<usize>>,
     /// The object `owner` disappears with the next write.
     pub loses_owner: Cell<bool>,
-    /// Pauses of less than a second, which end at once.
+    /// Records the sleeps shorter than a second, which return immediately.
     pub pauses: RefCell<Vec<Duration>>,
 }
 

@@ -20,7 +20,7 @@ use crate::format::object::ObjectWriter;
 use crate::manifest;
 use crate::writer::Writer;
 
-/// Signals by being dropped.
+/// A signal that fires when it is dropped.
 type Signal = oneshot::Sender<()>;
 /// A round, and the signal that there is memory for collecting the next one.
 pub(crate) type LaterRound = (UploadRound, Signal);
@@ -82,7 +82,7 @@ impl Encoder<'_> {
         Ok((root.encode(), ends))
     }
 
-    /// The result completes when all objects of the round are stored.
+    /// Encodes a round into objects. The returned receiver completes when all of them are stored.
     async fn encode(
         &mut self,
         UploadRound { blocks, spread, .. }: UploadRound,
