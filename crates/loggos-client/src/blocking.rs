@@ -415,7 +415,7 @@ impl Follower {
     ///
     /// # Errors
     /// The same as for the async method.
-    // Not an iterator: it has no end, and its errors are not the end of it.
+    // This is not an `Iterator`: a subscription never ends, and can continue after an error.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Record, ClientError> {
         self.runtime.block_on(self.follower.next())

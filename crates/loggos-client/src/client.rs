@@ -49,15 +49,15 @@ pub struct Appended {
 
 #[derive(Debug)]
 struct Inner {
-    /// Of the client's sessions: sessions of different groups do not know each other. Never 0,
-    /// which stands for none.
+    /// The initial session nonce. All groups can share it, because each has its own session table.
+    /// It is never 0, which means no nonce.
     nonce: u128,
     /// Shared by all groups: the targets may be gone by the time that a group is first needed.
     addresses: AddressBook,
     options: ClientOptions,
-    /// By group; each is made when it is first needed.
+    /// Indexed by group. Each entry is created on first use.
     groups: Box<[OnceLock<GroupEnd>]>,
-    /// How many groups the cluster has, as the node reached first has said.
+    /// The number of groups in the cluster, as reported by the first node reached.
     group_count: OnceLock<u16>,
     seeds: AtomicU64,
     keys: Shared,
@@ -93,11 +93,11 @@ pub struct Client {
     log: LogId,
 }
 
-/// Why [`Client::perform`] has no answer.
+/// Why [`Client::perform`] failed to get a definite reply.
 enum Failure {
-    /// Nothing was left to try it on in time; never sent, or sent and certainly without effect.
+    /// The operation was never sent, or none of its attempts had an effect.
     NoEffect(ClientError),
-    /// Sent, and the answer is lost.
+    /// The operation was sent, and may have taken effect.
     Unknown(String),
 }
 
@@ -155,7 +155,7 @@ impl Client {
         let deadline = Instant::now() + SESSION_CLOSE_MAX;
         let groups = inner.groups.into_iter().filter_map(OnceLock::into_inner);
 
-        // All of them are told first, by the senders' end; then each is waited for.
+        // Drop all senders before waiting, so that the drivers close their sessions concurrently.
         let tasks: Vec<JoinHandle<()>> = groups.flat_map(GroupEnd::into_tasks).collect();
         for task in tasks {
             let _ = timeout_at(deadline, task).await;
@@ -221,17 +221,17 @@ impl Client {
         self.inner.group(self.log.group())
     }
 
-    /// The way to the group of the client's log.
+    /// The link to the group that holds the client's log.
     pub(crate) fn link(&self) -> &Arc<Link> {
         &self.end().link
     }
 
-    /// A client of the group that the log of this name is in.
+    /// Returns a client for the group that holds the log with this name.
     async fn of_name(&self, name: &str) -> Result<Client, ClientError> {
         Ok(self.of_group(GroupId::of_log_name(name, self.group_count().await?)))
     }
 
-    /// Its options, and what its key spaces share.
+    /// The client's options, and the state that its key spaces share.
     pub(crate) fn for_keys(&self) -> (&ClientOptions, &Shared) {
         (&self.inner.options, &self.inner.keys)
     }
@@ -449,7 +449,8 @@ impl Client {
         })
     }
 
-    /// Gives an append its place in the client's order. Callers must not await anything before.
+    /// Queues an append, which fixes its order. Callers must not await anything before this call,
+    /// or appends could be reordered.
     async fn queue(
         &self,
         has_session: bool,
@@ -477,7 +478,7 @@ impl Client {
         let client = self.of_name(&config.name).await?;
         let create = Operation::CreateLog(config.clone());
         let mut asked = client.ask(&create).await;
-        // The limit is lower at feature level 0.
+        // The limit on logs is lower at feature level 0, so try to raise the level and retry.
         if matches!(asked, Err(ClientError::Server { code: ErrorCode::LimitReached, .. }))
             && Box::pin(self.raise_to_founders_level()).await == Ok(true)
         {
@@ -513,7 +514,7 @@ impl Client {
         self.ask_done(&Operation::SetRetention { log: self.log, retention }).await
     }
 
-    /// Asks for something that has no result.
+    /// Performs an operation whose reply carries no value.
     pub(crate) async fn ask_done(&self, operation: &Operation) -> Result<(), ClientError> {
         match self.ask(operation).await? {
             (Reply::Done, _) => Ok(()),
@@ -589,7 +590,8 @@ impl Client {
             all.append(&mut of_group.list_logs_of_group(after, logs_max, level).await?);
         }
         all.sort_by(|a: &LogStatus, b| a.name.cmp(&b.name));
-        // Each group has told its own first ones, so those of all groups are among them.
+        // Each group returned its own first `logs_max` logs, so the overall first ones are
+        // included.
         all.truncate(logs_max);
         Ok(all)
     }
@@ -603,7 +605,7 @@ impl Client {
         let mut all: Vec<LogStatus> = Vec::new();
         while all.len() < logs_max {
             let after = all.last().map_or(after, |log| &log.name).to_owned();
-            // A server that has more than it tells at a time is asked again.
+            // The server limits the size of a reply, so keep asking until a page is empty.
             let logs_max = u32::try_from(logs_max - all.len()).unwrap_or(0);
             match self.ask(&Operation::ListLogs { after, logs_max, level }).await? {
                 (Reply::Logs(logs), _) if logs.is_empty() => break,
@@ -721,8 +723,8 @@ impl Client {
         Ok(self.link().session(self.deadline()).await?.welcome.members.clone())
     }
 
-    /// Anything but an append, retried until it is answered or its time is over: it reads, or
-    /// repeating it does no harm.
+    /// Performs any operation except an append, and retries until it gets a reply or times out. The
+    /// operation must be read-only or safe to repeat.
     pub(crate) async fn ask(&self, operation: &Operation) -> Result<(Reply, String), ClientError> {
         reply_of(self.perform(operation, self.deadline()).await)
     }
@@ -747,8 +749,8 @@ impl Client {
         }
     }
 
-    /// Finds a node, sends, and decides what a failure permits. Returns the answer and who gave
-    /// it.
+    /// Sends `operation` to a node, and retries where that is safe. Returns the reply and the
+    /// address of the node that sent it.
     async fn perform(
         &self,
         operation: &Operation,
@@ -758,11 +760,12 @@ impl Client {
         let outcome =
             self.try_until_answered(operation, deadline, &mut doubt, &mut store_error).await;
         match (outcome, doubt) {
-            // The next node has probably been waiting for the same store.
+            // Prefer an earlier object store error to the timeout: the node that timed out was
+            // probably waiting for the same store.
             (Err(failure @ Failure::NoEffect(ClientError::Unavailable { .. })), None) => {
                 store_error.ok_or(failure)
             }
-            // The last try had no effect. One before it may have had, and nobody says otherwise.
+            // The last attempt had no effect, but the outcome of an earlier one is still unknown.
             (Err(Failure::NoEffect(_)), Some(why)) => Err(Failure::Unknown(why)),
             (Ok((Reply::Failed { code, .. }, _)), Some(why))
                 if may_retry(operation, code)
@@ -778,8 +781,8 @@ impl Client {
         }
     }
 
-    /// As [`Client::perform`]; `doubt` says why an earlier try may have taken effect, and
-    /// `store_error` keeps the reply of a node that was left because its store has failed.
+    /// The retry loop of [`Client::perform`]. Sets `doubt` to the reason that an attempt's outcome
+    /// is unknown, and `store_error` to the last object store error that was retried.
     async fn try_until_answered(
         &self,
         operation: &Operation,
@@ -793,7 +796,8 @@ impl Client {
         loop {
             let session = link.session(deadline).await.map_err(Failure::NoEffect)?;
             match session.call(operation.clone(), deadline).await {
-                // The store has failed, and not the leader. Leaving it would disturb appends.
+                // The object store has failed, not the leader. Use a separate connection to ask
+                // other members, because switching nodes would disturb appends.
                 Ok(failed) if failed.is_store_failure(session.welcome.node) => {
                     let detour = link.detour(&session.welcome, operation, &failed, deadline);
                     return Ok(Box::pin(detour).await.unwrap_or((failed, session.target.clone())));
@@ -806,8 +810,8 @@ impl Client {
                         link.move_from(&session, leader);
                     }
                     redirects += 1;
-                    // The first pointer to a leader is followed at once; nodes that point in
-                    // circles, or know none, are not asked in a hot loop.
+                    // Follow the first redirect immediately. Otherwise back off, to avoid a hot
+                    // loop when nodes redirect in a circle or know no leader.
                     let at_once = redirects == 1 && leader.is_some();
                     let pause = if at_once { Duration::ZERO } else { backoff.next() };
                     let failed = Reply::Failed { code, leader, detail, text };
@@ -833,10 +837,10 @@ impl Client {
         }
     }
 
-    /// `Ok` when the operation may be tried again.
+    /// Handles a request that got no reply. Returns `Ok` if it may be retried.
     fn after_loss(&self, session: &Arc<Session>, lost: NoAnswer) -> Result<(), Failure> {
         if lost.timed_out && lost.sent {
-            // It takes requests and does not answer: the next call tries another node.
+            // The node accepts requests but does not reply, so the next call tries another node.
             self.link().move_from(session, None);
         }
         match lost {
@@ -862,7 +866,7 @@ fn reply_of(outcome: Result<(Reply, String), Failure>) -> Result<(Reply, String)
     }
 }
 
-/// Whether sending `operation` again after this answer is safe and of use.
+/// Whether it is safe and useful to retry `operation` after this error.
 fn may_retry(operation: &Operation, code: ErrorCode) -> bool {
     if matches!(operation, Operation::Lead { .. }) {
         return code == ErrorCode::NotLeader;
@@ -874,8 +878,8 @@ pub(crate) fn bad_answer(target: String, answer: &Reply) -> ClientError {
     ClientError::BadAnswer { target, why: format!("{answer:?}") }
 }
 
-/// The records as one block, checked against the limits that hold for every server; the connection
-/// checks those of the server it talks to.
+/// Encodes the records as one block, and checks the protocol's fixed limits. The connection later
+/// checks the limits of its own server.
 fn block_of<R: AsRecord>(records: &[R]) -> Result<Bytes, SubmitError> {
     check_record_count(records.len())?;
     let block_size = block_size(records, RECORD_BYTES_MAX)?;

@@ -141,7 +141,8 @@ impl AppendError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProduceError {
-    /// It failed as any append can. If it had no effect, the producer's sequence has not advanced.
+    /// An ordinary append error. If the append had no effect, the producer's sequence has not
+    /// advanced.
     #[error(transparent)]
     Append(#[from] AppendError),
     /// The log has seen a higher epoch of the producer. No effect.
@@ -157,7 +158,8 @@ pub enum ProduceError {
     /// The condition of the append's guard does not hold. No effect.
     #[error("{}", ProducerRejection::GuardFailed)]
     GuardFailed,
-    /// The guard checks first sequences, and the log does not know the producer. No effect.
+    /// The guard requires a new producer to start at sequence 0, and the log does not know this
+    /// producer. No effect.
     #[error("{}", ProducerRejection::UnknownProducer)]
     UnknownProducer,
 }

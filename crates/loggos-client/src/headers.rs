@@ -17,12 +17,13 @@ use loggos_protocol::{HeaderList, KEY_HEADER, push_header};
 /// ```
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Headers {
-    /// As they stand in an envelope. Those of a record that was read share the memory of its batch.
+    /// The headers in envelope encoding. For a record that was read, this shares the batch's
+    /// buffer.
     encoded: Bytes,
 }
 
 impl Headers {
-    /// From the headers of an envelope, which were checked.
+    /// Wraps the already validated headers of an envelope.
     #[cfg(feature = "tokio")]
     pub(crate) fn from_encoded(encoded: Bytes) -> Headers {
         Headers { encoded }

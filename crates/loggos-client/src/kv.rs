@@ -42,7 +42,7 @@ pub struct Header {
     pub slot: u64,
     /// The round of the leader's ballot, as currently known to the replying node.
     pub term: u64,
-    /// The leader, if that node knows one.
+    /// The leader, if the replying node knows one.
     pub leader: Option<NodeId>,
 }
 

@@ -87,7 +87,7 @@ pub use new_record::{AsRecord, NewRecord};
 #[cfg(feature = "tokio")]
 #[doc(hidden)]
 pub use reading::stored;
-// What users of the above name.
+// Re-exports, including the protocol types that appear in the public API.
 pub use loggos_protocol::{
     AccessRequest, Action, AppendConditions, ClockStatus, ClusterDigest, ClusterId, Compression,
     Epoch, ErrorCode, FenceGuard, FenceToken, GroupId, HeaderList, KeySpaceStatus, LOST_HEADER,

@@ -1,4 +1,4 @@
-//! Meters what the holders of one access token use at a gateway. Not part of the stable API.
+//! Tracks the quota usage of one access token at a gateway. Not part of the stable API.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use loggos_protocol::{Meter, Quota, Token};
 use tokio::time::Instant;
 
-/// What a quota limits.
+/// A resource that a quota limits.
 #[derive(Clone, Copy, Debug)]
 pub enum Usage {
     /// Requests of any kind.
@@ -27,7 +27,8 @@ pub struct Meters {
 }
 
 impl Meters {
-    /// `default` fills in the limits that the token lacks, unless it is the root token.
+    /// Creates the meters for `token`. Limits that the token does not set are taken from `default`,
+    /// except for the root token.
     pub fn new(token: &Token, default: Quota) -> Meters {
         let quota =
             if token.name == Token::ROOT_NAME { token.quota } else { token.quota.or(default) };
@@ -36,7 +37,8 @@ impl Meters {
         Meters { quota, created_at: Instant::now(), meters }
     }
 
-    /// Counts `amount` against the quota. Returns when the debt will be paid, if there is one.
+    /// Charges `amount` against the quota. If that exceeds the quota, returns the time until which
+    /// the caller should wait.
     pub fn count(&self, usage: Usage, amount: usize) -> Option<Instant> {
         let now_ns = self.created_at.elapsed().as_nanos() as u64;
         let mut meters = self.meters.lock().unwrap_or_else(PoisonError::into_inner);

@@ -22,10 +22,10 @@ pub use registry::{Instance, Registry};
 
 use crate::kv::{KeyRange, KeySpace, KvError, Rejection, Revision};
 
-/// Between two tries, beside those of the client.
+/// The pause between a recipe's retries, which come on top of the client's own retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Makes a call that may be repeated until the cluster has answered it.
+/// Retries an idempotent call until it succeeds or fails permanently.
 async fn persist<T, F>(call: impl Fn() -> F) -> Result<T, KvError>
 where
     F: Future<Output = Result<T, KvError>>,
@@ -50,7 +50,7 @@ async fn wait_for_change(space: &KeySpace, keys: KeyRange, after: Revision) -> R
     }
 }
 
-/// The prefix of the keys that belong to a name.
+/// The key prefix of the recipe with this name: `NAME/`.
 fn folder_of(name: &[u8]) -> bytes::Bytes {
     [name, b"/"].concat().into()
 }

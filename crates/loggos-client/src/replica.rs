@@ -60,10 +60,10 @@ pub enum ReplicaError {
     EffectsDropped,
 }
 
-/// A snapshot of which some parts were found.
+/// A snapshot that is being reassembled from its parts.
 #[derive(Debug)]
 struct Snapshot {
-    /// It is the state before this position, after so many effects.
+    /// The snapshot covers all commands below this position. `effects` counts their effects.
     covered: Position,
     effects: u64,
     parts_left: u64,
@@ -80,9 +80,9 @@ pub struct Replica<M> {
     commands: Client,
     effects: Option<Client>,
     machine: M,
-    /// The first record that is not applied.
+    /// The position of the next record to apply.
     next: Position,
-    /// How many effects are known to be in their log, and those that follow them.
+    /// The number of effects known to be in the effects log. `unwritten` holds the later ones.
     written: u64,
     unwritten: Vec<Bytes>,
 }
@@ -121,7 +121,7 @@ impl<M: StateMachine> Replica<M> {
     /// A program that copies the log up to a previously read tail must reread the tail if it runs
     /// into this trim, because the snapshot may lie beyond the old tail. `loggos backup` does this.
     pub async fn compact(&mut self) -> Result<(), ReplicaError> {
-        // Once a command is trimmed, nobody can make its effects again.
+        // Write pending effects first: they cannot be regenerated once their commands are trimmed.
         self.write_effects().await?;
         if self.effects.is_none() && self.written > 0 {
             return Err(ReplicaError::EffectsDropped);
@@ -141,7 +141,8 @@ impl<M: StateMachine> Replica<M> {
         Ok(())
     }
 
-    /// Returns the output of the record before `end`, if this call has applied that.
+    /// Applies all records below `end`. Returns the output of the last one, if it is a command and
+    /// this call applied it.
     async fn apply_until(&mut self, end: Position) -> Result<Option<M::Output>, ReplicaError> {
         let mut output = None;
         while self.next < end {
@@ -176,7 +177,7 @@ impl<M: StateMachine> Replica<M> {
                 None => Ok(self.unwritten.len() as u64),
             };
             let done = match appended {
-                // Another replica was faster.
+                // Another replica has already written this effect.
                 Err(AppendError::TailMoved { tail }) => {
                     tail.0.checked_sub(self.written).ok_or(ReplicaError::EffectsLost(tail))?
                 }
@@ -188,7 +189,7 @@ impl<M: StateMachine> Replica<M> {
         Ok(())
     }
 
-    /// Goes on from the first whole snapshot that covers all before `first`.
+    /// Restores the state from the first complete snapshot that covers all records below `first`.
     async fn restore(&mut self, mut first: Position) -> Result<(), ReplicaError> {
         let (mut at, mut found) = (first, BTreeMap::new());
         loop {

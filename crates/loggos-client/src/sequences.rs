@@ -10,19 +10,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use loggos_protocol::kv::Once;
 
-/// Replies are kept for so much longer than a call may take. A request that is older when it
-/// arrives may take effect a second time.
+/// The cluster keeps a reply for the call's timeout plus this margin. A request that is delayed for
+/// longer may take effect a second time.
 const KEEP_MARGIN_S: u64 = 300;
 
 #[derive(Debug, Default)]
 struct Window {
     /// All calls with lower numbers have ended.
     first: u64,
-    /// From that one on: whether the call has ended.
+    /// Whether each call has ended, starting with sequence number `first`.
     ended: VecDeque<bool>,
 }
 
-/// What all key spaces of one client share.
+/// The state that all key spaces of one client share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     name: Bytes,
@@ -31,7 +31,7 @@ pub(crate) struct Shared {
     pub(crate) upgrade: tokio::sync::Mutex<()>,
 }
 
-/// A change whose call is going on.
+/// A guard for a change in progress. Dropping it marks the sequence number as ended.
 pub(crate) struct OpenChange<'a> {
     shared: &'a Shared,
     sequence: u64,
@@ -53,7 +53,7 @@ impl Shared {
         nonce.wrapping_add(self.begin(Duration::ZERO).0.sequence)
     }
 
-    /// Numbers a change whose call takes `timeout` at most.
+    /// Assigns the next sequence number to a change whose call lasts at most `timeout`.
     pub(crate) fn begin(&self, timeout: Duration) -> (Once, OpenChange<'_>) {
         let mut window = self.window();
         let (sequence_min, sequence) = (window.first, window.first + window.ended.len() as u64);

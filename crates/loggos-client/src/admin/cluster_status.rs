@@ -11,7 +11,7 @@ use crate::admin::quorum_status::QuorumStatus;
 /// Every group of a cluster, as its members describe it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ClusterStatus {
-    /// The name that its members were formatted with.
+    /// The cluster name that was given to `loggos format`.
     pub cluster: String,
     /// The first group, which every cluster has.
     #[serde(flatten)]
@@ -53,7 +53,7 @@ pub struct MemberReport {
 }
 
 impl GroupStatus {
-    /// The answer of a member that knows the newest configuration.
+    /// The status of the member that has the newest configuration.
     pub fn newest(&self) -> Option<&NodeStatus> {
         let answers = self.nodes.iter().filter_map(|node| node.status.as_ref());
         answers.max_by_key(|status| (status.epoch, status.chosen))

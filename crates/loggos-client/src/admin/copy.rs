@@ -21,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use self::reader::LogReader;
 use crate::{Client, ClientError, GroupId, LogStatus};
 
-/// What is read ahead of all logs of a group together, and the bounds of one read. A read brings
-/// one record at least.
+/// The read-ahead budget that all logs of a group share, followed by the size bounds of one read. A
+/// read always returns at least one record.
 const READ_AHEAD_BYTES: usize = 256 << 20;
 const READ_BYTES_MIN: usize = 4 << 10;
 const READ_BYTES_MAX: usize = 512 << 10;
@@ -33,8 +33,8 @@ const PREFETCH_BYTES: usize = 128 << 20;
 const SMALL_LOG_BYTES: u64 = 1 << 20;
 
 const S2_CATALOG: &str = "s2/catalog";
-/// The prefixes of the logs behind S2's streams and Kafka's partitions, each with the log that says
-/// which of them exist.
+/// The name prefixes of the logs behind S2 streams and Kafka partitions, each paired with the
+/// catalog log that lists them.
 const CATALOGS: [(&str, &str); 2] = [("s2/", S2_CATALOG), ("kafka/", "loggos/kafka/topics")];
 
 /// Why a copy has failed.
@@ -51,7 +51,7 @@ pub enum CopyError {
     Client(#[from] ClientError),
 }
 
-/// What a copy yields next.
+/// The result of one step of a copy.
 #[derive(Debug)]
 pub enum Copied {
     /// Records of a log in this group. Each group's runs come in the order of their timestamps.
@@ -77,7 +77,7 @@ pub struct LogCopier {
 #[derive(Debug)]
 struct Attempt {
     groups: Vec<Vec<LogReader>>,
-    /// How many groups have been begun. `heads` belongs to the last of them.
+    /// The number of groups whose copy has started. `heads` belongs to the most recent one.
     begun: usize,
     heads: Heads,
 }
@@ -112,7 +112,7 @@ impl LogCopier {
         }
     }
 
-    /// The next run, or the end.
+    /// Returns the next run, or the backup point once the copy is complete.
     ///
     /// # Errors
     /// [`CopyError`]. The copier cannot continue after an error.
@@ -139,7 +139,8 @@ impl LogCopier {
         }
     }
 
-    /// Lists the logs. Returns the name of one that is overtaken already.
+    /// Lists the logs and starts an attempt. If a listed stream or partition has already been
+    /// deleted, returns its name instead.
     async fn begin_attempt(&mut self) -> Result<Option<String>, CopyError> {
         let groups = self.list_groups().await?;
         if let Some(deleted) = self.find_deleted_stream(&groups).await? {
@@ -151,8 +152,8 @@ impl LogCopier {
         Ok(None)
     }
 
-    /// Returns the listing, and the name of a log that was overtaken, in which case the listing
-    /// does not count.
+    /// Returns the listing, and the name of an overtaken log if there is one. In that case the
+    /// listing is not a valid backup point.
     fn end_attempt(&mut self) -> (Vec<LogStatus>, Option<String>) {
         let (mut logs, mut overtaken) = (Vec::new(), None);
         let groups = self.attempt.take().into_iter().flat_map(|attempt| attempt.groups);

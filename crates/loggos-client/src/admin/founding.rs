@@ -52,7 +52,7 @@ impl Client {
         let unfinished = |text| ClientError::Server { code: ErrorCode::OutcomeUnknown, text };
         let deadline = self.deadline();
         let session = self.link().open(target, deadline).await?;
-        // The node answers before this client stops waiting.
+        // Give the node a shorter timeout, so that it replies before the client's deadline.
         let wait = deadline.saturating_duration_since(Instant::now()).mul_f64(0.9);
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         let cluster = match session.call(Operation::Init { wait_ms }, deadline).await {
@@ -112,7 +112,8 @@ impl Client {
         if level == 0 || ![0, level].contains(&first.feature_level) {
             return Ok(false);
         }
-        // An earlier call may have been cut short, and a large group raises itself.
+        // Check every group, because their levels can differ: an earlier call may have been
+        // interrupted, and a large group raises its own level.
         if self.has_feature_level(level).await? {
             return Ok(false);
         }
@@ -128,13 +129,15 @@ fn founders_level(status: &NodeStatus) -> u16 {
     status.founders.values().map(incarnation).map(Incarnation::formatted_level).min().unwrap_or(0)
 }
 
-/// Whether a group has stored nothing, and has had no change other than its first level.
+/// Whether a group has stored nothing, and has had no configuration change other than setting its
+/// initial feature level.
 fn is_unused(status: &NodeStatus) -> bool {
     status.timestamp_ms == 0 && status.epoch == u32::from(status.feature_level > 0)
 }
 
-/// Fails until every member has opened all groups, even if there is no level to set. Unless this
-/// call has founded the cluster (`is_new`), it only finishes an interrupted one.
+/// Sets the initial feature level. If the caller has just founded the cluster (`is_new`), this
+/// fails until every member has opened all groups, even if there is no level to set. Otherwise it
+/// only completes an interrupted `init`.
 async fn set_first_level(
     target: &str,
     options: &ClientOptions,

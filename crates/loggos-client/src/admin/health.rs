@@ -1,7 +1,7 @@
 //! Finds data that is lost, unreadable or endangered, from what the nodes already know.
 //!
 //! `loggos status`, its `--check healthy` and the metric `loggos_danger` all use these findings.
-//! Members that are down are not among them: see [`crate::QuorumStatus`].
+//! Members that are down are reported separately, by [`crate::QuorumStatus`].
 
 mod catalogs;
 
@@ -37,7 +37,7 @@ pub enum DangerKind {
     ClockJump,
     /// A member cannot use the tier, or has found a problem in it.
     Tier,
-    /// An internal log of the Kafka or the S2 gateway is unusable, or has a retention.
+    /// An internal log of the Kafka or the S2 gateway is unusable, or has a retention policy.
     Catalog,
 }
 
@@ -103,7 +103,7 @@ impl fmt::Display for Danger {
 }
 
 impl Danger {
-    /// The dangers that follow from these reports of replicas, which may be of several groups.
+    /// Finds the dangers in these replica and tier reports, which may cover several groups.
     pub fn in_reports(statuses: &[&NodeStatus], tier: &[TierStatus]) -> Vec<Danger> {
         let mut dangers = Vec::new();
         for status in statuses {
@@ -153,7 +153,7 @@ fn of_replica(status: &NodeStatus, all: &[&NodeStatus]) -> Vec<(DangerKind, Stri
     if let Some(other) = status.state.differs.first() {
         add(DangerKind::StateDiffers, &format!("its state differs from node {}'s", other.node));
     }
-    // A jump at the start is also what every long pause in the appends looks like.
+    // Ignore a jump seen at startup: it cannot be distinguished from a long period without appends.
     if status.role == RoleStatus::Leader && status.clock.jump_ms > 0 && !status.clock.jump_at_start
     {
         add(
@@ -168,7 +168,7 @@ fn of_replica(status: &NodeStatus, all: &[&NodeStatus]) -> Vec<(DangerKind, Stri
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterHealth {
-    /// What the members report.
+    /// The combined status reports of the members.
     #[serde(flatten)]
     pub status: ClusterStatus,
     /// Empty if all is well.
@@ -177,8 +177,8 @@ pub struct ClusterHealth {
 
 impl Client {
     /// Adds the dangers to a status that [`Client::cluster_status`] has just returned. Needs no
-    /// quorum, and takes at most a few seconds. It leaves out what it cannot learn in that time,
-    /// and the internal logs that the client's access token does not cover.
+    /// quorum, and takes at most a few seconds. It skips checks that do not finish in that time,
+    /// and internal logs that the client's access token does not cover.
     pub async fn health(&self, status: ClusterStatus) -> ClusterHealth {
         let tier = self.tier().reports(&status).await;
         let replicas = status.all_groups().iter().flat_map(|group| &group.nodes);

@@ -31,7 +31,7 @@ pub(crate) async fn ask_status(
 /// The status of `node`, which advertises `address`, in the cluster of the node that sent `known`.
 ///
 /// # Errors
-/// What has happened at the member's own address, if no route leads to it.
+/// If no route reaches the member, returns the error from its direct address.
 pub(crate) async fn member_status(
     link: &Link,
     known: &Welcome,
@@ -42,7 +42,7 @@ pub(crate) async fn member_status(
     ask_status(&session, deadline).await.map_err(|error| error.to_string())
 }
 
-/// The connection over which [`member_status`] asks.
+/// Opens a separate connection to a member. The arguments are those of [`member_status`].
 pub(crate) async fn member_session(
     link: &Link,
     known: &Welcome,
@@ -63,7 +63,7 @@ pub(crate) async fn member_session(
     {
         let opened = opened.map_err(|error| error.at(route.address()).to_string());
         let outcome = match opened {
-            // Its successor may run at its address.
+            // The member may have been replaced by another node at the same address.
             Ok(other) if other.welcome.node != node => {
                 Err(format!("node {} answers at its address", other.welcome.node))
             }
@@ -80,7 +80,8 @@ pub(crate) async fn member_session(
         };
         if found.is_err() && matches!(route, Route::Direct(..)) {
             found = outcome;
-            // A relay through a stopped member must not make this one look silent too.
+            // The direct route has answered, so limit the wait for the other routes. Otherwise a
+            // relay through a stopped member would make this member appear silent too.
             if found.is_ok() && !link.addresses.is_translated() {
                 deadline_of_routes = deadline.min(Instant::now() + link.options.attempt_delay);
             }
@@ -93,7 +94,7 @@ fn is_same_cluster(one: &Welcome, other: &Welcome) -> bool {
     (one.cluster, one.standing.cluster) == (other.cluster, other.standing.cluster)
 }
 
-/// Whether the nodes may belong together, although only one of them knows the cluster's id.
+/// Whether the nodes have the same cluster name, and at least one of them has no cluster id yet.
 fn is_founding(one: &Welcome, other: &Welcome) -> bool {
     one.cluster == other.cluster && one.standing.cluster.and(other.standing.cluster).is_none()
 }

@@ -24,11 +24,12 @@ use crate::error::{ClientError, TrimError};
 use crate::network::route::{Race, Route};
 use crate::network::session::{Operation, Reply};
 
-/// A member that has not answered after this long is silent: one that is stopped takes connections
-/// and never answers.
+/// A member that has not replied within this time is reported as silent. A paused process still
+/// accepts connections, so only a timeout detects it.
 const SILENCE_MAX: Duration = Duration::from_millis(750);
 
-/// The same behind a NAT, where a relay is tried only after the member's own address.
+/// The longer timeout that applies behind a NAT, where a relay is tried only after the member's
+/// advertised address.
 const RELAYED_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a leader is asked again.
 const ASK_INTERVAL: Duration = Duration::from_millis(20);
@@ -90,7 +91,8 @@ impl Client {
         Ok(())
     }
 
-    /// An older node would close the connection on a request that it does not know.
+    /// Fails unless the node supports feature level 2. An older node would close the connection on
+    /// an unknown request.
     async fn require_level_2(&self, purpose: &str) -> Result<(), ClientError> {
         let status = self.status().await?;
         if status.feature_level_max >= 2 {
@@ -108,7 +110,7 @@ impl Client {
     pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
         let welcome = self.link().session(self.deadline()).await?.welcome.clone();
         let status = self.ask_members(&welcome, welcome.members.clone()).await?;
-        // The members may have changed since the connection was made, the addresses of all too.
+        // The members, and even all of their addresses, may have changed since the handshake.
         let mut newest: Vec<_> =
             status.all_groups().iter().filter_map(GroupStatus::newest).cloned().collect();
         if newest.is_empty()
@@ -139,7 +141,7 @@ impl Client {
         }
         let mut groups: Vec<Answers> = vec![Vec::new(); usize::from(group_count)];
         let mut answers: Vec<Vec<Result<NodeStatus, String>>> = vec![Vec::new(); members.len()];
-        // Only a runtime that shuts down ends one of the tasks early.
+        // A join error occurs only when the runtime shuts down.
         while let Some(Ok((place, of_member))) = asking.join_next().await {
             answers[place] = of_member;
         }
@@ -151,7 +153,8 @@ impl Client {
         Ok(ClusterStatus::of_answers(groups))
     }
 
-    /// One answer for each group. A member that is silent once is not asked again.
+    /// Returns the member's status in each group. After one failure, the remaining groups get the
+    /// same error without being queried.
     async fn ask_member(
         &self,
         known: &Welcome,
@@ -248,7 +251,8 @@ impl Client {
         })
     }
 
-    /// The status of the node at `address`, as soon as it listens. It is asked at least once.
+    /// Polls the node at `address` until it returns its status or `deadline` passes. Makes at least
+    /// one attempt.
     async fn await_node(
         &self,
         node: NodeId,
@@ -331,7 +335,7 @@ impl Client {
         Ok(())
     }
 
-    /// Refuses the mistakes that a leader would accept.
+    /// Rejects operator mistakes that the leader would not catch.
     async fn check_steps(&self, steps: &[MemberChange]) -> Result<(), ClientError> {
         let status = self.of_group(GroupId(0)).status().await?;
         let can_spare = |node: NodeId| {
@@ -347,7 +351,8 @@ impl Client {
                 {
                     return Err(refused(format!("there has never been a node {node}")));
                 }
-                // An address may change before its node moves, unless every quorum needs the node.
+                // An address can normally be changed before the node moves. If a quorum needs the
+                // node, it must already answer at the new address.
                 MemberChange::SetAddress(node, address) if !can_spare(*node) => {
                     self.identify_by(*node, address, MemberRole::Voter, Instant::now()).await?;
                 }
@@ -357,8 +362,8 @@ impl Client {
         Ok(())
     }
 
-    /// None when the step is done. Else whether something may have been proposed, and what the
-    /// leader waits for.
+    /// Requests one step of a change. Returns `None` once the step is complete. Otherwise returns
+    /// whether a change may have been proposed, and the reason the leader is waiting.
     async fn ask_change(
         &self,
         step: &MemberChange,
@@ -413,10 +418,11 @@ impl Client {
     }
 }
 
-/// How long the feature level may take to be raised for the first token.
+/// The time limit for raising the feature level.
 const UPGRADE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// The error of a group after those before it were changed.
+/// Turns an error in any group but the first into `OutcomeUnknown`, because the earlier groups have
+/// already been changed.
 fn after_effect(group: u16, error: ClientError) -> ClientError {
     match group {
         0 => error,
@@ -527,7 +533,8 @@ impl Client {
         Ok(true)
     }
 
-    /// For the first use of a feature. Every member must be known to support the level.
+    /// Raises the feature level to at least `level`, on the first use of a feature. Every member
+    /// must be known to support that level.
     pub(crate) async fn raise_feature_level(&self, level: u16) -> Result<(), ClientError> {
         self.raise_to_founders_level().await?;
         self.raise_exactly_to(level).await
@@ -548,7 +555,7 @@ impl Client {
     pub async fn revoke_token(&self, name: &str) -> Result<bool, ClientError> {
         let revoke = Operation::Access(AccessRequest::Revoke(name.to_owned()));
         let mut was_there = false;
-        // Gateways go by group 0, so that comes first.
+        // Gateways check tokens against group 0, so revoke the token there first.
         for group in 0..self.group_count().await? {
             match self.of_group(GroupId(group)).ask_done(&revoke).await {
                 Ok(()) => was_there = true,
@@ -583,7 +590,7 @@ impl Client {
     /// [`ErrorCode::Denied`] without the permission `admin`; [`ErrorCode::Unsupported`] when the
     /// node is too old.
     pub async fn export_tokens(&self) -> Result<Vec<StoredToken>, ClientError> {
-        // A token is created in group 0 first, and revoked there first.
+        // Group 0 is the most up to date, because tokens are created and revoked there first.
         let (client, mut all) = (self.of_group(GroupId(0)), Vec::<StoredToken>::new());
         client.require_level_2("export access tokens").await?;
         loop {

@@ -51,14 +51,14 @@ pub struct QuorumStatus {
     pub majority: usize,
     /// How many more members can fail, in the worst case, before elections or appends stop.
     pub failures_survivable: usize,
-    /// The members that do not answer: start them.
+    /// The members that do not answer, and should be started.
     pub to_start: Vec<u16>,
     /// The members that answer and have lost their vote.
     pub to_repair: Vec<u16>,
 }
 
-/// Whether more than half of the other members that answer refuse this one. It runs from a wrong
-/// disk then, and no leader counts its vote.
+/// Whether more than half of the other responding members refuse connections from `node`. The node
+/// is then running on the wrong disk, and no leader counts its vote.
 fn is_refused(node: u16, answers: &[&NodeStatus]) -> bool {
     let others: Vec<_> = answers.iter().filter(|other| other.node != node).collect();
     let refuses = |other: &&&&NodeStatus| {
@@ -67,10 +67,11 @@ fn is_refused(node: u16, answers: &[&NodeStatus]) -> bool {
     others.iter().filter(refuses).count() * 2 > others.len()
 }
 
-/// A member that its leader has not heard for this long is not merely reconnecting.
+/// A member counts as cut off, rather than reconnecting, once its leader has not heard from it for
+/// this long.
 const CUT_OFF_MS: u64 = 2000;
 
-/// Whether the member answers this client, but does not take part with the group's leader.
+/// Whether the member answers this client, but has lost contact with the group's leader.
 pub(crate) fn is_cut_off(status: &NodeStatus, answers: &[&NodeStatus]) -> bool {
     let leaders =
         answers.iter().filter(|of| of.group == status.group && of.role == RoleStatus::Leader);
@@ -88,7 +89,8 @@ pub(crate) fn reached_limit<'a>(status: &'a NodeStatus, name: &str) -> Option<&'
 }
 
 impl QuorumStatus {
-    /// `members`: every member, with what it answered.
+    /// Computes the quorum status from each member's id and its status, which is `None` if the
+    /// member did not reply.
     pub(crate) fn of(members: &[(u16, Option<&NodeStatus>)]) -> QuorumStatus {
         let newest =
             members.iter().filter_map(|(_, status)| *status).max_by_key(|of| (of.epoch, of.chosen));
@@ -152,8 +154,8 @@ mod tests {
 
     use super::*;
 
-    /// What a member is like: `v` votes, `d` has lost its vote to damage, `b` is blank, `-` does
-    /// not answer.
+    /// Builds a status from one character per member: `v` votes, `d` has lost its vote to damage,
+    /// `b` is blank, and `-` does not answer.
     fn quorum(members: &str) -> QuorumStatus {
         let answer = |(node, kind): (u16, char)| {
             let role = if kind == 'b' { RoleStatus::Blank } else { RoleStatus::Follower };
@@ -213,7 +215,7 @@ mod tests {
         let members: Vec<_> = answers.iter().map(|status| (status.node, Some(status))).collect();
         let found = QuorumStatus::of(&members);
         assert_eq!((found.state, found.voting), (QuorumState::Degraded, 2));
-        // Alone with it, member 3 is no majority.
+        // With member 1 down, members 2 and 3 refuse each other, so neither vote counts.
         let found = QuorumStatus::of(&[(1, None), members[1], members[2]]);
         assert_eq!((found.state, found.voting), (QuorumState::Lost, 0));
     }

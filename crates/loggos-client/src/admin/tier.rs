@@ -35,7 +35,8 @@ impl Client {
     }
 }
 
-/// The tier of a cluster. Calls about one group are about the group of the [`Client`] that made it.
+/// A handle to a cluster's tier. Per-group calls apply to the group of the [`Client`] that created
+/// the handle.
 ///
 /// Every call fails with [`ErrorCode::Unsupported`] if its node is too old for tiering.
 #[derive(Clone, Debug)]
@@ -47,7 +48,8 @@ fn refused(text: &str) -> ClientError {
     ClientError::Server { code: ErrorCode::BadRequest, text: text.to_owned() }
 }
 
-/// An older node would close the connection on a request that it does not know.
+/// Fails unless the node supports tiering. An older node would close the connection on an unknown
+/// request.
 fn require_support(status: &NodeStatus) -> Result<(), ClientError> {
     if status.feature_level_max >= FEATURE_LEVEL {
         return Ok(());
@@ -72,7 +74,7 @@ impl Tier {
         status_in(self.ask(TierRequest::Status { is_linearizable: true }).await?)
     }
 
-    /// What one member reports about the group. Needs no quorum, and does not retry.
+    /// The group's tier status on one member. Needs no quorum, and does not retry.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -124,8 +126,8 @@ impl Tier {
         Ok(())
     }
 
-    /// Gives a log its own local retention, or with `None` the cluster's again. Records that are
-    /// already tiered stay there.
+    /// Overrides the local retention of a log. `None` restores the cluster's default. Records that
+    /// are already tiered stay in the tier.
     ///
     /// # Errors
     /// [`ClientError`], also when the cluster has no tier.
@@ -138,8 +140,9 @@ impl Tier {
         self.client.of_log(log).tier().ask(request).await.map(drop)
     }
 
-    /// How these logs, of any groups, are divided between the disks and the tier. The result is
-    /// sorted by number, may be slightly stale, and leaves out logs that do not exist.
+    /// Reports how these logs, which may be in different groups, are split between local disks and
+    /// the tier. The result is sorted by log id, may be slightly stale, and omits logs that do not
+    /// exist.
     ///
     /// # Errors
     /// [`ClientError`]
@@ -162,7 +165,8 @@ impl Tier {
     /// manifest and small blocks come from the store, and not from an earlier verification.
     ///
     /// # Errors
-    /// [`ClientError`], also when the store is unavailable. Damage is no error.
+    /// [`ClientError`], including when the store is unavailable. Damage is reported in the result
+    /// instead.
     pub async fn verify(
         &self,
         log: LogId,

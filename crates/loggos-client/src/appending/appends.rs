@@ -28,7 +28,7 @@ use crate::appending::block_headers::BlockHeaders;
 use crate::error::AppendError;
 
 /// The distance between the nonces of a client's sessions: 2^128 divided by the golden ratio. Its
-/// multiples are spread evenly, so clients with neighbouring nonces never meet.
+/// multiples are spread evenly, so clients that start with nearby nonces do not collide.
 const NONCE_STEP: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
 /// An append, as requested by its caller.
@@ -67,14 +67,14 @@ pub enum ToSend {
 /// The server's reply to an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendReply<'a> {
-    /// It is in the log: [`Response::Appended`].
+    /// The append succeeded: [`Response::Appended`].
     Appended {
         /// The position of its first record.
         first: Position,
         /// How many records were appended.
         records: u32,
     },
-    /// It was refused: [`Response::Failed`].
+    /// The server returned an error: [`Response::Failed`].
     Failed {
         /// The reason, in machine-readable form.
         code: ErrorCode,
@@ -122,7 +122,7 @@ enum Session {
     None,
     Opening,
     Open(SessionId),
-    /// It has expired; what is in flight comes back first.
+    /// The session has expired. A new one is opened once no requests are in flight.
     Ended,
 }
 
@@ -133,14 +133,14 @@ struct Entry<T> {
     tag: Option<T>,
     ask: AppendRequest,
     headers: BlockHeaders,
-    /// Why it is a void now.
+    /// Set if the append was replaced by a void: the error to report once the void is applied.
     void: Option<AppendError>,
-    /// It has become a void, or lost its headers, since it was last sent.
+    /// Whether the entry became a void, or lost its headers, since it was last sent.
     has_changed: bool,
-    /// Tries of which no answer says that they had no effect, those in flight included.
+    /// The number of attempts that may take or have taken effect, including those in flight.
     open_tries: u32,
     inflight: u32,
-    /// It has left once, under this number.
+    /// Whether the entry has been sent at least once with its current sequence number.
     sent: bool,
     answered: bool,
 }
@@ -149,14 +149,14 @@ struct Entry<T> {
 #[derive(Debug)]
 pub struct AppendQueue<T> {
     config: SessionConfig,
-    /// The nonce of the next session that is opened: the same until one of them is open.
+    /// The nonce for the next session. Retries reuse it until the session has been opened.
     nonce: u128,
     session: Session,
     next_sequence: Sequence,
     entries: VecDeque<Entry<T>>,
     /// The entries before this index have been sent on this connection, and in order.
     cursor: usize,
-    /// Nothing more is sent before the queue is rewound.
+    /// Whether sending is suspended until the next `rewind`.
     halted: bool,
 }
 
@@ -208,7 +208,7 @@ impl<T> AppendQueue<T> {
         self.push_batch(tag, ask, BlockHeaders::NONE);
     }
 
-    /// As [`AppendQueue::push`], for an append that may be a producer's batch.
+    /// Like [`AppendQueue::push`], for an append that may have a producer or a guard.
     #[inline]
     pub(crate) fn push_batch(&mut self, tag: T, ask: AppendRequest, headers: BlockHeaders) {
         assert!(self.has_room(), "the session's window is kept");
@@ -269,7 +269,7 @@ impl<T> AppendQueue<T> {
         Some(ToSend::Append { log, conditions, records, block: block.clone() })
     }
 
-    /// The headers to send with the append of this number.
+    /// The headers to send with the append that has this sequence number.
     #[cfg(feature = "tokio")]
     pub(crate) fn headers_of(&self, sequence: Sequence) -> BlockHeaders {
         self.position_of(sequence).map_or(BlockHeaders::NONE, |at| self.entries[at].headers)
@@ -281,7 +281,7 @@ impl<T> AppendQueue<T> {
         match opened {
             Some(session) => {
                 self.session = Session::Open(session);
-                // A session that has ended is not found again under its nonce.
+                // Advance the nonce, so that the next session is distinct from this one.
                 self.nonce = match self.config.nonce {
                     0 => 0,
                     _ => self.nonce.wrapping_add(NONCE_STEP).max(1),
@@ -305,7 +305,8 @@ impl<T> AppendQueue<T> {
     pub fn on_connection_lost(&mut self) {
         self.entries.iter_mut().for_each(|entry| entry.inflight = 0);
         if matches!(self.session, Session::Opening) {
-            // The session may be there all the same: the next opening, of the same nonce, finds it.
+            // The server may have opened the session anyway. The retry uses the same nonce, so it
+            // gets that session.
             self.session = Session::None;
         }
         self.leave_ended_session();
@@ -336,7 +337,8 @@ impl<T> AppendQueue<T> {
         let (code, detail, text) = match reply {
             AppendReply::Appended { first, records } => {
                 let result = match entry.void.take() {
-                    // The void itself took the turn: the append never will.
+                    // The void consumed the sequence number, so the original append can never be
+                    // applied.
                     Some(why) if records == 0 => Err(why),
                     _ => Ok(first),
                 };
@@ -357,7 +359,7 @@ impl<T> AppendQueue<T> {
             entry.open_tries = entry.open_tries.saturating_sub(1);
         }
         match code {
-            // The machine has given the number its turn.
+            // These rejections are final: the state machine has consumed the sequence number.
             ErrorCode::TailMoved => {
                 self.end_refused(at, AppendError::TailMoved { tail: Position(detail) })
             }
@@ -373,22 +375,23 @@ impl<T> AppendQueue<T> {
                 self.end_refused(at, AppendError::Rejected { code, text: text.to_owned() })
             }
             ErrorCode::SessionExpired => self.on_expired(at, text),
-            // Whoever asks in vain for what it has said to have, has lost count.
+            // The server has discarded this result, because the client had acknowledged it.
             ErrorCode::Forgotten => {
                 self.end(at, Err(AppendError::OutcomeUnknown { why: text.to_owned() }))
             }
             ErrorCode::TooLarge | ErrorCode::BadRequest | ErrorCode::Unsupported => {
-                // Only the last reply to a void that was sent counts against it. Giving up on the
-                // reply to an earlier try would leave a gap that blocks the session for ever.
+                // Only the reply to the last attempt shows that the void itself was rejected.
+                // Giving up on an earlier reply would leave a gap in the sequence numbers, which
+                // blocks the session for ever.
                 if entry.void.is_some() && entry.inflight > 0 {
                     return Verdict::Ignored;
                 }
-                // If a void is rejected for its headers, it is sent again without.
+                // If a void with headers is rejected, it is resent without them.
                 if entry.void.is_some()
                     && !entry.has_changed
                     && std::mem::take(&mut entry.headers) == BlockHeaders::NONE
                 {
-                    // Not even a void is taken: the session cannot go on with this number.
+                    // Even a bare void was rejected, so this sequence number cannot be consumed.
                     let why = entry.void.take().expect("looked at above");
                     return self.end(at, Err(why));
                 }
@@ -397,7 +400,7 @@ impl<T> AppendQueue<T> {
                 self.rewind();
                 Verdict::Again(code)
             }
-            // A later try is on its way already.
+            // A later attempt is already in flight.
             _ if entry.inflight > 0 => Verdict::Ignored,
             _ => {
                 self.halted = true;
@@ -406,7 +409,8 @@ impl<T> AppendQueue<T> {
         }
     }
 
-    /// Ends an append that the machine has refused; a void ends as what it stands for.
+    /// Completes an append that the state machine rejected. A void reports the error of the append
+    /// that it replaced.
     fn end_refused(&mut self, at: usize, error: AppendError) -> Verdict<T> {
         let error = self.entries[at].void.take().unwrap_or(error);
         self.end(at, Err(error))
@@ -420,8 +424,8 @@ impl<T> AppendQueue<T> {
         entry.has_changed = true;
     }
 
-    /// The session is gone. Nothing more is sent in it; once all that is in flight has come back,
-    /// the rest goes on in a new one.
+    /// Handles the expiry of the session. Sending stops until all in-flight requests are answered,
+    /// and the remaining appends then move to a new session.
     fn on_expired(&mut self, at: usize, text: &str) -> Verdict<T> {
         self.session = Session::Ended;
         let entry = &mut self.entries[at];
@@ -441,8 +445,8 @@ impl<T> AppendQueue<T> {
         if !is_over {
             return;
         }
-        // What was sent and not answered stays in doubt: the caller is told by
-        // [`AppendQueue::take_doubtful`]. Everything else gets a number of the new session.
+        // Appends with an unanswered attempt cannot move to a new session, so wait until
+        // [`AppendQueue::take_doubtful`] has failed them. All others are then renumbered.
         if self.entries.iter().any(|entry| entry.open_tries > 0 && !entry.answered) {
             return;
         }
@@ -493,8 +497,9 @@ impl<T> AppendQueue<T> {
         self.entries.iter().find_map(|entry| entry.tag.as_ref())
     }
 
-    /// That append, and its request if no try can have had an effect. Otherwise a retry must carry
-    /// the same records, because it may be answered with the result of an earlier try.
+    /// The tag of the oldest append whose caller still waits. Its request is returned only if no
+    /// attempt can have taken effect. Otherwise a retry must carry the same records, because it may
+    /// be answered with the result of an earlier attempt.
     #[cfg(feature = "tokio")]
     pub(crate) fn oldest_mut(&mut self) -> Option<(&mut T, Option<&mut AppendRequest>)> {
         self.entries.iter_mut().find_map(|entry| {
@@ -510,8 +515,8 @@ impl<T> AppendQueue<T> {
         self.give_up(at)
     }
 
-    /// Abandons the appends for which `is_wanted` returns false. It may also remove records from a
-    /// request, which it gets only if no earlier try can have an effect.
+    /// Abandons the appends for which `is_wanted` returns false. If no earlier attempt can take
+    /// effect, `is_wanted` also receives the request and may remove records from it.
     #[cfg(feature = "tokio")]
     pub(crate) fn retain(
         &mut self,
@@ -534,14 +539,15 @@ impl<T> AppendQueue<T> {
         let is_first_batch =
             self.entries[at].headers.producer.is_some_and(|of| of.first_sequence == 0);
         if is_first_batch || self.entries.range(at..).any(|entry| entry.sent) {
-            // A number that has been seen must be used up, and a new producer must be announced.
+            // Send a void instead. It consumes a sequence number that the server may be expecting,
+            // and registers a new producer with the log.
             if self.entries[at].void.is_none() {
                 let why = "its caller has given up".to_owned();
                 self.make_void(at, AppendError::OutcomeUnknown { why });
             }
             return Some((tag, no_effect));
         }
-        // Neither it nor anything behind it has ever left: the numbers close up.
+        // Neither this append nor a later one has been sent, so remove it and renumber the rest.
         self.entries.remove(at);
         for entry in self.entries.iter_mut().skip(at) {
             entry.sequence = Sequence(entry.sequence.0 - 1);
@@ -574,7 +580,7 @@ mod tests {
         queue
     }
 
-    /// The numbers and first bytes of everything that is sent now.
+    /// Takes all sendable appends, and returns the sequence number and first byte of each.
     fn sent(queue: &mut AppendQueue<u8>) -> Vec<(u64, Option<u8>)> {
         std::iter::from_fn(|| match queue.next_to_send()? {
             ToSend::Append { conditions, block, .. } => {
@@ -625,7 +631,7 @@ mod tests {
         assert_eq!(queue.on_answer(S, Sequence(2), order), again);
         queue.rewind();
         assert_eq!(sent(&mut queue), [(1, Some(1)), (2, Some(2)), (3, Some(3))]);
-        // The last answer of the first round: a later try is under way.
+        // This late reply to the first attempt is ignored, because a retry is in flight.
         assert_eq!(queue.on_answer(S, Sequence(3), order), Verdict::Ignored);
         for (tag, first) in [(1, 10), (2, 11), (3, 12)] {
             let answer = appended(first, 1);
@@ -658,7 +664,7 @@ mod tests {
         assert_eq!(sent(&mut queue), [(1, None), (2, Some(2)), (3, Some(3))]);
         let late = Verdict::Done { tag: None, result: Ok(Position(4)) };
         assert_eq!(queue.on_answer(S, Sequence(1), appended(4, 1)), late);
-        // Over a limit: the caller hears of it once the void has come to its turn.
+        // An append that exceeds a limit fails only after its void has been applied.
         let again = Verdict::Again(ErrorCode::TooLarge);
         assert_eq!(queue.on_answer(S, Sequence(2), failed(ErrorCode::TooLarge)), again);
         assert_eq!(sent(&mut queue), [(2, None), (3, Some(3))]);
@@ -727,7 +733,7 @@ mod tests {
         assert!(queue.next_to_send().is_some());
         queue.on_session(Some(S));
         assert_eq!(sent(&mut queue), [(1, Some(2)), (2, Some(3))]);
-        // Refused without effect, but a later number has left: this one must be used up.
+        // The append had no effect, but a later one was sent, so a void must consume its number.
         queue.on_answer(S, Sequence(1), failed(ErrorCode::Overloaded));
         assert_eq!(queue.give_up_oldest(), Some((2, true)));
         queue.rewind();

@@ -17,12 +17,12 @@ use crate::appending::lanes::Mark;
 use crate::appending::runs::{AppendShape, Run, RunOffset, RunPlanner, SpanningRun};
 use crate::error::{AppendError, ProduceError};
 
-/// The position of an append's first record, or why it has none.
+/// The position of an append's first record, or the reason the append failed.
 pub(crate) type AppendResult = Result<Position, ProduceError>;
 
-/// An append that has its place in its client's order. Resolves to the position of its first
-/// record. The append proceeds whether or not this future is polled or dropped, unless the
-/// client [withdraws cancelled appends](crate::Client::withdraw_cancelled_appends).
+/// An append whose order among its client's appends is fixed. Resolves to the position of its first
+/// record. The append proceeds whether or not this future is polled or dropped, unless the client
+/// [withdraws cancelled appends](crate::Client::withdraw_cancelled_appends).
 #[derive(Debug)]
 #[must_use = "the append may fail"]
 pub struct QueuedAppend(pub(crate) oneshot::Receiver<AppendResult>);
@@ -58,14 +58,15 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    /// Whether its conditions would let it join a run that spans logs.
+    /// Whether the append has no conditions, and so may join a run that spans logs.
     pub(crate) fn is_unconditional(&self) -> bool {
         self.headers == BlockHeaders::NONE && self.ask.fence.is_none() && self.ask.if_tail.is_none()
     }
 
     fn shape(&self) -> AppendShape {
         let AppendRequest { log, if_tail, fence, records, ref block } = self.ask;
-        // A producer's batch has a condition of its own. Like an empty append, it joins no run.
+        // A producer's batch has its own condition, so it must not join a run. Describing it as an
+        // empty append ensures that.
         let block = if self.headers.producer.is_some() { &[][..] } else { block };
         AppendShape::new(log, if_tail, fence, block).expecting(records)
     }
@@ -80,7 +81,7 @@ struct Caller {
     reply: oneshot::Sender<AppendResult>,
 }
 
-/// What the success of a run would tell about the record sizes that its logs accept.
+/// The record sizes in a run. If the run succeeds, the planner learns that its logs accept them.
 #[derive(Debug)]
 enum Lesson {
     None,
@@ -88,7 +89,7 @@ enum Lesson {
     Parts(Vec<(usize, LogId, usize)>),
 }
 
-/// When a run was queued, and its place among the bytes and parts of all queued runs.
+/// When a run was queued, and its offsets in the driver's running totals of bytes and parts.
 #[derive(Debug)]
 pub(crate) struct Queued {
     pub(crate) at: Instant,
@@ -101,16 +102,16 @@ pub(crate) struct Queued {
 pub(crate) struct Callers {
     waiting: VecDeque<Caller>,
     lesson: Lesson,
-    /// 0 unless the run spans logs.
+    /// The number of parts, or 0 if the run does not span logs.
     pub(crate) parts: usize,
-    /// That of the last append.
+    /// The lane mark of the run's last append.
     pub(crate) mark: Mark,
     pub(crate) queued: Option<Queued>,
 }
 
 impl Callers {
-    /// Takes the longest possible run from the front of `backlog`. It may span logs if the caller
-    /// lends the memory for `spanning`.
+    /// Takes the longest possible run from the front of `backlog`. The run may span logs only if
+    /// the caller provides the `spanning` builder.
     pub(crate) fn take_run(
         backlog: &mut VecDeque<Job>,
         planner: &RunPlanner,
@@ -172,7 +173,8 @@ impl Callers {
         }
     }
 
-    /// The run has succeeded, with these `results` if it spans logs.
+    /// Reports the record sizes of a successful run to `planner`. For a spanning run, `results`
+    /// holds the result of each part.
     pub(crate) fn teach(&self, planner: &mut RunPlanner, results: &[u8]) {
         match &self.lesson {
             Lesson::None => {}
@@ -184,13 +186,13 @@ impl Callers {
         }
     }
 
-    /// When the first of them times out.
+    /// The deadline of the oldest caller, which expires first.
     pub(crate) fn deadline(&self) -> Instant {
         self.waiting[0].deadline
     }
 
-    /// Returns whether any caller still waits. If so, and the run's `request` may be changed, the
-    /// records of the other callers are removed from it.
+    /// Returns whether any caller still waits. If so, and `request` is given, also removes the
+    /// records of cancelled callers from the request.
     pub(crate) fn withdraw_cancelled(&mut self, request: Option<&mut AppendRequest>) -> bool {
         let Some(request) = request else {
             return self.waiting.iter().any(|caller| !caller.reply.is_closed());
@@ -222,7 +224,7 @@ impl Callers {
                 caller.place = run.add_to(caller.place.part, caller.records, caller.bytes);
                 (caller.place, block)
             }));
-            // A part that has become empty succeeds whatever its records were.
+            // An emptied part proves nothing about the record sizes that its log accepts.
             self.lesson = Lesson::None;
             run.encode(appends)
         };
@@ -258,8 +260,8 @@ fn part_error((code, detail): (ErrorCode, u64)) -> AppendError {
     AppendError::Rejected { code, text }
 }
 
-/// Fails the oldest append in `queue`, and those of its run that time out by `until`. The others
-/// keep waiting. `error` is told whether the appends certainly had no effect.
+/// Fails the oldest append in `queue`, and the other appends in its run that time out by `until`.
+/// The argument of `error` is true if these appends definitely had no effect.
 pub(crate) fn fail_oldest(
     queue: &mut AppendQueue<Callers>,
     until: Option<Instant>,
@@ -286,7 +288,7 @@ mod tests {
 
     type Answers = Vec<oneshot::Receiver<AppendResult>>;
 
-    /// A record for each letter.
+    /// Encodes a block with one record for each letter.
     fn block(letters: &str) -> Vec<u8> {
         let mut block = Vec::new();
         letters.bytes().for_each(|letter| push_record(&mut block, &[letter]));

@@ -29,20 +29,20 @@ use crate::network::link::{Backoff, Link};
 use crate::network::session::{Back, NoAnswer, Operation, Reply, ReplyTo, Session, Submission};
 use spanning::Spanning;
 
-/// Appends that wait for a number, at most; the session's window is full meanwhile.
+/// The maximum number of appends that wait for a sequence number while the window is full.
 const BACKLOG_MAX: usize = 1024;
-/// The most unanswered parts of spanning runs. The group remembers a result for each.
+/// The limit on unanswered parts of spanning runs, because the group stores a result for each part.
 const PARTS_MAX: u64 = 4096;
 
-/// The longest that a client which ends waits for its session to be closed.
+/// How long a closing client waits for its session to be closed.
 pub(crate) const SESSION_CLOSE_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) struct Driver {
     link: Arc<Link>,
-    /// Only the driver of the second lane has it.
+    /// The group's second connection. It is `None` for the driver of the first lane.
     second: Option<Arc<SecondConnection>>,
     jobs: inbox::Receiver<Job>,
-    /// Whether a handle is left.
+    /// Whether any client handle remains that could submit more appends.
     is_open: bool,
     config: SessionConfig,
     queue: AppendQueue<Callers>,
@@ -52,29 +52,30 @@ pub(crate) struct Driver {
     /// The bytes and parts of all runs that were ever queued.
     queued_bytes: u64,
     queued_parts: u64,
-    /// Since when the node has asked for no retry. Older runs say nothing about its speed.
+    /// When sending last resumed after a pause or a reconnect. Latency samples exclude earlier
+    /// time, which says nothing about the node's speed.
     flowing_since: Instant,
-    /// Appends that the queue has no room for yet. Their time is over in the order in which they
-    /// came: all calls of a client have the same time.
+    /// Appends that the queue has no room for yet. Their deadlines are in order, because all calls
+    /// of a client have the same timeout.
     backlog: VecDeque<Job>,
     backoff: Backoff,
-    /// When the queue is rewound.
+    /// When the current backoff ends and the unanswered appends are resent.
     pause_until: Option<Instant>,
-    /// A node has pointed elsewhere since the last append that ended.
+    /// Whether the driver has been redirected since an append last completed.
     redirected: bool,
     last_failure: String,
-    /// Whether appends are given up once their callers have left.
+    /// Whether an append is abandoned once its caller has dropped the future.
     withdraws_cancelled: Arc<AtomicBool>,
     settled: Settled,
 }
 
-/// Why a connection is left.
+/// Why the driver stops using a connection.
 enum LeaveReason {
-    /// It has ended, or another node leads.
+    /// The connection has ended, or another node should be tried.
     Reconnect,
-    /// The second lane chooses its connection anew after every pause.
+    /// The second lane has no pending appends. It selects a connection again for the next one.
     Idle,
-    /// Nothing is left to do.
+    /// All client handles are gone, and no appends are pending.
     Finished,
 }
 
@@ -132,7 +133,7 @@ impl Driver {
             self.fill_queue();
             let deadline = match self.next_deadline() {
                 Some(deadline) => deadline,
-                // Only voids are left. They are for those who append later, if somebody can.
+                // Only voids remain. They exist to unblock later appends, and no more can arrive.
                 None if self.jobs.is_closed() => return,
                 None => Instant::now() + self.link.options.operation_timeout,
             };
@@ -147,10 +148,10 @@ impl Driver {
                 }
                 Err(error) => {
                     self.last_failure = error.to_string();
-                    // A refusal for good comes at once; time that is over is seen to above.
+                    // Report a permanent refusal immediately. `give_up_late` handles timeouts.
                     if let ClientError::Refused { .. } = error {
                         if self.queue.oldest().is_none() {
-                            // Only voids are queued. They must not dial in a hot loop.
+                            // Only voids are queued. Back off, to avoid reconnecting in a hot loop.
                             sleep_until(deadline.min(Instant::now() + self.backoff.next())).await;
                         }
                         self.fail_oldest(AppendError::Unavailable(error));
@@ -160,17 +161,18 @@ impl Driver {
         }
     }
 
-    /// The session's place in the machine's table is given back, as a courtesy: waits until that is
-    /// done, or for a short time.
+    /// Closes the session to free its entry in the state machine's table. This is best effort, and
+    /// waits at most `SESSION_CLOSE_MAX`.
     async fn close(&self, session: &Session) {
         if let Some(number) = self.queue.session() {
             let deadline = Instant::now() + SESSION_CLOSE_MAX;
-            // What is not closed ends by its time-out.
+            // If closing fails, the session expires after its timeout.
             let _ = session.call(Operation::CloseSession(number), deadline).await;
         }
     }
 
-    /// Merges the backlog into runs and numbers them, as far as both windows have room.
+    /// Merges the backlog into runs and queues them, while the session window and the send window
+    /// have room.
     fn fill_queue(&mut self) {
         if self.backlog.is_empty() || !self.has_room() {
             return;
@@ -208,7 +210,7 @@ impl Driver {
         self.queue.has_room() && self.window.has_room(unanswered as usize) && parts < PARTS_MAX
     }
 
-    /// Learns from a run that the cluster has accepted.
+    /// Updates the lane's progress, the planner and the send window after a successful run.
     fn on_appended(&mut self, callers: &Callers, results: &[u8]) {
         self.settled.fetch_max(callers.mark, Ordering::Release);
         callers.teach(&mut self.planner, results);
@@ -220,7 +222,7 @@ impl Driver {
         }
     }
 
-    /// Gives up the appends that must not be sent after a delay, because nobody waits for them.
+    /// Abandons expired and withdrawn appends before sending resumes after a delay.
     fn give_up_stale(&mut self) {
         self.flowing_since = Instant::now();
         self.give_up_late();
@@ -229,7 +231,7 @@ impl Driver {
         }
     }
 
-    /// When the time of the next append is over.
+    /// The earliest deadline of any pending append.
     fn next_deadline(&self) -> Option<Instant> {
         let queued = self.queue.oldest().map(Callers::deadline);
         let behind = self.backlog.front().map(|job| job.deadline);
@@ -264,7 +266,7 @@ impl Driver {
                     if let Some(left) = self.on_back(session, answer).await {
                         break left;
                     }
-                    // What came with it is taken before anything is sent again.
+                    // Handle all replies that have already arrived before sending again.
                     while let Ok(answer) = back.try_recv() {
                         if let Some(left) = self.on_back(session, answer).await {
                             self.leave(&left);
@@ -287,8 +289,8 @@ impl Driver {
                     match job {
                         Some(job) => {
                             self.backlog.push_back(job);
-                            // Tasks that are ready to run may add to the run. A lone append does
-                            // not wait for them.
+                            // Yield, so that other ready tasks can add their appends to this run.
+                            // If nothing else is pending, send without delay.
                             if !self.queue.is_empty() {
                                 tokio::task::yield_now().await;
                             }
@@ -328,7 +330,7 @@ impl Driver {
         self.fill_queue();
     }
 
-    /// Sends as much as the connection takes at once.
+    /// Sends as many requests as the connection accepts without waiting.
     fn send(
         &mut self,
         session: &Session,
@@ -348,7 +350,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Sends what is next, if anything is.
+    /// Sends the queue's next request, if there is one.
     fn submit(&mut self, submission: Submission<'_>, to: &mpsc::UnboundedSender<Back>) {
         let (operation, reply) = match self.queue.next_to_send() {
             Some(ToSend::OpenSession(config)) => {
@@ -378,7 +380,8 @@ impl Driver {
                 self.give_up_stale();
                 return None;
             }
-            // The token may not append, so none of them was ever sent.
+            // The access token does not permit appends. No queued append has been sent in this
+            // session, so all of them fail without effect.
             Back::Session(Reply::Failed { code: code @ ErrorCode::Denied, text, .. }) => {
                 while self.queue.oldest().is_some() {
                     self.fail_oldest(AppendError::Rejected { code, text: text.clone() });
@@ -402,7 +405,7 @@ impl Driver {
             Back::Append { session: number, sequence, answer } => {
                 let results = if let Reply::Parts(results) = &answer { &results[..] } else { &[] };
                 let (reply, leader) = match &answer {
-                    // The queue only needs to know that this was no void.
+                    // Placeholder values: the queue only needs a nonzero count to rule out a void.
                     Reply::Parts(_) => {
                         (AppendReply::Appended { first: Position(0), records: 1 }, None)
                     }
@@ -418,7 +421,7 @@ impl Driver {
                         let (code, text) = (ErrorCode::TooLarge, self.last_failure.as_str());
                         (AppendReply::Failed { code, detail: 0, text }, None)
                     }
-                    // The connection says so itself, and ends.
+                    // The connection itself rejects any other kind of reply, and closes.
                     _ => return None,
                 };
                 let verdict = self.queue.on_answer(number, sequence, reply);
@@ -444,7 +447,7 @@ impl Driver {
         self.again(session, again, leader).await
     }
 
-    /// Sends again after a pause, or at another node.
+    /// Schedules a retry, either on this node after a backoff or on another node.
     async fn again(
         &mut self,
         session: &Arc<Session>,
@@ -458,8 +461,8 @@ impl Driver {
         if elsewhere {
             self.second.iter().for_each(|second| second.close());
             self.link.move_from(session, leader);
-            // The first pointer to a leader is followed at once; nodes that point in circles, or
-            // know none, are not asked in a hot loop.
+            // Follow the first redirect immediately. Otherwise back off, to avoid a hot loop when
+            // nodes redirect in a circle or know no leader.
             if leader.is_none() || self.redirected {
                 let pause = Instant::now() + self.backoff.next();
                 let deadline = self.queue.oldest().map_or(pause, Callers::deadline);
@@ -480,7 +483,7 @@ impl Driver {
         }
     }
 
-    /// Answers those whose time is over.
+    /// Fails the appends whose deadlines have passed.
     fn give_up_late(&mut self) {
         let now = Instant::now();
         while self.queue.oldest().is_some_and(|callers| callers.deadline() <= now) {
@@ -490,18 +493,19 @@ impl Driver {
         self.fail_backlog_before(now);
     }
 
-    /// Fails the appends that have no number yet, and time out by `until`.
+    /// Fails the appends in the backlog whose deadlines are at or before `until`.
     fn fail_backlog_before(&mut self, until: Instant) {
         while self.backlog.front().is_some_and(|job| job.deadline <= until) {
             let Some(job) = self.backlog.pop_front() else { return };
             let why = format!("too many queued appends: {}", self.last_failure);
             let error = AppendError::Unavailable(ClientError::Unavailable { why });
-            // Whoever dropped the call does not care.
+            // The caller may have dropped its future.
             let _ = job.reply.send(Err(error.into()));
         }
     }
 
-    /// Answers the oldest append, which had `no_effect` if it certainly had none.
+    /// Fails the oldest append: with `no_effect` if it definitely had no effect, and with
+    /// `OutcomeUnknown` otherwise.
     fn fail_oldest(&mut self, no_effect: AppendError) {
         let unknown = || AppendError::OutcomeUnknown { why: self.last_failure.clone() };
         callers::fail_oldest(&mut self.queue, Some(Instant::now()), |certain| {
@@ -510,7 +514,7 @@ impl Driver {
     }
 }
 
-/// The queue's `error` for `reply`, made specific if a producer's condition has failed.
+/// Returns the specific producer error that `reply` encodes, or else the queue's `error`.
 fn produce_error(error: AppendError, reply: &Reply) -> ProduceError {
     let Reply::Failed { code, detail, .. } = *reply else { return error.into() };
     ProducerRejection::of_failure(code, detail).map_or(error.into(), ProduceError::from)

@@ -1,8 +1,8 @@
 //! Hands appends from their callers to a driver, in the order of the calls.
 //!
-//! A call takes its place during its first poll, even if the inbox is full. A bounded channel would
-//! not do: its `send` yields once the task's cooperative budget is spent, and senders that have
-//! waited for room enter in the order in which they happen to be polled again.
+//! An item's order is fixed during the first poll of its call, even if the inbox is full. A bounded
+//! channel cannot guarantee that: its `send` yields once the task's cooperative budget is spent,
+//! and blocked senders enter in whichever order they are polled again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,8 +14,8 @@ use tokio::time::{Instant, timeout_at};
 struct State<T> {
     capacity: usize,
     admitted: VecDeque<T>,
-    /// Items beyond the capacity, by number. Each belongs to a call that is still in progress, and
-    /// that is woken when the sender beside its item is dropped.
+    /// Items beyond the capacity, keyed by arrival number. Each has a waiting caller, which is
+    /// woken by dropping the item's `oneshot::Sender`.
     waiting: BTreeMap<u64, (T, oneshot::Sender<()>)>,
     next_number: u64,
     /// Either end has been dropped.
@@ -58,12 +58,12 @@ impl<T> Sender<T> {
         self.0.state().is_closed
     }
 
-    /// Waits until the item is within the capacity. If cancelled before that, it removes the item.
+    /// Queues the item and waits until it is admitted. Cancelling the wait removes the item.
     pub(crate) async fn send(&self, item: T, deadline: Instant) -> Result<(), SendError> {
         self.enter(item)?.admitted(deadline).await
     }
 
-    /// The first half of [`Sender::send`], which gives the item its place.
+    /// The first half of [`Sender::send`]: queues the item without waiting for room.
     pub(crate) fn enter(&self, item: T) -> Result<Entered<'_, T>, SendError> {
         let mut state = self.0.state();
         if state.is_closed {
@@ -82,7 +82,7 @@ impl<T> Sender<T> {
     }
 }
 
-/// An item that has its place, and may still be beyond the capacity.
+/// A queued item, which may still be waiting for room in the inbox.
 pub(crate) struct Entered<'a, T>(Option<(Waiter<'a, T>, oneshot::Receiver<()>)>);
 
 impl<T> Entered<'_, T> {
@@ -125,7 +125,7 @@ impl<T> Receiver<T> {
     pub(crate) fn try_recv(&mut self) -> Option<T> {
         let mut state = self.0.state();
         let first = state.admitted.pop_front()?;
-        // The free place is filled at once, so that no new call can take it.
+        // Admit the oldest waiting item immediately, so that a new call cannot overtake it.
         if let Some((_, (item, _))) = state.waiting.pop_first() {
             state.admitted.push_back(item);
         }

@@ -1,10 +1,11 @@
-//! Keeps the appends to quiet logs from waiting behind bulk data, in a client that serves others.
+//! Keeps small appends to quiet logs from queueing behind bulk data, in a client that several
+//! independent writers share, such as a gateway's.
 //!
-//! A *lane* is a connection with its own session. A group has a second one from its first backlog
-//! on. Large appends join the longer queue, and small ones avoid it.
+//! A *lane* is a connection with its own session. A group gets a second lane once the first has a
+//! backlog. Large appends join the longer queue, and small ones avoid it.
 //!
-//! Guarantee: each log keeps its order. It changes lanes only after a success on its lane has shown
-//! that none of its earlier appends can still take effect.
+//! Guarantee: the appends to each log stay in order. A log switches lanes only after a successful
+//! append on its lane has proved that none of its earlier appends can still take effect.
 
 mod second_connection;
 
@@ -15,13 +16,15 @@ use loggos_protocol::LogId;
 
 pub(crate) use second_connection::SecondConnection;
 
-/// Logs whose numbers are equal modulo this change lanes together.
+/// Logs are assigned to buckets by id. All logs in a bucket switch lanes together.
 const BUCKETS: usize = 1024;
 const SMALL_BYTES_MAX: usize = 8 << 10;
-/// A shorter queue delays nobody much.
+/// The second lane is chosen only if the lanes' backlogs differ by more than this. A smaller
+/// backlog causes little delay.
 const BACKLOG_BYTES_MIN: u64 = 256 << 10;
 
-/// An append's place in its lane. It counts the bytes of the appends up to this one.
+/// An append's offset in its lane: the total size of all appends up to and including it, plus one
+/// for each append so that marks are distinct.
 pub(crate) type Mark = u64;
 
 /// The mark of the last append that has succeeded on a lane. Its driver sets it.
@@ -35,8 +38,8 @@ pub(crate) struct LaneChoice {
 }
 
 impl LaneChoice {
-    /// Returns the lane and the mark of the next append. `has_second` is called only if the second
-    /// lane would be better, and says whether that is connected.
+    /// Returns the lane and the mark for the next append. `has_second` reports whether the second
+    /// lane is connected, and is called only if that lane would be better.
     pub(crate) fn choose(
         &mut self,
         log: LogId,

@@ -5,11 +5,11 @@
 //! outcome if they were sent one after the other. They have the same log and fence, and no
 //! `if_tail`.
 //!
-//! The one remaining difference is the size of their records, because a log may have a limit that
-//! the client does not know. Splitting a refused run would come too late: the appends behind it may
-//! be in the log by then, so its neighbours would lose their order. But a log's limit never
-//! changes. Records are therefore merged if they are no larger than one that the log has accepted,
-//! and larger ones only with appends whose largest record has the same size.
+//! Outcomes can still differ by record size, because a log may have a limit that the client does
+//! not know. A rejected run cannot be split and resent, because later appends may already be in the
+//! log, which would break the order. However, a log's limit never changes. Appends are therefore
+//! merged if their records are no larger than one that the log has accepted. An append with a
+//! larger record is merged only with appends whose largest record has the same size.
 //!
 //! A [`SpanningRun`] applies the same rule to each of its parts.
 
@@ -23,7 +23,7 @@ pub use spanning::{RunOffset, SpanningRun};
 
 /// The largest record block of a run. A request's fixed cost is negligible at this size.
 pub const RUN_BYTES_MAX: usize = 64 * 1024;
-/// Accepted sizes are remembered for this many logs. At the limit they are learned again.
+/// Accepted record sizes are cached for this many logs. The cache is cleared when it is full.
 const LOGS_MAX: usize = 4096;
 
 /// The properties of an append that decide which run it can join.
@@ -105,7 +105,8 @@ impl RunPlanner {
         self.accepted_bytes.get(&log).copied().unwrap_or(0)
     }
 
-    /// The log has accepted this run, so records of its size may join any later run.
+    /// Notes that the log accepted `run`, so that records up to the size of its largest one can be
+    /// merged freely.
     pub fn on_appended(&mut self, run: &Run) {
         let AppendShape { log, largest_record_bytes, .. } = run.total;
         if largest_record_bytes > run.accepted_bytes {
@@ -113,7 +114,7 @@ impl RunPlanner {
         }
     }
 
-    /// The log has accepted a record of this size.
+    /// Notes that `log` has accepted a record of this size.
     pub(crate) fn learn(&mut self, log: LogId, record_bytes: usize) {
         if self.accepted_bytes.len() >= LOGS_MAX {
             self.accepted_bytes.clear();
@@ -126,7 +127,7 @@ impl RunPlanner {
 /// Consecutive appends that are sent as one. The caller concatenates their record blocks.
 #[derive(Clone, Copy, Debug)]
 pub struct Run {
-    /// The shape of the first append, with the records and bytes of all.
+    /// The shape of the first append, but with the record and byte counts of the whole run.
     total: AppendShape,
     bytes_max: usize,
     records_max: u32,

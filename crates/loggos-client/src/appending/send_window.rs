@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-/// Many clients may start at once, so each begins with a single run.
+/// The window starts at the size of one run, because many clients may start at once.
 const LIMIT_INITIAL: usize = crate::appending::runs::RUN_BYTES_MAX;
 const LIMIT_MIN: usize = 16 << 10;
-/// Answers should arrive within this fraction of the timeout.
+/// The target latency is the append timeout divided by this value.
 const TIMEOUT_DIVISOR: u32 = 8;
 
 /// A limit that grows while answers are fast, and shrinks while they are slow.
@@ -26,13 +26,14 @@ impl SendWindow {
         SendWindow { limit: LIMIT_INITIAL, target, last_answer: Duration::ZERO }
     }
 
-    /// Whether another append, of any size, may join the unanswered ones.
+    /// Whether another append, of any size, may be sent.
     #[inline]
     pub fn has_room(&self, unanswered_bytes: usize) -> bool {
         unanswered_bytes < self.limit
     }
 
-    /// An append of `bytes` was answered after `took`. `unanswered_bytes` still includes it.
+    /// Adjusts the limit after an append of `bytes` was answered with latency `took`.
+    /// `unanswered_bytes` must still include that append.
     #[inline]
     pub fn on_answer(&mut self, bytes: usize, took: Duration, unanswered_bytes: usize) {
         self.last_answer = took;
@@ -45,7 +46,8 @@ impl SendWindow {
         }
     }
 
-    /// An append that has waited for room should not be sent with less time left than this.
+    /// The minimum time that must remain before a queued append's deadline for it to be worth
+    /// sending.
     pub fn time_needed(&self) -> Duration {
         self.last_answer.min(self.target) * 2
     }

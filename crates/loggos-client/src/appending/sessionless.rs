@@ -22,9 +22,9 @@ use crate::network::session::{NoAnswer, Operation, Reply, Session};
 pub(crate) struct SessionlessDriver {
     link: Arc<Link>,
     jobs: Receiver<Job>,
-    /// The rejected appends of this round, by their numbers, which follow the order of the calls.
+    /// The appends rejected in this round, keyed by their index in call order.
     rejected: BTreeMap<u64, (Job, AppendError)>,
-    /// The highest number in this round that may have taken effect.
+    /// The highest index of an append in this round that may have taken effect.
     last_effective: Option<u64>,
     unsent: VecDeque<Job>,
     /// The leader that a rejection in this round has named.
@@ -82,7 +82,7 @@ impl SessionlessDriver {
             tokio::select! {
                 biased;
                 Some(answered) = in_flight.join_next() => {
-                    // Only a runtime that shuts down ends a task early.
+                    // A join error occurs only when the runtime shuts down.
                     let Ok((numbered, answer)) = answered else { return };
                     is_sending &= self.on_answer(session, numbered, answer);
                 }
@@ -114,7 +114,7 @@ impl SessionlessDriver {
         }
     }
 
-    /// Returns whether the round may send more.
+    /// Handles the outcome of one append. Returns whether the round may keep sending.
     fn on_answer(
         &mut self,
         session: &Arc<Session>,
@@ -161,7 +161,7 @@ impl SessionlessDriver {
     async fn prepare_retries(&mut self) {
         let last_effective = self.last_effective.take();
         let Some((oldest, _)) = self.rejected.values().next() else { return };
-        // The first pointer to a leader is followed at once.
+        // The first redirect to a leader is followed without a backoff.
         let is_redirect = self.leader.take().is_some() && !self.is_retrying;
         let pause = if is_redirect { Duration::ZERO } else { self.backoff.next() };
         self.is_retrying = true;
@@ -178,7 +178,7 @@ impl SessionlessDriver {
     }
 }
 
-/// Completes when the time of the oldest rejected append is over.
+/// Completes at the deadline of the oldest rejected append.
 async fn expiry(rejected: &BTreeMap<u64, (Job, AppendError)>) {
     match rejected.values().next() {
         Some((job, _)) => sleep_until(job.deadline).await,

@@ -15,12 +15,12 @@ use crate::appending::sessionless::SessionlessDriver;
 use crate::network::link::Link;
 use crate::network::transport::Destination;
 
-/// Appends handed to a driver and not yet numbered; more wait.
+/// The capacity of a driver's inbox. Callers wait while it is full.
 const JOBS_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct GroupEnd {
-    /// For the first lane, and for all calls besides appends.
+    /// Carries the appends of the first lane, and all calls other than appends.
     pub(super) link: Arc<Link>,
     second: Arc<SecondConnection>,
     drivers: [OnceLock<(inbox::Sender<Job>, JoinHandle<()>)>; 2],
@@ -41,7 +41,7 @@ impl GroupEnd {
         self.drivers.into_iter().filter_map(OnceLock::into_inner).map(|(_, task)| task)
     }
 
-    /// Gives an append its place in the first poll, and waits until its driver has room.
+    /// Fixes the append's order during the first poll, then waits until its driver has room.
     pub(super) async fn send(
         &self,
         client: &Inner,
@@ -92,7 +92,8 @@ impl GroupEnd {
         &self.drivers[lane].get_or_init(start).0
     }
 
-    /// This driver has no state, so it is replaced if its runtime has ended.
+    /// Returns the driver for appends without a session. It keeps no session state, so it can be
+    /// restarted if its runtime has shut down.
     fn sessionless_driver(&self, client: &Inner) -> Arc<inbox::Sender<Job>> {
         let mut driver = self.sessionless.lock().unwrap_or_else(PoisonError::into_inner);
         driver.take_if(|jobs| jobs.is_closed());

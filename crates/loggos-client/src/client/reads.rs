@@ -88,11 +88,11 @@ impl Client {
         }
     }
 
-    /// Like [`Client::read`], but returns a failure of the [tier](crate::admin::tier)'s store without
+    /// Like [`Client::read`], but returns a failure of the [tier](crate::tier)'s store without
     /// retrying. Use it where a waiting read holds resources that other requests need.
     ///
     /// # Errors
-    /// [`ReadError`], which tells the store's errors from all others.
+    /// [`ReadError`], which distinguishes object store errors from all others.
     pub async fn try_read(
         &self,
         from: Position,

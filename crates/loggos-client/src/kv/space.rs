@@ -18,7 +18,8 @@ use crate::client::bad_answer;
 use crate::network::session::{Operation, Reply};
 use crate::{Client, ClientError, ErrorCode, GroupId, ReadLevel, SubmitError};
 
-/// The result that an outcome holds, which must be of this shape.
+/// Extracts the value from an outcome that matches `$shape`. Any other outcome becomes a
+/// `BadAnswer` error.
 macro_rules! unpack {
     ($replied:expr, $shape:pat => $value:expr) => {
         match $replied {
@@ -118,7 +119,7 @@ impl KeySpace {
     }
 
     /// Deletes keys like [`KeySpace::delete`], but fails with [`Rejection::EmptyKey`] if the range
-    /// starts at the empty key, as that of an empty prefix does.
+    /// starts at the empty key, for example because its prefix is empty.
     pub async fn delete_strict(&self, keys: KeyRange) -> Result<u64, KvError> {
         if keys.start.is_empty() {
             return Err(Rejection::EmptyKey.into());
@@ -134,7 +135,7 @@ impl KeySpace {
     /// Reads a range of any size at a single revision. A large range is fetched in pages, and the
     /// read fails if that revision is compacted between pages.
     pub async fn range(&self, range: Range) -> Result<Replied<RangeResult>, KvError> {
-        // Pages are sorted together, for which their values may be needed.
+        // Sorting across pages happens here, so a sort by value must fetch the values.
         let keys_only = range.keys_only && range.sort_by != SortBy::Value;
         let mut rest = Range { keys_only, ..range.clone() };
         let Replied { header, value: (mut all, mut next) } = self.page(rest.clone()).await?;
@@ -209,7 +210,7 @@ impl KeySpace {
             Err(KvError::Rejected(Rejection::TooManyKeys)) => {}
             replied => return replied,
         }
-        // The keys do not fit one reply, so they are picked from all keys.
+        // The lease's keys do not fit in one reply, so scan all keys and filter them by lease.
         let mut lease = ask(false).await?;
         let all = Range { keys_only: true, ..Range::new(KeyRange::prefix("")) };
         let all = self.range(Range { revision: lease.header.revision, ..all }).await?.value.kvs;
@@ -301,12 +302,12 @@ impl KeySpace {
         let level = request.feature_level(block.len());
         let operation = Operation::Keys(None, block.into());
         match self.ask(&operation).await {
-            // An older node takes a newer kind of change for a bad request.
+            // An older node reports an unknown kind of change as a bad request.
             Err(KvError::Client(ClientError::Server { code, .. }))
                 if code == ErrorCode::Unsupported
                     || (code == ErrorCode::BadRequest && level > FEATURE_LEVEL) =>
             {
-                // On the heap: each call would be as large as this rare branch.
+                // Boxed, so that this rare branch does not enlarge the future of every call.
                 Box::pin(self.upgrade(level)).await?;
                 self.ask(&operation).await
             }

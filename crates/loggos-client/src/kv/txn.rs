@@ -1,9 +1,9 @@
 //! Transactions, including those whose results do not fit one reply.
 //!
-//! A large one is sent without its reads, which are then made in pages from the history. This
-//! gives the same results, because a transaction changes each key at most once: an operation sees
-//! the keys that earlier operations changed as they are after the transaction, and all other keys
-//! as they were before it.
+//! A large transaction is sent without its reads, which are then served in pages from the history.
+//! This gives the same results, because a transaction changes each key at most once: an operation
+//! sees the keys that earlier operations changed as they are after the transaction, and all other
+//! keys as they were before it.
 
 use super::{
     Delete, KeyRange, KeySpace, KeyValue, KvError, Op, OpResult, Put, Range, RangeResult,
@@ -11,7 +11,8 @@ use super::{
 };
 use crate::ClientError;
 
-/// No further read starts beyond this size. Each operation could read the whole key space.
+/// No further read starts once a transaction's results exceed this size. The limit is needed
+/// because each operation could read the whole key space.
 const READ_BYTES_MAX: usize = 512 << 20;
 
 impl KeySpace {
@@ -78,12 +79,13 @@ fn collect_steps<'a>(
     }
 }
 
-/// The keys as the next operation of the transaction saw them.
+/// Reconstructs the keys that each operation of a completed transaction saw.
 struct View<'a> {
     space: &'a KeySpace,
     before: Revision,
     after: Revision,
-    /// The keys that earlier operations changed, and whether they were put or deleted.
+    /// The keys that earlier operations changed, each with `true` for a put or `false` for a
+    /// delete.
     changed: Vec<(KeyRange, bool)>,
     read_bytes: usize,
 }

@@ -20,9 +20,10 @@ use crate::ReadLevel;
 pub struct Watch {
     space: KeySpace,
     query: EventQuery,
-    /// Events of a revision of which more may come.
+    /// Events that are held back until the rest of their revision has arrived.
     held: Vec<Event>,
-    /// The watch started before its next revision was compacted, if that has happened.
+    /// Whether the watch has received a page, or resumes an earlier watch. A running watch may
+    /// still read the most recently compacted events.
     is_running: bool,
 }
 
@@ -34,7 +35,8 @@ impl KeySpace {
         let wait_ms = (options.stall_timeout.min(options.operation_timeout) / 2).as_millis() as u64;
         let from = from.max(Revision(1));
         let query = EventQuery { keys, from, skip: 0, with_previous: false, wait_ms };
-        // A replica that is cut off from its leader then refuses, and another one is asked.
+        // At level `Lease`, a replica that is cut off from its leader rejects the query, so the
+        // client tries another one.
         let level = if self.level() == ReadLevel::Local { self.level() } else { ReadLevel::Lease };
         Watch { space: self.with_level(level), query, held: Vec::new(), is_running: false }
     }

@@ -26,15 +26,16 @@ pub(crate) struct AddressBook(Arc<Mutex<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// What the user gave.
+    /// The addresses that the user passed to `connect`.
     targets: Vec<String>,
-    /// As the node reached last has said.
+    /// The members and their advertised addresses, as reported by the most recently reached node.
     members: Vec<(NodeId, String)>,
     /// The address at which each member last answered, the most recent one last.
     reached: Vec<(NodeId, String)>,
-    /// Until when a relay is the first route to each member.
+    /// For each member, the time until which a relay is tried before the direct routes.
     relayed_until: BTreeMap<NodeId, Instant>,
-    /// The first cluster that was found with a leader, or has told a position.
+    /// The cluster that this client is bound to: the first one that reported a leader or returned a
+    /// position.
     cluster: Option<ClusterId>,
 }
 
@@ -57,8 +58,8 @@ impl AddressBook {
         self.0.lock().expect("nothing panics while it is held")
     }
 
-    /// Refuses a node of another cluster than the one that this client has used. After a recovery
-    /// or a restore the same positions may hold other records.
+    /// Rejects a node that belongs to a different cluster from the one this client has used. After
+    /// a recovery or a restore, the same positions may hold different records.
     pub(crate) fn check_cluster(&self, welcome: &Welcome) -> Result<(), OpenError> {
         let mut known = self.known();
         match (known.cluster, welcome.standing.cluster) {
@@ -69,7 +70,8 @@ impl AddressBook {
                      positions may have gone back, so create a new client"
                 ),
             }),
-            // A node on a wrong disk finds no leader, and must not bind the client.
+            // Bind only to a cluster with a leader. A node that was started on the wrong disk has
+            // none, and would bind the client to the wrong cluster.
             (None, found) if welcome.leader.is_some() => {
                 known.cluster = found;
                 Ok(())
@@ -83,12 +85,13 @@ impl AddressBook {
         self.known().cluster
     }
 
-    /// A node of this cluster has told a position.
+    /// Binds the client to `cluster`, unless it is already bound. Called when a node returns a
+    /// position.
     pub(crate) fn bind(&self, cluster: ClusterId) {
         self.known().cluster.get_or_insert(cluster);
     }
 
-    /// `route` has answered with `welcome`.
+    /// Records the member list and the working route after a successful handshake.
     pub(crate) fn learn(&self, route: &Route, welcome: &Welcome) {
         self.learn_members(&welcome.members);
         self.learn_route(route, welcome.node);
@@ -104,12 +107,12 @@ impl AddressBook {
         *members = new.to_vec();
     }
 
-    /// `node` has answered on `route`.
+    /// Records that `node` was reached through `route`.
     pub(crate) fn learn_route(&self, route: &Route, node: NodeId) {
         let mut known = self.known();
         if route.relayed_to() != Some(node) {
-            // A name may lead to another node today: a client that is sent to the leader would
-            // else come back to this one for ever.
+            // A host name may now resolve to a different node, so forget the address's previous
+            // owner. Otherwise redirects to that owner would lead back here for ever.
             known.reached.retain(|(other, address)| *other != node && address != route.address());
             known.reached.push((node, route.address().to_owned()));
             known.relayed_until.remove(&node);
@@ -129,7 +132,7 @@ impl AddressBook {
         !self.known().members.is_empty()
     }
 
-    /// Where `node` may be found, the likeliest first.
+    /// The known addresses of `node`: the one that last worked, then the advertised one.
     fn of(&self, node: NodeId) -> Vec<String> {
         let known = self.known();
         let reached = address_in(&known.reached, node);
@@ -142,7 +145,8 @@ impl AddressBook {
         self.routes(node, self.of(node))
     }
 
-    /// The same, for a caller that may know of a newer address that the member advertises.
+    /// Like `routes_to`, but the caller supplies the member's advertised address, which may be
+    /// newer than the one in this book.
     pub(crate) fn routes_to_member(&self, node: NodeId, advertised: &str) -> Vec<Route> {
         let is_known = address_in(&self.known().members, node).is_some_and(|own| own == advertised);
         self.routes(node, if is_known { self.of(node) } else { vec![advertised.to_owned()] })
@@ -163,8 +167,8 @@ impl AddressBook {
         routes
     }
 
-    /// What the user gave and, unless the client is `pinned` to that, the other members' own; no
-    /// doubles.
+    /// The user's targets and, unless the client is `pinned` to them, the members' advertised
+    /// addresses. The list has no duplicates.
     pub(crate) fn all(&self, pinned: bool) -> Vec<String> {
         let known = self.known();
         let members = known.members.iter().map(|(_, address)| address).filter(|_| !pinned);
@@ -184,7 +188,7 @@ impl AddressBook {
         known.targets.iter().filter(is_alias).cloned().collect()
     }
 
-    /// Where others than `node` may be found.
+    /// All known addresses except those of `node`.
     pub(crate) fn except(&self, node: NodeId) -> Vec<String> {
         let its_own = self.of(node);
         self.all(false).into_iter().filter(|address| !its_own.contains(address)).collect()

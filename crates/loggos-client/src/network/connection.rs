@@ -384,7 +384,8 @@ impl<T> ClientConnection<T> {
         self.append_with(tag, log, conditions, records as usize, block.len(), put_block)
     }
 
-    /// The limits from the handshake do not apply to such a block, and it is never compressed.
+    /// Submits one Kafka batch or one huge record. The limits from the handshake do not apply to
+    /// such a block, and it is never compressed.
     fn append_indivisible(
         &mut self,
         tag: T,
@@ -461,8 +462,8 @@ impl<T> ClientConnection<T> {
         })
     }
 
-    /// Asks whether runs may span logs, which they may if the reply is a [`Response::Keys`]. A
-    /// cluster at feature level 0 may raise its level because of this, so ask again after a while.
+    /// Asks whether runs may span logs. A [`Response::Keys`] reply means yes. The probe may cause a
+    /// cluster at feature level 0 to raise its level, so retry later after any other reply.
     ///
     /// # Errors
     /// [`SubmitError`] with the tag, if the request was not submitted.
@@ -495,7 +496,8 @@ impl<T> ClientConnection<T> {
         )
     }
 
-    /// Like [`ClientConnection::read`], but also accepts the limits that ask for whole batches.
+    /// Like [`ClientConnection::read`], but also accepts the special `records_max` values that
+    /// request whole Kafka batches.
     pub(crate) fn submit_read(
         &mut self,
         tag: T,
@@ -874,10 +876,10 @@ pub(crate) fn is_indivisible(block: &[u8]) -> bool {
     StoredBatch::parse(block).is_some() || (block.len() > RECORD_BYTES_MAX && is_huge_record(block))
 }
 
-/// The size of the block that `records` make, of which each may have `record_max` bytes.
+/// Returns the encoded size of a block that holds `records`.
 ///
 /// # Errors
-/// When one has more.
+/// If a record is larger than `record_max` bytes.
 pub(crate) fn block_size<R: AsRecord>(
     records: &[R],
     record_max: usize,
@@ -943,16 +945,17 @@ fn finish_handshake<T>(
     Ok(())
 }
 
-/// How the records of a reply have arrived.
+/// The buffer and the format of the records in a reply.
 #[derive(Clone, Copy, Default)]
 #[cfg_attr(not(feature = "tokio"), allow(dead_code))]
 pub(crate) struct Delivery<'a> {
-    /// The memory that they were received in.
+    /// The receive buffer, if the callback may keep a reference to it instead of copying.
     pub(crate) buffer: Option<&'a Bytes>,
     pub(crate) is_as_stored: bool,
 }
 
-/// Answers with a frame of records that was assembled in a buffer of its own.
+/// Delivers a `Records` frame that was assembled in its own buffer, and shares that buffer with the
+/// callback.
 fn answer_assembled<T>(
     frame: Frame<'_, ReusedBuffer>,
     spare: &SpareBuffer,
@@ -1010,7 +1013,7 @@ fn answer<'a, T>(
         | (Response::LogsReply { .. }, Expected::Logs)
         | (Response::Tokens { .. } | Response::StoredTokens { .. }, Expected::Tokens)
         | (Response::Keys { .. }, Expected::Keys | Expected::Parts)
-// Servers for benchmarks accept any block.
+// The null server used in benchmarks acknowledges any block as a plain append.
 | (Response::Appended { records: 0, .. }, Expected::Parts)
         | (Response::Done { .. }, Expected::Done | Expected::Follow)
         | (Response::LeadershipTransferred { .. }, Expected::Lead)
@@ -1018,13 +1021,14 @@ fn answer<'a, T>(
         #[cfg(feature = "tokio")]
         (Response::StatusReply { .. } | Response::Done { .. }, Expected::Tier) => {}
         (Response::Appended { records, .. }, Expected::Append { records: asked }) => {
-            // A void that comes after its append gets the append's own answer.
+            // If the original append was already applied, its void (`asked == 0`) gets the original
+            // record count.
             if *records != asked && asked > 0 {
                 let why = "the record count differs from the append's";
                 return Err(ConnectionError::WrongAnswer(why));
             }
         }
-        // The request stays in flight: `drain` tells that its outcome is open.
+        // Leave the request in flight, so that `drain` reports its outcome as unknown.
         _ => return Err(ConnectionError::WrongAnswer("unexpected reply kind")),
     }
     let tag = slab.remove(id).ok_or(ConnectionError::UnknownRequest(id))?;

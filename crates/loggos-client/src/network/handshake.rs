@@ -10,7 +10,7 @@ use crate::network::connection::{ClientConnection, Incoming};
 use crate::network::route::Route;
 use crate::network::transport::{Destination, Reader, Stream};
 
-/// Why no session came to be.
+/// Why a connection could not be established.
 #[derive(Clone, Debug)]
 pub(crate) enum OpenError {
     Refused { reason: RefuseReason, text: String },
@@ -18,7 +18,7 @@ pub(crate) enum OpenError {
 }
 
 impl OpenError {
-    /// The error for the caller, who has tried to connect to `target`.
+    /// Converts this failure to connect to `target` into a public error.
     pub(crate) fn at(self, target: &str) -> ClientError {
         match self {
             OpenError::Refused { reason, text } => {
@@ -29,7 +29,8 @@ impl OpenError {
     }
 }
 
-/// Connects by `route` and says hello. Returns what both ends go on with.
+/// Connects through `route` and performs the handshake. Returns the stream, its protocol state and
+/// the node's reply.
 pub(crate) async fn connect<T>(
     route: &Route,
     destination: &Destination,
@@ -37,7 +38,8 @@ pub(crate) async fn connect<T>(
 ) -> Result<(Stream, ClientConnection<T>, Welcome), OpenError> {
     let failed = |error: &dyn std::fmt::Display| OpenError::Failed(format!("{route}: {error}"));
     let broken = |error: io::Error| {
-        // The node's alert about a certificate comes after this side's handshake has ended.
+        // If the node rejects the client's certificate, its alert arrives only after the client has
+        // finished the TLS handshake.
         #[cfg(feature = "tls")]
         let error = loggos_tls::TlsError::explain(error);
         match error.kind() {
@@ -73,7 +75,7 @@ pub(crate) async fn connect<T>(
         let mut result = None;
         let received = connection.receive(&bytes, |incoming| match incoming {
             Incoming::Welcome(welcome) => result = Some(Ok(welcome.clone())),
-            // The node cannot relay at the moment, which says nothing about this client.
+            // The node cannot relay at the moment. This is not a permanent refusal of the client.
             Incoming::Refused { reason: RefuseReason::WrongNode, text } => {
                 result = Some(Err(failed(&text)));
             }

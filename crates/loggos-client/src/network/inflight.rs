@@ -11,7 +11,7 @@ pub(crate) enum Expected {
     },
     Parts,
     Read,
-    /// Records, which are not decompressed.
+    /// Records in their stored form, which the connection does not decompress.
     StoredRead,
     Tail,
     Status,
@@ -24,7 +24,7 @@ pub(crate) enum Expected {
     #[cfg(feature = "tokio")]
     Tier,
     Done,
-    /// Any number of records, then the end.
+    /// Any number of pushed batches, followed by a reply that ends the subscription.
     Follow,
     Lead,
     Init,
@@ -32,7 +32,7 @@ pub(crate) enum Expected {
 
 #[derive(Debug)]
 struct Entry<T> {
-    /// Rises with each use, so that a doubled answer does not hit the entry's next user.
+    /// Incremented on each reuse, so that a duplicate reply cannot match a later request.
     generation: u32,
     pending: Option<(T, Expected)>,
 }
@@ -51,7 +51,7 @@ impl<T> Slab<T> {
         Slab { entries: Vec::new(), free: Vec::new(), count_max, followers: 0 }
     }
 
-    /// From now on no more than so many are in flight.
+    /// Lowers the limit on in-flight requests to `count_max`.
     pub(crate) fn limit(&mut self, count_max: usize) {
         self.count_max = self.count_max.min(count_max);
     }
@@ -64,7 +64,7 @@ impl<T> Slab<T> {
         self.followers
     }
 
-    /// Ends every request in flight.
+    /// Removes all in-flight requests and returns their tags.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = T> + '_ {
         self.free.clear();
         self.followers = 0;
@@ -87,7 +87,7 @@ impl<T> Slab<T> {
         RequestId(u64::from(entry.generation) << 32 | u64::from(index))
     }
 
-    /// What the request in flight with this id expects.
+    /// The kind of reply that this request expects, or `None` if it is not in flight.
     pub(crate) fn expected(&self, id: RequestId) -> Option<Expected> {
         let entry = self.entries.get(id.0 as u32 as usize)?;
         let (_, expected) = entry.pending.as_ref()?;
@@ -98,7 +98,7 @@ impl<T> Slab<T> {
         self.entries.get(id.0 as u32 as usize)?.pending.as_ref().map(|(tag, _)| tag)
     }
 
-    /// Ends the request in flight with this id.
+    /// Removes an in-flight request and returns its tag.
     pub(crate) fn remove(&mut self, id: RequestId) -> Option<T> {
         let index = id.0 as u32;
         let (tag, expected) = self.entries.get_mut(index as usize)?.pending.take()?;

@@ -21,20 +21,20 @@ use crate::network::session::Session;
 use crate::network::transport::Destination;
 use crate::options::ClientOptions;
 
-/// How often one search follows a node's word on who leads.
+/// The maximum number of leader redirects that one search follows.
 const LEADER_HOPS_MAX: usize = 3;
-/// How long the leader that a node names is waited for before the client stays with that node for
-/// now: the leader may be the one that has just failed.
+/// How long to try connecting to the reported leader, which may have just failed. After that, the
+/// client stays with the node that reported it.
 const LEADER_HOP_TIMEOUT: Duration = Duration::from_millis(500);
-/// While nodes keep naming a leader that was not reached, that time grows up to this factor: the
-/// leader may be far away.
+/// While the same leader stays unreachable, `LEADER_HOP_TIMEOUT` grows by up to this factor,
+/// because the leader may just be far away.
 const LEADER_HOP_FACTOR_MAX: u32 = 5;
-/// The first pause after a fruitless round is at most this long; each one doubles it.
+/// The upper bound of the first backoff. It doubles with each further attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// No pause is longer than this.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// A pause that grows, randomised so that many clients do not come back at once.
+/// Exponential backoff with jitter, so that clients do not all retry at once.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     rng: fastrand::Rng,
@@ -46,28 +46,28 @@ impl Backoff {
         Backoff { rng: fastrand::Rng::with_seed(seed), attempt: 0 }
     }
 
-    /// How long to pause now.
+    /// Returns the delay before the next attempt.
     pub(crate) fn next(&mut self) -> Duration {
         let ceiling = BACKOFF_MIN.saturating_mul(1 << self.attempt.min(16)).min(BACKOFF_MAX);
         self.attempt += 1;
         ceiling.mul_f64(0.5 + 0.5 * self.rng.f64())
     }
 
-    /// All is well: the next pause is a short one.
+    /// Returns to the shortest delay. Called after a success.
     pub(crate) fn reset(&mut self) {
         self.attempt = 0;
     }
 }
 
-/// The connection that calls share, and why there is none.
+/// The connection that all calls share, if there is one.
 #[derive(Debug, Default)]
 struct Current {
     session: Option<Arc<Session>>,
-    /// The one before was left by a call.
+    /// Set when a call has abandoned the previous connection. It guides the next search.
     left: Option<Departure>,
 }
 
-/// Where a call has been, and where it was sent.
+/// The node that a call abandoned, and the leader that it was redirected to, if any.
 #[derive(Debug)]
 struct Departure {
     node: NodeId,
@@ -77,11 +77,11 @@ struct Departure {
 
 #[derive(Debug)]
 struct Search {
-    /// Where the leader is said to be.
+    /// The routes to the reported leader, which are tried first.
     preferred: Vec<Route>,
     /// A node that could not serve a call, and named no leader.
     unable: Option<NodeId>,
-    /// The leader that the last hops have failed to reach, and their number.
+    /// A reported leader that could not be reached, and the number of consecutive attempts.
     missed: Option<(NodeId, u32)>,
     cursor: usize,
     rng: fastrand::Rng,
@@ -89,7 +89,8 @@ struct Search {
 }
 
 impl Search {
-    /// The member to move on to from the node that has sent `welcome`, and how long to wait for it.
+    /// Chooses the member to try after the node that sent `welcome`, and the timeout for connecting
+    /// to it. Returns `None` to stay with that node.
     fn next_hop(&mut self, welcome: &Welcome) -> Option<(NodeId, Duration)> {
         let is_back = self.unable.take() == Some(welcome.node);
         let missed = self.missed.take();
@@ -100,8 +101,9 @@ impl Search {
                 self.missed = Some((leader, LEADER_HOP_FACTOR_MAX.min(misses + 1)));
                 Some((leader, LEADER_HOP_TIMEOUT * misses.max(1)))
             }
-            // No other address has answered, but the node may relay. This is how a local read gets
-            // past a witness while there is no leader.
+            // The search has returned to the node that could not serve the call. Try a random other
+            // member, which this node may relay to. This lets a local read get past a witness while
+            // there is no leader.
             None if is_back => {
                 let others = welcome.members.iter().filter(|(node, _)| *node != welcome.node);
                 Some((self.rng.choice(Vec::from_iter(others))?.0, LEADER_HOP_TIMEOUT))
@@ -111,7 +113,7 @@ impl Search {
     }
 }
 
-/// A link's connections to the members that do not lead.
+/// Extra connections to other members, used when the connected node's object store fails.
 #[derive(Debug, Default)]
 pub(crate) struct Detours {
     pub(crate) sessions: Mutex<Vec<Arc<Session>>>,
@@ -119,14 +121,14 @@ pub(crate) struct Detours {
     pub(crate) first: AtomicUsize,
 }
 
-/// The client's way to one group of its cluster.
+/// The client's connection to one group, and the state of its leader search.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) options: ClientOptions,
     pub(crate) addresses: AddressBook,
     destination: Destination,
-    /// Never held while anything is waited for: a call can leave a connection while another one
-    /// searches.
+    /// This lock is never held across an await, so one call can abandon a connection while another
+    /// one searches.
     current: StdMutex<Current>,
     search: Mutex<Search>,
     pub(crate) detours: Detours,
@@ -160,10 +162,10 @@ impl Link {
         }
     }
 
-    /// The connection that stands, or a new one.
+    /// Returns the current connection if it is alive, and otherwise searches for a node.
     pub(crate) async fn session(&self, deadline: Instant) -> Result<Arc<Session>, ClientError> {
-        // One search at a time; whoever waits here uses what the one before has found. A search
-        // given up half way leaves nothing behind but a closed socket.
+        // Only one search runs at a time, and the calls that wait here reuse its result. Cancelling
+        // a search just closes its sockets.
         let Ok(mut search) = timeout_at(deadline, self.search.lock()).await else {
             return Err(ClientError::Unavailable { why: "still looking for a node".to_owned() });
         };
@@ -183,16 +185,16 @@ impl Link {
         match timeout_at(deadline, self.find(&mut search, deadline)).await {
             Ok(result) => result,
             Err(_) => {
-                // The first nodes may be silent for longer than any call waits. The next search
-                // must not begin with them again.
+                // Start the next search at a different address. Otherwise silent nodes at the front
+                // of the list could use up the timeout of every call.
                 search.cursor += 1;
                 Err(ClientError::Unavailable { why: search.last_failure.clone() })
             }
         }
     }
 
-    /// Leaves `session`, if it is still the current one, for the member `leader` or, if that is
-    /// not known, for another node.
+    /// Abandons `session` if it is still the current connection. The next search tries `leader`
+    /// first, or another node if no leader is known.
     pub(crate) fn move_from(&self, session: &Arc<Session>, leader: Option<NodeId>) {
         let mut current = self.current();
         if current.session.as_ref().is_none_or(|current| !Arc::ptr_eq(current, session)) {
@@ -211,8 +213,8 @@ impl Link {
         };
     }
 
-    /// The next one goes to the leader that was named. Else the next in turn is the one behind the
-    /// node just left: where no leader can be reached by its address, each gets its turn.
+    /// Sets the order of the next search: the reported leader first, then the address after the
+    /// abandoned one. Every address thus gets a turn, even if the leader is unreachable.
     fn pass_over(&self, search: &mut Search, left: &Departure) {
         search.preferred =
             left.leader.map(|leader| self.addresses.routes_to(leader)).unwrap_or_default();
@@ -235,7 +237,7 @@ impl Link {
         self.current.lock().expect("nothing panics while it is held")
     }
 
-    /// A connection to `target` alone, for one call.
+    /// Opens a separate connection to `target`, without following redirects.
     pub(crate) async fn open(
         &self,
         target: &str,
@@ -245,7 +247,7 @@ impl Link {
         opened.map_err(|error| error.at(target))
     }
 
-    /// The same, for a task of its own.
+    /// Like `open`, but takes a route and returns a future that can be spawned.
     pub(crate) fn opening(
         &self,
         route: Route,
@@ -257,7 +259,8 @@ impl Link {
         async move { Session::open(&route, &addresses, &destination, &options, deadline).await }
     }
 
-    /// Learns from a node that has answered, and checks that the route was meant for it.
+    /// Updates the address book from a new connection, and checks that `route` reached the intended
+    /// node.
     fn accept(&self, route: &Route, session: Session) -> Result<Session, OpenError> {
         let session = self.founded(session)?;
         let node = session.welcome.node;
@@ -269,7 +272,7 @@ impl Link {
         Ok(session)
     }
 
-    /// Refuses a blank node, and one of another cluster: they have nothing for this client.
+    /// Rejects a node of another cluster, and a blank node unless `allow_blank` is set.
     fn founded(&self, session: Session) -> Result<Session, OpenError> {
         self.addresses.check_cluster(&session.welcome)?;
         if session.welcome.standing.cluster.is_some() || self.options.allow_blank {
@@ -307,11 +310,11 @@ impl Link {
         }
     }
 
-    /// Connects to the first of `candidates` that answers. They are tried in their order, each
-    /// beside those before it that have not answered in time; the other attempts are dropped.
+    /// Connects to the first of `candidates` that answers. Attempts start in order, and overlap if
+    /// earlier ones are slow. The first success cancels the others.
     ///
     /// # Errors
-    /// When none answers: the last refusal for good, and how many refused for good.
+    /// If all attempts fail, returns the last refusal and the number of permanent refusals.
     async fn first_to_answer(
         &self,
         search: &mut Search,
@@ -325,7 +328,8 @@ impl Link {
                 Ok(session) => return Ok(session),
                 Err(error) => error,
             };
-            // A cluster that has been reached was founded, so a blank node is only broken.
+            // If the cluster was reached before, it is founded. A blank node is then a faulty
+            // member, and no reason to give up.
             let was_founded = self.addresses.has_reached() && !self.options.allow_blank;
             refusals += usize::from(is_final(&error, was_founded));
             let target = route.to_string();
@@ -337,7 +341,8 @@ impl Link {
         Err((refused, refusals))
     }
 
-    /// Follows the word of the node that was reached to the leader; stays if it leads nowhere.
+    /// Follows leader redirects from `session`, and makes the last node reached the current
+    /// connection.
     async fn settle(
         &self,
         search: &mut Search,
@@ -359,7 +364,7 @@ impl Link {
     }
 }
 
-/// Whether trying again later is of no use.
+/// Whether the error is permanent, so that retrying cannot help.
 fn is_final(error: &OpenError, was_founded: bool) -> bool {
     match error {
         OpenError::Refused { reason: RefuseReason::NotFounded, .. } => !was_founded,

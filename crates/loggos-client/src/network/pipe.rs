@@ -1,4 +1,4 @@
-//! A connection to a node in the same process. Large replies change hands without being copied.
+//! An in-memory connection to a node in the same process. Large replies are passed without copying.
 //!
 //! The gateways that run inside a node use it. It is not a stable interface.
 
@@ -53,7 +53,7 @@ impl ClientEnd {
         Box::new(RequestWriter(self.0.clone()))
     }
 
-    /// Returns no bytes once the node has closed the pipe.
+    /// Polls for the next reply bytes. An empty result means that the node has closed the pipe.
     pub(crate) fn poll_receive(&self, context: &Context<'_>) -> Poll<Bytes> {
         let mut state = self.0.state();
         let Some(reply) = state.replies.pop_front() else {
@@ -140,7 +140,7 @@ impl NodeEnd {
         reader.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether more may be sent.
+    /// Whether the pipe has room for more replies.
     pub fn has_room(&self) -> bool {
         let state = self.shared.state();
         state.reply_bytes < REPLY_BYTES_MAX || state.is_closed

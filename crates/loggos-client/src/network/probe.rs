@@ -16,29 +16,29 @@ use crate::network::handshake::connect;
 use crate::network::route::Route;
 use crate::network::transport::Destination;
 
-/// The least pause between two probes. It grows with the silence, so that a node that is merely
-/// slow is not asked about without end.
+/// The minimum pause between probes. The pause grows with the length of the silence, so that a node
+/// that is merely slow does not cause a flood of probes.
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(150);
-/// A member that has not answered a probe after this long is passed over.
+/// A member that does not answer a probe within this time is skipped.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Asks the other members in turn who leads.
+/// Asks the other members, one at a time, which node is the leader.
 #[derive(Debug)]
 pub(crate) struct Prober {
-    /// The node that the connection is to.
+    /// The node at the other end of the monitored connection.
     node: NodeId,
     addresses: AddressBook,
     destination: Destination,
-    /// A connection that is silent for this long is looked into.
+    /// How long the connection must be silent before the first probe.
     after: Duration,
-    /// Whom to ask next.
+    /// The round-robin index into the other members' addresses.
     cursor: usize,
     /// When the last probe ended.
     last_at: Option<Instant>,
 }
 
 impl Prober {
-    /// For a connection to `node`.
+    /// Creates a prober for a connection to `node`.
     pub(crate) fn new(
         node: NodeId,
         addresses: AddressBook,
@@ -48,7 +48,7 @@ impl Prober {
         Prober { node, addresses, destination, after, cursor: 0, last_at: None }
     }
 
-    /// When to probe next, of a connection that has been silent since `since`.
+    /// The time of the next probe, if the connection has been silent since `since`.
     pub(crate) fn next_at(&self, since: Instant) -> Instant {
         let first = since + self.after;
         match self.last_at {
@@ -57,7 +57,8 @@ impl Prober {
         }
     }
 
-    /// One probe: asks at the next address in turn, and the leader that is named there.
+    /// Asks the next member for the leader. Returns that leader if it is not the connected node and
+    /// confirms its own leadership.
     pub(crate) fn probe(&mut self) -> impl Future<Output = Option<NodeId>> + Send + use<> {
         self.cursor = self.cursor.wrapping_add(1);
         let (node, turn) = (self.node, self.cursor);
@@ -81,13 +82,14 @@ impl Prober {
         }
     }
 
-    /// A probe has ended without a new leader.
+    /// Records the end of a probe, which starts the pause before the next one.
     pub(crate) fn ended(&mut self) {
         self.last_at = Some(Instant::now());
     }
 }
 
-/// What the node on `route` says of itself; `None` when it does not answer.
+/// Returns the handshake reply of the node on `route`, or `None` if the node is unreachable or
+/// belongs to another cluster.
 async fn ask(route: &Route, addresses: &AddressBook, destination: &Destination) -> Option<Welcome> {
     let connected = timeout(PROBE_TIMEOUT, connect::<()>(route, destination, 1)).await;
     let (_, _, welcome) = connected.ok()?.ok()?;

@@ -13,7 +13,7 @@ pub(crate) const SHARED_BYTES_MIN: usize = 256 << 10;
 const SPARE_MAX: usize = 8;
 const SPARE_BYTES_MAX: usize = 2 << 20;
 
-/// Holds buffers between their uses.
+/// A shared pool of unused buffers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SpareBuffer(Arc<Mutex<Vec<Vec<u8>>>>);
 
@@ -22,7 +22,7 @@ impl SpareBuffer {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a buffer with its old contents, or an empty one.
+    /// Takes a buffer from the pool without clearing it, or returns an empty one.
     pub(crate) fn take(&self) -> Vec<u8> {
         self.lock().pop().unwrap_or_default()
     }
@@ -32,7 +32,7 @@ impl SpareBuffer {
     }
 }
 
-/// The buffer while it is in use. It goes back when it is dropped.
+/// A buffer that returns to its pool when dropped.
 #[derive(Debug)]
 pub(crate) struct ReusedBuffer {
     bytes: Vec<u8>,

@@ -1,4 +1,4 @@
-//! The ways to a node, and a race between several of them.
+//! Routes to a node, and racing connection attempts on several of them.
 //!
 //! If a route has not answered within a delay, the next one is tried in parallel (as in RFC 8305,
 //! section 5). So a stopped node or an unreachable address costs only that delay.
@@ -71,7 +71,7 @@ impl<T: Send + 'static> Race<T> {
         Race { waiting: routes.into(), running: JoinSet::new(), delay, next_at: Instant::now() }
     }
 
-    /// The next attempt to end, or `None` after the last one.
+    /// Waits for the next attempt to finish. Returns `None` once all have finished.
     pub(crate) async fn next<F>(&mut self, attempt: impl Fn(Route) -> F) -> Option<(Route, T)>
     where
         F: Future<Output = T> + Send + 'static,
@@ -80,7 +80,7 @@ impl<T: Send + 'static> Race<T> {
             tokio::select! {
                 biased;
                 Some(ended) = self.running.join_next() => {
-                    // Only a runtime that shuts down ends an attempt early.
+                    // A join error occurs only when the runtime shuts down.
                     let Ok(ended) = ended else { continue };
                     // Direct attempts keep their head start over a relay, which is slower to use.
                     let is_relay_next = matches!(self.waiting.front(), Some(Route::Relayed(..)));

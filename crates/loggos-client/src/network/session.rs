@@ -38,12 +38,12 @@ use crate::options::ClientOptions;
 use crate::reading::records::RecordBatch;
 use crate::reading::stored::StoredRead;
 
-/// Calls handed to a connection and not yet encoded; more wait.
+/// The capacity of a connection's command queue. Callers wait while it is full.
 const COMMANDS_MAX: usize = 1024;
-/// Encoded bytes waiting for the socket; above it calls wait.
+/// The task stops taking commands while this many encoded bytes are waiting to be written.
 const OUTPUT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What a call asks for. Cloning shares the records.
+/// A request to a node. Cloning it does not copy the records.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
     Append {
@@ -69,7 +69,7 @@ pub(crate) enum Operation {
     Access(AccessRequest),
     Tier(Box<TierRequest>),
     Restore(Bytes),
-    /// A query at this level, or a change.
+    /// An encoded key space query if a read level is given, and an encoded change otherwise.
     Keys(Option<ReadLevel>, Bytes),
     ChangeMembers(MemberChange, Option<Epoch>),
     SetRetention {
@@ -95,7 +95,7 @@ pub(crate) enum Operation {
         from: Position,
         credit_bytes: u32,
     },
-    /// Credit for the follower that was started with this flow; not answered.
+    /// Grants credit to the subscription that `flow` identifies. There is no reply.
     Credit {
         flow: Flow,
         bytes: u32,
@@ -112,7 +112,8 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
-    /// Whether it is no append, and changes something.
+    /// Whether the operation changes the cluster's state, so that a lost reply leaves its outcome
+    /// unknown. Appends are excluded, because their drivers track outcomes.
     pub(crate) fn has_effect(&self) -> bool {
         if let Operation::Tier(asked) = self {
             return matches!(
@@ -137,10 +138,10 @@ impl Operation {
     }
 }
 
-/// A follower's number on its connection, known once it is submitted.
+/// A subscription's request id, which is set once the request has been submitted.
 pub(crate) type Flow = Arc<OnceLock<RequestId>>;
 
-/// What a call got.
+/// The decoded reply to an operation.
 #[derive(Debug)]
 pub(crate) enum Reply {
     Appended {
@@ -178,9 +179,9 @@ pub(crate) enum Reply {
         detail: u64,
         text: String,
     },
-    /// The connection did not take it. No effect.
+    /// The request could not be submitted, and had no effect.
     Invalid(SubmitError),
-    /// The answer makes no sense.
+    /// The reply is malformed.
     Bad(String),
 }
 
@@ -198,12 +199,12 @@ impl Reply {
     }
 }
 
-/// Why a call got nothing.
+/// Why a call received no reply.
 #[derive(Debug)]
 pub(crate) struct NoAnswer {
-    /// Whether the request may have left.
+    /// Whether the request may have been sent.
     pub(crate) sent: bool,
-    /// Whether the connection is still there: only the time is over.
+    /// True if the deadline passed, and false if the connection ended.
     pub(crate) timed_out: bool,
     pub(crate) why: String,
 }
@@ -212,30 +213,31 @@ const QUEUED: u8 = 0;
 const SENT: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
-/// Whether a request may have left.
+/// The state of a request, shared by its caller and the task: queued, sent or withdrawn.
 #[derive(Debug, Default)]
 struct RequestHandle(AtomicU8);
 
 impl RequestHandle {
-    /// Moves from "queued"; false when the other side was faster.
+    /// Changes the state from `QUEUED` to `state`. Returns false if the other side changed it
+    /// first.
     fn move_to(&self, state: u8) -> bool {
         self.0.compare_exchange(QUEUED, state, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
 
-/// Who gets an answer.
+/// The recipient of a reply.
 pub(crate) enum ReplyTo {
-    /// A call that waits for it.
+    /// A caller that awaits a single reply.
     Call(oneshot::Sender<Reply>),
-    /// The driver of the client's appends. (Bounded by its window.)
+    /// The append driver, for an append. The driver's window bounds the channel.
     Append { session: SessionId, sequence: Sequence, to: mpsc::UnboundedSender<Back> },
-    /// The same, which has asked for a session.
+    /// The append driver, for a request to open a session.
     Session(mpsc::UnboundedSender<Back>),
-    /// The same, which has asked whether its runs may span logs.
+    /// The append driver, for a probe of whether runs may span logs.
     Probe(mpsc::UnboundedSender<Back>),
-    /// A follower. (Bounded by its credit.)
+    /// A subscriber, whose credit bounds the channel.
     Follow { flow: Flow, to: mpsc::UnboundedSender<Reply> },
-    /// Nobody waits for it.
+    /// The reply is discarded.
     Nobody,
 }
 
@@ -268,8 +270,8 @@ struct Command {
     reply: ReplyTo,
 }
 
-/// The handle on a connection that stands (or has just died). The task ends when the last handle
-/// is dropped and everything in flight is answered.
+/// A handle to a connection, which may have failed since it was opened. The connection's task exits
+/// once the handle is dropped and all in-flight requests are answered.
 #[derive(Debug)]
 pub(crate) struct Session {
     commands: mpsc::Sender<Command>,
@@ -284,7 +286,7 @@ pub(crate) struct Session {
 #[derive(Debug)]
 struct End {
     why: String,
-    /// The node that leads instead of the silent one.
+    /// The new leader, if a probe found one while the connected node was silent.
     deposed_by: Option<NodeId>,
 }
 
@@ -295,7 +297,7 @@ impl End {
 }
 
 impl Session {
-    /// Connects by `route` and says hello.
+    /// Connects through `route`, performs the handshake, and spawns the connection's task.
     pub(crate) async fn open(
         route: &Route,
         addresses: &AddressBook,
@@ -335,12 +337,12 @@ impl Session {
         Ok(Session { commands, welcome, target, route: route.clone(), ended, received_bytes })
     }
 
-    /// How much has come on this connection, answers that are not complete yet included.
+    /// The total bytes received on this connection, including incomplete replies.
     pub(crate) fn received_bytes(&self) -> u64 {
         self.received_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether calls still make sense.
+    /// Whether the connection's task still accepts requests.
     pub(crate) fn is_alive(&self) -> bool {
         !self.commands.is_closed()
     }
@@ -355,8 +357,8 @@ impl Session {
         self.answer(call, deadline).await
     }
 
-    /// As [`Session::reserve`], but fails once `deadline` has passed, even with room: a process
-    /// that wakes from a pause must not send requests whose time is over.
+    /// Like [`Session::reserve`], but fails after `deadline` even if the queue has room. A process
+    /// that resumes from a pause must not send expired requests.
     pub(crate) async fn reserve_by(&self, deadline: Instant) -> Result<Submission<'_>, NoAnswer> {
         match timeout_at(deadline, self.reserve()).await {
             Ok(reserved) if Instant::now() < deadline => reserved,
@@ -372,13 +374,13 @@ impl Session {
     ) -> Result<Reply, NoAnswer> {
         match timeout_at(deadline, answer).await {
             Ok(Ok(answer)) => Ok(answer),
-            // If the task did not take it off the queue, it never will now.
+            // Try to withdraw the request. If that succeeds, it was not sent and never will be.
             Ok(Err(_)) => Err(self.lost(!handle.move_to(WITHDRAWN))),
             Err(_) => Err(self.timed_out(!handle.move_to(WITHDRAWN))),
         }
     }
 
-    /// Waits until the connection takes another operation. The result submits it.
+    /// Waits for room in the command queue, and returns a permit to submit one operation.
     ///
     /// # Errors
     /// When the connection has ended.
@@ -386,7 +388,7 @@ impl Session {
         self.commands.reserve().await.map(Submission).map_err(|_| self.lost(false))
     }
 
-    /// Hands `operation` over as soon as the connection takes it.
+    /// Queues `operation`, waiting for room if necessary.
     ///
     /// # Errors
     /// When the connection has ended.
@@ -398,7 +400,7 @@ impl Session {
         self.reserve().await.map(|submission| submission.send(operation, reply))
     }
 
-    /// As [`Session::reserve`]; `None` when the connection does not take one at once.
+    /// Like [`Session::reserve`], but returns `None` if the queue is full.
     pub(crate) fn try_reserve(&self) -> Result<Option<Submission<'_>>, NoAnswer> {
         match self.commands.try_reserve() {
             Ok(permit) => Ok(Some(Submission(permit))),
@@ -407,10 +409,10 @@ impl Session {
         }
     }
 
-    /// Hands `operation` over at once or not at all; its answer is dropped.
+    /// Queues `operation` if there is room, and drops it otherwise. Any reply is discarded.
     pub(crate) fn try_submit(&self, operation: Operation) {
         let command = Command { operation, handle: Arc::default(), reply: ReplyTo::Nobody };
-        // What is not taken is a courtesy to a connection that is full or gone.
+        // This is best effort, so a full or closed queue is not an error.
         let _ = self.commands.try_send(command);
     }
 
@@ -419,7 +421,7 @@ impl Session {
         self.commands.closed().await;
     }
 
-    /// The node that leads instead of this connection's, which was found out while that was silent.
+    /// The new leader, if the connection ended because a probe found one.
     pub(crate) fn deposed_by(&self) -> Option<NodeId> {
         self.ended.get().and_then(|end| end.deposed_by)
     }
@@ -444,7 +446,7 @@ pub(crate) struct PendingCall {
     answer: oneshot::Receiver<Reply>,
 }
 
-/// The place of one operation on its way to the connection.
+/// A permit to add one operation to the connection's command queue.
 pub(crate) struct Submission<'a>(mpsc::Permit<'a, Command>);
 
 impl Submission<'_> {
@@ -466,37 +468,39 @@ struct Task {
     connection: ClientConnection<ReplyTo>,
     commands: mpsc::Receiver<Command>,
     compression: watch::Receiver<Compression>,
-    /// Whether a handle is left.
+    /// Whether the `Session` handle may still send commands.
     is_open: bool,
     outgoing: Vec<u8>,
     written: usize,
-    /// The largest huge request that has been encoded since the output was last empty.
+    /// The size of the largest huge request encoded since the output was last empty.
     huge_output_bytes: usize,
-    /// Until then, the node may be silent because it is sending such a request to its peers.
+    /// Silence before this time is not a stall, because the node may be replicating a huge request.
     replicated_by: Instant,
     stall_timeout: Duration,
-    /// When something last came in, or went out after silence.
+    /// When the current silence began: the last time bytes arrived, an idle connection got a
+    /// request, or part of a huge request was written.
     last_progress: Instant,
     received_bytes: Arc<AtomicU64>,
-    /// Asks the others when this node is silent; `None` where nobody else may be asked.
+    /// Looks for a new leader while this node is silent. It is `None` with `pin_to_targets`.
     prober: Option<Prober>,
-    /// The cluster to which the first position that comes binds the client.
+    /// The node's cluster. The first reply that contains a position binds the client to it.
     unbound: Option<(AddressBook, ClusterId)>,
 }
 
-/// A probe that is under way, if one is.
+/// The leader probe in progress, if any.
 type Probe = Option<Pin<Box<dyn Future<Output = Option<NodeId>> + Send>>>;
 
 impl Task {
     async fn run(mut self, stream: Stream, target: &str, ended: &OnceLock<End>) {
         let end = self.serve(stream).await;
-        // Said before the replies are dropped (with `self`): whoever waits for one reads it.
+        // Store the reason before `self` drops the reply senders, because the woken callers read
+        // it.
         let _ = ended.set(End { why: format!("{target}: {}", end.why), ..end });
-        // From here on nothing is taken off the queue: what waits there was not sent.
+        // Commands that are still queued were not sent, and never will be.
         self.commands.close();
     }
 
-    /// Moves bytes until there is a reason to stop, which it returns.
+    /// Sends requests and receives replies until the connection ends, and returns the reason.
     async fn serve(&mut self, stream: Stream) -> End {
         let mut probe: Probe = None;
         let Stream { mut reader, mut writer } = stream;
@@ -508,7 +512,8 @@ impl Task {
                 self.huge_output_bytes = 0;
             }
             let inflight = self.connection.inflight_count();
-            // Followers may be silent for as long as there is nothing to tell.
+            // Subscriptions do not count towards a stall, because they are silent while a log is
+            // idle.
             let waiting = inflight - self.connection.followers_count();
             if !self.is_open && inflight == 0 && !has_output {
                 return End::because("no longer used");
@@ -519,7 +524,7 @@ impl Task {
             let takes_commands = self.is_open
                 && self.connection.can_submit()
                 && self.connection.output_size() < OUTPUT_BYTES_MAX;
-            // Every branch may be dropped half way without losing bytes or commands.
+            // Every branch is cancel safe: dropping it loses no bytes or commands.
             tokio::select! {
                 biased;
                 result = reader.receive() => match result {
@@ -583,7 +588,7 @@ impl Task {
         received.map_err(|error| End::because(error.to_string()))
     }
 
-    /// When the others are to be asked, if this node stays silent.
+    /// The time of the next leader probe, if the node stays silent.
     fn probe_at(&self) -> Instant {
         let since = self.last_progress;
         self.prober.as_ref().map_or(since + self.stall_timeout, |prober| prober.next_at(since))
@@ -685,7 +690,7 @@ impl Task {
     }
 }
 
-/// What the probe finds; never ready where none is under way.
+/// Waits for the probe's result. Never completes if no probe is running.
 async fn awaiting(probe: &mut Probe) -> Option<NodeId> {
     match probe {
         Some(probe) => probe.await,
@@ -693,7 +698,7 @@ async fn awaiting(probe: &mut Probe) -> Option<NodeId> {
     }
 }
 
-/// Hands an answer to its caller, who may have gone.
+/// Delivers a reply to its recipient, if the recipient still exists.
 fn finish(incoming: Incoming<'_, ReplyTo>, delivery: Delivery<'_>) {
     match incoming {
         Incoming::Reply {
@@ -702,7 +707,8 @@ fn finish(incoming: Incoming<'_, ReplyTo>, delivery: Delivery<'_>) {
         } => tag.send(Reply::Parts(Bytes::copy_from_slice(reply))),
         Incoming::Reply { tag, response } => tag.send(answer_of(&response, delivery)),
         Incoming::Pushed { tag: ReplyTo::Follow { to, .. }, response } => {
-            // A follower that is gone has asked for its end, or its credit runs out.
+            // The subscriber may have been dropped. Pushes then stop when its `Unfollow` arrives or
+            // its credit runs out.
             let _ = to.send(answer_of(&response, delivery));
         }
         _ => {}

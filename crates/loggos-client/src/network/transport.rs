@@ -41,7 +41,7 @@ impl Connection {
 /// Bytes read from a socket at a time.
 const RECEIVE_BYTES: usize = 64 * 1024;
 
-/// An open connection of either kind.
+/// An open connection, over a socket or an in-process pipe.
 pub(crate) struct Stream {
     pub(crate) reader: Reader,
     pub(crate) writer: Box<dyn AsyncWrite + Send + Unpin>,
@@ -67,7 +67,7 @@ pub(crate) enum Reader {
 }
 
 impl Reader {
-    /// Returns no bytes at the end of the stream. Cancelling it loses nothing.
+    /// Returns the next bytes, or an empty buffer at the end of the stream. This is cancel safe.
     pub(crate) async fn receive(&mut self) -> io::Result<Bytes> {
         match self {
             Reader::Socket(socket, buffer) => {
@@ -82,8 +82,8 @@ impl Reader {
     }
 }
 
-/// Writes some of `bytes`. Returns how many, and whether the writer holds nothing back, as TLS may.
-/// If it does, a call without bytes waits for the rest. It may be dropped before it is ready.
+/// Writes some of `bytes`. Returns the number written, and whether the writer is flushed (TLS may
+/// buffer data). A call with empty `bytes` waits for the flush. The future is cancel safe.
 pub(crate) fn write<'a>(
     writer: &'a mut (impl AsyncWrite + Unpin),
     bytes: &'a [u8],
@@ -149,14 +149,14 @@ pub trait Transport: Debug + Send + Sync {
     }
 }
 
-/// Names that the process looks up for its clients at the same time. A look-up may hang for as long
-/// as the system's resolver likes.
+/// The process-wide limit on concurrent host name lookups. The system resolver can block each one
+/// indefinitely.
 const LOOKUPS_MAX: usize = 64;
 
-/// The look-ups that are under way.
+/// The number of host name lookups in progress.
 static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
 
-/// One of [`LOOKUPS`], until it is dropped.
+/// A guard that counts towards [`LOOKUPS`] until it is dropped.
 struct Lookup;
 
 impl Lookup {
@@ -176,8 +176,8 @@ impl Drop for Lookup {
     }
 }
 
-/// The addresses of `target`. A name is looked up by a thread of its own and not by the runtime's:
-/// a runtime waits for those when it ends, and so would the program behind it.
+/// Resolves `target` on a dedicated thread. The runtime waits for its own blocking threads at
+/// shutdown, so a hung lookup there would keep the program from exiting.
 async fn resolve(target: String) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = target.parse() {
         return Ok(vec![address]);
@@ -187,7 +187,7 @@ async fn resolve(target: String) -> io::Result<Vec<SocketAddr>> {
     std::thread::Builder::new().name("loggos-resolver".to_owned()).spawn(move || {
         let addresses = target.to_socket_addrs().map(Iterator::collect);
         drop(lookup);
-        // Whoever asked may have given up.
+        // The caller may have stopped waiting.
         drop(found.send(addresses));
     })?;
     answer.await.map_err(|_| io::Error::other("the host name lookup failed"))?
@@ -212,11 +212,11 @@ impl Transport for Tcp {
     }
 }
 
-/// What every connection of a client to one group has in common.
+/// The settings that all of a client's connections to one group share.
 #[derive(Clone, Debug)]
 pub(crate) struct Destination {
     pub(crate) transport: Arc<dyn Transport>,
-    /// The cluster that is meant; any, if none is given.
+    /// The expected cluster, or `None` to accept any.
     pub(crate) cluster: Option<ClusterDigest>,
     pub(crate) group: GroupId,
     pub(crate) token: Option<Secret>,

@@ -15,8 +15,8 @@ use crate::admin::member_status::member_session;
 use crate::network::link::Link;
 use crate::network::session::{Operation, Reply};
 
-/// How long the other members may take together. A download goes on after this time, so a retry
-/// benefits from it.
+/// The total time limit for asking the other members. Their downloads continue after it expires, so
+/// a retry benefits from them.
 const DETOUR_TIME_MAX: Duration = Duration::from_secs(2);
 /// A node answers within this time, even if its store does not.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
@@ -28,8 +28,8 @@ pub(crate) fn has_time_to_retry(called_at: Instant, pause: Duration, deadline: I
 }
 
 impl Link {
-    /// Repeats a request that the node which sent `known` has answered with `failure`. Returns the
-    /// result and who gave it, if another member can serve it.
+    /// Retries `operation` on the other members after a node returned `failure`. `known` is that
+    /// node's handshake reply. Returns the first successful reply and its sender's address.
     pub(crate) async fn detour(
         &self,
         known: &Welcome,
@@ -94,7 +94,7 @@ impl Link {
     }
 }
 
-/// Does nothing unless `operation` is a step of a verification.
+/// Sets the `clears_cache` flag of a tier verification request. Ignores other operations.
 pub(crate) fn set_clears_cache(operation: &mut Operation, clears: bool) {
     if let Operation::Tier(request) = operation
         && let TierRequest::Verify { clears_cache, .. } = &mut **request

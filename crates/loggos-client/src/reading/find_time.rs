@@ -8,8 +8,8 @@ use loggos_protocol::Position;
 use crate::error::ClientError;
 use crate::reading::records::RecordBatch;
 
-/// The position before `tail` of the first record that arrived at this time or later; `tail` if
-/// there is none. `read` reads the record at a position.
+/// Returns the position of the first record below `tail` that arrived at or after `timestamp_ms`,
+/// or `tail` if there is none. `read` fetches the record at a position.
 pub(crate) async fn find_time<F>(
     timestamp_ms: u64,
     tail: Position,
@@ -18,7 +18,7 @@ pub(crate) async fn find_time<F>(
 where
     F: Future<Output = Result<RecordBatch, ClientError>>,
 {
-    // What is before `low` arrived earlier, or was trimmed; what is from `high` on did not.
+    // Invariant: records below `low` are too old or trimmed, and records from `high` on are not.
     let (mut low, mut high) = (Position(0), tail);
     while low < high {
         let middle = Position(low.0 + (high.0 - low.0) / 2);
@@ -27,7 +27,7 @@ where
             Err(error) => return Err(error),
             Ok(batch) => match batch.iter().next() {
                 Some(record) if record.timestamp_ms < timestamp_ms => low = middle.plus(1),
-                // There is none where another node has answered that is behind: at level `local`.
+                // At read level `local`, the batch can be empty if a lagging node replied.
                 _ => high = middle,
             },
         }

@@ -16,14 +16,14 @@ use crate::network::session::{Flow, Operation, Reply, ReplyTo, Session};
 use crate::options::ReadOptions;
 use crate::reading::records::{Record, RecordBatch, Walker};
 
-/// Bytes of records that the node may send ahead of what the follower has taken.
+/// The default number of record bytes that the node may send ahead of the subscriber.
 const CREDIT_BYTES: u32 = 1024 * 1024;
 /// After this long without a record the node is asked whether it is still in touch with a quorum.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// A node is left once it has had unsent records at this many silences in a row.
+/// The subscriber switches nodes once this many consecutive silence checks find unsent records.
 const WITHHELD_LIMIT_MIN: u32 = 2;
-/// That limit doubles up to this whenever a node is left for that reason. Otherwise neither the
-/// records nor the error of a slow object store would ever arrive.
+/// The limit on such checks doubles after each switch, up to this value. Otherwise the subscriber
+/// would always leave before a slow object store returned its records or an error.
 const WITHHELD_LIMIT_MAX: u32 = 8;
 
 /// A subscriber that returns every record from a given position onwards, once and in order.
@@ -46,7 +46,7 @@ const WITHHELD_LIMIT_MAX: u32 = 8;
 pub struct Follower {
     link: Arc<Link>,
     log: LogId,
-    /// The first position not yet taken from a push.
+    /// The position at which the next pushed batch must start.
     fetch_from: Position,
     fetched: Option<Walker>,
     stream: Option<Stream>,
@@ -57,25 +57,25 @@ pub struct Follower {
     withheld_limit: u32,
 }
 
-/// A node that pushes.
+/// An active subscription on one node.
 #[derive(Debug)]
 struct Stream {
     session: Arc<Session>,
     flow: Flow,
     pushes: mpsc::UnboundedReceiver<Reply>,
-    /// Taken, and not yet given back as credit.
+    /// Bytes that were consumed but not yet returned to the node as credit.
     owed_bytes: u32,
-    /// The silences in a row at which the node had records that it had not sent.
+    /// The number of consecutive silence checks that found unsent records on the node.
     withheld: u32,
 }
 
 impl Stream {
-    /// Gives credit for what has been taken, when it is worth a frame. Nothing is lost when it is
-    /// dropped half way.
+    /// Returns consumed bytes as credit, once enough have accumulated to justify a frame. This
+    /// method is cancel safe.
     async fn give_credit(&mut self) {
         if self.owed_bytes >= CREDIT_BYTES / 4 {
             let (flow, bytes) = (self.flow.clone(), self.owed_bytes);
-            // A connection that has ended is noticed where the next push is waited for.
+            // A closed connection is detected when `fetch` waits for the next push.
             let _ = self.session.submit(Operation::Credit { flow, bytes }, ReplyTo::Nobody).await;
             self.owed_bytes = 0;
         }
@@ -157,11 +157,11 @@ impl Follower {
         Ok(records)
     }
 
-    /// Returns the next push, and changes the state only once it has come. It bypasses the records
-    /// that [`Follower::next`] has buffered.
+    /// Returns the next pushed batch. This method is cancel safe. It bypasses the records that
+    /// [`Follower::next`] has buffered.
     #[doc(hidden)]
     pub async fn fetch(&mut self) -> Result<RecordBatch, ClientError> {
-        // As long as some node is in touch with the cluster, silence is no failure.
+        // An idle log is not a failure: each successful silence check extends this deadline.
         let mut deadline = self.deadline();
         let mut store_deadline = None;
         loop {
@@ -209,7 +209,8 @@ impl Follower {
                     }
                     self.fetch_from = first;
                 }
-                // The node is sound, and other calls share its connection.
+                // Only the object store has failed, so keep the connection, which other calls
+                // share.
                 Ok(Some(ref failed @ Reply::Failed { code, ref text, .. }))
                     if failed.is_store_failure(stream.session.welcome.node) =>
                 {
@@ -244,7 +245,8 @@ impl Follower {
         }
     }
 
-    /// The next records from another member, after the store has failed at the one that is `known`.
+    /// Reads the next records from another member, after the object store has failed on the node
+    /// that `known` describes.
     async fn read_elsewhere(&self, known: &Welcome, failure: &Reply) -> Option<RecordBatch> {
         let ReadOptions { records_max, bytes_max, .. } = ReadOptions::default();
         let (log, from, level) = (self.log, self.fetch_from, ReadLevel::Local);
@@ -264,7 +266,7 @@ impl Follower {
         let follow =
             Operation::Follow { log, from: self.fetch_from, credit_bytes: self.window_bytes };
         let reply = ReplyTo::Follow { flow: flow.clone(), to };
-        // One that has just died is noticed where the first push is waited for.
+        // A closed connection is detected when `fetch` waits for the first push.
         let submitted = timeout_at(deadline, session.submit(follow, reply)).await;
         if submitted.is_err() {
             let why = format!("{} accepts no requests", session.target);
@@ -273,9 +275,9 @@ impl Follower {
         Ok(Stream { session, flow, pushes, owed_bytes: 0, withheld: 0 })
     }
 
-    /// Nothing has come for a while: is the node one that would know, and does it send what it has?
-    /// A node whose disk hangs knows the tail, and never reads the records before it. (Those that
-    /// it has just learnt of may still be on their way.)
+    /// Checks that a silent node still reaches a quorum and is not holding back records. A node
+    /// with a hung disk can report the tail but cannot read the records below it. New records may
+    /// still be in transit, so a single check that finds unsent records is not a failure.
     async fn check_silence(&mut self) -> Result<(), String> {
         let timeout = self.link.options.operation_timeout;
         let Some(stream) = &mut self.stream else { return Ok(()) };
@@ -283,8 +285,8 @@ impl Follower {
             let tail = Operation::Tail { log: self.log, level: ReadLevel::ReadIndex };
             let before = stream.session.received_bytes();
             match stream.session.call(tail, Instant::now() + timeout).await {
-                // A push that takes long on a slow network holds up the answers behind it. Left
-                // now, the follower would begin the same push again, for ever.
+                // Bytes are still arriving: on a slow network, a large push delays the replies
+                // behind it. Reconnecting would restart the same push for ever.
                 Err(lost) if lost.timed_out && stream.session.received_bytes() > before => {}
                 answer => break answer,
             }
@@ -304,7 +306,7 @@ impl Follower {
         }
     }
 
-    /// Leaves the node for another, after a pause.
+    /// Ends the subscription, directs the link to another node, and backs off.
     async fn leave(&mut self, why: String, deadline: Instant) -> Result<(), ClientError> {
         if let Some(stream) = self.stream.take() {
             self.link.move_from(&stream.session, None);

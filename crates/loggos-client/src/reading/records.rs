@@ -37,12 +37,13 @@ pub struct RecordBatch {
     tail: Position,
     count: u32,
     block: Bytes,
-    /// Of each run of records: see [`Timestamps`].
+    /// The run-length encoded arrival times. See [`Timestamps`].
     timestamps: Bytes,
 }
 
 impl RecordBatch {
-    /// Checks that `block` holds `count` whole records, each with a timestamp, or none with one.
+    /// Checks that `block` holds exactly `count` valid records, and that `timestamps` is empty or
+    /// covers all of them.
     pub(crate) fn new(
         first: Position,
         tail: Position,
@@ -124,17 +125,17 @@ impl RecordBatch {
     }
 }
 
-/// Why a record of a batch can be read.
+/// The `expect` message for parsing a block that `RecordBatch::new` has validated.
 const CHECKED: &str = "the block was checked when it came in";
 
-/// Takes the records off a batch one by one.
+/// An owning cursor over the records of a batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Walker {
     next: Position,
     block: Bytes,
-    /// The runs that have not begun.
+    /// The encoded timestamp runs that follow the current one.
     timestamps: Bytes,
-    /// What is left of the present run, and its timestamp.
+    /// The number of records left in the current timestamp run, and their timestamp.
     run: (u32, u64),
 }
 

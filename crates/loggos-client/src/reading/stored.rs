@@ -40,7 +40,7 @@ pub struct BatchPart {
 
 impl BatchPart {
     /// # Panics
-    /// If `block` was replaced.
+    /// If the caller has replaced `block` with bytes that are not a stored batch.
     pub fn batch(&self) -> StoredBatch<'_> {
         StoredBatch::parse(&self.block).expect("it was parsed when it arrived")
     }
@@ -62,7 +62,7 @@ impl StoredRead {
         let mut read =
             StoredRead { first, next: first, tail, bytes: block.len(), parts: Vec::new() };
         let (mut runs, mut left_in_run, mut arrival_ms) = (timestamps.runs(), 0, 0);
-        // The records of one piece have arrived together.
+        // All records of a piece share one arrival time.
         let mut take_arrival = |records: u32| {
             if left_in_run == 0 {
                 (left_in_run, arrival_ms) = runs.next().unwrap_or((u32::MAX, 0));

@@ -18,7 +18,7 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// The barrier of this name, for `count` processes.
+    /// Returns a handle to the named barrier, which opens once `count` processes are waiting.
     pub fn new(space: &KeySpace, name: impl AsRef<[u8]>, count: u64) -> Barrier {
         Barrier { space: space.clone(), folder: folder_of(name.as_ref()), count }
     }
@@ -38,7 +38,8 @@ impl Barrier {
             if found.value.kvs.iter().any(|kv| kv.key == open) {
                 return Ok(());
             }
-            // Every waiter looks, so it opens although the last one dies on its arrival.
+            // Every waiter checks the count, so the barrier opens even if the last process crashes
+            // right after arriving.
             if found.value.count >= self.count {
                 return persist(|| space.put(open.clone(), "")).await.map(drop);
             }

@@ -22,7 +22,7 @@ fn number_of(kv: Option<&KeyValue>) -> Result<i64, Rejection> {
 }
 
 impl Counter {
-    /// The counter under this key.
+    /// Returns a handle to the counter stored under `key`.
     pub fn new(space: &KeySpace, key: impl Into<Bytes>) -> Counter {
         Counter { space: space.clone(), key: key.into() }
     }

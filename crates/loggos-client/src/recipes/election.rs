@@ -15,7 +15,7 @@ pub struct Election {
 }
 
 impl Election {
-    /// The election of this name.
+    /// Returns a handle to the named election.
     pub fn new(space: &KeySpace, name: impl Into<Bytes>) -> Election {
         Election { space: space.clone(), name: name.into() }
     }

@@ -18,7 +18,7 @@ use crate::kv::{KeySpace, KvError, LeaseId, Rejection};
 pub struct Lease {
     space: KeySpace,
     id: LeaseId,
-    /// The lease lasts until then at least.
+    /// The earliest time at which the lease can expire.
     valid_until: watch::Receiver<Instant>,
     renewals: JoinHandle<()>,
 }
@@ -65,7 +65,7 @@ impl Drop for Lease {
     }
 }
 
-/// Ends when the lease is gone, or may not be renewed.
+/// Renews the lease until a permanent error occurs, such as expiry or denied access.
 async fn renew(space: KeySpace, id: LeaseId, ttl: Duration, valid_until: watch::Sender<Instant>) {
     loop {
         let renew_at = *valid_until.borrow() - ttl * 2 / 3;

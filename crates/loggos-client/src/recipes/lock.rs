@@ -24,9 +24,9 @@ use crate::kv::{
 pub struct Lock {
     space: KeySpace,
     key: Bytes,
-    /// When the key was created.
+    /// The creation revision of the key, which is also the fencing token.
     created: Revision,
-    /// The revision of its last put; 0 if a drop does not release it.
+    /// The revision of the key's last put, or 0 if dropping this handle must not release the lock.
     written: AtomicU64,
 }
 
@@ -147,10 +147,11 @@ impl Drop for Lock {
         if written > Revision::NONE
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            // The same lease may have the lock again before this is applied, under the same key.
+            // Delete the key only if it is unmodified: the same lease may reacquire the lock, under
+            // the same key, before this deletion is applied.
             let is_unchanged = Compare::equal(self.key.clone(), Field::ModRevision(written));
             let (space, deletion) = (self.space.clone(), self.deletion(is_unchanged));
-            // If that fails, the key goes with its lease.
+            // If the deletion fails, the key is removed when its lease ends.
             runtime.spawn(async move { persist(|| space.txn(deletion.clone())).await });
         }
     }

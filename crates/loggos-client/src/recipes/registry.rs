@@ -8,7 +8,7 @@ use crate::kv::{KeyRange, KeySpace, KeyValue, KvError, LeaseId, Put, Range, Txn}
 /// One running process of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instance {
-    /// Its name within the service.
+    /// The instance's name within the service.
     pub name: Bytes,
     /// The instance's address, or any other data that it publishes.
     pub address: Bytes,
@@ -25,7 +25,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// The registry of this service.
+    /// Returns a handle to the registry of `service`.
     pub fn new(space: &KeySpace, service: impl AsRef<[u8]>) -> Registry {
         Registry { space: space.clone(), folder: folder_of(service.as_ref()) }
     }

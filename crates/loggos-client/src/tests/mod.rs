@@ -22,11 +22,12 @@ use loggos_protocol::{
 use super::*;
 use served::{Got, Served};
 
-/// A server that waits longer than this has found a hanging test.
+/// A scripted server that waits longer than this fails the test as hung.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn options() -> ClientOptions {
-    // A script that is slow to answer is not looked into: its listeners count the connections.
+    // Disable probes and parallel attempts, because the scripts expect an exact number of
+    // connections.
     ClientOptions {
         operation_timeout: TEST_TIMEOUT,
         attempt_delay: TEST_TIMEOUT,
@@ -64,7 +65,7 @@ pub(crate) fn welcome_of(node: u16, leader: Option<u16>, members: &[(NodeId, Str
     }
 }
 
-/// One node, which leads, with a script. Returns its address.
+/// Starts a single leader that runs `script`. Returns its address and thread.
 fn alone(script: impl FnOnce(TcpListener, Welcome) + Send + 'static) -> (String, JoinHandle<()>) {
     let (mut listeners, members) = nodes(1);
     let listener = listeners.remove(0);
@@ -221,7 +222,7 @@ async fn a_refused_hello_is_a_typed_error_at_once() {
 #[tokio::test]
 async fn a_blank_node_is_tried_again_once_the_cluster_has_been_reached() {
     let (address, server) = alone(|listener, welcome| {
-        // The connection breaks under the call.
+        // Close the connection while the request is pending.
         Served::welcome(&listener, &welcome).next();
         let mut blank = Served::accept(&listener);
         blank.hello();
@@ -244,7 +245,7 @@ async fn nobody_there_is_unavailable_and_without_effect() {
     let (address, server) = alone(|listener, welcome| {
         let mut served = Served::welcome(&listener, &welcome);
         served.next();
-        // Connection and listener go: nobody is there any more.
+        // Returning closes the connection and the listener, so the node becomes unreachable.
     });
     let client = Client::connect([address], short(400)).await.unwrap();
     let error = client.status().await.unwrap_err();
@@ -259,12 +260,12 @@ async fn a_lost_answer_to_a_change_is_unknown() {
     let (address, server) = alone(|listener, welcome| {
         let mut served = Served::welcome(&listener, &welcome);
         served.next();
-        // Nobody is there any more to say what became of it.
+        // Exit without replying, so the client cannot learn the outcome.
     });
     let client = Client::connect([address], short(400)).await.unwrap();
     let error = client.transfer_leadership(NodeId(1)).await.unwrap_err();
     assert!(matches!(error, ClientError::OutcomeUnknown { .. }), "{error:?}");
-    // From now on nothing is sent.
+    // The second request is never sent, so it definitely has no effect.
     let error = client.transfer_leadership(NodeId(1)).await.unwrap_err();
     assert!(matches!(error, ClientError::Unavailable { .. }), "{error:?}");
     tokio::task::spawn_blocking(move || join(server)).await.unwrap();
@@ -275,8 +276,8 @@ async fn calls_share_the_connection_and_complete_in_the_servers_order() {
     let (address, server) = alone(|listener, welcome| {
         let mut served = Served::welcome(&listener, &welcome);
         let waiting: Vec<_> = (0..3).map(|_| served.next()).collect();
-        // All three are in flight; they are answered last to first, each after the one before
-        // has been taken note of (the tail question comes behind it).
+        // Reply to the three appends in reverse order. After each reply, wait for the tail request
+        // that shows that the caller has recorded it.
         for (index, got) in waiting.iter().enumerate().rev() {
             served.answer(&got.appended(index as u64));
             let sign = served.next();
@@ -326,14 +327,14 @@ async fn a_follower_goes_on_over_reconnects_without_gap_or_double() {
         let mut served = Served::welcome(&listener, &welcome);
         let got = served.next();
         served.answer_records(&got, &["r0", "r1"], 2);
-        // What was sent, the client has: it asks for something else.
+        // The client's tail request shows that it has received the records.
         let got = served.next();
         served.answer(&Response::TailReply { request: got.id(), tail: Position(2) });
         drop(served);
         let mut served = Served::welcome(&listener, &welcome);
         let got = served.next();
         assert!(matches!(got, Got::Follow { from: Position(2), .. }), "{got:?}");
-        // A node that has lost its way: what it sends is not what comes next.
+        // Push a record at the wrong position, as a faulty node might.
         served.push_records(got.id(), Position(1), &["r1"], 2);
         let got = served.next();
         assert!(matches!(got, Got::Unfollow { .. }), "{got:?}");
@@ -397,7 +398,7 @@ async fn a_follower_gives_credit_for_what_it_has_taken_and_no_more() {
         assert_eq!(id, got.id());
         assert!((1..=pushed).contains(&bytes), "{bytes} of {pushed}");
         served.push_records(got.id(), Position(3), &["the end"], 10);
-        // The client may have given more meanwhile.
+        // Skip any further credit frames.
         while !matches!(served.next(), Got::Unfollow { .. }) {}
     });
     let client = Client::connect([address], options()).await.unwrap();
@@ -467,7 +468,7 @@ fn the_blocking_client_makes_the_same_calls() {
         let got = served.next();
         assert!(matches!(got, Got::Tail { level: ReadLevel::ReadIndex, .. }));
         served.answer(&Response::TailReply { request: got.id(), tail: Position(2) });
-        // A status over a connection of its own.
+        // `status_of` opens a separate connection.
         let mut other = Served::welcome(&listener, &welcome);
         let got = other.next();
         other.answer(&Response::StatusReply { request: got.id(), json: b"{" });
@@ -508,9 +509,9 @@ fn impossible_appends_and_options_are_refused_before_anything_is_sent() {
     assert!(matches!(blocking::Client::connect(["x:1"], bad), Err(ClientError::Options(_))));
 }
 
-// The protocol half alone, without a socket.
+// Tests of `ClientConnection` alone, without a socket.
 
-/// A connection that stands, and the server's encoder.
+/// Returns a connection that has completed its handshake, and the server's encoder.
 fn connected(inflight_max: usize) -> (ClientConnection<u32>, FrameEncoder) {
     let mut connection = ClientConnection::new(None, inflight_max);
     let full = connection.append(0, LogId(0), AppendConditions::default(), &["early"]);

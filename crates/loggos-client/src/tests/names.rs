@@ -9,9 +9,9 @@ use super::*;
 /// A network whose resolver knows no names.
 #[derive(Clone, Copy, Debug)]
 enum Nameless {
-    /// It says so at once.
+    /// Every lookup fails immediately.
     Refuses,
-    /// It never answers, as where the name server is out of reach.
+    /// Every lookup hangs, as if the name server were unreachable.
     Hangs,
 }
 
@@ -35,8 +35,8 @@ fn nameless(count: u16) -> Vec<(NodeId, String)> {
     (1..=count).map(|id| (NodeId(id), format!("node-{id}.invalid:7400"))).collect()
 }
 
-/// Serves everybody as `node`: takes appends while it leads, and says nothing to reads while it
-/// does not.
+/// Serves connections as `node`. While it is not the leader, it redirects appends and ignores tail
+/// requests.
 fn serve(listener: &TcpListener, node: u16, members: &[(NodeId, String)], leader: &AtomicU16) {
     loop {
         let now = leader.load(Ordering::SeqCst);
@@ -56,7 +56,7 @@ fn serve(listener: &TcpListener, node: u16, members: &[(NodeId, String)], leader
     }
 }
 
-/// Nodes that serve for as long as the test runs; whose addresses these are, and who leads them.
+/// Starts `count` nodes. Returns their addresses and the leader's id, which the test can change.
 fn cluster(count: u16) -> (Vec<String>, Arc<AtomicU16>) {
     let (listeners, reachable) = nodes(count);
     let leader = Arc::new(AtomicU16::new(count));
@@ -73,7 +73,7 @@ async fn leader_is_found_without_its_name() {
         let (targets, leader) = cluster(3);
         let options = ClientOptions { attempt_delay: Duration::from_millis(50), ..options() };
         let client = connect(network, &targets, options).await;
-        // The leadership goes round, and back.
+        // Move the leadership through all nodes, in both directions.
         for id in [3, 2, 1, 3, 1, 2] {
             leader.store(id, Ordering::SeqCst);
             let appended = client.append(&["a"]).await.expect("the leader is reachable");
@@ -82,7 +82,7 @@ async fn leader_is_found_without_its_name() {
     }
 }
 
-/// Who else may lead is asked at the addresses that the user gave.
+/// Leader probes use the addresses that the user gave.
 #[tokio::test]
 async fn silent_leader_is_left_without_names() {
     let (targets, leader) = cluster(2);

@@ -7,7 +7,7 @@ fn once() -> ClientOptions {
 }
 
 impl Served {
-    /// Takes the wish for a session and grants this one.
+    /// Expects a request to open a session, and replies with this session id.
     fn grant(&mut self, session: u64) {
         let got = self.next();
         assert!(matches!(got, Got::OpenSession { .. }), "{got:?}");
@@ -35,7 +35,7 @@ async fn a_connection_that_breaks_under_an_append_has_it_sent_again_under_its_nu
         let next = served.next();
         assert_eq!((number_of(&next), next.name().unanswered), ((40, 2), 0));
         served.answer(&next.appended(4));
-        // The client is done: it gives its session back.
+        // Dropping the client closes its session.
         let got = served.next();
         assert!(matches!(got, Got::CloseSession { .. }), "{got:?}");
     });
@@ -76,7 +76,8 @@ async fn appends_in_flight_keep_their_order_when_one_of_them_is_refused() {
         let mut served = Served::welcome(&listener, &welcome);
         served.grant(1);
         let first = served.next();
-        // By now the client has handed in all three: the others come at once.
+        // The client has queued all three appends, so the others arrive without waiting for a
+        // reply.
         let (second, third) = (served.next(), served.next());
         served.answer(&first.failed(ErrorCode::Overloaded, None));
         served.answer(&second.failed(ErrorCode::OutOfOrder, None));
@@ -103,7 +104,7 @@ async fn an_append_that_is_given_up_makes_way_for_the_next() {
         let mut served = Served::welcome(&listener, &welcome);
         served.grant(5);
         assert_eq!(number_of(&served.next()), (5, 1));
-        // Never answered; the client gives up, and appends something else.
+        // The first append gets no reply, so the client times out and sends the next one.
         let next = served.next();
         assert_eq!(number_of(&next), (5, 2));
         served.answer(&next.failed(ErrorCode::OutOfOrder, None));
@@ -155,7 +156,7 @@ async fn an_expired_session_is_followed_by_another_for_what_is_certain() {
         let got = served.next();
         assert_eq!(number_of(&got), (2, 1));
         drop(served);
-        // It had been sent before, and nobody knows any more what became of it.
+        // The session expires after an unanswered attempt, so the outcome is unknown.
         let mut served = Served::welcome(&listener, &welcome);
         let got = served.next();
         served.answer(&got.failed(ErrorCode::SessionExpired, None));

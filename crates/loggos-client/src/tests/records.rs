@@ -4,14 +4,14 @@ use loggos_protocol::push_timestamp;
 
 use super::*;
 
-/// A log that a server tells of: its first position, and when each record arrived.
+/// A fake log: its first position, and the arrival time of each record.
 struct Arrivals {
     first: u64,
     timestamps_ms: Vec<u64>,
 }
 
 impl Arrivals {
-    /// Answers until the client goes. Returns how many records were read.
+    /// Serves requests until the client disconnects. Returns the number of reads.
     fn serve(&self, served: &mut Served) -> usize {
         let tail = Position(self.timestamps_ms.len() as u64);
         let mut reads = 0;
@@ -41,7 +41,8 @@ impl Arrivals {
 async fn headers_and_timestamps_come_back_as_they_were_sent() {
     let (address, server) = alone(|listener, welcome| {
         let mut served = Served::welcome(&listener, &welcome);
-        // What comes is kept, read, and copied into another log as it is.
+        // The client appends records, reads them back and appends them again. Both appends must
+        // have the same bytes.
         let mut sent = Vec::new();
         for _ in 0..2 {
             let append = served.next();

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 
 use super::*;
 
-/// A request as the server got it; the records of an append as they stand in its block.
+/// An owned copy of a received request. An append's records keep their length prefixes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Got {
     Append { id: RequestId, name: AppendConditions, records: Vec<Vec<u8>> },
@@ -79,7 +79,7 @@ impl Served {
         }
     }
 
-    /// Accepts, takes the hello and welcomes.
+    /// Accepts a connection and completes the handshake with `welcome`.
     pub(super) fn welcome(listener: &TcpListener, welcome: &Welcome) -> Served {
         let mut served = Served::accept(listener);
         served.hello();
@@ -111,7 +111,7 @@ impl Served {
         }
     }
 
-    /// Everything held has been decoded: waits for more. Whether there was more.
+    /// Replaces the fully decoded buffer with new bytes. Returns false at the end of the stream.
     pub(super) fn fill(&mut self) -> bool {
         let mut buffer = vec![0; 16 * 1024];
         let size = self.stream.read(&mut buffer).expect("the client goes on in time");
@@ -182,7 +182,7 @@ impl Served {
         out
     }
 
-    /// Serves until the client goes.
+    /// Waits for the client to disconnect, and asserts that no further request arrives.
     pub(super) fn until_closed(mut self) {
         assert_eq!(self.request(), None, "nothing more was due");
     }

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Long enough to fail a test that waits for it, and short enough to be told from [`TEST_TIMEOUT`].
+/// The operation timeout. It is shorter than [`TEST_TIMEOUT`], so a call that waits on a silent
+/// node fails before the script times out.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn quick() -> ClientOptions {
@@ -17,7 +18,7 @@ fn quick() -> ClientOptions {
     }
 }
 
-/// Welcomes whoever comes, and waits until they have gone, so often.
+/// Serves `count` probes: completes each handshake, then waits for the client to disconnect.
 fn serve_probes(listener: &TcpListener, welcome: &Welcome, count: usize) {
     (0..count).for_each(|_| Served::welcome(listener, welcome).until_closed());
 }
@@ -25,7 +26,8 @@ fn serve_probes(listener: &TcpListener, welcome: &Welcome, count: usize) {
 #[tokio::test]
 async fn silent_target_is_passed_over() {
     let (mut listeners, members) = nodes(2);
-    // The kernel takes connections for the first one, as for a process that is stopped.
+    // The first node never calls `accept`. The kernel still completes its connections, as it does
+    // for a paused process.
     let (second, silent) = (listeners.pop().unwrap(), listeners.pop().unwrap());
     let welcome = welcome_of(2, Some(2), &members);
     let server = std::thread::spawn(move || {
@@ -45,7 +47,8 @@ async fn silent_target_is_passed_over() {
 #[tokio::test]
 async fn short_calls_get_past_silent_nodes() {
     let (mut listeners, members) = nodes(3);
-    // The kernel takes connections for the second one, and later for the first one.
+    // Node 2 is silent from the start, and node 1 after its first request. The kernel still
+    // completes their connections.
     let (last, first) = (listeners.pop().unwrap(), listeners[0].try_clone().unwrap());
     let welcomes = (welcome_of(1, Some(1), &members), welcome_of(3, Some(3), &members));
     std::thread::spawn(move || {
@@ -81,7 +84,7 @@ async fn silent_leader_is_left_for_the_new_one() {
         let got = served.next();
         served.answer(&Response::SessionOpened { request: got.id(), session: SessionId(7) });
         let name = served.next().name();
-        // Says nothing more, and does not close.
+        // Stay silent, but keep the connection open.
         served.until_closed();
         name
     });
@@ -104,12 +107,12 @@ async fn slow_leader_is_kept_while_no_other_says_it_leads() {
     let (third, second) = (listeners.pop().unwrap(), listeners.pop().unwrap());
     let first = listeners.pop().unwrap();
     let leads = welcome_of(1, Some(1), &members);
-    // The second one is behind: it names the third, which does not lead.
+    // Node 2 is out of date: it wrongly reports node 3 as the leader.
     let (behind, follows) = (welcome_of(2, Some(3), &members), welcome_of(3, Some(1), &members));
     let (probed, was_probed) = std::sync::mpsc::channel();
     let second = std::thread::spawn(move || serve_probes(&second, &behind, 1));
     let third = std::thread::spawn(move || {
-        // Once in its turn or named by the second one: in whichever order, twice.
+        // Node 3 is probed twice, in either order: in its own turn, and because node 2 names it.
         serve_probes(&third, &follows, 2);
         probed.send(()).unwrap();
     });
@@ -127,14 +130,14 @@ async fn slow_leader_is_kept_while_no_other_says_it_leads() {
     tokio::task::spawn_blocking(move || servers.map(join)).await.unwrap();
 }
 
-/// Appends that wait for a place in the session's window have the same time as those in it.
+/// The operation timeout includes the time that an append waits for room in the session's window.
 #[tokio::test]
 async fn operation_timeout_counts_the_wait_in_the_queue() {
     const APPENDS: usize = 4000;
     let timeout = Duration::from_secs(3);
     let (address, server) = alone(|listener, welcome| {
         let mut served = Served::welcome(&listener, &welcome);
-        // Takes everything, and answers nothing.
+        // Read every request, but never reply.
         while served.request().is_some() {}
     });
     let stall_timeout = timeout + Duration::from_secs(1);
@@ -157,7 +160,7 @@ async fn operation_timeout_counts_the_wait_in_the_queue() {
     tokio::task::spawn_blocking(move || join(server)).await.unwrap();
 }
 
-/// A node whose disk hangs tells the tail, and never sends the records before it.
+/// A node with a hung disk reports the tail, but never sends the records below it.
 #[tokio::test]
 async fn follower_leaves_a_node_that_withholds_records() {
     let (address, server) = alone(|listener, welcome| {
@@ -184,14 +187,14 @@ async fn follower_leaves_a_node_that_withholds_records() {
     tokio::task::spawn_blocking(move || join(server)).await.unwrap();
 }
 
-/// A push that takes longer than the client's time for an operation is no silence.
+/// A push that is still arriving does not count as silence, even after the operation timeout.
 #[tokio::test]
 async fn follower_waits_for_a_push_on_a_slow_network() {
     let (address, server) = alone(|listener, welcome| {
         let mut served = Served::welcome(&listener, &welcome);
         let follow = served.next();
         let push = served.records_frame(follow.id(), Position(0), &["r0"], 1);
-        // Each byte but the last comes before the answer to a question for the tail.
+        // Send one byte of the push for each tail request, and let the tail requests wait.
         let (mut sent, mut asked) = (0, Vec::new());
         while asked.len() < 3 {
             served.stream.write_all(&push[sent..=sent]).unwrap();

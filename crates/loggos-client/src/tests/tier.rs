@@ -37,7 +37,7 @@ async fn store_errors_keep_their_text_and_the_connection() {
     let (from, read) = (Position(0), ReadOptions::default());
     let first = client.try_read(from, read).await.unwrap_err();
     assert_eq!(first, ReadError::Store(error(Unavailable)));
-    // These two retry an outage, but not damage.
+    // `read` and `follow` retry after an outage, but not after corruption.
     assert_eq!(client.read(from, read).await.unwrap_err(), error(Corrupted));
     assert_eq!(client.follow(from).next().await.unwrap_err(), error(Corrupted));
     drop(client);

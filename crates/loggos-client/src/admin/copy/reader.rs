@@ -34,7 +34,7 @@ impl LogReader {
         self.next >= self.log.tail
     }
 
-    /// An estimate of what is still to be read.
+    /// Estimates the number of bytes that remain to be read.
     pub(super) fn bytes_left(&self) -> u64 {
         let LogStatus { first, tail, bytes, .. } = self.log;
         bytes / (tail - first).max(1) * tail.saturating_sub(self.next)

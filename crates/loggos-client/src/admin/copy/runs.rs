@@ -19,7 +19,7 @@ use crate::network::connection::is_indivisible;
 /// Consecutive records of one log that share a timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// When they arrived, in milliseconds since 1970.
+    /// When the records arrived, in milliseconds since 1970.
     pub timestamp_ms: u64,
     /// The log's id in the cluster that was backed up.
     pub log: u32,
@@ -27,7 +27,7 @@ pub struct Run {
     pub first: u64,
     /// The number of records in the run.
     pub records: u32,
-    /// The records, as an append carries them.
+    /// The records, encoded as the record block of an append.
     pub block: Bytes,
 }
 
@@ -37,7 +37,7 @@ impl Run {
         self.first + u64::from(self.records)
     }
 
-    /// Adds its encoding to `out`.
+    /// Appends the encoded run to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.timestamp_ms);
         out.put_u32_le(self.log);

@@ -15,7 +15,7 @@ use crate::error::ClientError;
 use crate::options::ReadOptions;
 
 const TIME_MAX: Duration = Duration::from_secs(3);
-/// More than Kafka's gateway creates.
+/// An upper bound on the number of internal logs that the Kafka gateway creates.
 const KAFKA_LOGS_MAX: usize = 128;
 
 pub(super) async fn dangers(client: &Client) -> Vec<Danger> {

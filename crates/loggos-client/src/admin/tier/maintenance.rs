@@ -44,7 +44,7 @@ impl Tier {
             self.ask(TierRequest::Claim { url, takes_over: true }).await?;
             return Ok(done());
         }
-        // The store has one owner, so no group may replace it before all have been checked.
+        // All groups share the store's owner, so check every group before any of them takes over.
         self.maintain_all(TierMaintenance::CheckTakeover, &mut on_watching).await?;
         self.maintain_all(TierMaintenance::Takeover, &mut on_watching).await
     }
@@ -59,11 +59,12 @@ impl Tier {
         self.maintain_all(TierMaintenance::Rebuild, &mut |_| {}).await
     }
 
-    /// Deletes the objects of trimmed records at once, in the groups that find the store full.
-    /// Another copy of the cluster cannot object in a full store, so make sure that there is none.
+    /// Immediately deletes the objects of trimmed records, in the groups whose store is full. Make
+    /// sure that no other copy of the cluster exists, because it cannot write to a full store to
+    /// make itself known.
     ///
     /// # Errors
-    /// [`ClientError`], also when the tier is read-only or a fork is marked.
+    /// [`ClientError`], including when the tier is read-only or has a fork marker.
     pub async fn purge(&self) -> Result<MaintenanceReport, ClientError> {
         self.maintain_all(TierMaintenance::Purge, &mut |_| {}).await
     }

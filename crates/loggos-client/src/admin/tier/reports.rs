@@ -1,7 +1,8 @@
 //! Collects what replicas report about the tier, for monitoring.
 //!
-//! It needs no quorum, never retries, and leaves out replicas that do not answer in time. A cluster
-//! below the feature level of tiering gets no request, and any other without a tier gets one.
+//! Collection needs no quorum, never retries, and omits replicas that do not answer in time. It
+//! costs no request if the feature level is too low for tiering, and only one if the cluster has no
+//! tier.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::admin::cluster_status::ClusterStatus;
 use crate::admin::member_status::member_session;
 use crate::network::session::{Operation, Reply};
 
-/// The time for all reports together.
+/// The time limit for collecting all reports.
 const TIME_MAX: Duration = Duration::from_secs(2);
 
 fn may_have_tier(status: &NodeStatus) -> bool {
@@ -24,7 +25,7 @@ fn may_have_tier(status: &NodeStatus) -> bool {
         && own.is_none_or(|member| member.role != MemberRole::Witness)
 }
 
-/// A node, and those of its groups that are worth asking.
+/// A node to query, and its groups that may have a tier.
 struct Source {
     tier: Tier,
     address: String,
@@ -35,8 +36,8 @@ struct Source {
 }
 
 impl Source {
-    /// Stops at the first group without a tier, since groups are configured in order. Returns
-    /// `None` if the node has not answered at all.
+    /// Queries each group's tier status. Stops at the first group without a tier, since groups are
+    /// configured in order. Returns `None` if the node did not answer at all.
     async fn reports(self) -> Option<Vec<TierStatus>> {
         let mut reports = Vec::new();
         for group in &self.groups {

@@ -8,17 +8,19 @@ use tokio::time::Instant;
 use crate::appending::callers::Job;
 use crate::appending::runs::SpanningRun;
 
-/// The group is asked once the first appends of a backlog change their log this often.
+/// A probe is sent once the target log changes this many times within the first `INSPECTED_MAX`
+/// appends of the backlog.
 const CHANGES_MIN: usize = 8;
 const INSPECTED_MAX: usize = 64;
-/// The first question may raise the feature level, so the second follows soon. An upgraded cluster
-/// keeps its level until an operator raises it.
+/// The initial pause between probes. It is short because the first probe may raise the feature
+/// level. It then doubles, because an upgraded cluster keeps its level until an operator raises it.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Spanning {
-    /// Present once the group has agreed. A feature level never falls.
+    /// The builder for spanning runs, set once a probe succeeds. It is never cleared, because a
+    /// feature level never decreases.
     pub(super) run: Option<SpanningRun>,
     pub(super) is_probe_due: bool,
     next_probe_at: Option<Instant>,

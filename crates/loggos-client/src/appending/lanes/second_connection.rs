@@ -1,7 +1,8 @@
-//! The connection of the second lane, which nothing depends on.
+//! The optional connection of the second lane.
 //!
-//! A quota may forbid it. It is therefore opened in the background, only to the node of the first
-//! connection, and closed when it is idle. Without it, the lane shares the first connection.
+//! A connection quota may prevent it from opening. It is therefore opened in the background, only
+//! to the node of the first connection, and closed when idle. Without it, the second lane shares
+//! the first connection.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -26,7 +27,7 @@ struct State {
 }
 
 impl SecondConnection {
-    /// Returns whether it is open. If not, it is opened in the background.
+    /// Returns whether the connection is open. If not, starts opening it in the background.
     pub(crate) fn prepare(self: &Arc<Self>, link: &Link) -> bool {
         let Some(first) = link.live_session() else { return false };
         if !std::mem::replace(&mut self.state().has_task, true) {

@@ -8,16 +8,16 @@ use loggos_protocol::spanning::{self, PARTS_MAX, Part};
 
 use super::{AppendShape, RunPlanner};
 
-/// Logs whose numbers are equal modulo this may get more parts than necessary.
+/// The size of the table that maps a log id to its newest part. Collisions only cause extra parts.
 const BUCKETS: usize = 4096;
 
 /// Where an append is in its run.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct RunOffset {
-    /// The index of its part.
+    /// The index of the part that holds the append.
     pub part: u16,
-    /// How many records of that part come before it.
+    /// The number of records before the append in its part.
     pub records_before: u32,
     pub(crate) bytes_before: usize,
 }
@@ -28,7 +28,8 @@ struct PlannedPart {
     records: u32,
     bytes: usize,
     largest_record_bytes: usize,
-    /// It was kept apart from another part because of the size of its records.
+    /// Whether differing record sizes kept this part from merging with another one. Its success
+    /// then shows which size the log accepts.
     tests_size: bool,
 }
 
@@ -36,7 +37,8 @@ struct PlannedPart {
 #[derive(Debug, Default)]
 pub struct SpanningRun {
     parts: Vec<PlannedPart>,
-    /// The newest part in each bucket. An entry from an earlier run names no part of that bucket.
+    /// The index of the newest part in each bucket. Stale entries from earlier runs are harmless,
+    /// because lookups check the part's log.
     newest: Vec<u16>,
     records: u32,
     /// The encoded size of the parts.
@@ -44,13 +46,13 @@ pub struct SpanningRun {
 }
 
 impl SpanningRun {
-    /// Begins the next run.
+    /// Empties the run, and keeps its memory for the next one.
     pub fn clear(&mut self) {
         self.parts.clear();
         (self.records, self.bytes) = (0, 0);
     }
 
-    /// How many parts it has.
+    /// The number of parts in the run.
     pub fn parts(&self) -> usize {
         self.parts.len()
     }
@@ -110,7 +112,7 @@ impl SpanningRun {
         place
     }
 
-    /// The block of the run, from the place and the record block of each append.
+    /// Encodes the run's block, given each append's offset and record block.
     pub fn encode<'a>(&self, appends: impl IntoIterator<Item = (RunOffset, &'a [u8])>) -> Vec<u8> {
         let mut out = Vec::with_capacity(spanning::HEADER_SIZE + self.bytes);
         out.extend_from_slice(&spanning::header(self.parts.len() as u16));
