@@ -6,8 +6,8 @@
 use std::fmt;
 use std::sync::LazyLock;
 
-/// A new hasher detects the processor's features, which costs half as much as hashing a frame's
-/// header. A clone of this one does not.
+/// A hasher to clone. Creating a new one detects the CPU's features, which costs half as much as
+/// hashing a frame header.
 static EMPTY: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
 
 /// A CRC-32 of some bytes.

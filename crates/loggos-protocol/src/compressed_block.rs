@@ -1,6 +1,6 @@
-//! A compressed record block. It takes the place of its records wherever they would be stored or
-//! sent: alone in an append (a producer's may have two), and among other records in a relocation or
-//! the reply to a read.
+//! A compressed record block, which is stored and sent in place of its records. An append holds one
+//! such block and no other records, except that a producer's batch may hold two. A relocation or a
+//! read reply may mix compressed blocks with plain records.
 //!
 //! ```text
 //!  0  u32 bit 30, and the size of the rest
@@ -25,8 +25,8 @@ use crate::records::{RECORD_PREFIX_SIZE, Records, RecordsError, check_record_blo
 
 const COMPRESSED_BIT: u32 = 1 << 30;
 const HEADER_SIZE: usize = 21;
-/// A block is at most this many times larger uncompressed. That bounds the work and the memory that
-/// a byte of input can cost a node.
+/// The maximum ratio of a block's uncompressed size to its stored size. This bounds the work and
+/// memory that one byte of input can cost a node.
 const EXPANSION_MAX: usize = 32;
 
 /// Why a compressed block is invalid.
@@ -50,9 +50,9 @@ pub enum CompressionError {
 /// A compressed block whose header is valid. Its data has not been checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompressedBlock<'a> {
-    /// How it is compressed.
+    /// The codec that compressed the block.
     pub codec: Compression,
-    /// The number of its records.
+    /// The number of records in the block.
     pub records: u32,
     /// The size of the uncompressed block.
     pub plain_bytes: usize,
@@ -98,8 +98,8 @@ impl<'a> CompressedBlock<'a> {
         is_valid.then_some(block).ok_or(CompressionError::Header)
     }
 
-    /// The size that retention counts: that of a Kafka batch as it was sent, and otherwise that of
-    /// the uncompressed records.
+    /// The size that counts towards retention: the size as sent for a Kafka batch, and the
+    /// uncompressed size for any other block.
     pub fn retained_bytes(&self) -> usize {
         StoredBatch::of(self).map_or(self.plain_bytes, |batch| batch.bytes().len())
     }
@@ -113,7 +113,7 @@ impl<'a> CompressedBlock<'a> {
         })
     }
 
-    /// All of its bytes, as they are stored.
+    /// The whole block as stored, including its header and padding.
     pub fn framed(&self) -> &'a [u8] {
         self.framed
     }
@@ -142,7 +142,8 @@ impl<'a> CompressedBlock<'a> {
     }
 }
 
-/// Replicas of earlier versions apply the limits of an ordinary append when they decompress.
+/// Whether a block is small enough to be compressed. Older replicas enforce the limits of an
+/// ordinary append when they decompress.
 fn may_compress(plain_bytes: usize, largest_record_bytes: usize) -> bool {
     plain_bytes <= APPEND_BYTES_MAX && largest_record_bytes <= RECORD_BYTES_MAX
 }
@@ -168,8 +169,9 @@ pub fn push_compressed(out: &mut Vec<u8>, codec: Compression, plain: &[u8]) {
     }
 }
 
-/// Like [`push_compressed`], for the records behind a [`crate::ProducerBatch`]. If they are too
-/// large for one compressed block, they become two, which no other append may have.
+/// Like [`push_compressed`], for the records that follow a [`crate::ProducerBatch`]. Records that
+/// are too large for one compressed block are split into two blocks, which only a producer's batch
+/// may do.
 pub fn push_compressed_batch(out: &mut Vec<u8>, codec: Compression, plain: &[u8]) {
     if codec.is_none() || plain.len() <= APPEND_BYTES_MAX {
         return push_compressed(out, codec, plain);
@@ -232,7 +234,7 @@ impl<'a> Piece<'a> {
         })
     }
 
-    /// All of its bytes, as they are stored.
+    /// The whole piece as stored, including its length prefix.
     #[inline]
     pub fn framed(&self) -> &'a [u8] {
         match self {
@@ -241,7 +243,7 @@ impl<'a> Piece<'a> {
         }
     }
 
-    /// The number of its records.
+    /// The number of records in the piece.
     #[inline]
     pub fn records(&self) -> u32 {
         match self {
@@ -261,7 +263,8 @@ pub fn decompress_records<'a>(
     scratch: &'a mut Vec<u8>,
 ) -> Result<&'a [u8], CompressionError> {
     scratch.clear();
-    // The stated sizes count, because a malformed Kafka batch expands to another size.
+    // Apply the limit to the sizes in the headers, because a malformed Kafka batch expands to a
+    // different size.
     let (mut copied, mut at, mut stated) = (0, 0, 0);
     for piece in Piece::all(block) {
         if let Piece::Compressed(compressed) = piece {
@@ -297,7 +300,7 @@ mod tests {
         block_of((0..20).map(|number| format!("order {number} was paid and will be shipped")))
     }
 
-    /// The block in each codec.
+    /// Compresses `plain` with each codec.
     fn compressed(plain: &[u8]) -> impl Iterator<Item = Vec<u8>> {
         Compression::ALL[1..].iter().map(|codec| {
             let mut out = Vec::new();
@@ -319,7 +322,7 @@ mod tests {
         }
     }
 
-    /// Stored data must keep opening, whatever the codecs' libraries write later.
+    /// Existing data must stay readable, even if a codec library changes its output.
     #[test]
     fn the_format_is_pinned() {
         let header = [33, 0, 0, 0x40, 1, 1, 0, 0, 0, 104, 0, 0, 0, 100, 0, 0, 0, 16, 0, 0, 0];

@@ -50,8 +50,8 @@ impl Compression {
         *self == Compression::None
     }
 
-    /// Adds the compressed form of `plain` to `out`, and returns its size. `out` may have further
-    /// bytes behind it.
+    /// Appends the compressed form of `plain` to `out`, and returns its size. The caller must
+    /// truncate `out`, which may have unused bytes at the end.
     pub(crate) fn compress(self, plain: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         let start = out.len();
         out.resize(start + lz4_flex::block::get_maximum_output_size(plain.len()), 0);
@@ -106,8 +106,8 @@ impl Codecs {
     const HUGE_RECORDS: u8 = 0x80;
     const IN_PROCESS: u8 = 0x40;
 
-    /// Also declares that the client shares the node's memory, and does not check the payloads of
-    /// replies.
+    /// Adds the flag that the client runs in the node's process, and does not verify the payload
+    /// checksums of replies.
     #[doc(hidden)]
     #[must_use]
     pub const fn in_process(self) -> Codecs {
@@ -119,18 +119,19 @@ impl Codecs {
         self.0 & Codecs::IN_PROCESS != 0
     }
 
-    /// Also declares that the client receives frames up to [`crate::HUGE_PAYLOAD_SIZE_MAX`].
+    /// Adds the flag that the client accepts payloads of up to [`crate::HUGE_PAYLOAD_SIZE_MAX`]
+    /// bytes.
     #[must_use]
     pub const fn with_huge_records(self) -> Codecs {
         Codecs(self.0 | Codecs::HUGE_RECORDS)
     }
 
-    /// Whether the client has declared that.
+    /// Whether the client accepts frames with huge records.
     pub fn has_huge_records(self) -> bool {
         self.0 & Codecs::HUGE_RECORDS != 0
     }
 
-    /// Whether `codec` is among them.
+    /// Whether the client can decompress `codec`.
     pub fn contains(self, codec: Compression) -> bool {
         self.0 >> codec as u8 & 1 == 1
     }

@@ -29,7 +29,7 @@ pub struct AppendConditions {
 }
 
 impl AppendConditions {
-    /// The lowest number of the session whose result must still be remembered.
+    /// The lowest sequence number whose result the session must still remember.
     pub fn wanted_from(&self) -> Sequence {
         Sequence(self.sequence.0.saturating_sub(u64::from(self.unanswered)))
     }

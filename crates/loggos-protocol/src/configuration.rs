@@ -27,7 +27,8 @@ use crate::status::MemberRole;
 /// Level 7 protects a tier from copies of its cluster.
 pub const FEATURE_LEVEL_MAX: u16 = 7;
 
-/// So many removed nodes are listed. Then every free id below the list counts as removed too.
+/// The maximum length of the list of removed nodes. Once it is full, every unused id below the
+/// first entry also counts as removed.
 const REMOVED_MAX: usize = 256;
 
 /// One member of a [`Configuration`].
@@ -37,11 +38,12 @@ pub struct Member {
     pub node: NodeId,
     /// Identifies the member's data directory, which stays the same while it is a member.
     pub incarnation: Incarnation,
-    /// Whether its promises and acceptances count. Otherwise it is a learner.
+    /// Whether the member's promises and acceptances count. If not, it is a learner.
     pub votes: bool,
-    /// Whether it drops the records that all other voters hold. It then never leads.
+    /// Whether the member is a witness, which never leads and drops records once all other voters
+    /// hold them.
     pub is_witness: bool,
-    /// Where it serves peers and clients, `host:port`.
+    /// The address at which the member serves peers and clients, as `host:port`.
     pub address: String,
 }
 
@@ -55,7 +57,7 @@ impl Member {
         }
     }
 
-    /// Whether it votes and keeps every record.
+    /// Whether the member can become the leader, which requires a vote and all records.
     pub fn may_lead(&self) -> bool {
         self.role() == MemberRole::Voter
     }

@@ -85,17 +85,17 @@ impl<B: PayloadBuffer> Frame<'_, B> {
     }
 }
 
-/// A head that has passed its checks.
+/// The header and kind of a frame whose head has been verified.
 #[derive(Clone, Copy, Debug)]
 struct Checked {
     header: Header,
     kind: FrameKind,
 }
 
-/// Where the parts of a complete frame are.
+/// The parts of a fully received frame.
 struct Ready<'c, B> {
     checked: Checked,
-    /// In the chunk, or else in the decoder's `head`.
+    /// The meta section if it is in the received chunk, or `None` if it is in the decoder's `head`.
     meta: Option<&'c [u8]>,
     payload: Payload<'c, B>,
 }
@@ -109,13 +109,13 @@ pub struct FrameDecoder<B = Vec<u8>> {
     next_sequence: u32,
     payload_max: usize,
     checks_payloads: bool,
-    /// Header and meta of a frame whose head straddles chunks, or whose payload does.
+    /// Buffers the header and meta section of a frame that spans chunks.
     head: Vec<u8>,
     /// Set once `head` is complete and checked.
     checked: Option<Checked>,
     payload: Option<B>,
     payload_filled: usize,
-    /// `head` still backs the frame handed out last.
+    /// Whether `head` belongs to the last returned frame, and must be cleared on the next call.
     head_lent: bool,
     failed: Option<WireError>,
 }
@@ -155,7 +155,7 @@ impl<B: PayloadBuffer> FrameDecoder<B> {
         self.payload_max = bytes_max.min(PAYLOAD_SIZE_MAX);
     }
 
-    /// For a stream that never leaves the process.
+    /// Disables payload checksum verification, for a stream that never leaves the process.
     #[doc(hidden)]
     pub fn skip_payload_checksums(&mut self) {
         self.checks_payloads = false;
@@ -236,7 +236,7 @@ impl<B: PayloadBuffer> FrameDecoder<B> {
         Ok(Some(Ready { checked, meta: None, payload }))
     }
 
-    /// The common case: nothing is held and the whole frame lies in the chunk.
+    /// The fast path, for a frame that lies entirely within the chunk.
     fn whole_in_chunk<'c>(&self, rest: &mut &'c [u8]) -> Result<Option<Ready<'c, B>>, WireError> {
         let chunk: &'c [u8] = rest;
         let Some(bytes) = chunk.first_chunk::<FRAME_HEADER_SIZE>() else {
@@ -276,7 +276,8 @@ impl<B: PayloadBuffer> FrameDecoder<B> {
         Ok(self.checked)
     }
 
-    /// Moves bytes until `head` holds `size`; whether it does.
+    /// Moves bytes from `rest` to `head` until it holds `size` bytes. Returns false if more are
+    /// needed.
     fn fill_head(&mut self, size: usize, rest: &mut &[u8]) -> bool {
         let missing = size.saturating_sub(self.head.len());
         let (taken, behind) = rest.split_at(missing.min(rest.len()));

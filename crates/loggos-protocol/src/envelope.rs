@@ -28,7 +28,7 @@ pub const OVERSIZE_HEADER: &str = "loggos-oversize";
 
 const VERSION: u8 = 1;
 const FLAG_TIMESTAMP: u8 = 1;
-/// Bytes of size, version and flags.
+/// The combined length of the size, version and flags fields.
 const FIXED_SIZE: usize = 6;
 const TIMESTAMP_SIZE: usize = 8;
 
@@ -70,7 +70,7 @@ impl<'a> HeaderList<'a> {
 #[inline]
 pub fn push_header(headers: &mut Vec<u8>, name: &str, value: &[u8]) {
     for field in [name.as_bytes(), value] {
-        // What is too long for this number is too long for every record, so it is never sent.
+        // A field whose length overflows `u32` also exceeds the record limit, so it is never sent.
         headers.extend_from_slice(&(field.len() as u32).to_le_bytes());
         headers.extend_from_slice(field);
     }
@@ -89,7 +89,7 @@ fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 fn split_header(bytes: &[u8]) -> Option<(Header<'_>, &[u8])> {
     let (name, rest) = split_field(bytes)?;
     let (value, rest) = split_field(rest)?;
-    // Comparing the usual name is far cheaper than a call to validate it.
+    // Fast path for the most common name: a comparison is far cheaper than UTF-8 validation.
     let name =
         if name == KEY_HEADER.as_bytes() { KEY_HEADER } else { str::from_utf8(name).ok()? };
     Some(((name, value), rest))
@@ -162,7 +162,7 @@ impl<'a> RecordParts<'a> {
     pub(crate) fn read(bytes: &'a [u8]) -> Result<RecordParts<'a>, EnvelopeError> {
         let parts = RecordParts::split(bytes)?;
         check_headers(parts.headers.bytes)?;
-        // Otherwise a plain record would have a second encoding.
+        // Reject an empty envelope, which would be a second encoding of a plain record.
         if parts.has_envelope() { Ok(parts) } else { Err(EnvelopeError("it is empty")) }
     }
 

@@ -33,7 +33,7 @@ pub const FRAME_HEADER_SIZE: usize = 32;
 pub(crate) const MAGIC: [u8; 3] = *b"LGS";
 const CHECKED_SIZE: usize = 28;
 
-/// A header whose place, sizes and checksum have been checked.
+/// A parsed frame header. It must not be trusted until `verify` has succeeded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Header {
     pub(crate) kind_number: u16,
@@ -67,7 +67,8 @@ fn head_checksum(checked: &[u8], meta: &[u8]) -> Checksum {
     Checksum::of(joined)
 }
 
-/// Refuses a stream that cannot be frames as early as its first bytes show it.
+/// Checks as much of the magic and version as has arrived, so that other protocols are rejected
+/// early.
 #[inline]
 pub(crate) fn check_start(bytes: &[u8]) -> Result<(), WireError> {
     let length = bytes.len().min(MAGIC.len());
@@ -81,8 +82,8 @@ pub(crate) fn check_start(bytes: &[u8]) -> Result<(), WireError> {
 }
 
 impl Header {
-    /// Reads the sizes so that the meta can be waited for. Nothing of it is trusted before
-    /// [`Header::verify`]; the limits bound what is waited for until then.
+    /// Parses the header to learn how many more bytes to wait for. The fields are untrusted until
+    /// [`Header::verify`] succeeds, so the sizes are checked against their limits here.
     #[inline]
     pub(crate) fn parse(
         bytes: &[u8; FRAME_HEADER_SIZE],
@@ -108,7 +109,8 @@ impl Header {
         })
     }
 
-    /// Checks header and meta (`head`, both together), the order, and the kind.
+    /// Verifies the checksum of `head` (the header and meta section), the sequence number and the
+    /// kind.
     #[inline]
     pub(crate) fn verify(&self, head: &[u8], expected: u32) -> Result<FrameKind, WireError> {
         let (checked, rest) = head.split_at(CHECKED_SIZE);

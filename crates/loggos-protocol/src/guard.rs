@@ -1,5 +1,6 @@
-//! Makes an append conditional on the fence of another log of its group. One fence can thus hand
-//! any number of logs to a new writer, and their own fences remain free for applications.
+//! Makes an append conditional on the fence of another log in the same group. Raising that one
+//! fence transfers any number of logs to a new writer, and leaves their own fences free for
+//! applications.
 //!
 //! A guard is the first header of an append's block, on the wire and on disk:
 //!

@@ -49,10 +49,10 @@ use crate::tokens::Secret;
 pub const PROTOCOL_VERSION: u16 = 10;
 /// The longest cluster name in bytes.
 pub const CLUSTER_NAME_BYTES_MAX: usize = 255;
-/// The longest explanation in bytes; a longer one is cut.
+/// The maximum length of an error message, in bytes. Longer messages are truncated.
 pub(crate) const TEXT_BYTES_MAX: usize = 512;
 
-/// Everything of a welcome but the texts, and the length prefixes of those.
+/// An upper bound on the size of a welcome, excluding its member list and the cluster name.
 const WELCOME_FIXED_SIZE: usize = 192 + Founding::BYTES_MAX;
 
 const _: () = assert!(
@@ -87,9 +87,9 @@ pub enum HelloRole {
         node: NodeId,
         /// The node that the sender intends to reach.
         to: NodeId,
-        /// [`members_digest`] of its member list.
+        /// The [`members_digest`] of the sender's member list.
         members_digest: u64,
-        /// Its number of groups.
+        /// The number of groups that the sender has.
         group_count: u16,
         /// The sender's cluster and data directory.
         standing: Standing,
@@ -97,7 +97,7 @@ pub enum HelloRole {
         pending: Option<Founding>,
         /// The newest configuration that the sender knows to be chosen, or `None` in epoch 0.
         configuration: Option<Configuration>,
-        /// The [`crate::FEATURE_LEVEL_MAX`] of its version.
+        /// The sender's [`crate::FEATURE_LEVEL_MAX`]: the highest feature level that it supports.
         feature_level_max: u16,
     },
     /// A client of the cluster.
@@ -149,7 +149,7 @@ pub struct Welcome {
     pub cluster: ClusterDigest,
     /// The name of the node's cluster.
     pub cluster_name: String,
-    /// Its number of groups.
+    /// The number of groups in the cluster.
     pub group_count: u16,
     /// All members and their addresses (`host:port`).
     pub members: Vec<(NodeId, String)>,
@@ -486,8 +486,8 @@ fn put_standing(standing: &Standing, pending: Option<&Founding>, out: &mut Vec<u
     out.put_bytes(&pending.map(Founding::encode).unwrap_or_default());
 }
 
-/// What [`put_standing`] has put; nothing where another version speaks, of which only the frozen
-/// part is known.
+/// Decodes the fields written by [`put_standing`]. Returns defaults for any other protocol version,
+/// because these fields are outside the frozen part of the layout.
 fn standing(
     protocol_version: u16,
     fields: &mut FieldReader<'_>,

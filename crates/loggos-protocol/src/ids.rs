@@ -79,7 +79,7 @@ impl LogId {
         GroupId((self.0 >> LOG_NUMBER_BITS) as u16)
     }
 
-    /// Its number within its group.
+    /// The log's number within its group, without the group bits.
     pub fn within_group(self) -> LogId {
         LogId(self.0 & Self::WITHIN_GROUP_MAX)
     }
@@ -168,13 +168,13 @@ impl Incarnation {
     /// An absent or unknown incarnation.
     pub const NONE: Incarnation = Incarnation(0);
 
-    /// Bits 8 to 55 of an incarnation that records a feature level. Older versions draw all bits at
-    /// random, and match this with a probability of 2^-48.
+    /// The marker in bits 8 to 55 of an incarnation that records a feature level. Older versions
+    /// generate all bits at random, and match the marker with a probability of 2^-48.
     const LEVEL_MARK: [u8; 6] = *b"level:";
 
-    /// The incarnation of a directory that this version formats. It keeps the upper 72 bits of
-    /// `random`, and records its highest feature `level`. All versions store the incarnations of
-    /// all members, so the level is known even while the member is down.
+    /// Generates the incarnation of a new data directory from the upper 72 bits of `random` and the
+    /// highest feature `level` that this version supports. Every version stores the incarnations of
+    /// all members, so a member's level is known even while it is down.
     pub fn generate(random: u128, level: u16) -> Incarnation {
         let mut bytes = random.to_be_bytes();
         bytes[9..15].copy_from_slice(&Incarnation::LEVEL_MARK);
@@ -210,7 +210,8 @@ mod tests {
 
     #[test]
     fn name_digests_are_stable_across_versions() {
-        // FNV-1a test vectors: a change here would make every formatted directory foreign.
+        // FNV-1a test vectors. If the digest changed, existing data directories would appear to
+        // belong to another cluster.
         assert_eq!(ClusterDigest::of_name(""), ClusterDigest(0xcbf2_9ce4_8422_2325));
         assert_eq!(ClusterDigest::of_name("foobar"), ClusterDigest(0x8594_4171_f739_67e8));
     }
@@ -228,7 +229,7 @@ mod tests {
     #[test]
     fn names_spread_over_the_groups_and_stay_where_they_are() {
         assert_eq!(GroupId::of_log_name("default", 7), GroupId(0));
-        // A change here would lose every log of a cluster with several groups.
+        // If this mapping changed, existing logs would be looked up in the wrong groups.
         let groups = ["orders", "a", "b", "bench-0000"].map(|name| GroupId::of_log_name(name, 64));
         assert_eq!(groups, GROUPS_OF_NAMES.map(GroupId));
         for group_count in [2, 3, 8, 64] {

@@ -14,14 +14,14 @@ pub const KAFKA_PREFIX: &str = "loggos/kafka/";
 pub const KAFKA_TOPICS: &str = "loggos/kafka/topics";
 /// The settings of Kafka's brokers.
 pub const KAFKA_BROKER_SETTINGS: &str = "loggos/kafka/broker-settings";
-/// The registered brokers. The id of their cluster follows.
+/// The prefix of the log in which brokers register. The cluster id completes the name.
 pub const KAFKA_BROKERS_PREFIX: &str = "loggos/kafka/brokers/";
 /// The logs whose fences hold Kafka's leader epochs, in their upper 32 bits.
 pub const KAFKA_LEADERS_PREFIX: &str = "loggos/kafka/leaders/";
 /// The empty log that exists while a restore is unfinished.
 pub const RESTORE_MARKER: &str = "loggos/restore-in-progress";
-/// Marks a part of a replicated state machine's snapshot: `COVERED EFFECTS PARTS`, and from the
-/// second part on the position of the first.
+/// The header on each part of a replicated state machine's snapshot. Its value is
+/// `COVERED EFFECTS PARTS`. All parts but the first also append the first part's position.
 pub const SNAPSHOT_HEADER: &str = "loggos-snapshot";
 
 /// Whether the log is unusable after a trim unless it holds a snapshot of the trimmed records.
@@ -29,7 +29,8 @@ pub fn needs_snapshot(name: &str) -> bool {
     matches!(name, KAFKA_TOPICS | KAFKA_BROKER_SETTINGS) || name.starts_with(KAFKA_BROKERS_PREFIX)
 }
 
-/// The position before which a snapshot covers all records, from its [`SNAPSHOT_HEADER`].
+/// Parses the value of a [`SNAPSHOT_HEADER`]. The snapshot covers all records below the returned
+/// position.
 pub fn covered_by_snapshot(header: &[u8]) -> Option<u64> {
     str::from_utf8(header).ok()?.split(' ').next()?.parse().ok()
 }

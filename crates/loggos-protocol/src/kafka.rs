@@ -21,7 +21,8 @@ pub use expansion::Expansion;
 pub use inflate::{InflateError, RecordStream, XERIAL_HEADER};
 pub use mapping::{KafkaRecord, timestamp_of};
 
-/// As the record limit of a read, this asks for whole batches, whatever they expand to.
+/// A special `records_max` for reads, which requests Kafka batches as stored, regardless of their
+/// expanded size.
 pub const READ_AS_STORED: u32 = u32::MAX;
 
 /// Like [`READ_AS_STORED`], but a batch stays whole even if its first records were trimmed. A

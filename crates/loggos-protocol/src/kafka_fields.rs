@@ -81,8 +81,8 @@ impl Header {
         u32::from_be_bytes(self.field(at::COUNT))
     }
 
-    /// Whether it covers as many offsets as it has records, and has no flag but that for append
-    /// times.
+    /// Whether the batch spans exactly one offset per record, and has no attributes other than its
+    /// codec and the append-time flag.
     pub fn is_regular(&self) -> bool {
         self.count().checked_sub(1) == Some(u32::from_be_bytes(self.field(at::LAST_OFFSET_DELTA)))
             && self.attributes() & !(CODEC_MASK | APPEND_TIME_FLAG) == 0
@@ -102,7 +102,8 @@ impl Header {
     }
 }
 
-/// Java's client cannot read a batch in which one of these has more than 32 bits.
+/// Reads a zigzag varint of at most 32 bits. Larger values are rejected, because the Java client
+/// cannot read them.
 #[inline(always)]
 pub fn take_varint(rest: &mut &[u8]) -> Option<i64> {
     take_zigzag(rest, u32::BITS)
@@ -113,7 +114,7 @@ pub fn take_varlong(rest: &mut &[u8]) -> Option<i64> {
     take_zigzag(rest, u64::BITS)
 }
 
-/// Most fields of a record have one or two bytes.
+/// Reads a zigzag varint, with fast paths for the common lengths of one and two bytes.
 #[inline(always)]
 fn take_zigzag(rest: &mut &[u8], bits: u32) -> Option<i64> {
     let zigzag;
@@ -138,7 +139,7 @@ fn split_long_varint(mut rest: &[u8], bits: u32) -> Option<(u64, &[u8])> {
     None
 }
 
-/// The outer `None` means malformed, and the inner one null.
+/// Reads a nullable byte string. Returns `None` if it is malformed, and `Some(None)` if it is null.
 #[inline(always)]
 pub fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     match take_varint(rest)? {

@@ -85,7 +85,7 @@ kinds! {
     CoveredLayout = 39,
     /// Between nodes: a node that lost log entries asks to regain its vote.
     Truncation = 40,
-    /// Between nodes: the slot that such a node must catch up to before it votes.
+    /// Between nodes: the slot that a node which lost log entries must reach before it votes again.
     TruncationBound = 41,
     /// Between nodes: the value of a slot that a snapshot covers.
     CoveredSlot = 42,
@@ -180,7 +180,7 @@ impl FrameKind {
     pub fn is_peer(self) -> bool {
         (16..64).contains(&(self as u16))
     }
-    /// Whether the payload becomes a batch, as a slot's value does.
+    /// Whether the receiving node turns the payload into a batch, as it does for a slot's value.
     pub fn has_value(self) -> bool {
         use FrameKind::{Accept, AcceptedValue, CoveredLayout, CoveredSlot, FoundedAs, Layouts};
         use FrameKind::{Learn, SnapshotChunk};

@@ -28,11 +28,11 @@ pub const ALL_SPACES: &str = "*";
 pub const FEATURE_LEVEL: u16 = 1;
 /// The feature level required for imports, removal, raised alarms and the higher limits.
 pub const EXTENDED_FEATURE_LEVEL: u16 = 4;
-/// The feature level from which [`FLOOR_PREFIX`] has its meaning.
+/// The feature level from which [`FLOOR_PREFIX`] takes effect.
 pub const FLOOR_FEATURE_LEVEL: u16 = 5;
-/// If a removed key space has a name with this prefix, the new key spaces of its group start at its
-/// revision. A restore leaves one in each group, because it cannot know the names of the key spaces
-/// that were created after the backup.
+/// A removed key space whose name has this prefix sets a revision floor: new key spaces in its
+/// group start at its revision. A restore creates one such entry in each group, because it cannot
+/// know the names of the key spaces that were created after the backup.
 pub const FLOOR_PREFIX: &str = "loggos/revision-floor/";
 /// Access tokens treat the key space `NAME` as if it were the log `kv/NAME`.
 pub const SCOPE_PREFIX: &str = "kv/";
@@ -49,7 +49,7 @@ pub const VALUE_BYTES_MAX: usize = 1_000_000;
 pub const TXN_OPS_MAX: usize = 1024;
 /// The maximum number of keys that a transaction may examine, or that a lease may hold.
 pub const WIDE_TXN_KEYS_MAX: usize = 1024 * 1024;
-/// The same limit below [`EXTENDED_FEATURE_LEVEL`].
+/// The limit on the keys of a transaction or a lease below [`EXTENDED_FEATURE_LEVEL`].
 pub const TXN_KEYS_MAX: usize = 64 * 1024;
 /// The maximum size of the keys in one reply, measured by [`KeyValue::size`].
 pub const REPLY_BYTES_MAX: usize = 2_040_000;

@@ -69,6 +69,6 @@ const _: () = {
     assert!(SESSION_WINDOW_MAX <= u16::MAX as usize);
     assert!(META_SIZE_MAX <= u16::MAX as usize);
     assert!(PAYLOAD_SIZE_MAX <= u32::MAX as usize);
-    // Every group's logs have numbers, and every number is some group's.
+    // The group bits of a log id must encode exactly `GROUPS_MAX` groups.
     assert!(GROUPS_MAX == 1 << (u32::BITS - LOG_NUMBER_BITS));
 };

@@ -22,7 +22,7 @@ const MARKER: u16 = 0x6000;
 pub struct ProducerBatch {
     /// An id that no other writer of the log uses. Choose it at random.
     pub producer: u64,
-    /// A higher epoch rejects all later batches of lower ones.
+    /// The producer's epoch. Once a log has seen an epoch, it rejects batches with lower ones.
     pub epoch: u16,
     /// The number of the batch's first record, at most [`ProducerBatch::SEQUENCE_MAX`].
     pub first_sequence: u32,
@@ -59,7 +59,8 @@ impl ProducerBatch {
     }
 }
 
-/// Why a producer's batch or a guarded append had no effect. It has taken its turn in its session.
+/// Why a producer's batch or a guarded append had no effect. The append still consumes its session
+/// sequence number.
 ///
 /// The response has the code [`ErrorCode::BadRequest`], with the reason's number as its detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,7 +81,8 @@ pub enum ProducerRejection {
     /// The condition of the append's [`crate::FenceGuard`] does not hold.
     #[error("another writer has taken over: the guarding log has a different fence")]
     GuardFailed = 5,
-    /// The guard checks first sequences, and the batch may have overtaken its producer's first.
+    /// The log does not know the producer, and the guard requires a new producer to start at
+    /// sequence 0. The batch may have overtaken the producer's first one.
     #[error("the log does not know this producer, and the batch does not begin at sequence 0")]
     UnknownProducer = 6,
 }
@@ -100,7 +102,7 @@ impl ProducerRejection {
         .find(|rejection| *rejection as u64 == number)
     }
 
-    /// The reason in a failed append's response, if its producer's condition has failed.
+    /// Extracts the rejection from the code and detail of a failed append, if they encode one.
     pub fn of_failure(code: ErrorCode, detail: u64) -> Option<ProducerRejection> {
         Self::from_number(detail).filter(|_| code == ErrorCode::BadRequest)
     }

@@ -6,7 +6,7 @@
 use serde::Serialize;
 
 const NS_PER_S: u64 = 1_000_000_000;
-/// A client that was idle for so long may catch up at once.
+/// The burst allowance: an idle client accumulates at most this much time's worth of quota.
 const BURST_NS: u64 = NS_PER_S;
 
 /// A client's limits, which apply separately to each group on each node. `None` means unlimited.

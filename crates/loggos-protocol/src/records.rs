@@ -17,7 +17,7 @@ use crate::limits::{
 pub const RECORD_PREFIX_SIZE: usize = 4;
 /// Set in the length of a record that has an envelope.
 const ENVELOPE_BIT: u32 = 1 << 31;
-/// Set where a header takes the place of the first record's length.
+/// Set in a block's first four bytes if they begin a block header rather than a record.
 const HEADER_BIT: u32 = 1 << 30;
 
 const _: () = assert!(RECORD_BYTES_MAX < ENVELOPE_BIT as usize);
@@ -61,7 +61,7 @@ pub struct FramedRecord<'a> {
 }
 
 impl<'a> FramedRecord<'a> {
-    /// All of its bytes, the length included.
+    /// The encoded record, including its length prefix.
     pub fn framed(&self) -> &'a [u8] {
         self.framed
     }
@@ -115,7 +115,7 @@ pub fn push_record_parts(block: &mut Vec<u8>, record: &RecordParts<'_>) {
     block.extend_from_slice(record.body);
 }
 
-/// Adds the record that stands for one that cannot be read. See [`LOST_HEADER`].
+/// Appends the placeholder for a record that cannot be read. See [`LOST_HEADER`].
 pub fn push_lost_record(block: &mut Vec<u8>) {
     let mut header = Vec::new();
     push_header(&mut header, LOST_HEADER, &[]);
@@ -133,7 +133,7 @@ pub fn is_huge_record(block: &[u8]) -> bool {
 }
 
 /// Whether `block` may begin with a [`crate::ProducerBatch`] or a [`crate::CompressedBlock`]
-/// instead of a record. One test thus keeps both off the path of an ordinary append.
+/// instead of a record. An ordinary append can rule out both with this single bit test.
 #[inline]
 pub fn has_block_header(block: &[u8]) -> bool {
     block.get(3).is_some_and(|byte| byte & HEADER_BIT.to_le_bytes()[3] != 0)
@@ -176,7 +176,7 @@ pub fn split_record(block: &[u8]) -> Result<(FramedRecord<'_>, &[u8]), RecordsEr
     let (has_envelope, size) = (length & ENVELOPE_BIT != 0, length & !ENVELOPE_BIT);
     match block.split_at_checked(RECORD_PREFIX_SIZE + size as usize) {
         Some((framed, rest)) => Ok((FramedRecord { has_envelope, framed }, rest)),
-        // Tell an absurd length from a short block: the first is the sender's mistake.
+        // Report an impossible length as the sender's error, rather than as truncation.
         None if size as usize > RECORD_BYTES_MAX => Err(RecordsError::RecordTooLarge(size)),
         None => Err(RecordsError::Truncated),
     }
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(check_record_block(&[], u32::MAX), Err(RecordsError::TooMany(u32::MAX)));
         let huge = vec![0; LARGE_APPEND_BYTES_MAX + 1];
         assert_eq!(check_record_block(&huge, 1), Err(RecordsError::BlockTooLarge(huge.len())));
-        // A body that is taken for an envelope.
+        // Set the envelope bit, so that the plain body is parsed as an envelope.
         block[3] |= 0x80;
         assert!(matches!(check_record_block(&block, 1), Err(RecordsError::Envelope(_))));
     }

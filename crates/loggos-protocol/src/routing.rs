@@ -48,7 +48,7 @@ impl Origin {
         out.put_text(&self.address.to_string(), ADDRESS_BYTES_MAX);
         out.put_u8(u8::from(self.is_encrypted));
         out.put_u8(u8::from(self.has_cluster_certificate));
-        // A truncated subject could be another client's.
+        // Omit an overlong subject: if truncated, it could match another client's.
         let subject = self.subject.as_deref().filter(|subject| subject.len() <= Secret::BYTES_MAX);
         out.put_text(subject.unwrap_or_default(), Secret::BYTES_MAX);
     }

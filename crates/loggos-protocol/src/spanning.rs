@@ -15,7 +15,7 @@ use crate::ids::{LogId, Position};
 
 /// The feature level from which runs may span logs.
 pub const FEATURE_LEVEL: u16 = 7;
-/// The most parts of a run.
+/// The maximum number of parts in a run.
 pub const PARTS_MAX: usize = 1024;
 /// The size of the run's header.
 pub const HEADER_SIZE: usize = 8;
@@ -46,7 +46,8 @@ pub struct Part<'a> {
 }
 
 impl<'a> Part<'a> {
-    /// A part is stored as a command, and the log's index assumes that none is smaller than this.
+    /// The minimum encoded size of a part. A part is stored as a command, and the log's index
+    /// assumes that no command is smaller.
     pub const SIZE_MIN: usize = 32;
     /// No other command begins with this byte.
     const KIND: u8 = 0x81;

@@ -16,7 +16,7 @@ use crate::kv::{Revision, SpaceStatus};
 pub struct LogStatus {
     /// The log's id, which is never reused.
     pub log: u32,
-    /// The name that users gave it.
+    /// The log's name, as chosen by its creator.
     pub name: String,
     /// The position of the oldest retained record, or the log's tail if there is none.
     pub first: u64,
@@ -42,7 +42,7 @@ pub struct LogStatus {
 pub struct NodeStatus {
     /// The node's software version.
     pub version: String,
-    /// The name that its members were formatted with.
+    /// The cluster name that was given to `loggos format`.
     pub cluster: String,
     /// The cluster's id. Null while the node is blank; run `loggos init` to found the cluster.
     pub cluster_id: Option<String>,
@@ -54,9 +54,9 @@ pub struct NodeStatus {
     pub group: u16,
     /// Leader, follower, candidate, or blank.
     pub role: RoleStatus,
-    /// The leader, as far as it knows.
+    /// The leader, if this node knows one.
     pub leader: Option<u16>,
-    /// The ballot it has promised.
+    /// The highest ballot that this node has promised.
     pub ballot: BallotStatus,
     /// The node's priority for becoming the leader.
     pub priority: u8,
@@ -153,8 +153,8 @@ pub struct ClockStatus {
     pub jump_ms: u64,
     /// How long the jump must still persist before the node accepts it.
     pub accepted_in_ms: u64,
-    /// The node did not see the clocks jump. They were this far ahead of the records when it
-    /// started, as they also are after a long time without appends.
+    /// Whether the jump was already present when the node started. The clocks were then ahead of
+    /// the newest records, which also happens after a long time without appends.
     pub jump_at_start: bool,
     /// How far the group's time is ahead of the clocks, after records were dated by wrong clocks.
     /// 0 if it is not.
@@ -219,7 +219,8 @@ pub struct LimitStatus {
 }
 
 impl LimitStatus {
-    /// How long the disk has completed no operation. Listed only while that limit is exceeded.
+    /// The name of the limit on how long the disk may go without completing an operation. It is
+    /// listed only while it is exceeded.
     pub const DISK_WAIT_MS: &str = "disk_wait_ms";
 
     /// Whether at least 80% is in use.
@@ -234,9 +235,9 @@ impl LimitStatus {
 pub struct SpaceHeldStatus {
     /// The member that is furthest behind. It is down, or has not written its checkpoints yet.
     pub by: u16,
-    /// The first slot that it may ask for.
+    /// The oldest slot that this member may still request.
     pub from_slot: u64,
-    /// How many bytes could be removed otherwise.
+    /// The number of bytes that could be freed if no member needed old slots.
     pub bytes: u64,
 }
 
@@ -390,12 +391,13 @@ pub struct MemberStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberRole {
-    /// It votes, keeps every record, and may lead.
+    /// Votes, keeps every record, and may lead.
     #[default]
     Voter,
-    /// It receives everything, and has no vote.
+    /// Receives every record, but has no vote.
     Learner,
-    /// It votes, and keeps only what some voter lacks. It neither leads nor serves records.
+    /// Votes, but keeps only the records that some voter lacks. It neither leads nor serves
+    /// records.
     Witness,
 }
 

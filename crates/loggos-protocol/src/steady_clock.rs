@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-/// A smaller change of a clock is not a jump.
+/// The largest change of a clock's offset that does not count as a jump.
 pub const STEP_MS_MAX: u64 = 5000;
-/// How long a jump must persist before records are dated by it.
+/// How long a jump must persist before record timestamps follow it.
 pub const DATING_HOLD: Duration = Duration::from_secs(60);
 
 /// A time of day minus the monotonic clock, in milliseconds.
@@ -45,7 +45,7 @@ impl SteadyClock {
         SteadyClock { hold, trusted: None, jump: None }
     }
 
-    /// Takes a reading of the clock that may jump.
+    /// Records the wall clock's current offset. A jump is trusted once it has lasted for `hold`.
     pub fn observe(&mut self, now: Duration, offset: Offset) {
         let same_jump = self.jump.filter(|(jump, _)| is_near(*jump, offset));
         let since = same_jump.map_or(now, |(_, since)| since);
@@ -57,7 +57,7 @@ impl SteadyClock {
         }
     }
 
-    /// Follows this offset at once.
+    /// Trusts this offset immediately, and forgets any pending jump.
     pub fn trust(&mut self, offset: Offset) {
         (self.trusted, self.jump) = (Some(offset), None);
     }

@@ -144,7 +144,7 @@ proptest! {
         push_record_parts(&mut block, &record);
         prop_assert_eq!(check_record_block(&block, 1), Ok(()));
         prop_assert_eq!(split_record(&block).unwrap().0.parts(), Ok(record));
-        // What passes after a change is another record, not another form of this one.
+        // If the mutated block is still valid, it must re-encode to the same bytes.
         let at = at % block.len();
         block[at] = byte;
         if check_record_block(&block, 1).is_ok() {
@@ -265,8 +265,8 @@ fn records_gathered_from_pieces_are_counted_behind() {
 
 #[test]
 fn the_hello_is_frozen() {
-    // Bytes of version 1. If this test fails, nodes of two versions can no longer tell each
-    // other that they do not fit.
+    // These are the bytes of protocol version 1. If they change, nodes of different versions can no
+    // longer report their incompatibility to each other.
     let mut out = Vec::new();
     let role = HelloRole::Peer {
         configuration: None,

@@ -19,7 +19,7 @@ const PERIOD_MS_MAX: u64 = 366 * 24 * 3600 * 1000;
 
 /// The `detail` of a [`Response::Failed`](crate::Response::Failed) that the store has caused.
 pub const ERROR_DETAIL: u64 = 1;
-/// Why a new URL is refused.
+/// The error message for an attempt to change the URL of a tier that is in use.
 #[doc(hidden)]
 pub const URL_IN_USE: &str = "the tier's URL cannot change while the tier holds records";
 
@@ -47,7 +47,7 @@ pub struct TierSettings {
     pub url: String,
     /// Applies to every log that has no local retention of its own.
     pub local: LocalRetention,
-    /// How long records may wait for others to share their upload.
+    /// How long an upload may be delayed to batch more records, in milliseconds.
     pub flush_ms: u64,
     /// How long an object is kept after nothing refers to it.
     pub grace_ms: u64,
@@ -93,7 +93,7 @@ pub fn check_url(url: &str) -> Result<(), &'static str> {
     }
 }
 
-/// A request about the tier of one group. Logs have the numbers that clients know them by.
+/// A request about the tier of one group. Logs are identified by their client-facing ids.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -109,7 +109,8 @@ pub enum TierRequest {
     Claim {
         /// The bucket and prefix, or the shared directory.
         url: String,
-        /// Replaces another cluster's mark. Only for the tier that this cluster already has.
+        /// Whether to replace another cluster's mark. This is allowed only for this cluster's
+        /// current tier.
         takes_over: bool,
     },
     /// Checks that the node finds this cluster's mark in the store at this URL.
@@ -118,14 +119,14 @@ pub enum TierRequest {
     Configure(TierSettings),
     /// Sets the local retention of one log.
     SetLocalRetention {
-        /// The number that clients know the log by.
+        /// The log's client-facing id.
         log: u32,
-        /// With `None`, the cluster's applies again.
+        /// The new local retention, or `None` to use the cluster's default.
         local: Option<LocalRetention>,
     },
     /// Reads some tiered records of a log from the store, and returns [`Verified`].
     Verify {
-        /// The number that clients know the log by.
+        /// The log's client-facing id.
         log: u32,
         /// The first position to verify. Trimmed records are skipped.
         from: u64,
@@ -163,7 +164,8 @@ pub enum TierMaintenance {
     Takeover,
     /// Builds the manifest again from the objects that hold records.
     Rebuild,
-    /// Compares the store with the manifest. A take-over and a rebuild also end with that.
+    /// Compares the store with the manifest to find unknown objects. A take-over and a rebuild also
+    /// end with this search.
     Search,
     /// Deletes the group's garbage without a grace period, if the store is too full for a write.
     Purge,
@@ -187,9 +189,9 @@ pub struct MaintenanceReport {
 impl TierRequest {
     /// The first byte of its encoding. No [`AccessRequest`](crate::AccessRequest) begins with it.
     pub const KIND: u8 = 7;
-    /// The most logs in one [`TierRequest::Logs`].
+    /// The maximum number of logs in one [`TierRequest::Logs`].
     pub const LOGS_MAX: usize = 512;
-    /// The most names in one [`TierReply::Objects`] or [`TierRequest::DeleteUnknown`].
+    /// The maximum number of names in one [`TierReply::Objects`] or [`TierRequest::DeleteUnknown`].
     pub const OBJECTS_MAX: usize = 64;
 }
 
@@ -216,7 +218,7 @@ pub enum TierReply {
 /// Distinguishes a [`TierReply`] from the status of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TierEnvelope {
-    /// The only field, so that its name comes first.
+    /// The reply. It must be the only field, so that the JSON starts with a fixed prefix.
     pub tier: TierReply,
 }
 
@@ -246,7 +248,7 @@ pub struct TierStatus {
     pub problem: Option<String>,
 }
 
-/// How far a group's leader is with uploads and deletions.
+/// The progress of a group's uploads and deletions, as reported by its leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -255,7 +257,7 @@ pub struct TierProgress {
     pub local_bytes: u64,
     /// The uncompressed size of the retained records in the tier.
     pub tiered_bytes: u64,
-    /// The time since the leader last had nothing left to upload.
+    /// The time since uploads were last fully caught up, in milliseconds.
     pub lag_ms: u64,
     /// The rate to which appends are limited, because uploads are behind.
     pub append_limit_bytes_per_s: Option<u64>,
@@ -318,13 +320,13 @@ impl std::ops::Add for TierCounters {
 #[serde(default)]
 #[non_exhaustive]
 pub struct TieredLog {
-    /// The number that clients know the log by.
+    /// The log's client-facing id.
     pub log: u32,
     /// The retained records below this position are in the tier.
     pub first_local: u64,
-    /// About the uncompressed size of the records on disk.
+    /// The approximate uncompressed size of the records on disk.
     pub local_bytes: u64,
-    /// About the uncompressed size of the records in the tier.
+    /// The approximate uncompressed size of the records in the tier.
     pub tiered_bytes: u64,
     /// Its own local retention, if it has one.
     pub local: Option<LocalRetention>,
@@ -341,7 +343,7 @@ pub struct Verified {
     pub records: u64,
     /// The stored size of their blocks.
     pub bytes: u64,
-    /// Each names a missing or damaged object, and the positions that it affects.
+    /// One message per missing or damaged object, with the affected positions.
     pub problems: Vec<String>,
 }
 

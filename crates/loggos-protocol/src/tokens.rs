@@ -21,14 +21,14 @@ use crate::ids::GroupId;
 use crate::kind::FrameKind;
 use crate::quota::Quota;
 
-/// The most bytes of a text in a note for the audit log.
+/// The maximum length of each text field in an audit note, in bytes.
 const NOTE_BYTES_MAX: usize = 1024;
 
 /// The prefixes of the logs in which gateways keep their own data.
 const SHIELDED_PREFIXES: [&str; 2] = ["s2/", "loggos/kafka/"];
 
-/// Precedes the subject of a certificate. No other secret contains a space, so none has the same
-/// hash, and older nodes reject it.
+/// The prefix of a secret that stands for a certificate's subject. Ordinary secrets contain no
+/// space, so they cannot collide with such a secret, and older nodes reject it.
 const CERTIFICATE_PREFIX: &str = "certificate ";
 
 /// The secret that a client presents to authenticate with a token. `Debug` does not print it.
@@ -38,7 +38,8 @@ pub struct Secret(String);
 impl Secret {
     /// The maximum length of a secret, in bytes.
     pub const BYTES_MAX: usize = 256;
-    /// The longest text in a frame: a certificate's subject with a voucher.
+    /// The maximum length of a secret in a frame: a certificate's subject plus a gateway's own
+    /// secret.
     pub(crate) const ENCODED_BYTES_MAX: usize =
         CERTIFICATE_PREFIX.len() + 2 * Secret::BYTES_MAX + 1;
 
@@ -86,7 +87,8 @@ impl Secret {
         }
     }
 
-    /// The secret that was passed to [`Secret::vouched_by`]. It is never that of a certificate.
+    /// The gateway's secret that was passed to [`Secret::vouched_by`]. It is always an ordinary
+    /// secret, never a certificate's.
     pub fn voucher(&self) -> Option<Secret> {
         Secret::new(self.0.split_once('\n')?.1)
     }
@@ -167,7 +169,7 @@ pub struct Token {
     pub actions: Vec<Action>,
     /// The patterns of the logs that the actions are permitted on.
     pub logs: Vec<String>,
-    /// The patterns of the basins that they are permitted on, in the S2 API.
+    /// The patterns of the S2 basins that the actions are permitted on.
     pub basins: Vec<String>,
     /// The time at which the token expires, in milliseconds since 1970.
     pub expires_ms: Option<u64>,

@@ -20,11 +20,13 @@ use crate::{
 };
 
 const PREFIX_SIZE: usize = 28;
-/// A denser batch is padded, so that the number of records in a slot stays far below 2^32.
+/// A batch with more records per byte than this is padded, so that the number of records in a slot
+/// stays far below 2^32.
 const RECORDS_PER_BYTE_MAX: usize = 8;
 /// Every expanded record has a length, an envelope and a timestamp.
 const EXPANDED_RECORD_BYTES_MIN: usize = 18;
-/// The smallest records and headers grow by less than this factor when they are expanded.
+/// An upper bound on how much a Kafka record grows when it is converted to a native one. The
+/// smallest records and headers grow the most.
 const GROWTH_MAX: usize = 16;
 
 /// States that no record from position `from` up to `until` has a timestamp above `highest_ms`.
@@ -54,7 +56,7 @@ impl ExpandedSize {
 #[derive(Clone, Copy, Debug)]
 pub struct StoredBatch<'a> {
     pub block: CompressedBlock<'a>,
-    /// How many of the batch's first records are not part of the block.
+    /// The number of leading records in the batch that readers must skip.
     pub skipped: u32,
     pub header: Header,
 }
@@ -135,7 +137,8 @@ impl<'a> StoredBatch<'a> {
         TimeBound { from: field(4), until: field(12), highest_ms: field(20) as i64 }
     }
 
-    /// Adds a block to `out` that stands for only these of this block's records.
+    /// Appends a copy of this block to `out`, with headers that expose only the given range of its
+    /// records.
     ///
     /// # Panics
     /// If the range is empty, or reaches beyond the block.

@@ -43,7 +43,7 @@ impl<'a> Expansion<'a> {
         }
     }
 
-    /// Works on a copy of the batch.
+    /// Creates an expansion that owns a copy of the batch's records.
     pub fn owned(batch: &StoredBatch<'_>) -> Expansion<'a> {
         Expansion::new(batch, batch.bytes()[at::RECORDS..].to_vec().into())
     }

@@ -36,7 +36,7 @@ pub struct RecordStream<'a> {
     /// Decompressed bytes, of which the first `taken` have been returned.
     buffer: Cow<'a, [u8]>,
     taken: usize,
-    /// `None` once the buffer has everything that is left.
+    /// `None` once all remaining bytes are in `buffer`.
     decoder: Option<Box<dyn Decoder + 'a>>,
     is_single_stream: bool,
     inflated_bytes: usize,
@@ -44,7 +44,8 @@ pub struct RecordStream<'a> {
 }
 
 impl<'a> RecordStream<'a> {
-    /// `records` are the bytes behind the header. They may inflate to `bytes_max`.
+    /// Creates a stream over `records`, the bytes after the batch header. Reading fails if they
+    /// decompress to more than `bytes_max` bytes.
     ///
     /// # Errors
     /// If there is no memory for the decoder.
@@ -81,8 +82,8 @@ impl<'a> RecordStream<'a> {
         self.inflated_bytes
     }
 
-    /// At the end of the batch: whether one compressed stream took up all of its bytes. Clients
-    /// disagree about anything that follows the first stream, and some silently skip it.
+    /// Whether the batch held one compressed stream and nothing else. Valid only after the last
+    /// record. Kafka clients differ in how they treat trailing data, and some silently skip it.
     pub fn is_single_stream(&self) -> bool {
         self.is_single_stream
     }

@@ -1,5 +1,6 @@
-//! A Kafka record as a native one. Reserved headers express what the envelope cannot: nulls,
-//! negative timestamps, and headers whose own names are reserved. `docs/kafka.md` lists them.
+//! Converts between Kafka records and native ones. Reserved headers encode the cases that the
+//! envelope cannot: nulls, negative timestamps, and headers whose own names are reserved.
+//! `docs/kafka.md` lists them.
 
 use super::fields::{take_bytes, take_varint, take_varlong};
 use crate::{
@@ -7,7 +8,8 @@ use crate::{
     RecordParts, push_header,
 };
 
-/// Stands for a header's name that is not UTF-8, wherever its batch is not read as it was sent.
+/// Replaces a header name that is not valid UTF-8. A batch that is fetched whole keeps the original
+/// name.
 const INVALID_NAME: &str = "\u{fffd}";
 const RESERVED_PREFIX: &str = "loggos-";
 const NULL_VALUE_HEADER: &str = "loggos-null";
@@ -34,7 +36,8 @@ impl<'a> KafkaRecord<'a> {
     /// Decodes the fields that follow a record's length. Also returns its offset delta.
     #[inline(always)]
     pub fn decode(mut fields: &'a [u8], base_ms: i64) -> Option<(KafkaRecord<'a>, i64)> {
-        /// No record with more headers fits into a log, where each takes at least 8 bytes.
+        /// A stored header takes at least 8 bytes, so a record with more headers than this cannot
+        /// fit in a log.
         const HEADERS_MAX: i64 = HUGE_RECORD_BYTES_MAX as i64 / 8;
         let fields = &mut fields;
         let _attributes = fields.split_off_first()?;
@@ -50,7 +53,8 @@ impl<'a> KafkaRecord<'a> {
             .then_some((KafkaRecord { timestamp_ms, key, value, headers }, offset_delta))
     }
 
-    /// The size of what [`KafkaRecord::store`] returns. The usual record is not encoded for this.
+    /// The size of the record that [`KafkaRecord::store`] would return. For typical records, it is
+    /// computed without encoding them.
     #[inline(always)]
     pub fn stored_size(&self, scratch: &mut Vec<u8>) -> usize {
         if let (Some(body), [], 0..) = (self.value, &self.headers[..], self.timestamp_ms) {
@@ -97,7 +101,8 @@ impl<'a> KafkaRecord<'a> {
         RecordParts { headers: HeaderList::new(scratch), client_timestamp_ms, body }
     }
 
-    /// Replaces this record with a stored one. Returns false if that record was abandoned.
+    /// Overwrites `self` with the Kafka form of a stored record. Returns false if that is the
+    /// placeholder of a lost record.
     #[inline]
     pub fn load(&mut self, stored: &RecordParts<'a>, arrival_ms: u64) -> bool {
         (self.key, self.value) = (None, Some(stored.body));

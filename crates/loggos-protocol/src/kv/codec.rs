@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-/// Lists nest no deeper than this, and so do transactions.
+/// The maximum nesting depth of lists, which also limits nested transactions.
 pub(super) const DEPTH_MAX: usize = 16;
 
 /// A cursor over the bytes being decoded.
@@ -96,7 +96,7 @@ impl Encoded for Bytes {
         put_sized(self, out);
     }
 
-    /// A copy: a key that lives for years must not hold the request that it came in.
+    /// Copies the bytes, so that a long-lived key does not keep its request's buffer alive.
     fn take(from: &mut Reader<'_>) -> Option<Bytes> {
         from.sized().map(Bytes::copy_from_slice)
     }
@@ -131,7 +131,7 @@ impl<T: Encoded> Encoded for Vec<T> {
 
     fn take(from: &mut Reader<'_>) -> Option<Vec<T>> {
         let count = u64::take(from).filter(|_| from.depth < DEPTH_MAX)?;
-        // A count proves nothing before its items have come.
+        // The count is untrusted, so limit the preallocation.
         let mut items = Vec::with_capacity(count.min(16) as usize);
         from.depth += 1;
         for _ in 0..count {

@@ -139,7 +139,8 @@ pub struct EventQuery {
 }
 
 impl EventQuery {
-    /// Marks a resumed query. Nodes that predate the mark treat it as an ordinary query.
+    /// The special `wait_ms` value that marks a resumed query. Older nodes treat such a query as an
+    /// ordinary one.
     const RESUMED_WAIT_MS: u64 = 1 << 62;
 
     /// The same query for a watch that was already running when its next revision was compacted.
@@ -232,7 +233,7 @@ impl KeyRange {
     fn validate(&self) -> Result<(), Rejection> {
         match (self.start.len(), self.end.len()) {
             (0, 0) => Err(Rejection::EmptyKey),
-            // Pages go on behind the longest key with one more byte.
+            // Allow one extra byte, because the next page starts at the last key plus one byte.
             (start, end) if start.max(end) > KEY_BYTES_MAX + 1 => Err(Rejection::TooLarge),
             _ => Ok(()),
         }
@@ -300,7 +301,7 @@ pub struct SpaceStatus {
 /// Why a key space rejected a request. The request had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    /// It breaks a rule that the client library checks.
+    /// The request violates a rule that the client library checks before sending.
     #[error("the request is malformed")]
     Malformed,
     /// The request contains an empty key.

@@ -137,11 +137,11 @@ pub enum SortBy {
     /// The bytes of the key.
     #[default]
     Key,
-    /// How often it was put.
+    /// The number of puts since the key was created.
     Version,
-    /// When it was created.
+    /// The revision at which the key was created.
     CreateRevision,
-    /// When it was last put.
+    /// The revision of the key's last put.
     ModRevision,
     /// The bytes of the value.
     Value,
@@ -430,7 +430,7 @@ impl Txn {
         })
     }
 
-    /// Whether it compares keys, or returns any.
+    /// Whether the transaction compares or returns any keys.
     pub fn reads(&self) -> bool {
         let reads = |op: &Op| match op {
             Op::Range(_) => true,

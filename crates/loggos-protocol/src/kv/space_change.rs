@@ -11,7 +11,7 @@ use super::{
 };
 use crate::APPEND_BYTES_MAX;
 
-/// Imported revisions and versions leave this much room for later ones.
+/// The highest revision or version that can be imported. It leaves room for the counters to grow.
 const IMPORTED_COUNTER_MAX: u64 = 1 << 61;
 
 /// The kinds of alarms, as in etcd.

@@ -63,9 +63,8 @@ pub enum Request<'a> {
         /// A slot that [`crate::DamageStatus::lost`] lists at the leader.
         slot: u64,
     },
-    /// Confirm that the members' clocks are right. The leader stops distrusting a jump, and sets
-    /// the group's time back if that is ahead of the clocks. Only for nodes that know feature level
-    /// 2.
+    /// Confirm that the members' clocks are correct. The leader accepts any clock jump, and sets
+    /// the group's time back if it is ahead of the clocks. The node must support feature level 2.
     ConfirmClock {
         /// The id that is echoed in the response.
         request: RequestId,
