@@ -27,12 +27,12 @@ use crate::error::{TlsError, date, describe};
 use crate::subject::{Role, Subject};
 use crate::verifier::{Destination, Verifier};
 
-/// The most bytes of one file. A system's whole list of authorities has a fourth of that.
+/// The maximum size of a PEM file. A system's complete CA bundle is about a quarter of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 #[allow(deprecated, reason = "ring has no post-quantum key exchange: docs/security.md says so")]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    // The fastest one first.
+    // In order of preference, with the fastest suite first.
     let cipher_suites = vec![
         cipher_suite::TLS13_AES_128_GCM_SHA256,
         cipher_suite::TLS13_AES_256_GCM_SHA384,
@@ -115,7 +115,8 @@ fn chain_in(file: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Tls
     chain.filter(|chain| !chain.is_empty()).ok_or_else(none)
 }
 
-/// The last valid second of a certificate. webpki tells it only in the error for a later time.
+/// The last second in which a certificate is valid. webpki exposes it only in an expiry error, so
+/// this verifies the certificate at a time in the far future.
 fn not_after_s(certificate: &CertificateDer<'_>) -> Option<u64> {
     let never = UnixTime::since_unix_epoch(Duration::MAX);
     let (parsed, usage) = (EndEntityCert::try_from(certificate).ok()?, KeyUsage::server_auth());
@@ -126,7 +127,7 @@ fn not_after_s(certificate: &CertificateDer<'_>) -> Option<u64> {
 }
 
 impl Certificates {
-    /// Reads the files.
+    /// Reads and parses the PEM files.
     ///
     /// # Errors
     /// If a file is unreadable or invalid, or the key does not match the certificate.
@@ -145,7 +146,8 @@ impl Certificates {
             roots.add(authority.clone()).map_err(|error| TlsError::new(&files.ca, error))?;
         }
         let roots = Arc::new(roots);
-        // Who must have a certificate is decided behind the handshake, where a refusal has words.
+        // Accept clients without a certificate here. The requirement is enforced after the TLS
+        // handshake, where a rejection can carry an explanation.
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), PROVIDER.clone());
         let clients = clients.allow_unauthenticated().build();
         let clients = clients.map_err(|error| TlsError::new(&files.ca, error))?;
@@ -246,7 +248,8 @@ impl Certificates {
             .expect("the provider has TLS 1.3")
             .with_client_cert_verifier(loaded.clients.clone())
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(loaded.own.clone()?)));
-        // A resumed session would not be checked against the authorities of today.
+        // Disable resumption: a resumed session would skip verification against the current
+        // authorities.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.alpn_protocols = protocols;
         Some(Arc::new(config))

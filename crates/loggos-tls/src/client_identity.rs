@@ -1,4 +1,4 @@
-//! What a gateway learns from its client's certificate. All gateways apply this one check.
+//! Identifies a gateway's client from its certificate. All gateways share this check.
 
 use rustls::CommonState;
 
@@ -6,11 +6,11 @@ use crate::certificates::Certificates;
 use crate::session::Session;
 use crate::subject::Role;
 
-/// What a client has proved in a completed handshake.
+/// The identity that a client has proved in a completed handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientIdentity {
-    /// Whether it is a client or a member of the cluster that the server's certificate names.
+    /// Whether the certificate names a client or a member of the server's own cluster.
     pub is_of_cluster: bool,
     /// The subject to which an access token can be bound: see [`Session::client_name_of`].
     pub name: Option<String>,

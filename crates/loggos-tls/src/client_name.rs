@@ -13,7 +13,7 @@ use crate::subject::{Role, Subject};
 /// The object identifier of the attribute `CN`.
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
-/// The certificate's common name, without the word that `loggos cert client` puts before it.
+/// The certificate's common name, without the `client ` prefix that `loggos cert client` adds.
 pub(crate) fn client_name(certificate: &CertificateDer<'_>, cluster: &str) -> Option<String> {
     let common = common_name(EndEntityCert::try_from(certificate).ok()?.subject())?;
     match Subject::of(certificate) {

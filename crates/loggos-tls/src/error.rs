@@ -27,13 +27,13 @@ impl TlsError {
     }
 }
 
-/// The day of a time in seconds since 1970, such as `2027-03-01`.
+/// Formats a time in seconds since 1970 as a UTC date, such as `2027-03-01`.
 pub(crate) fn date(time_s: u64) -> String {
     let time = i64::try_from(time_s).ok().and_then(|s| UtcDateTime::from_unix_timestamp(s).ok());
     time.unwrap_or(UtcDateTime::MAX).date().to_string()
 }
 
-/// What is wrong with a certificate, as the end of a sentence about it.
+/// Describes a certificate error as a phrase that follows "the certificate".
 pub(crate) fn describe(error: &CertificateError) -> String {
     match error {
         CertificateError::ExpiredContext { not_after, .. } => {
@@ -50,7 +50,7 @@ pub(crate) fn describe(error: &CertificateError) -> String {
     }
 }
 
-/// The error that ends a connection. Its kind is [`io::ErrorKind::InvalidData`].
+/// Converts a fatal rustls error to a readable error of kind [`io::ErrorKind::InvalidData`].
 pub(crate) fn failure(error: &Error) -> io::Error {
     use AlertDescription::{BadCertificate, CertificateExpired, DecryptError, UnknownCA};
     let text = match error {

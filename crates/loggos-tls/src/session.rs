@@ -18,9 +18,10 @@ use crate::subject::Subject;
 use crate::verifier::Destination;
 
 const PROTOCOL_PREFIX: &str = "loggos/";
-/// The content type of the record with which every client begins.
+/// The content type of a TLS handshake record, which is the first byte that a client sends.
 const HANDSHAKE_RECORD: u8 = 22;
-/// So many bytes are encrypted at a time: they are still in the cache when they are copied out.
+/// Data is encrypted in chunks of about this size, so that the ciphertext is still in the CPU cache
+/// when it is copied out.
 const ENCRYPT_BYTES_MAX: usize = 64 * 1024;
 
 /// Whether a connection that begins with this byte speaks TLS. Frames and HTTP begin with letters.
@@ -94,7 +95,7 @@ pub struct Session(Box<Connection>);
 
 impl Session {
     fn new(mut connection: Connection) -> Session {
-        // What it has encrypted is taken at once.
+        // No limit is needed, because `encrypt` drains the output after every chunk.
         connection.set_buffer_limit(None);
         Session(Box::new(connection))
     }
@@ -120,9 +121,9 @@ impl Session {
         )
     }
 
-    /// The subject to which an access token of `cluster` can be bound for the other side, once the
-    /// handshake is complete: its certificate's common name, or the name that was given to
-    /// `loggos cert client`. Members and the clients of other clusters have none.
+    /// The client's name for looking up an access token in `cluster`: its certificate's common
+    /// name, or the name that was given to `loggos cert client`. Returns `None` during the
+    /// handshake, for members, and for clients of other clusters.
     pub fn client_name_of(connection: &CommonState, cluster: &str) -> Option<String> {
         let chain = connection.peer_certificates().filter(|_| !connection.is_handshaking())?;
         client_name(chain.first()?, cluster)

@@ -38,7 +38,8 @@ impl Subject {
         Subject { cluster: cluster.to_owned(), role: Role::Node(node) }
     }
 
-    /// The subject of a certificate. None if it names none, or several.
+    /// The subject of a certificate, or `None` unless it has exactly one `loggos://` URI and that
+    /// URI is valid.
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Subject> {
         let certificate = EndEntityCert::try_from(certificate).ok()?;
         let mut uris = certificate.valid_uri_names().filter(|uri| uri.starts_with(SCHEME));
@@ -53,7 +54,8 @@ impl Subject {
             None if path == "ca" => Role::Authority,
             _ => return None,
         };
-        // One spelling only: an authority that checks requests by their text must not miss `+3`.
+        // Accept only the canonical spelling. Otherwise `node/+3` could get past an authority that
+        // checks signing requests for the text `node/3`.
         Some(Subject { cluster: cluster.to_owned(), role }).filter(|of| of.to_string() == uri)
     }
 }
