@@ -1,4 +1,5 @@
-//! The disk of [`Posix`]: file operations on the disk threads, and [`Storage`] by delegation.
+//! The disk side of [`Posix`]. Asynchronous file operations run on the disk threads, and the
+//! blocking [`Storage`] calls are delegated to `DirectStorage`.
 //!
 //! Called through the [`Disk`] trait and by the turn of [`Posix`]. Guarantees: the memory of an
 //! operation stays in [`Operations`] from its request until a thread has reported its completion;
@@ -20,7 +21,7 @@ use super::jobs::{Done, Job, JobResult, Span};
 use super::{Chunk, Posix};
 use crate::shared::storage::{assert_aligned, check_folder, explain_open};
 
-/// What an operation is, with the memory and the descriptors that its thread uses.
+/// A file operation in flight. It owns the memory and descriptors that its disk thread uses.
 pub(super) enum Operation {
     Read {
         file: FileId,
@@ -60,7 +61,7 @@ pub(super) enum Operation {
 }
 
 impl Operation {
-    /// The open file that it works on.
+    /// The open file that the operation uses, if any.
     fn file(&self) -> Option<FileId> {
         match self {
             Operation::Read { file, .. }
@@ -93,7 +94,7 @@ impl Operation {
 #[derive(Default)]
 pub(super) struct Operations {
     by_id: BTreeMap<JobId, (Token, Operation)>,
-    /// Of the last one; only grows.
+    /// The most recently assigned id. Ids are never reused.
     last_id: JobId,
     writes: usize,
 }
@@ -159,7 +160,7 @@ impl Posix {
         self.deferred.push(Event::Disk(DiskEvent { token, result, buffer: None }));
     }
 
-    /// Reports the operations that have ended.
+    /// Adds an event for each completed operation.
     pub(super) fn take_finished(&mut self, events: &mut Vec<Event<Chunk>>) {
         let Some(disk) = &mut self.disk else { return };
         let mut finished = std::mem::take(&mut self.finished);
@@ -323,7 +324,8 @@ impl Disk for Posix {
         }
     }
 
-    /// Opens the folder at once (its inode is cached); only the flush is a thread's.
+    /// Opens the folder synchronously, because its inode is cached. Only the flush runs on a disk
+    /// thread.
     fn sync_folder_async(&mut self, token: Token, folder: &str) {
         match check_folder(folder).and_then(|_| self.storage.open_folder(folder)) {
             Ok(fd) => {

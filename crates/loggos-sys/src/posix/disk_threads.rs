@@ -13,33 +13,34 @@ use std::thread::JoinHandle;
 use super::jobs::{Context, Job, JobResult};
 use crate::shared::Waker;
 
-/// The most threads of one loop.
+/// The maximum number of disk threads for one event loop.
 const THREADS_MAX: usize = 20;
-/// The most of them that do anything but durable writes. Each log adds two for its writes.
+/// The maximum number of threads that run anything other than durable writes at one time. The pool
+/// has two more threads per log, which are thus always free for durable writes.
 const OTHERS_MAX: usize = 4;
 
-/// Names an operation in flight.
+/// Identifies an operation in flight.
 pub(super) type JobId = u64;
 
-/// What the threads have to do.
+/// The work queue of the disk threads.
 #[derive(Default)]
 struct Queue {
-    /// Somebody waits for these.
+    /// These jobs run first, because commits wait for them.
     durable_writes: VecDeque<(JobId, Job)>,
     others: VecDeque<(JobId, Job)>,
-    /// Threads that are busy with one of `others`.
+    /// The number of threads that are running a job from `others`.
     others_running: usize,
-    /// Threads that wait for work.
+    /// The number of threads that are waiting for work.
     idle: usize,
-    /// The loop has gone.
+    /// Set at shutdown. Threads exit once they find no more work.
     is_closed: bool,
 }
 
-/// What the threads have done.
+/// The completed jobs that the event loop has not collected yet.
 #[derive(Default)]
 struct Finished {
     results: Vec<(JobId, JobResult)>,
-    /// The loop may sleep: the next end wakes it.
+    /// Whether the event loop may be asleep, so that the next completion must wake it.
     loop_sleeps: bool,
 }
 
@@ -50,11 +51,11 @@ struct Shared {
     waker: Waker,
 }
 
-/// The disk threads of one loop, as the loop sees them.
+/// The event loop's handle to its pool of disk threads.
 pub(super) struct DiskThreads {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
-    /// Requested since the last [`DiskThreads::start`].
+    /// The jobs requested since the last [`DiskThreads::start`].
     requested: Vec<(JobId, Job)>,
 }
 
@@ -62,7 +63,7 @@ impl DiskThreads {
     /// Starts the threads, which wake the loop through `waker`.
     ///
     /// # Errors
-    /// When a thread cannot be made.
+    /// If a thread cannot be spawned.
     pub(crate) fn new(waker: Waker, context: &Context, logs: usize) -> io::Result<DiskThreads> {
         let (queue, finished) = (Mutex::default(), Mutex::default());
         let shared = Arc::new(Shared { queue, work: Condvar::new(), finished, waker });
@@ -70,7 +71,7 @@ impl DiskThreads {
         for _ in 0..(OTHERS_MAX + 2 * logs).min(THREADS_MAX) {
             let (shared, context) = (disk.shared.clone(), context.clone());
             let thread = std::thread::Builder::new().name("loggos-disk".to_owned());
-            // Those that run already end with `disk`.
+            // On error, dropping `disk` stops the threads that were already spawned.
             disk.threads.push(thread.spawn(move || shared.serve(context))?);
         }
         Ok(disk)
@@ -81,7 +82,7 @@ impl DiskThreads {
         self.requested.push((id, job));
     }
 
-    /// Gives the threads what was requested.
+    /// Moves the requested jobs to the shared queue, and wakes idle threads.
     pub(crate) fn start(&mut self) {
         if self.requested.is_empty() {
             return;
@@ -99,14 +100,15 @@ impl DiskThreads {
         (0..wakes).for_each(|_| self.shared.work.notify_one());
     }
 
-    /// Takes the operations that have ended, in the order of their ends.
+    /// Moves the completed operations to `results`, in completion order.
     pub(crate) fn take_finished(&mut self, results: &mut Vec<(JobId, JobResult)>) {
         let mut finished = lock(&self.shared.finished);
         finished.loop_sleeps = false;
         results.append(&mut finished.results);
     }
 
-    /// Announces that the loop may sleep. Returns whether it may: no end waits to be taken.
+    /// Announces that the event loop is about to sleep. Returns false if it must stay awake because
+    /// completions are waiting.
     pub(crate) fn announce_sleep(&mut self) -> bool {
         let mut finished = lock(&self.shared.finished);
         finished.loop_sleeps = finished.results.is_empty();
@@ -121,11 +123,11 @@ impl DiskThreads {
         queued.chain(self.requested.drain(..)).map(|(id, _)| id).collect()
     }
 
-    /// Waits for the threads to end. To be called when no operation is in flight.
+    /// Stops and joins the threads. Call this only when no operation is in flight.
     pub(crate) fn join(&mut self) {
         self.close();
         for thread in self.threads.drain(..) {
-            // A panic was printed where it happened.
+            // If the thread panicked, the panic has already been printed.
             drop(thread.join());
         }
     }
@@ -137,14 +139,14 @@ impl DiskThreads {
 }
 
 impl Drop for DiskThreads {
-    /// A thread that hangs in the kernel is not waited for.
+    /// Stops the threads without joining them, because one may be stuck in the kernel.
     fn drop(&mut self) {
         self.close();
     }
 }
 
 impl Shared {
-    /// One thread: from operation to operation until the loop has gone.
+    /// The main loop of a disk thread, which runs jobs until the queue is closed.
     fn serve(&self, mut context: Context) {
         let mut was_other = false;
         while let Some((id, job)) = self.next(was_other) {
@@ -154,7 +156,8 @@ impl Shared {
         }
     }
 
-    /// Waits for an operation that this thread may do; `None`: there will be none.
+    /// Waits for the next job that this thread may run. Returns `None` at shutdown. `was_other` is
+    /// true if the thread's previous job came from `others`.
     fn next(&self, was_other: bool) -> Option<(JobId, Job)> {
         let mut queue = lock(&self.queue);
         queue.others_running -= usize::from(was_other);
@@ -188,7 +191,7 @@ impl Shared {
     }
 }
 
-/// Locks also after a panic of another thread: no state is ever changed halfway.
+/// Locks `mutex` and ignores poisoning, because no update leaves the state inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

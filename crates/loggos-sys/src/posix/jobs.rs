@@ -1,9 +1,9 @@
 //! Executes one file operation on a disk thread, using blocking system calls.
 //!
 //! Used by [`super::disk_threads`]. Guarantees: a durable write succeeds only after its bytes are
-//! flushed; a short write is neither continued nor flushed, and reported as it is; EINTR and EAGAIN
-//! are retried a bounded number of times, but a failed flush never is: after it the kernel may
-//! report success for data that it has dropped.
+//! flushed. A short write is reported as short, and is neither continued nor flushed. EINTR and
+//! EAGAIN are retried a bounded number of times. A failed flush is never retried, because the
+//! kernel could then report success for data that it has dropped.
 
 use std::io::IoSlice;
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
@@ -14,7 +14,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::shared::storage::{file_mode, open_flags};
 
-/// How often an operation is started again after EINTR or EAGAIN before the error is reported.
+/// The maximum number of retries after EINTR or EAGAIN before the error is reported.
 pub(super) const ATTEMPTS_MAX: usize = 100;
 
 /// Memory of an operation in flight. The operation's entry in [`super::disk::Operations`] owns it.
@@ -24,23 +24,23 @@ pub(super) struct Span {
     length: usize,
 }
 
-// SAFETY: the owner keeps the memory, unmoved and untouched, until the disk thread has reported the
-// end of the operation. A thread that never reports it keeps the memory for good (it is leaked).
+// SAFETY: the owner does not move, access or free the memory until the disk thread has reported
+// completion. If the thread never reports it, the memory is leaked.
 unsafe impl Send for Span {}
 
 impl Span {
-    /// The first `length` bytes of `bytes`, to be read from by a write.
+    /// A span over `bytes`, as the source of a write.
     pub(crate) fn of(bytes: &[u8]) -> Span {
         Span { address: bytes.as_ptr().cast_mut(), length: bytes.len() }
     }
 
-    /// `length` bytes from `address` on, to be filled by a read.
+    /// A span of `length` bytes at `address`, as the destination of a read.
     pub(crate) fn to_fill(address: *mut u8, length: usize) -> Span {
         Span { address, length }
     }
 }
 
-/// An operation and what it works on. Descriptors stay open until its end is reported.
+/// A file operation with its arguments. Its descriptors stay open until it is reported complete.
 #[derive(Debug)]
 pub(super) enum Job {
     Read {
@@ -59,7 +59,7 @@ pub(super) enum Job {
         length: u64,
         flags: FallocateFlags,
     },
-    /// Of a file or a folder.
+    /// Flushes a file or a folder.
     Flush {
         file: RawFd,
     },
@@ -79,7 +79,7 @@ pub(super) enum Job {
     },
 }
 
-/// What an operation has brought.
+/// The result of a successful operation.
 #[derive(Debug)]
 pub(super) enum Done {
     /// The bytes transferred, or 0.
@@ -88,20 +88,19 @@ pub(super) enum Done {
     Opened(OwnedFd),
 }
 
-/// The result of an operation.
 pub(super) type JobResult = Result<Done, Errno>;
 
 /// How a disk thread makes writes durable.
 #[derive(Clone, Debug)]
 pub(super) struct Context {
-    /// Changes once, if the kernel turns out not to know RWF_DSYNC.
+    /// Switches to write-then-fsync if the kernel turns out not to support RWF_DSYNC.
     pub log_sync: LogSync,
     #[cfg(test)]
     pub faults: std::sync::Arc<super::tests::Faults>,
 }
 
 impl Context {
-    /// The parts that the next write is given: fewer, or an error, where a test says so.
+    /// Returns `parts` unchanged, unless a test injects a short write or an error.
     fn next_write<'a, 'b>(&self, parts: &'a [IoSlice<'b>]) -> Result<&'a [IoSlice<'b>], Errno> {
         #[cfg(test)]
         return self.faults.next_write(parts);
@@ -109,7 +108,7 @@ impl Context {
         Ok(parts)
     }
 
-    /// The error with which the next flush ends, where a test says so.
+    /// Returns `Ok`, unless a test injects an error for the next flush.
     fn next_flush(&self) -> Result<(), Errno> {
         #[cfg(test)]
         return self.faults.next_flush();
@@ -119,12 +118,12 @@ impl Context {
 }
 
 impl Job {
-    /// Whether a client may wait for this one alone.
+    /// Whether this is a durable write, which gets priority because a client may be waiting for it.
     pub(crate) fn is_durable_write(&self) -> bool {
         matches!(self, Job::Write { sync: Sync::Durable, .. })
     }
 
-    /// Carries the operation out.
+    /// Runs the operation, and blocks until it completes.
     pub(crate) fn run(&self, context: &mut Context) -> JobResult {
         let count = match self {
             Job::Read { file, offset, memory } => read(*file, *offset, *memory)?,
@@ -162,12 +161,12 @@ impl Job {
 }
 
 fn borrow<'a>(file: RawFd) -> BorrowedFd<'a> {
-    // SAFETY: who has requested the operation keeps the descriptor open until its end is reported;
+    // SAFETY: the requester keeps the descriptor open until the operation is reported complete, and
     // the borrow does not outlive `Job::run`.
     unsafe { BorrowedFd::borrow_raw(file) }
 }
 
-/// Repeats a call that a signal or a lack of resources has ended.
+/// Retries `call` after EINTR or EAGAIN, up to `ATTEMPTS_MAX` times.
 fn repeat<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
     for _ in 0..ATTEMPTS_MAX {
         match call() {
@@ -204,14 +203,15 @@ fn write(
             rustix::io::pwritev2(borrow(file), slices, offset, ReadWriteFlags::DSYNC)
         };
         match repeat(write) {
-            // Some sandboxes (gVisor) do not know the flag. Nothing was written.
+            // Some sandboxes, such as gVisor, do not support RWF_DSYNC. Nothing was written, so
+            // fall back to a write and a flush.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => context.log_sync = LogSync::WriteThenFsync,
             result => return result,
         }
     }
     let written =
         repeat(|| rustix::io::pwritev(borrow(file), context.next_write(&slices)?, offset))?;
-    // A short write is not durable, and must not seem to be.
+    // Skip the flush after a short write, which must never count as durable.
     if sync == Sync::Durable && written == total {
         context.next_flush()?;
         rustix::fs::fdatasync(borrow(file))?;

@@ -2,13 +2,13 @@
 //! per thread implements [`loggos_io::Io`] as [`crate::uring::Uring`] does, with a single wait for
 //! all of them.
 //!
-//! Sockets are non-blocking and watched by epoll. File operations run on a few threads
-//! ([`disk_threads`]), which block in the kernel, and wake the loop when it sleeps. So a durable
-//! write costs two more context switches than on io_uring. Only `cli` chooses it. Guarantees:
+//! Sockets are non-blocking and watched by epoll. File operations block on a small thread pool
+//! ([`disk_threads`]), which wakes the event loop if it is asleep. A durable write therefore costs
+//! two more context switches than on io_uring. Only `cli` selects this backend. Guarantees:
 //! - memory of a file operation is kept until its thread has reported completion, even if the
 //!   `Posix` is dropped in between;
-//! - the event of a durable write means that the device has flushed it;
-//! - the bytes of a connection arrive in order, and its `Closed` comes once and last.
+//! - a durable write is reported only after the device has flushed it;
+//! - a connection's bytes arrive in order, followed by exactly one `Closed` event.
 
 #![allow(unsafe_code)]
 
@@ -51,33 +51,33 @@ use sockets::{Sockets, WAKER};
 
 pub(crate) use recv::Chunk;
 
-/// The most events that one look at epoll returns; the rest comes with the next one.
+/// The maximum number of events per `epoll_wait`. The next call returns any others.
 const EVENTS_MAX: usize = 256;
 
 /// How long dropping a [`Posix`] waits for operations in flight. If a device hangs for longer,
 /// their memory is leaked, not freed while a thread may use it.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// The options of one [`Posix`]; the defaults serve production.
+/// The options of one [`Posix`]. The defaults are suitable for production.
 #[derive(Clone, Debug)]
 pub struct PosixOptions {
     /// Receive buffers shared by all connections.
     pub recv_buffers: usize,
     /// Size of one receive buffer in bytes.
     pub recv_buffer_bytes: usize,
-    /// The most connections at once, up to 65536.
+    /// The maximum number of open connections, at most 65536.
     pub connections_max: usize,
-    /// Connections that wait in the kernel to be accepted.
+    /// The length of the kernel's queue of connections waiting to be accepted.
     pub listen_backlog: i32,
-    /// What every socket is set to.
+    /// The options applied to every socket.
     pub sockets: SocketOptions,
-    /// How durable writes are made durable.
+    /// Whether a durable write uses `RWF_DSYNC` or a separate flush.
     pub log_sync: LogSync,
-    /// How long a turn may look for news before it sleeps, at most; zero: it sleeps at once.
+    /// The longest time that a turn polls for events before it sleeps. Zero disables polling.
     pub busy_poll_max: Duration,
     /// Resolves names. All threads of a process share one.
     pub resolver: Resolver,
-    /// How many logs write through it.
+    /// The number of logs that use this backend, which determines the number of disk threads.
     pub log_count: usize,
 }
 
@@ -112,7 +112,7 @@ pub enum PosixError {
     /// The process lacks descriptors or threads.
     #[error("{what}: {source}; see the limits of the process (ulimit -n, ulimit -u)")]
     Setup {
-        /// What was tried, in words.
+        /// A description of the step that failed.
         what: &'static str,
         /// The error of the system call.
         source: io::Error,
@@ -128,7 +128,7 @@ fn setup(what: &'static str) -> impl FnOnce(io::Error) -> PosixError {
 pub struct Posix {
     epoll: OwnedFd,
     storage: DirectStorage,
-    /// None without a data directory.
+    /// The disk thread pool, or `None` if there is no data directory.
     disk: Option<DiskThreads>,
     operations: Operations,
     sockets: Sockets,
@@ -146,7 +146,7 @@ pub struct Posix {
     lock: Option<OwnedFd>,
     /// The channels to the other threads of the process, if there are several.
     migration: Option<MigrationEndpoint>,
-    /// Kept between turns, so that they allocate nothing.
+    /// Scratch buffers, reused so that a turn does not allocate.
     ready: Vec<epoll::Event>,
     finished: Vec<(JobId, JobResult)>,
     #[cfg(test)]
@@ -210,9 +210,9 @@ impl Posix {
         })
     }
 
-    /// Holds `lock` until the last operation is over: a write that hangs outlives this value, and
-    /// with it the lock. If the process is killed, the kernel closes its files only after each of
-    /// its threads has left the system call that it is in.
+    /// Holds `lock` until the last operation has completed. If a write hangs, the lock outlives
+    /// this value. If the process is killed, the kernel releases the lock only after every thread
+    /// has left its current system call.
     ///
     /// # Errors
     /// When there is no descriptor left.
@@ -236,18 +236,19 @@ impl Posix {
         self.waker.clone()
     }
 
-    /// Tells other threads what this value still waits for, once it is being dropped.
+    /// A handle through which other threads can see which operations are delaying this value's
+    /// drop.
     pub fn drain_status(&self) -> DrainStatus {
         self.drain_status.clone()
     }
 
-    /// Connects this thread with the others of its process.
+    /// Sets the channels through which this thread migrates connections to or from other threads.
     pub fn set_migration_endpoint(&mut self, endpoint: MigrationEndpoint) {
         endpoint.attach(0, self.waker());
         self.migration = Some(endpoint);
     }
 
-    /// Tells the thread that accepts connections that this one serves its group from now on.
+    /// Notifies the accepting thread that this thread is ready to receive connections.
     pub fn start_serving(&mut self) {
         if let Some(endpoint) = &self.migration {
             endpoint.start_serving();
@@ -258,11 +259,11 @@ impl Posix {
     fn receive_connections(&mut self, events: &mut Vec<Event<Chunk>>) {
         let Some(mut endpoint) = self.migration.take() else { return };
         endpoint.end_sleep();
-        // Bounded: what arrives meanwhile is for the next turn.
+        // The loop is bounded. Any further connections wait for the next turn.
         for _ in 0..MIGRATIONS_MAX {
             let Some(message) = endpoint.receive() else { break };
             let HandoffMessage { fd, from, received } = message;
-            // Without room the descriptor is dropped, so the peer sees the end of the stream.
+            // If the connection table is full, the socket is closed and the peer sees EOF.
             if let Ok(Some(conn)) = self.adopt_socket(fd) {
                 events.push(Event::Migrated { conn, from, received });
             }
@@ -283,8 +284,7 @@ impl Posix {
         }
     }
 
-    /// Waits up to `limit` for a change of a socket or a wake, then collects everything that has
-    /// happened.
+    /// Waits up to `limit` for a socket event or a wake-up, then collects all pending events.
     fn collect(&mut self, limit: Duration, events: &mut Vec<Event<Chunk>>) -> io::Result<()> {
         let limit =
             Timespec { tv_sec: limit.as_secs() as i64, tv_nsec: i64::from(limit.subsec_nanos()) };
@@ -296,7 +296,7 @@ impl Posix {
         }
         for event in ready.drain(..) {
             match event.data.u64() {
-                // Before the queues are looked into that a wake announces.
+                // Consume the wake-up before checking the queues below, so that none is lost.
                 WAKER => {
                     if self.waker.take() {
                         events.push(Event::Woken);
@@ -314,8 +314,8 @@ impl Posix {
         Ok(())
     }
 
-    /// Looks for news for a while, then sleeps up to `limit`. Returns whether the thread has
-    /// yielded meanwhile.
+    /// Polls for events for a while, then sleeps for the rest of `limit`. Returns whether the
+    /// thread yielded while polling.
     fn wait(&mut self, limit: Duration, events: &mut Vec<Event<Chunk>>) -> io::Result<bool> {
         let (entered, before) = (read_clock(), events.len());
         let budget = self.poll.budget().min(limit);
@@ -337,20 +337,20 @@ impl Posix {
         Ok(has_yielded)
     }
 
-    /// Announces to the other threads that this one may sleep. Returns whether it may: none of them
-    /// has anything for it.
+    /// Announces to the other threads that this one is about to sleep. Returns false if it must
+    /// stay awake because a completion or a connection is waiting.
     fn announce_sleep(&mut self) -> bool {
         self.disk.as_mut().is_none_or(DiskThreads::announce_sleep)
             && self.migration.as_mut().is_none_or(MigrationEndpoint::announce_sleep)
     }
 
-    /// Waits until no disk thread uses memory of this value. Returns whether that is so.
+    /// Waits until no disk thread uses this value's memory. Returns false on a timeout or an error.
     fn drain(&mut self) -> bool {
         let Some(disk) = &mut self.disk else { return true };
         for id in disk.take_unstarted() {
             self.forget(id);
         }
-        // From here on nothing but an end of an operation wakes the loop.
+        // Close all sockets, so that they no longer wake the loop.
         self.sockets = Sockets::new(0);
         let deadline = read_clock() + DRAIN_MAX;
         let mut events = Vec::new();
@@ -374,7 +374,7 @@ impl Drop for Posix {
             self.drain_status.set(None);
             return;
         }
-        // A thread still works: leak what it uses instead of freeing it, and with it the lock.
+        // A disk thread may still be running. Leak its memory and files, and keep the lock held.
         std::mem::forget(std::mem::take(&mut self.operations));
         std::mem::forget(std::mem::replace(&mut self.storage, DirectStorage::none()));
         std::mem::forget(self.lock.take());
@@ -398,7 +398,7 @@ impl Clock for Posix {
 impl Io for Posix {
     fn turn(&mut self, wait: Wait, events: &mut Vec<Event<Chunk>>) -> io::Result<()> {
         let before = events.len();
-        // The disk takes longest, so it begins first.
+        // Start the disk operations first, because they take the longest.
         self.disk.iter_mut().for_each(DiskThreads::start);
         events.append(&mut self.deferred);
         self.start_sends(events);
@@ -410,12 +410,12 @@ impl Io for Posix {
             self.collect(Duration::ZERO, events)?;
             false
         };
-        // After everything that this turn returns. Otherwise a request could arrive after the
-        // reading by which its lease is checked, when that lease is over.
+        // Read the clock after collecting all events. Otherwise a request that arrived after the
+        // leader lease expired could be checked against an earlier time.
         self.now = read_clock().max(self.now);
         if self.operations.writes() > 0 && !has_yielded && !(waits && self.sleeps.has_slept()) {
-            // A disk thread whose write has ended needs a processor to go on. A loop that never
-            // sleeps could keep it waiting until the timer tick.
+            // A disk thread needs a CPU to report its completed write. If this loop never slept or
+            // yielded, that thread could wait until the next timer tick.
             rustix::thread::sched_yield();
         }
         Ok(())

@@ -8,17 +8,17 @@ use std::fmt;
 use std::ops::Deref;
 use std::rc::Rc;
 
-/// Returned buffers are filled with this in debug builds, so that a use after the return shows.
+/// Debug builds fill returned buffers with this byte, to expose any use after return.
 #[cfg(debug_assertions)]
 const POISON: u8 = 0xdb;
 
-/// The buffers that no chunk has.
+/// The receive buffers that are not in use.
 pub(super) struct RecvPool {
     free: RefCell<Vec<Box<[u8]>>>,
 }
 
 impl RecvPool {
-    /// `count` buffers of `buffer_bytes`.
+    /// Allocates `count` buffers of `buffer_bytes` each.
     pub(crate) fn new(count: usize, buffer_bytes: usize) -> Rc<RecvPool> {
         assert!(count > 0 && buffer_bytes > 0, "{count} receive buffers of {buffer_bytes} bytes");
         let free = (0..count).map(|_| vec![0; buffer_bytes].into()).collect();
@@ -30,17 +30,18 @@ impl RecvPool {
         self.free.borrow().is_empty()
     }
 
-    /// Takes a buffer to receive into. It is lost unless it comes back or becomes a chunk.
+    /// Takes a buffer to receive into. The caller must pass it to `give_back` or `chunk`, or the
+    /// pool shrinks permanently.
     pub(crate) fn take(&self) -> Option<Box<[u8]>> {
         self.free.borrow_mut().pop()
     }
 
-    /// Takes a buffer back.
+    /// Returns a buffer to the pool.
     pub(crate) fn give_back(&self, buffer: Box<[u8]>) {
         self.free.borrow_mut().push(buffer);
     }
 
-    /// Makes the first `length` bytes of a buffer a chunk.
+    /// Wraps a buffer whose first `length` bytes were received.
     pub(crate) fn chunk(self: &Rc<Self>, buffer: Box<[u8]>, length: usize) -> Chunk {
         assert!(length <= buffer.len(), "the kernel keeps to the buffer");
         Chunk { pool: Rc::clone(self), buffer, length }

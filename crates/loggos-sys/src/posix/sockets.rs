@@ -22,38 +22,39 @@ use crate::shared::connections::{ConnectionTable, INDEX_BITS};
 use crate::shared::migration::{Dispatched, HandoffMessage};
 use crate::shared::socket_options::{ACCEPT_RETRY, configure, family, listen, shutdown};
 
-/// The most connections that are accepted in one turn.
+/// The maximum number of connections accepted from one listener in one turn.
 const ACCEPTS_MAX: usize = 64;
-/// The most buffers that one connection fills in one turn, so that it does not starve the others.
+/// The maximum number of buffers that one connection fills per turn, so that it cannot starve the
+/// others.
 const READS_MAX: usize = 8;
 
-/// What epoll returns for the waker. Listeners follow, by index; all of them are below any id of a
-/// connection.
+/// The epoll user data of the waker. Listener `i` uses `i + 1`, which is below every connection id.
 pub(super) const WAKER: u64 = 0;
 
-/// An event of a socket after which it must be read until its end or its error shows.
+/// The epoll flags for a hang-up or an error. The socket must then be read until it returns EOF or
+/// the error.
 const ENDED: EventFlags = EventFlags::RDHUP.union(EventFlags::HUP).union(EventFlags::ERR);
 
 struct Conn {
     fd: OwnedFd,
     is_connecting: bool,
-    /// There may be something to read. Cleared by a read that finds less than it could take: epoll
-    /// reports what comes afterwards.
+    /// Whether the socket may have unread data. A short read clears this flag, because epoll
+    /// reports any later data.
     is_readable: bool,
-    /// The end of the stream, or an error, is there to be read.
+    /// Whether epoll has reported a hang-up or an error, or a send has failed.
     has_ended: bool,
-    /// It is in [`Sockets::readable`].
+    /// Whether the connection is in [`Sockets::readable`].
     is_queued: bool,
     paused: bool,
     sending: Option<Sending>,
-    /// Sending has failed: reported as `Closed` after everything that was received before.
+    /// The error of a failed send. It is reported as `Closed` after all received bytes.
     failed: Option<io::Error>,
 }
 
 /// A send in progress.
 struct Sending {
     parts: Vec<SendPart>,
-    /// The first part that is not sent completely, and how much of it is.
+    /// The index of the first part that is not fully sent. `offset` bytes of it have been sent.
     first: usize,
     offset: usize,
 }
@@ -77,7 +78,7 @@ impl Sending {
 
 struct Listener {
     fd: OwnedFd,
-    /// Connections may wait to be accepted.
+    /// Whether connections may be waiting to be accepted.
     is_ready: bool,
     /// When to accept again after a failure.
     retry_at: Option<Instant>,
@@ -87,7 +88,7 @@ struct Listener {
 pub(super) struct Sockets {
     conns: ConnectionTable<Conn>,
     listeners: Vec<Listener>,
-    /// Connections that are to be read, the next one first.
+    /// The connections that may have unread data, in round-robin order.
     readable: VecDeque<ConnId>,
     /// Connections whose send has not been tried yet.
     unsent: Vec<ConnId>,
@@ -103,17 +104,18 @@ impl Sockets {
         }
     }
 
-    /// When something must be done without an event.
+    /// The earliest time at which a failed accept must be retried.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.listeners.iter().filter_map(|listener| listener.retry_at).min()
     }
 
-    /// Whether connections are to be accepted that epoll does not report again.
+    /// Whether a listener may have waiting connections. Edge-triggered epoll will not report them
+    /// again.
     pub(crate) fn has_pending_accepts(&self) -> bool {
         self.listeners.iter().any(|listener| listener.is_ready && listener.retry_at.is_none())
     }
 
-    /// Whether connections are to be read that epoll does not report again.
+    /// Whether a connection may have unread data. Edge-triggered epoll will not report it again.
     pub(crate) fn has_pending_reads(&self) -> bool {
         !self.readable.is_empty()
     }
@@ -147,20 +149,20 @@ impl Sockets {
     }
 }
 
-/// The steps of the connections' state machines.
+/// The state transitions of listeners and connections.
 impl Posix {
-    /// Adopts a connected stream socket: it receives from now on.
+    /// Takes ownership of a connected stream socket, and starts receiving on it.
     pub(super) fn adopt_socket(&mut self, fd: OwnedFd) -> io::Result<Option<ConnId>> {
         rustix::io::ioctl_fionbio(&fd, true)?;
         self.insert_socket(fd, false)
     }
 
-    /// Registers a socket that does not block; `None`: there are too many.
+    /// Registers a non-blocking socket. Returns `None` if the connection table is full.
     fn insert_socket(&mut self, fd: OwnedFd, is_connecting: bool) -> io::Result<Option<ConnId>> {
         let Some(id) = self.sockets.insert(fd, is_connecting) else { return Ok(None) };
         let fd = &self.sockets.get(id).expect("inserted above").fd;
         let flags = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
-        // What is there already is reported at the next look.
+        // If the socket is already readable, the next `epoll_wait` reports it.
         if let Err(error) = epoll::add(&self.epoll, fd, EventData::new_u64(id.0), flags) {
             self.sockets.conns.remove(id);
             return Err(error.into());
@@ -168,14 +170,14 @@ impl Posix {
         Ok(Some(id))
     }
 
-    /// A socket has changed.
+    /// Handles an epoll event for the listener or connection whose user data is `of`.
     pub(super) fn on_socket(&mut self, of: u64, flags: EventFlags, events: &mut Vec<Event<Chunk>>) {
         if of >> INDEX_BITS == 0 {
             self.sockets.listeners[of as usize - 1].is_ready = true;
             return;
         }
         let id = ConnId(of);
-        // Closed since the event arose.
+        // The connection may have been closed since the event was queued.
         let Some(conn) = self.sockets.get(id) else { return };
         if conn.is_connecting {
             if !flags.intersects(EventFlags::OUT | ENDED) {
@@ -228,7 +230,8 @@ impl Posix {
             }
             Err(errno) => {
                 if [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM].contains(&errno) {
-                    // Trying at once would spin: connections must end first.
+                    // An immediate retry would spin, so wait for other connections to free
+                    // resources.
                     listener.retry_at = Some(super::read_clock() + ACCEPT_RETRY);
                 }
                 return; // otherwise the peer gave up before it was accepted
@@ -236,7 +239,7 @@ impl Posix {
         };
         let Some(from) = from.and_then(|from| SocketAddr::try_from(from).ok()) else { return };
         configure(&fd, &self.options.sockets);
-        // Without room the descriptor is dropped, so the peer sees the end of the stream.
+        // If the connection table is full, the socket is closed and the peer sees EOF.
         if let Ok(Some(conn)) = self.insert_socket(fd, false) {
             events.push(Event::Accepted { conn, from });
         }
@@ -247,18 +250,19 @@ impl Posix {
         let fd = rustix::net::socket_with(family(&address), SocketType::STREAM, flags, None)?;
         configure(&fd, &self.options.sockets);
         match rustix::net::connect(&fd, &address) {
-            // Registered only now: a socket that has not begun to connect counts as ended.
+            // Register only after `connect`, because epoll reports a hang-up for an unconnected
+            // socket.
             Ok(()) | Err(Errno::INPROGRESS) => self.insert_socket(fd, true)?,
             Err(errno) => return Err(errno.into()),
         }
         .ok_or_else(|| io::Error::other("too many connections"))
     }
 
-    /// Reads the connections that have something, each a little.
+    /// Reads up to `READS_MAX` buffers from each readable connection.
     pub(super) fn receive(&mut self, events: &mut Vec<Event<Chunk>>) {
         for _ in 0..self.sockets.readable.len() {
             if self.recv.is_empty() {
-                return; // until the caller gives some back
+                return; // no buffers are free until the caller drops some chunks
             }
             let Some(id) = self.sockets.readable.pop_front() else { return };
             let Some(conn) = self.sockets.get(id) else { continue };
@@ -279,8 +283,8 @@ impl Posix {
         let received = rustix::net::recv(&conn.fd, &mut buffer[..], RecvFlags::empty());
         match received {
             Ok((count, _)) if count > 0 => {
-                // The kernel had no more, and reports what comes from now on. The end of a stream
-                // that was reported together with these bytes would not be reported again.
+                // A short read has drained the socket, and epoll reports any later data. After a
+                // hang-up, keep reading, because epoll will not report the EOF again.
                 conn.is_readable = count == buffer.len() || conn.has_ended;
                 let is_readable = conn.is_readable;
                 events.push(Event::Received { conn: id, chunk: self.recv.chunk(buffer, count) });
@@ -297,10 +301,10 @@ impl Posix {
         false
     }
 
-    /// Reports that a connection has ended, and lets go of it.
+    /// Reports that a connection has ended, and closes its socket.
     fn report_closed(&mut self, id: ConnId, reason: CloseReason, events: &mut Vec<Event<Chunk>>) {
         let conn = self.sockets.conns.remove(id).expect("a connection ends once");
-        // A failed send came first, and says more than the end of the stream that it has caused.
+        // Prefer the error of a failed send to the EOF that it caused.
         let reason = conn.failed.map_or(reason, CloseReason::Failed);
         events.push(Event::Closed { conn: id, reason });
         shutdown(&conn.fd);
@@ -313,7 +317,7 @@ impl Posix {
         self.sockets.unsent = unsent;
     }
 
-    /// Sends as much as the socket takes. Epoll reports when it takes more.
+    /// Sends until the socket's buffer is full. Epoll reports when there is room again.
     fn send_more(&mut self, id: ConnId, events: &mut Vec<Event<Chunk>>) {
         let Some(conn) = self.sockets.get(id) else { return };
         let Some(sending) = &mut conn.sending else { return };
@@ -332,8 +336,8 @@ impl Posix {
         }
     }
 
-    /// Sending has failed. What the peer sent before must still be reported. So the connection ends
-    /// with its receiving side, which the shutdown ends.
+    /// Handles a failed send. Bytes already received must still be delivered, so this shuts the
+    /// socket down and lets the receive path report `Closed`. A paused connection closes at once.
     fn fail_send(&mut self, id: ConnId, error: io::Error, events: &mut Vec<Event<Chunk>>) {
         let conn = self.sockets.get(id).expect("it was sending");
         conn.sending = None;
@@ -346,13 +350,13 @@ impl Posix {
         self.sockets.queue_read(id);
     }
 
-    /// Sends a connection to the thread of `group`. Without room for it, it is closed.
+    /// Sends a connection to the thread of `group`, or closes it if that thread's queue is full.
     fn send_connection(&mut self, fd: OwnedFd, group: GroupId, mut received: Vec<u8>) {
-        // A peer that has disconnected needs no further care.
+        // If the peer has already disconnected, just drop the socket.
         let Ok(Some(from)) = rustix::net::getpeername(&fd) else { return };
         let Ok(from) = SocketAddr::try_from(from) else { return };
         let Some(endpoint) = &mut self.migration else { return };
-        // Spare capacity would be kept as long as the connection waits.
+        // Free the spare capacity, which would otherwise be held while the connection is queued.
         received.shrink_to_fit();
         let sent = endpoint.send(group, HandoffMessage { fd, from, received });
         if matches!(sent, Ok(Dispatched::Asleep(_))) {
@@ -361,7 +365,7 @@ impl Posix {
     }
 }
 
-/// One system call with everything that is left to send.
+/// Calls `sendmsg` once with all unsent bytes.
 fn send_once(fd: &OwnedFd, sending: &Sending) -> Result<usize, Errno> {
     let mut slices = [IoSlice::new(&[]); Posix::SEND_PARTS_MAX];
     let parts = &sending.parts[sending.first..];
@@ -441,7 +445,7 @@ impl Net for Posix {
         assert!(state.sending.is_none(), "nothing was sent on a connection that is migrated");
         assert!(!state.is_connecting, "it was accepted here");
         let Some(Conn { fd, .. }) = self.sockets.conns.remove(conn) else { return };
-        // The other thread watches it from now on, and finds there what nobody has read.
+        // The other thread registers the socket with its own epoll, and receives any unread bytes.
         if epoll::delete(&self.epoll, &fd).is_ok() {
             self.send_connection(fd, group, received);
         }

@@ -20,12 +20,12 @@ fn posix_in(dir: &TempDir, options: PosixOptions) -> Posix {
     Posix::new(Some(dir.path()), options).expect("it needs nothing special")
 }
 
-/// A connection of an end that the test holds itself.
+/// Registers a socket whose other end the test keeps.
 fn adopt(posix: &mut Posix, socket: impl Into<OwnedFd>) -> ConnId {
     posix.adopt_socket(socket.into()).expect("it can be watched").expect("there is room")
 }
 
-/// Turns until the operation `token` has completed.
+/// Runs the event loop until the operation `token` has completed.
 fn wait_for(posix: &mut Posix, token: Token) -> DiskEvent {
     let mut found = None;
     turn_until(posix, "a disk operation", |_, event| {

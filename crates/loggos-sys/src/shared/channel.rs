@@ -1,33 +1,34 @@
 //! A bounded channel between two threads that tells the sender when it must wake the receiver.
 //!
-//! Used by [`super::migration`]. Guarantee: a receiver that has announced its sleep and found the
-//! queue empty is woken for every value that is sent from then on; an awake one costs the sender no
-//! wake.
+//! Used by [`super::migration`]. Guarantee: if the receiver has announced that it will sleep and
+//! has found the queue empty, the next send wakes it. Sending to a receiver that is awake needs no
+//! wake-up.
 //!
-//! Why no wake is lost: the receiver announces its sleep, then checks the queue; the sender fills
-//! the queue, then checks for an announced sleep. Both access the one flag by swaps only. Swaps
-//! have a total order, and the second one sees what happened before the first: the sender sees the
-//! announcement, or the receiver sees the value. (A plain store would break the chain of swaps on
-//! which this relies.) `tools/loom` checks it, together with [`super::wake`].
+//! Why no wake-up is lost: the receiver sets the sleep flag, then checks the queue. The sender
+//! pushes to the queue, then checks the flag. Both access the flag only with swaps. Swaps are
+//! totally ordered, and the later one sees all writes before the earlier one. So either the sender
+//! sees the flag, or the receiver sees the value. A plain store would break this chain of swaps.
+//! `tools/loom` checks the argument, together with [`super::wake`].
 
 use super::spsc;
 use super::sync::{Arc, AtomicBool, AtomicUsize, Ordering};
 
 struct Shared {
-    /// The receiver may sleep. The sender that clears this wakes it.
+    /// Whether the receiver may be asleep. If the sender clears this flag, it must wake the
+    /// receiver.
     sleeps: AtomicBool,
     /// The size of all queued values.
     queued_bytes: AtomicUsize,
 }
 
-/// The sender's end. There is one.
+/// The sending end, which cannot be cloned.
 pub(crate) struct Sender<T> {
     queue: spsc::Sender<(T, usize)>,
     shared: Arc<Shared>,
     bytes_max: usize,
 }
 
-/// The receiver's end. There is one.
+/// The receiving end, which cannot be cloned.
 pub(crate) struct Receiver<T> {
     queue: spsc::Receiver<(T, usize)>,
     shared: Arc<Shared>,
@@ -35,16 +36,17 @@ pub(crate) struct Receiver<T> {
     announced: bool,
 }
 
-/// What the sender of a queued value must do.
+/// Whether the sender must wake the receiver after queueing a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sent {
-    /// Nothing: the receiver checks the queue before it sleeps.
+    /// No wake-up is needed, because the receiver checks the queue before it sleeps.
     Awake,
-    /// Wake the receiver, which may sleep.
+    /// The receiver may be asleep, and must be woken.
     Asleep,
 }
 
-/// A channel for `capacity` values (a power of two) of together at most `bytes_max` bytes.
+/// Creates a channel that holds up to `capacity` values (a power of two), with a total size of at
+/// most `bytes_max`.
 pub(crate) fn channel<T: Send>(capacity: usize, bytes_max: usize) -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = spsc::queue(capacity);
     let (sleeps, queued_bytes) = (AtomicBool::new(false), AtomicUsize::new(0));
@@ -56,7 +58,8 @@ pub(crate) fn channel<T: Send>(capacity: usize, bytes_max: usize) -> (Sender<T>,
 impl<T: Send> Sender<T> {
     /// Queues `value`, whose size is `bytes`, or returns it if there is no room.
     pub(crate) fn send(&mut self, value: T, bytes: usize) -> Result<Sent, T> {
-        // Counted before the receiver can remove it. Only this thread adds.
+        // Add the bytes before the push, so that the receiver cannot subtract them first. Only this
+        // thread increases the count.
         let queued_bytes = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let pushed = if queued_bytes > self.bytes_max {
             Err((value, bytes))
@@ -76,14 +79,15 @@ impl<T: Send> Sender<T> {
 }
 
 impl<T: Send> Receiver<T> {
-    /// Announces that this thread may sleep. Returns whether it may: the queue is empty.
+    /// Announces that this thread is about to sleep. Returns false if it must stay awake because
+    /// the queue is not empty.
     pub(crate) fn announce_sleep(&mut self) -> bool {
         self.announced = true;
         self.shared.sleeps.swap(true, Ordering::AcqRel);
         self.queue.is_empty()
     }
 
-    /// This thread is awake: it needs no wake any more.
+    /// Withdraws the sleep announcement, so that the sender stops waking this thread.
     pub(crate) fn end_sleep(&mut self) {
         if std::mem::take(&mut self.announced) {
             self.shared.sleeps.swap(false, Ordering::Relaxed);

@@ -10,7 +10,7 @@ pub(crate) fn read_clock() -> Instant {
     Instant(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
 }
 
-/// Milliseconds since 1970, as the host has them; 0 before: as if nothing were known.
+/// The wall clock time in milliseconds since 1970, or 0 (unknown) if the clock is set earlier.
 pub(crate) fn read_time_of_day_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

@@ -5,7 +5,8 @@
 
 use loggos_io::ConnId;
 
-/// The bits of a [`ConnId`] that are its index; the others are its serial number, from 1.
+/// The number of low bits of a [`ConnId`] that hold its table index. The other bits hold a serial
+/// number, which starts at 1.
 pub(crate) const INDEX_BITS: u32 = 16;
 
 /// A bounded table of connections.

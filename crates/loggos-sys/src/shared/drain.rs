@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Tells other threads what a backend that is being dropped still waits for.
+/// Lets other threads see which operations are delaying the drop of a backend.
 #[derive(Clone, Debug, Default)]
 pub struct DrainStatus {
     in_flight: Arc<Mutex<Option<String>>>,
 }
 
 impl DrainStatus {
-    /// The operations in flight, by kind; `None` before the ring is dropped, and afterwards.
+    /// A summary of the operations that the drop is waiting for, or `None` if it is not waiting.
     pub fn in_flight(&self) -> Option<String> {
         self.lock().clone()
     }
@@ -19,7 +19,7 @@ impl DrainStatus {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<String>> {
-        // Also after a panic of the thread that held the lock: the text is replaced as a whole.
+        // Poisoning is harmless, because the text is only ever replaced as a whole.
         self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! What the running kernel offers: its version, and the alignment that direct I/O needs.
+//! Properties of the running kernel: its version, and the alignment that direct I/O needs.
 
 use std::path::Path;
 use std::{fmt, io};
@@ -9,14 +9,14 @@ use serde::Serialize;
 /// The major and minor number of a Linux kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct KernelVersion {
-    /// The 6 of 6.1.
+    /// The major version, such as the 6 in 6.1.
     pub major: u32,
-    /// The 1 of 6.1.
+    /// The minor version, such as the 1 in 6.1.
     pub minor: u32,
 }
 
 impl KernelVersion {
-    /// The running kernel; 0.0 when its name cannot be read.
+    /// The version of the running kernel, or 0.0 if its release string cannot be parsed.
     pub fn running() -> KernelVersion {
         let release = rustix::system::uname().release().to_string_lossy().into_owned();
         KernelVersion::parse(&release).unwrap_or(KernelVersion { major: 0, minor: 0 })
@@ -60,7 +60,7 @@ impl DirectIoAlignment {
 /// # Errors
 /// When the path cannot be examined.
 pub(crate) fn direct_io_alignment(path: &Path) -> io::Result<Option<DirectIoAlignment>> {
-    // Only regular files report it. For a folder, a nameless file in it is examined.
+    // `statx` reports the alignment only for regular files, so use a temporary file for a folder.
     let file = if path.is_dir() { nameless_file(path)? } else { std::fs::File::open(path)? };
     let flags = StatxFlags::BASIC_STATS | StatxFlags::DIOALIGN;
     let stat = rustix::fs::statx(&file, "", AtFlags::EMPTY_PATH, flags)?;
@@ -76,7 +76,7 @@ fn nameless_file(folder: &Path) -> io::Result<std::fs::File> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     match rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR) {
         Ok(fd) => Ok(fd.into()),
-        // A file system without nameless files: creates a named one and removes it at once.
+        // Without O_TMPFILE support, create a named file and unlink it immediately.
         Err(_) => tempfile::tempfile_in(folder),
     }
 }

@@ -13,9 +13,8 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 
-/// How long to wait for a directory in use before it is refused. The io_uring of a dead process
-/// keeps its files for a moment. So waiting for the lock also waits for the last writes of that
-/// process.
+/// How long to wait for a locked directory before giving up. The io_uring of a dead process holds
+/// the lock until its last writes have completed.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The pause between two attempts.
@@ -31,7 +30,7 @@ pub struct DirLock {
 }
 
 impl DirLock {
-    /// The open file on which the lock is, for who must hold it longer.
+    /// The locked file, for backends that must hold the lock beyond this value's lifetime.
     pub fn fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
     }
@@ -40,7 +39,7 @@ impl DirLock {
 /// Why a data directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error("{} is in use by another process: stop that one first", path.display())]
     InUse {
         /// The path of the directory.
@@ -83,7 +82,8 @@ fn failed(path: &Path, error: Errno) -> LockError {
     LockError::Failed { path: path.to_path_buf(), source: error.into() }
 }
 
-/// The lock is on a file of its own, because anybody may open the directory itself.
+/// Opens the lock file. The directory itself is not locked, because any user may be able to open
+/// it.
 fn open_lock(path: &Path, access: OFlags) -> Result<OwnedFd, Errno> {
     let flags = access | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     rustix::fs::open(path.join(LOCK_FILE), flags, Mode::from_raw_mode(0o640))

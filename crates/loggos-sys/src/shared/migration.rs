@@ -1,12 +1,10 @@
-//! Connection migration: from the thread that accepts connections to the one whose group they are
-//! for.
+//! Migrates connections from the accepting thread to the thread that serves their group.
 //!
-//! `loggos serve` creates one [`MigrationEndpoint`] for each group's thread. Each
-//! [`crate::uring::Uring`] takes its own and does the rest: [`loggos_io::Net::migrate`] on the one
-//! side, [`loggos_io::Event::Migrated`] on the other. Each pair of threads has a bounded channel of
-//! its own ([`super::channel`]), so there are no locks. A thread that may sleep announces it, and
-//! is woken by a message to its ring; an awake one costs no wake. Guarantee: a thread checks its
-//! channel before it sleeps.
+//! `loggos serve` creates one [`MigrationEndpoint`] for each serving thread, and gives it to that
+//! thread's backend, such as [`crate::uring::Uring`]. A call to [`loggos_io::Net::migrate`] on the
+//! accepting thread becomes a [`loggos_io::Event::Migrated`] on the other. Each pair of threads has
+//! its own bounded, lock-free channel ([`super::channel`]). A thread is woken only if it has
+//! announced that it may sleep. Guarantee: a thread checks its channel before it sleeps.
 
 use std::net::SocketAddr;
 use std::os::fd::{OwnedFd, RawFd};
@@ -21,44 +19,44 @@ use super::channel::{Receiver, Sender, Sent, channel};
 use super::kernel::KernelVersion;
 use super::waker::Waker;
 
-/// The most connections on their way from one thread to another; one more is closed.
+/// The maximum number of connections queued for one thread. Further ones are closed.
 pub(crate) const MIGRATIONS_MAX: usize = 512;
-/// The most bytes received on all of these together; a connection that would exceed it is closed. A
-/// thread that opens its log looks only when it is done, and until then anybody may connect.
-/// Handshakes alone take a hundredth of this.
+/// The limit on the total received bytes of the connections queued for one thread. A connection
+/// that would exceed it is closed. Anyone may connect while that thread is not draining its queue,
+/// for example during startup. Ordinary handshakes use about a hundredth of this.
 pub(crate) const MIGRATING_BYTES_MAX: usize = 4 * MIB;
 
 const _: () = assert!(MIGRATION_BYTES_MAX <= MIGRATING_BYTES_MAX);
 
-/// From this kernel on a message to a ring with deferred task work wakes the thread that waits on
-/// it. On older kernels an eventfd does, which costs a read.
+/// The first kernel on which `MSG_RING` wakes a thread whose ring uses deferred task work. Older
+/// kernels need an eventfd, which costs an extra read.
 const MESSAGES_WAKE_FROM: KernelVersion = KernelVersion { major: 6, minor: 6 };
 
-/// A connection on its way, with everything that was received on it.
+/// A migrating connection, with all bytes received on it so far.
 pub struct HandoffMessage {
     pub fd: OwnedFd,
     pub from: SocketAddr,
     pub(crate) received: Vec<u8>,
 }
 
-/// How to wake a thread that has announced that it may sleep.
+/// The state that a receiving thread publishes to the accepting thread.
 #[derive(Default)]
 struct ThreadState {
-    /// The thread has opened its log.
+    /// Whether the thread is ready to receive connections.
     is_serving: AtomicBool,
-    /// The descriptor of its ring; 0 until it has one.
+    /// The descriptor of the thread's ring, or 0 if it has none.
     ring: AtomicI32,
     waker: OnceLock<Waker>,
 }
 
-/// The way to the thread of a group.
+/// The channel to the thread that serves a group.
 struct Outgoing {
     group: GroupId,
     channel: Sender<HandoffMessage>,
     thread: Arc<ThreadState>,
 }
 
-/// The way from the thread that accepts.
+/// The channel from the accepting thread.
 struct Incoming {
     channel: Receiver<HandoffMessage>,
     thread: Arc<ThreadState>,
@@ -74,9 +72,9 @@ pub struct MigrationEndpoint {
 /// The endpoints of a process with `group_count` groups, by group. Each thread may hold
 /// `connections_max` connections.
 ///
-/// No more than these wait for a thread. Each takes one of the process's open files. While the
-/// thread opens its log, nobody closes waiting connections that the clients have given up, so more
-/// of them would take the files that the other groups count on.
+/// `connections_max` also limits the connections queued for a thread, because each one uses a file
+/// descriptor. Queued connections stay open even if their clients have given up, so a longer queue
+/// could use up the descriptors that other groups need.
 pub fn migration_endpoints(group_count: u16, connections_max: usize) -> Vec<MigrationEndpoint> {
     let mut first = MigrationEndpoint { outgoing: Vec::new(), incoming: None };
     let others = (1..group_count).map(|group| {
@@ -90,39 +88,41 @@ pub fn migration_endpoints(group_count: u16, connections_max: usize) -> Vec<Migr
     std::iter::once(first).chain(others).collect()
 }
 
-/// The most connections that wait for a thread that may hold `connections_max`: a power of two, as
-/// the channel needs.
+/// The capacity of a thread's queue: `connections_max`, capped and rounded down to a power of two,
+/// as the channel requires.
 fn waiting_max(connections_max: usize) -> usize {
     1 << connections_max.clamp(1, MIGRATIONS_MAX).ilog2()
 }
 
-/// What is left to do for a connection that was sent.
+/// Whether the receiving thread must be woken after a connection was queued for it.
 pub enum Dispatched {
-    /// Nothing: the other thread looks into its channel before it sleeps.
+    /// No wake-up is needed, because the thread checks its channel before it sleeps.
     Awake,
-    /// To wake the other thread.
+    /// The thread may be asleep, and must be woken in this way.
     Asleep(WakeTarget),
 }
 
 /// How to wake a thread.
 pub enum WakeTarget {
-    /// By a message to its ring, which has this descriptor.
+    /// Send a `MSG_RING` to the ring with this descriptor.
     Ring(RawFd),
-    /// Through its waker, which costs a read.
+    /// Write to the thread's eventfd, which costs it an extra read.
     Waker,
 }
 
 impl MigrationEndpoint {
-    /// The thread of this endpoint runs, with this waker and this ring; 0: it has none.
+    /// Registers the ring and the waker through which this thread can be woken. `ring` is 0 for a
+    /// backend without a ring.
     pub(crate) fn attach(&self, ring: RawFd, waker: Waker) {
         if let Some(incoming) = &self.incoming {
-            // Nobody has woken this thread yet, and nobody needs to: it looks before it sleeps.
+            // Connections queued earlier need no wake-up: the thread checks its channel before it
+            // sleeps.
             drop(incoming.thread.waker.set(waker));
             incoming.thread.ring.store(ring, Ordering::SeqCst);
         }
     }
 
-    /// The thread of this endpoint serves its group from now on.
+    /// Marks this endpoint's thread as ready to receive connections.
     pub fn start_serving(&self) {
         if let Some(incoming) = &self.incoming {
             incoming.thread.is_serving.store(true, Ordering::Release);
@@ -134,7 +134,7 @@ impl MigrationEndpoint {
         outgoing.map(|outgoing| &*outgoing.thread)
     }
 
-    /// Whether the thread of `group` serves it.
+    /// Whether the thread of `group` has called `start_serving`.
     pub(crate) fn is_served(&self, group: GroupId) -> bool {
         self.thread_of(group).is_some_and(|thread| thread.is_serving.load(Ordering::Acquire))
     }
@@ -167,13 +167,13 @@ impl MigrationEndpoint {
         }
     }
 
-    /// Announces that the thread of this endpoint may sleep. Returns whether it may: no connection
-    /// waits.
+    /// Announces that this thread is about to sleep. Returns false if it must stay awake because a
+    /// connection is waiting.
     pub(crate) fn announce_sleep(&mut self) -> bool {
         self.incoming.as_mut().is_none_or(|incoming| incoming.channel.announce_sleep())
     }
 
-    /// The thread of this endpoint is awake.
+    /// Withdraws this thread's sleep announcement.
     pub(crate) fn end_sleep(&mut self) {
         if let Some(incoming) = &mut self.incoming {
             incoming.channel.end_sleep();
@@ -191,6 +191,6 @@ impl MigrationEndpoint {
 pub enum Refused {
     /// No thread serves the group.
     NoGroup,
-    /// Too many connections, or bytes, wait for the thread.
+    /// The thread's queue has reached its limit on connections or bytes.
     NoRoom,
 }

@@ -14,7 +14,7 @@ struct Built<T>(T);
 // joined. `Offloaded::start` excludes values that belong to their thread in any other way.
 unsafe impl<T> Send for Built<T> {}
 
-/// Reports the end of the work, also after a panic.
+/// Signals completion when dropped, even if the builder panics.
 struct DoneGuard(Arc<AtomicBool>, Waker);
 
 impl Drop for DoneGuard {
@@ -31,7 +31,7 @@ pub struct Offloaded<T> {
 }
 
 impl<T: 'static> Offloaded<T> {
-    /// Runs `build` on a new thread, and then ends the sleep of the `waker`'s loop.
+    /// Runs `build` on a new thread, and then wakes the event loop of `waker`.
     ///
     /// # Safety
     /// The result must not be tied to its thread, as a lock guard or a ring is.
@@ -56,7 +56,7 @@ impl<T: 'static> Offloaded<T> {
         self.is_done.load(Ordering::Acquire)
     }
 
-    /// Waits for the value. If building it has panicked, so does this.
+    /// Waits for the value, and propagates any panic from the builder.
     pub fn join(mut self) -> T {
         let joined = self.thread.take().expect("it is joined once").join();
         joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).0

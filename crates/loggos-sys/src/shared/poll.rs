@@ -13,23 +13,24 @@
 
 use std::time::Duration;
 
-/// The time by which a wait exceeds the polling time counts this many times against polling.
+/// When a wait exceeds the polling time, the excess is multiplied by this weight and deducted from
+/// the credit.
 const OVERRUN_WEIGHT: u32 = 4;
-/// The credit that polling needs. This is also the most that one wait can cost, so that a single
-/// stall does not end polling.
+/// Polling is enabled while the credit is at least this much. It also caps the deduction for one
+/// wait, so that a single stall does not end polling.
 const CREDIT_MIN: Duration = Duration::from_millis(2);
 const CREDIT_MAX: Duration = Duration::from_millis(8);
 
-/// The polling time of one thread.
+/// Decides from recent wait times whether a thread should poll before it sleeps.
 #[derive(Clone, Debug)]
 pub(crate) struct BusyPoll {
     max: Duration,
-    /// Short waits add to it, and long ones take from it.
+    /// A score that short waits increase and long waits decrease.
     credit: Duration,
 }
 
 impl BusyPoll {
-    /// Polls up to `max` before each sleep; zero: never.
+    /// Creates a policy that polls for up to `max` before each sleep. Zero disables polling.
     pub(crate) fn new(max: Duration) -> BusyPoll {
         BusyPoll { max, credit: CREDIT_MIN }
     }
@@ -39,7 +40,7 @@ impl BusyPoll {
         if self.credit >= CREDIT_MIN { self.max } else { Duration::ZERO }
     }
 
-    /// A wait has ended after `waited`, polling and sleeping together.
+    /// Updates the credit after a wait. `waited` includes both polling and sleeping.
     pub(crate) fn learn(&mut self, waited: Duration) {
         self.credit = match waited.checked_sub(self.max) {
             None => (self.credit + waited).min(CREDIT_MAX),
@@ -52,7 +53,8 @@ impl BusyPoll {
 mod tests {
     use super::*;
 
-    /// Repeats these waits, in microseconds. Returns how many of 100 further rounds poll.
+    /// Replays these waits (in microseconds) for 200 rounds, and returns how many of the last 100
+    /// rounds polled.
     fn polling_rounds(poll: &mut BusyPoll, waits: &[u64]) -> usize {
         let mut wait = |us: &&u64| {
             poll.learn(Duration::from_micros(**us));

@@ -5,7 +5,7 @@ use std::io;
 
 use rustix::rand::{GetRandomFlags, getrandom};
 
-/// 128 random bits, never 0. Early in the start of a host it waits until the system has gathered
+/// Returns 128 random bits, never all zero. Early in boot, this blocks until the kernel has enough
 /// entropy.
 ///
 /// # Errors
@@ -13,7 +13,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 pub fn random_u128() -> io::Result<u128> {
     loop {
         let mut bytes = [0; 16];
-        // Up to 256 bytes come whole or not at all.
+        // `getrandom` never returns a partial result for up to 256 bytes.
         let drawn = getrandom(&mut bytes, GetRandomFlags::empty())?;
         let number = u128::from_le_bytes(bytes);
         if drawn == bytes.len() && number != 0 {

@@ -15,17 +15,17 @@ use loggos_io::{Event, LookupId};
 
 use super::Waker;
 
-/// The most names that are looked up at the same time: every other member of the largest cluster,
-/// and one.
+/// The maximum number of names being resolved at once. It covers all members of the largest
+/// cluster.
 const NAMES_MAX: usize = 16;
-/// The most requests for one name: one for each group's ring, with room for requests that were
-/// given up.
+/// The maximum number of pending requests for one name. It allows one per group, with room for
+/// abandoned requests.
 const WAITING_MAX: usize = 256;
 
 /// The result of a look-up.
 pub type Found = Result<Vec<SocketAddr>, String>;
 
-/// Results on their way to a ring. Bounded, since each of them was requested.
+/// The results waiting for one event loop. There is at most one for each of its requests.
 pub struct Mailbox {
     answers: Mutex<Vec<(LookupId, Found)>>,
     waker: Waker,
@@ -38,7 +38,7 @@ impl Mailbox {
 
     fn put(&self, lookup: LookupId, found: Found) {
         lock(&self.answers).push((lookup, found));
-        // After the result is stored, so that the loop finds it.
+        // Wake the loop only after storing the result, so that the loop finds it.
         self.waker.nudge();
     }
 
@@ -105,7 +105,8 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Resolves with `look_up`, which may block: for tests. The default uses the system's resolver.
+    /// Creates a resolver that calls `look_up`, which may block. Tests use this instead of the
+    /// system resolver.
     pub fn with(
         look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
     ) -> Resolver {
@@ -135,7 +136,8 @@ impl Resolver {
         let (inner, owned) = (self.inner.clone(), name.to_owned());
         let thread = std::thread::Builder::new().name("loggos-resolver".to_owned());
         match thread.spawn(move || inner.run(&owned)) {
-            // The thread removes the name under the lock that is held here, so it cannot be faster.
+            // The new thread cannot remove the name before this insert, because the lock is still
+            // held.
             Ok(_) => drop(names.insert(name.to_owned(), vec![waiting])),
             Err(error) => mailbox.put(lookup, Err(format!("cannot start a thread: {error}"))),
         }
@@ -168,7 +170,7 @@ impl Inner {
     }
 }
 
-/// Locks also after a panic of another thread: the state is never changed halfway.
+/// Locks `mutex` and ignores poisoning, because no update leaves the state inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -191,7 +193,7 @@ mod tests {
 
     type Resolved = (LookupId, io::Result<Vec<SocketAddr>>);
 
-    /// Turns until so many answers have come.
+    /// Runs the event loop until `count` look-ups have completed.
     fn answers(uring: &mut Uring, count: usize) -> Vec<Resolved> {
         let (mut events, mut answers) = (Vec::new(), Vec::new());
         for _ in 0..1_000 {
@@ -238,7 +240,7 @@ mod tests {
             assert_eq!(lookup, asked);
             assert!(addresses.is_err(), "{name}");
         }
-        // Asked again meanwhile, it is not looked up twice, and both are answered.
+        // A second request for a pending name shares its look-up, and both get a result.
         let again = uring.look_up("hangs:7");
         go_on.send(()).unwrap();
         let mut answered: Vec<_> = answers(&mut uring, 2).into_iter().map(|(id, _)| id).collect();

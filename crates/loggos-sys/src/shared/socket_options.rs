@@ -16,7 +16,7 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_COUNT: u32 = 3;
 
-/// What every socket is set to.
+/// The options applied to every socket.
 #[derive(Clone, Copy, Debug)]
 pub struct SocketOptions {
     /// See the field of the same name in [`crate::uring::UringOptions`].
@@ -36,7 +36,7 @@ pub(crate) fn configure(fd: &OwnedFd, options: &SocketOptions) {
     let _ = sockopt::set_tcp_keepidle(fd, KEEPALIVE_IDLE);
     let _ = sockopt::set_tcp_keepintvl(fd, KEEPALIVE_INTERVAL);
     let _ = sockopt::set_tcp_keepcnt(fd, KEEPALIVE_COUNT);
-    // bbr paces: on loopback it streams at a sixth of cubic's rate with six times the CPU.
+    // Avoid BBR: on loopback, its pacing gives a sixth of CUBIC's throughput for six times the CPU.
     if sockopt::tcp_congestion(fd).is_ok_and(|name| name == "bbr") {
         let _ = sockopt::set_tcp_congestion(fd, "cubic");
     }
@@ -52,7 +52,8 @@ pub(crate) fn listen(
 ) -> io::Result<(OwnedFd, SocketAddr)> {
     let fd = rustix::net::socket_with(family(&address), SocketType::STREAM, flags, None)?;
     sockopt::set_socket_reuseaddr(&fd, true)?;
-    // Inherited by accepted sockets, and only effective on the window before listening.
+    // Accepted sockets inherit the buffer sizes, which affect the TCP window only if they are set
+    // before `listen`.
     set_buffers(&fd, options);
     rustix::net::bind(&fd, &address)?;
     rustix::net::listen(&fd, backlog)?;

@@ -14,8 +14,7 @@ use super::sync::{Arc, AtomicUsize, Ordering, SharedCell};
 struct Counter(AtomicUsize);
 
 struct Shared<T> {
-    /// Their number is a power of two. The `n`th value ever pushed is in cell `n` modulo that
-    /// number.
+    /// A ring buffer whose length is a power of two. The `n`th value goes in cell `n % len`.
     cells: Box<[SharedCell<MaybeUninit<T>>]>,
     /// The number of values ever popped. Only the receiver writes it.
     popped: Counter,
@@ -23,32 +22,33 @@ struct Shared<T> {
     pushed: Counter,
 }
 
-// SAFETY: a cell is touched by one thread at a time. The sender writes the cells from `popped`
-// plus the capacity on, which it has seen the receiver leave; the receiver reads those below
-// `pushed`, which it has seen the sender fill (each side's store is a release, the other's load an
-// acquire). So values move from thread to thread, which `T: Send` permits.
+// SAFETY: only one thread accesses a cell at a time. The sender writes only at indices from
+// `pushed` up to `popped + capacity`, which the receiver has vacated. The receiver reads only at
+// indices from `popped` up to `pushed`, which the sender has filled. Each side publishes its
+// counter with a release store, and the other reads it with an acquire load. Values therefore only
+// move between threads, which `T: Send` permits.
 unsafe impl<T: Send> Sync for Shared<T> {}
-// SAFETY: as above; it owns its values.
+// SAFETY: the queue owns its values, and `T: Send` permits moving them to another thread.
 unsafe impl<T: Send> Send for Shared<T> {}
 
-/// The producer's end. There is one.
+/// The producer's end, which cannot be cloned.
 pub(crate) struct Sender<T> {
     shared: Arc<Shared<T>>,
-    /// A copy of the shared counter, which nobody else writes.
+    /// A local copy of `Shared::pushed`, which only this end writes.
     pushed: usize,
 }
 
-/// The consumer's end. There is one.
+/// The consumer's end, which cannot be cloned.
 pub(crate) struct Receiver<T> {
     shared: Arc<Shared<T>>,
-    /// A copy of the shared counter, which nobody else writes.
+    /// A local copy of `Shared::popped`, which only this end writes.
     popped: usize,
 }
 
 /// A queue for `capacity` values.
 ///
 /// # Panics
-/// When `capacity` is no power of two.
+/// If `capacity` is not a power of two.
 pub(crate) fn queue<T: Send>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     assert!(capacity.is_power_of_two(), "a queue of {capacity}");
     let cells = (0..capacity).map(|_| SharedCell::new(MaybeUninit::uninit())).collect();
@@ -107,7 +107,8 @@ impl<T> Drop for Shared<T> {
         let mut number = self.popped.0.load(Ordering::Relaxed);
         let end = self.pushed.0.load(Ordering::Relaxed);
         while number != end {
-            // SAFETY: pushed and never popped, and both ends are gone.
+            // SAFETY: this cell was pushed and never popped, so it is initialised. Both ends have
+            // been dropped, so nothing else accesses it.
             self.cell(number).with_mut(|cell| unsafe { (*cell).assume_init_drop() });
             number = number.wrapping_add(1);
         }
@@ -127,8 +128,8 @@ mod tests {
         fn is_a_bounded_queue(pushes in proptest::collection::vec(any::<bool>(), 0..400)) {
             let (mut sender, mut receiver) = queue(8);
             let mut model = VecDeque::new();
-            // Values that own memory: a leak or a double drop shows under a sanitizer, and in the
-            // counts below.
+            // Each value holds a clone of this `Arc`, so the reference counts below, or a
+            // sanitizer, reveal a leak or a double drop.
             let token = Arc::new(());
             for (number, is_push) in pushes.into_iter().enumerate() {
                 if is_push {

@@ -1,6 +1,6 @@
-//! File access through blocking system calls: the [`Storage`] of `format`, `inspect` and startup,
-//! and the table of open files that the operations in flight share, on io_uring and on disk
-//! threads.
+//! File access through blocking system calls. This is the [`Storage`] that `format`, `inspect` and
+//! startup use. It also holds the table of open files for the asynchronous operations of both
+//! backends.
 //!
 //! Guarantee: file ids are never reused, every file is opened with O_DIRECT, and no path escapes
 //! the data directory.
@@ -19,7 +19,7 @@ use rustix::io::Errno;
 use super::clock::{read_clock, read_time_of_day_ms};
 use super::kernel::direct_io_alignment;
 
-/// The most files open at once, for each log.
+/// The maximum number of open files per log.
 pub const FILES_MAX: usize = 1024;
 
 /// Access rights of files: the owner writes, the group may read.
@@ -44,7 +44,7 @@ pub struct DirectStorage {
     root: Option<(PathBuf, OwnedFd)>,
     /// Sorted by id, since ids only grow. Few files are open at a time.
     files: Vec<OpenFile>,
-    /// How many logs have brought their files here.
+    /// The number of logs whose files were adopted, which scales the limit on open files.
     adopted_logs: usize,
 }
 
@@ -52,8 +52,7 @@ impl DirectStorage {
     /// Storage in the folder `data_dir`, which must exist.
     ///
     /// # Errors
-    /// When the folder cannot be opened, or its file system needs a coarser alignment for
-    /// O_DIRECT than the log's block.
+    /// If the folder cannot be opened.
     pub fn new(data_dir: &Path) -> io::Result<DirectStorage> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let folder = rustix::fs::open(data_dir, flags, Mode::empty())?;
@@ -102,15 +101,15 @@ impl DirectStorage {
         open.fd.as_raw_fd()
     }
 
-    /// An operation in flight on this file has completed.
+    /// Records that an operation on this file has completed.
     pub fn end(&mut self, file: FileId) {
         let open = self.find_mut(file).expect("a file with operations in flight stays open");
         open.inflight = open.inflight.checked_sub(1).expect("the operation was counted");
     }
 
-    /// Whether another file may be opened. To be checked before a file is created, and never
-    /// afterwards. A file that was created, and then closed for lack of room, would make the next
-    /// attempt to create it fail. So files that are being opened may exceed [`FILES_MAX`].
+    /// Fails with EMFILE at the limit on open files. Call this before creating a file, never after:
+    /// a file that was created and then rejected would make the next attempt to create it fail. As
+    /// a result, concurrent opens can exceed [`FILES_MAX`].
     pub(crate) fn check_file_limit(&self) -> io::Result<()> {
         let files_max = FILES_MAX * self.adopted_logs.max(1);
         if self.files.len() < files_max { Ok(()) } else { Err(Errno::MFILE.into()) }
@@ -131,8 +130,8 @@ impl DirectStorage {
         self.files.sort_by_key(|open| open.id);
     }
 
-    /// A file was renamed: if it is open, messages about it use the new name. A file that it has
-    /// replaced keeps the name under which it was opened.
+    /// Updates the name of an open file after a rename, for use in messages. A file that the rename
+    /// replaced keeps its old name.
     pub(crate) fn renamed(&mut self, from: &str, to: &str) {
         for open in self.files.iter_mut().filter(|open| open.name == from) {
             to.clone_into(&mut open.name);
@@ -179,7 +178,7 @@ pub(crate) fn file_mode() -> Mode {
     Mode::from_raw_mode(FILE_MODE)
 }
 
-/// A system without O_DIRECT reports only "invalid argument": explains that error.
+/// Replaces EINVAL with a clearer error, because it means that the file system lacks O_DIRECT.
 pub(crate) fn explain_open(error: io::Error) -> io::Error {
     if error.raw_os_error() == Some(libc::EINVAL) {
         let text =
@@ -202,7 +201,7 @@ fn retry<T>(mut call: impl FnMut() -> Result<T, Errno>) -> io::Result<T> {
     rustix::io::retry_on_intr(&mut call).map_err(io::Error::from)
 }
 
-/// For opening a log, which happens outside any turn.
+/// A log is opened outside the event loop, so this clock is read on every call.
 impl Clock for DirectStorage {
     fn now(&self) -> Instant {
         read_clock()
@@ -229,8 +228,8 @@ impl Storage for DirectStorage {
 
     fn close(&mut self, file: FileId) {
         if let Ok(index) = self.files.binary_search_by_key(&file.0, |open| open.id) {
-            // Another file could get the number of a closed descriptor before a queued operation
-            // reaches the kernel: that operation would write into the other file.
+            // The descriptor could be reused before a queued operation reaches the kernel, and that
+            // operation would then write to the wrong file.
             assert_eq!(self.files[index].inflight, 0, "a file in use is not closed");
             self.files.remove(index);
         }

@@ -1,6 +1,7 @@
 //! Wakes a loop from other threads, through an eventfd that its ring reads or its epoll watches.
 //!
-//! Many wakes before the loop runs cost one system call: see [`super::wake`].
+//! Wake-ups that occur before the loop runs are coalesced into one system call. See
+//! [`super::wake`].
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -13,8 +14,8 @@ struct Inner {
     flags: WakeFlags,
 }
 
-/// Wakes a loop from any thread: it gets [`loggos_io::Event::Woken`]. What the caller wrote before
-/// waking is visible to the loop when it handles the event.
+/// Wakes an event loop from any thread with [`loggos_io::Event::Woken`]. The caller's earlier
+/// writes are visible to the loop when it handles the event.
 #[derive(Clone)]
 pub struct Waker {
     inner: Arc<Inner>,
@@ -27,14 +28,14 @@ impl Waker {
         Ok(Waker { inner: Arc::new(Inner { eventfd, flags: WakeFlags::new() }) })
     }
 
-    /// Wakes the loop, which gets an event. Several wakes before it runs are one event.
+    /// Wakes the loop with an event. Several calls before the loop runs produce a single event.
     pub fn wake(&self) {
         if self.inner.flags.ask() {
             self.send();
         }
     }
 
-    /// Ends a sleep of the loop, without an event.
+    /// Wakes the loop without producing an event.
     #[doc(hidden)]
     pub fn nudge(&self) {
         if self.inner.flags.nudge() {
@@ -59,7 +60,8 @@ impl Waker {
         self.inner.eventfd.as_fd()
     }
 
-    /// Takes a wake that has arrived, for a loop on epoll. Returns whether it owes an event.
+    /// Reads the eventfd after epoll has reported it. Returns whether the loop must report
+    /// `Event::Woken`.
     pub fn take(&self) -> bool {
         let mut count = [0; 8];
         let taken = rustix::io::retry_on_intr(|| rustix::io::read(self.fd(), &mut count));
@@ -67,7 +69,7 @@ impl Waker {
         self.arrived()
     }
 
-    /// The loop has read a wake. Returns whether it owes an event.
+    /// Called after the eventfd has been read. Returns whether the loop must report `Event::Woken`.
     pub(crate) fn arrived(&self) -> bool {
         self.inner.flags.arrived()
     }

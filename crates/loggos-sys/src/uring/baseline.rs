@@ -10,19 +10,19 @@
 //!   until it completes, on whatever processor the scheduler chooses, as for the log. Both modes of
 //!   `--log-sync` are timed;
 //! - durable 1 MiB overwrites, one or two in flight: the best round counts;
-//! - a TCP round trip of 64 bytes between two threads that sleep until woken, each bound to a
-//!   processor of its own ([`round_trip`] says why);
+//! - a TCP round trip of 64 bytes between two blocking threads, each pinned to its own processor
+//!   ([`round_trip`] explains why);
 //! - durable 1 MiB writes to blocks that were reserved and never written, two in flight: the best
-//!   part counts. A log only grows, so its large writes run at this speed once the preallocated
+//!   interval counts. A log only grows, so its large writes run at this speed once the preallocated
 //!   segments are used up. The mean over a longer run is reported too;
 //! - the first two again, by three writers at once ([`shared_disk`]).
 //!
-//! The first three take turns in short rounds; the rest comes after them. A round in which other
-//! programs used the processors does not count, as long as there are enough quiet ones: a thread
-//! that never sleeps makes a durable write cost 4 ms, and moves both ends of a round trip onto one
-//! processor. Without enough quiet rounds all of them count, and
-//! [`HardwareBaseline::background_cpu`] reports how busy the host was: such a measurement is not a
-//! valid baseline.
+//! The first three measurements alternate in short rounds, and the others run afterwards. A round
+//! is *quiet* if other programs used little CPU time. Busy rounds are discarded, because a thread
+//! that never sleeps makes a durable write take 4 ms, and pushes both ends of a round trip onto one
+//! processor. If there are too few quiet rounds, all rounds count and
+//! [`HardwareBaseline::background_cpu`] reports how busy the host was. Such a result is not a valid
+//! baseline.
 
 mod background_cpu;
 mod disk;
@@ -42,13 +42,13 @@ use disk::DiskBench;
 use round_trip::RoundTrips;
 use shared_disk::SharedDisk;
 
-/// The number of quiet rounds to make, each with a share of every part.
+/// The target number of quiet rounds. Each round runs a slice of every alternating measurement.
 const ROUNDS: u32 = 10;
 
-/// The most rounds, if fewer of them are quiet.
+/// The maximum number of rounds, which is reached only if too few are quiet.
 const ROUNDS_MAX: usize = 30;
 
-/// The least number of quiet rounds that suffices.
+/// Busy rounds are discarded only if at least this many rounds were quiet.
 const QUIET_ROUNDS_MIN: usize = 3;
 
 /// The share of one processor that other programs may use in a quiet round.
@@ -57,7 +57,7 @@ pub(crate) const QUIET_SHARE_MAX: f64 = 0.1;
 /// How long one operation may take before the measurement is given up.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// The most samples of one part in one round.
+/// The maximum number of samples per measurement and round.
 const SAMPLES_MAX: usize = 1 << 20;
 
 /// Why the baseline could not be measured.
@@ -75,7 +75,7 @@ pub enum BaselineError {
 }
 
 impl BaselineError {
-    /// The backend could not be made, because of `error`.
+    /// Wraps an error from creating the backend.
     pub fn backend(error: impl std::fmt::Display) -> BaselineError {
         BaselineError::Backend(error.to_string())
     }
@@ -92,30 +92,30 @@ pub struct Latency {
     pub us_p99: f64,
 }
 
-/// The baseline of one folder and of loopback.
+/// The measured performance of one folder's disk and of the loopback network.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct HardwareBaseline {
     /// A durable O_DIRECT overwrite of 4 KiB, one in flight.
     pub durable_write: Latency,
-    /// The same as a write and an fsync, instead of one write with `RWF_DSYNC`.
+    /// The same overwrite, made durable by an fsync instead of `RWF_DSYNC`.
     pub write_then_fsync: Latency,
-    /// Durable overwrites of 1 MiB: bytes a second at the best depth.
+    /// The throughput of durable 1 MiB overwrites at the best queue depth.
     pub durable_bytes_per_s: f64,
-    /// Durable writes of 1 MiB to blocks that were only reserved: bytes a second.
+    /// The throughput of durable 1 MiB writes to reserved blocks that were never written.
     pub fresh_bytes_per_s: f64,
-    /// The mean rate of such writes over a longer time, instead of the best burst.
+    /// Like `fresh_bytes_per_s`, but the mean over a longer time instead of the best burst.
     pub sustained_bytes_per_s: f64,
-    /// The disk under three writers at once.
+    /// The disk's performance with three concurrent writers.
     pub shared: SharedDisk,
     /// A TCP round trip of 64 bytes over loopback between two threads that sleep until woken.
     pub round_trip: Latency,
-    /// The processors of those two threads. Absent if this process may use only one: then they
-    /// share it, and the figure contains no wake of another processor.
+    /// The processors that the round trip's threads were pinned to. `None` if only one core is
+    /// available, in which case the latency excludes waking another core.
     pub round_trip_cpus: Option<[usize; 2]>,
-    /// The processor time of other programs meanwhile, as a share of one processor.
+    /// The CPU time that other programs used during the measurement, as a share of one processor.
     #[serde(rename = "others_cpu")]
     pub background_cpu: f64,
-    /// The number of rounds that count.
+    /// The number of rounds included in the results.
     pub rounds: usize,
 }
 
@@ -128,7 +128,7 @@ impl HardwareBaseline {
             && fsync.us_p50 < 0.9 * self.durable_write.us_p50
     }
 
-    /// Why this measurement cannot be trusted: other programs kept the host busy all the time.
+    /// Returns a warning if other programs kept the host too busy for a reliable measurement.
     pub fn warning(&self) -> Option<String> {
         (self.background_cpu > QUIET_SHARE_MAX).then(|| {
             format!(
@@ -155,8 +155,8 @@ impl Round {
     }
 }
 
-/// Measures the baseline, the disk through the backend that `open` makes. Each part takes
-/// `duration` on a quiet host, and up to three times that on a busy one.
+/// Measures the baseline, using the backend that `open` creates for disk access. Each measurement
+/// takes about `duration` on a quiet host, and up to three times that on a busy one.
 ///
 /// # Errors
 /// When the backend, the folder or loopback does not work.
@@ -185,7 +185,7 @@ pub fn measure<I: Io>(
     if quiet >= QUIET_ROUNDS_MIN {
         rounds.retain(Round::is_quiet);
     }
-    // Before the fresh blocks: the disk is busy for a while after their file is removed.
+    // Run this before the fresh-block tests, because removing their file keeps the disk busy.
     let shared = shared_disk::measure(dir, duration, &open)?;
     let fresh_bytes_per_s = disk.fresh_bandwidth(duration)?;
     let sustained_bytes_per_s = disk.sustained_bandwidth(duration * 2)?;
@@ -242,7 +242,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let baseline = measure(dir.path(), Duration::from_millis(200), ring).unwrap();
         println!("{baseline:?}");
-        // How many fit depends on what else runs.
+        // The number of samples depends on the machine's load.
         assert!(baseline.durable_write.count > 0 && baseline.durable_write.us_p50 > 5.0);
         assert!(baseline.durable_write.us_p99 >= baseline.durable_write.us_p50);
         assert!(baseline.durable_bytes_per_s > 0.0 && baseline.fresh_bytes_per_s > 0.0);

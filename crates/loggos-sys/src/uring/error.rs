@@ -8,7 +8,7 @@ use crate::shared::kernel::KernelVersion;
 /// Why a [`super::Uring`] cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum UringError {
-    /// The kernel lacks what the ring needs.
+    /// The kernel is older than the minimum supported version.
     #[error("Linux {found} is too old: io_uring as used here needs {needed} or newer")]
     KernelTooOld {
         /// The version of the running kernel.
@@ -30,7 +30,7 @@ pub enum UringError {
         /// The missing operations, separated by commas.
         names: String,
     },
-    /// The kernel does not know the flags that even the oldest supported kernel has.
+    /// The kernel rejects setup flags that every supported version should accept.
     #[error("the kernel refuses the ring's flags: io_uring as used here needs Linux 6.1 or newer")]
     FlagsRefused,
     /// A step after making the ring failed.
@@ -43,7 +43,7 @@ pub enum UringError {
         /// The error of the system call.
         source: io::Error,
     },
-    /// The ring does not work as it should.
+    /// The ring failed its self-test.
     #[error("io_uring failed its self-test: {0}")]
     SelfTest(String),
     /// The data directory cannot be used.
@@ -57,13 +57,13 @@ pub enum UringError {
 }
 
 impl UringError {
-    /// An error of one step of the set-up.
+    /// Returns a function that wraps the I/O error of this setup step.
     pub(super) fn setup(step: &'static str) -> impl FnOnce(io::Error) -> UringError {
         move |source| UringError::Setup { step, advice: explain_ring_error(&source), source }
     }
 
-    /// Whether this host does not offer io_uring to this process: the kernel lacks it, or a filter
-    /// forbids it. Anything else is for Loggos to mend, or passes.
+    /// Whether the kernel lacks io_uring, or a filter forbids it for this process. Any other error
+    /// is either temporary or a problem in Loggos.
     pub fn is_unsupported(&self) -> bool {
         match self {
             UringError::KernelTooOld { .. } | UringError::OpcodesMissing { .. } => true,
@@ -74,8 +74,8 @@ impl UringError {
         }
     }
 
-    /// Whether io_uring is missing or forbidden here for good, unlike memory or descriptors, of
-    /// which there may be enough the next time.
+    /// Whether io_uring is permanently unusable here. A shortage of memory or descriptors is not
+    /// permanent, and may be over by the next attempt.
     pub fn is_lasting(&self) -> bool {
         match self {
             UringError::Denied { source, .. } | UringError::Setup { source, .. } => !matches!(

@@ -1,4 +1,5 @@
-//! The disk of [`Uring`]: file operations through the ring, and [`Storage`] by delegation.
+//! The disk side of [`Uring`]. Asynchronous file operations go through the ring, and the blocking
+//! [`Storage`] calls are delegated to `DirectStorage`.
 //!
 //! Called through the [`Disk`] trait and by the completions of [`Uring`]. Guarantees: operations
 //! that end with EINTR or EAGAIN are retried here; every operation ends in exactly one
@@ -94,7 +95,7 @@ impl Uring {
         }
     }
 
-    /// A file operation has completed: repeats it, continues with its flush, or reports it.
+    /// Handles the completion of a file operation: retries it, starts its flush, or reports it.
     pub(super) fn complete_disk(
         &mut self,
         id: OpId,
@@ -106,8 +107,8 @@ impl Uring {
             self.ops.get(id),
             Op::Flush { .. } | Op::WriteFlush(_) | Op::SyncFolder { .. }
         );
-        // A flush is never repeated: after a failed one the kernel may report success for data that
-        // it has dropped.
+        // Never retry a failed flush: the kernel could then report success for data that it has
+        // dropped.
         if again && !is_flush && self.ops.attempt(id) <= ATTEMPTS_MAX {
             self.stats.retries += 1;
             return self.submit_disk(id);
@@ -120,8 +121,8 @@ impl Uring {
         events.push(Event::Disk(event));
     }
 
-    /// If a write has completed whole and a flush must make it durable, replaces it by that flush.
-    /// Returns whether it did.
+    /// If a durable write has completed in full and needs a separate flush, replaces the operation
+    /// with that flush and returns true.
     fn flush_follows(&mut self, id: OpId, result: i32) -> bool {
         if self.options.log_sync != LogSync::WriteThenFsync {
             return false;
@@ -132,7 +133,7 @@ impl Uring {
             _ => false,
         };
         if !whole {
-            // A short write is reported as it is: it is not durable, and must not seem to be.
+            // A short write is reported without a flush, and must never count as durable.
             return false;
         }
         let placeholder = Op::Receive { conn: loggos_io::ConnId(u64::MAX) };

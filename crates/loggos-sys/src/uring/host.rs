@@ -1,4 +1,4 @@
-//! What this host offers: kernel, io_uring, file system, block device, limits, processor.
+//! Inspects the host: its kernel, io_uring support, file system, block device, limits and CPU.
 //!
 //! Used by `doctor`, `bench`, `serve` and [`super::Uring::new`]. Reads `/proc` and `/sys` and
 //! changes nothing. A fact that cannot be read is absent, not guessed.
@@ -51,7 +51,7 @@ pub struct RingProbe {
     pub problem: Option<String>,
 }
 
-/// The file system below a path.
+/// The file system that holds a path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Filesystem {
     /// The type, for example "ext4".
@@ -60,7 +60,7 @@ pub struct Filesystem {
     pub mount_point: PathBuf,
     /// The mounted device, for example "/dev/vda".
     pub source: String,
-    /// Whether it is in memory: a flush costs nothing there, and keeps nothing.
+    /// Whether the file system is in memory, where flushes are free but nothing is durable.
     pub in_memory: bool,
     /// Whether it is a container's own layer: its data is deleted with the container.
     pub in_container: bool,
@@ -70,7 +70,7 @@ pub struct Filesystem {
     pub total_bytes: u64,
 }
 
-/// The block device below a path.
+/// The block device that holds a path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BlockDevice {
     /// The name in `/sys/block`, without the partition.
@@ -110,7 +110,7 @@ pub struct HostReport {
     pub memlock_bytes: Option<u64>,
     /// The limit of open files that a process starts with; absent when there is none.
     pub open_files: Option<u64>,
-    /// How far a process may raise that by itself; absent when there is no limit.
+    /// The hard limit on open files, or `None` if there is none.
     pub open_files_hard: Option<u64>,
     /// The kernel's clock source: "tsc" is cheap to read, "hpet" or "acpi_pm" is not.
     pub clock_source: Option<String>,
@@ -122,9 +122,9 @@ pub struct HostReport {
     pub filesystem: Option<Filesystem>,
     /// The block device of that file system, if there is one.
     pub device: Option<BlockDevice>,
-    /// The alignment that O_DIRECT needs there; absent if the kernel does not report it.
+    /// The alignment that O_DIRECT needs on that file system, if the kernel reports it.
     pub direct_io: Option<DirectIoAlignment>,
-    /// Whether O_DIRECT files can be made there.
+    /// Whether that file system supports O_DIRECT.
     pub direct_io_works: Option<bool>,
 }
 
@@ -209,7 +209,7 @@ pub fn filesystem_of(path: &Path) -> io::Result<Filesystem> {
         .lines()
         .filter_map(parse_mount)
         .filter(|mount| real.starts_with(&mount.mount_point))
-        // Of equal paths the last mount covers the earlier ones.
+        // If several mounts share a mount point, the last one hides the others.
         .max_by_key(|mount| mount.mount_point.as_os_str().len())
         .ok_or_else(|| io::Error::other("it is on no mounted file system"))
         .map_err(cannot("looking for the file system of"))?;

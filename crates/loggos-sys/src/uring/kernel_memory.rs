@@ -51,7 +51,7 @@ impl SocketAddress {
         encoded
     }
 
-    /// The address, if it is one of TCP's.
+    /// Converts to a `SocketAddr`. Returns `None` unless the family is IPv4 or IPv6.
     pub(super) fn decode(&self) -> Option<SocketAddr> {
         let storage: *const libc::sockaddr_storage = &self.storage;
         // SAFETY: the family says which of the two the storage holds; it is large enough and
@@ -81,9 +81,9 @@ pub(super) struct AcceptState {
 
 /// A send in flight: the bytes, and how many of them have been sent.
 pub(super) struct SendState {
-    /// Owns what `iovecs` points to, unless `lent` does.
+    /// Owns the memory that `iovecs` points to, unless `lent` is set.
     pub(super) parts: Vec<SendPart>,
-    /// The same bytes, for a send that began as a [zero-copy](super::zero_copy) one.
+    /// The parts that the kernel reads instead, if the send began as [zero-copy](super::zero_copy).
     pub(super) lent: Option<Rc<[SendPart]>>,
     pub(super) is_zero_copy: bool,
     pub(super) iovecs: IoVecs,

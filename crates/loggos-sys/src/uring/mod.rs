@@ -4,8 +4,8 @@
 //! The node and the log use it only through the I/O traits. Guarantees:
 //! - memory given to the kernel belongs to the operation slab ([`ops`]) until its completion, even
 //!   if a connection is closed or the `Uring` is dropped in between;
-//! - the event of a durable write means that the device has flushed it;
-//! - the bytes of a connection arrive in order, and its `Closed` comes once and last.
+//! - a durable write is reported only after the device has flushed it;
+//! - a connection's bytes arrive in order, followed by exactly one `Closed` event.
 //!
 //! [`host`] and [`baseline`] report what the machine offers.
 
@@ -57,17 +57,17 @@ pub use options::UringOptions;
 pub(crate) use recv::RecvChunk;
 pub(crate) use stats::UringStats;
 
-/// How often an operation is started again after EINTR or EAGAIN before the error is reported.
+/// The maximum number of retries after EINTR or EAGAIN before the error is reported.
 const ATTEMPTS_MAX: u32 = 10_000;
 
-/// The most sets of `iovec` kept for reuse.
+/// The maximum number of `iovec` arrays kept for reuse.
 const IOVECS_KEPT_MAX: usize = 256;
 
 /// How long dropping a [`Uring`] waits for operations in flight. If a device hangs for longer,
 /// their memory is leaked, not freed while the kernel may use it.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// The most turns of the self-test; it needs a handful.
+/// The limit on turns in the self-test, which normally needs only a few.
 const SELF_TEST_TURNS_MAX: usize = 100;
 
 /// A turn shorter than this cannot have slept: waking alone takes longer.
@@ -87,7 +87,7 @@ pub struct Uring {
     now: Instant,
     options: UringOptions,
     stats: UringStats,
-    /// Writes in flight. While there are any, a turn that did not sleep yields.
+    /// The number of writes in flight. While it is nonzero, every turn sleeps or yields the CPU.
     writes_inflight: usize,
     poll: BusyPoll,
     sleeps: SleepDetector,
@@ -186,8 +186,8 @@ impl Uring {
         Ok(())
     }
 
-    /// Lets the network card read large batches where they are, instead of copying them into the
-    /// socket. Over loopback the kernel copies them anyway, at a higher cost.
+    /// Enables zero-copy sends for large batches. Over loopback, the kernel copies them anyway, at
+    /// a higher cost.
     pub fn enable_zero_copy_send(&mut self) {
         self.zero_copy_bytes_min = Some(zero_copy::BATCH_BYTES_MIN);
     }
@@ -206,8 +206,8 @@ impl Uring {
         self.storage.adopt_all(files);
     }
 
-    /// Permits the kernel enough worker threads for so many logs, so that one log's slow operation
-    /// does not hold up the writes of another.
+    /// Scales the limit on kernel worker threads to the number of logs, so that one log's slow
+    /// operation does not delay another log's writes.
     ///
     /// # Errors
     /// When the kernel refuses the limit.
@@ -220,18 +220,18 @@ impl Uring {
         self.waker.clone()
     }
 
-    /// Tells other threads what this ring still waits for, once it is being dropped.
+    /// A handle through which other threads can see which operations are delaying this ring's drop.
     pub fn drain_status(&self) -> DrainStatus {
         self.drain_status.clone()
     }
 
-    /// Connects this thread with the others of its process.
+    /// Sets the channels through which this thread migrates connections to or from other threads.
     pub fn set_migration_endpoint(&mut self, endpoint: MigrationEndpoint) {
         endpoint.attach(self.ring.raw_fd(), self.waker());
         self.migration = Some(endpoint);
     }
 
-    /// Tells the thread that accepts connections that this one serves its group from now on.
+    /// Notifies the accepting thread that this thread is ready to receive connections.
     pub fn start_serving(&mut self) {
         if let Some(endpoint) = &self.migration {
             endpoint.start_serving();
@@ -257,22 +257,22 @@ impl Uring {
         }
     }
 
-    /// Asks the kernel to end an operation early. Its own completion still comes.
+    /// Asks the kernel to cancel an operation. The operation still posts its own completion.
     fn cancel(&mut self, id: OpId) {
         #[cfg(test)]
         if self.faults.loses_cancel() {
             return;
         }
         let entry = opcode::AsyncCancel::new(id.0).build().user_data(UNTRACKED);
-        // SAFETY: a cancel names no memory.
+        // SAFETY: a cancel request refers to no memory.
         let pushed = unsafe { self.ring.push(entry, &mut self.stats) };
         if let Err(error) = pushed {
             self.broken.get_or_insert(error);
         }
     }
 
-    /// Announces to the other threads of the process that this one may sleep. Returns whether it
-    /// may: no connection waits for it.
+    /// Announces to the other threads that this one is about to sleep. Returns false if it must
+    /// stay awake because a connection is waiting.
     fn may_sleep(&mut self) -> bool {
         self.migration.as_mut().is_none_or(MigrationEndpoint::announce_sleep)
     }
@@ -281,7 +281,7 @@ impl Uring {
     fn receive_connections(&mut self, events: &mut Vec<Event<RecvChunk>>) {
         let Some(mut endpoint) = self.migration.take() else { return };
         endpoint.end_sleep();
-        // Bounded: what arrives meanwhile is for the next turn.
+        // The loop is bounded. Any further connections wait for the next turn.
         for _ in 0..MIGRATIONS_MAX {
             let Some(message) = endpoint.receive() else { break };
             let HandoffMessage { fd, from, received } = message;
@@ -388,7 +388,7 @@ impl Uring {
         Ok(has_yielded)
     }
 
-    /// How long the ring may wait; `None`: not at all.
+    /// How long this turn may wait, or `None` if it must not block.
     fn wait_limit(&self, wait: Wait) -> Option<Duration> {
         let Wait::AtMost(duration) = wait else { return None };
         #[cfg(test)]
@@ -440,10 +440,11 @@ impl Uring {
         Err(failed(&format!("a message over a socket pair: sent {sent}, received {received:?}")))
     }
 
-    /// Cancels everything and waits until the kernel uses no memory of this ring. Returns whether
-    /// that is so. The memory of zero-copy sends does not count: only a peer can release it.
+    /// Cancels all operations, and waits until the kernel no longer uses their memory. Returns
+    /// false on a timeout or an error. It does not wait for the memory of zero-copy sends, whose
+    /// release depends on the peer.
     fn drain(&mut self) -> bool {
-        // Never submitted, so no completion will come.
+        // These operations were never submitted, so they will get no completion.
         for user_data in self.ring.forget_pending() {
             if user_data != UNTRACKED {
                 let op = self.ops.remove(OpId(user_data));
@@ -458,7 +459,7 @@ impl Uring {
                 self.drain_status.set(Some(self.ops.describe()));
             }
             let cancel = opcode::AsyncCancel2::new(CancelBuilder::any().all()).build();
-            // SAFETY: a cancel names no memory.
+            // SAFETY: a cancel request refers to no memory.
             let pushed = unsafe { self.ring.push(cancel.user_data(UNTRACKED), &mut self.stats) };
             let step = Duration::from_millis(10);
             let turned = self.ring.turn(Some(step), &mut completions, &mut self.stats);
@@ -508,8 +509,8 @@ impl Drop for Uring {
         if drained {
             self.drain_status.set(None);
         }
-        // Without the buffer group the kernel takes no further buffer. Chunks that the caller still
-        // holds keep the memory, not the ring.
+        // Unregister the receive buffers, so that the kernel fills no more of them. Any chunks that
+        // the caller still holds keep the pool's memory alive without the ring.
         let unregistered = self.ring.submitter().unregister_buf_ring(BUFFER_GROUP).is_ok();
         if drained && self.holds_lock {
             // Nothing is in flight, so the lock can be released now. If this fails, the kernel
@@ -563,16 +564,17 @@ impl Io for Uring {
         };
         #[cfg(test)]
         completions.append(&mut self.faults.completions);
-        // Before the clock is read, like everything that this turn returns. Otherwise a request
-        // could arrive after the reading by which its lease is checked, when that lease is over.
+        // Collect migrated connections before reading the clock, like all other events. Otherwise a
+        // request that arrived after the leader lease expired could be checked against an earlier
+        // time.
         self.receive_connections(events);
         self.now = read_clock().max(self.now);
         for completion in completions.drain(..) {
             self.complete(completion, events);
         }
         self.completions = completions;
-        // After the completions, since one of them ends the sleep for a result. The last reading of
-        // the clock may be older than that result.
+        // Take look-up results after the completions, one of which may be their wake-up. A result
+        // may be newer than the last clock reading, so read the clock again.
         if self.lookups.take_results(events) {
             self.now = read_clock().max(self.now);
         }
@@ -583,7 +585,7 @@ impl Io for Uring {
     }
 }
 
-/// Makes a small ring, runs its self-test, and lets go of it.
+/// Creates a small ring, runs its self-test, and drops it.
 ///
 /// # Errors
 /// When io_uring does not work for this process.

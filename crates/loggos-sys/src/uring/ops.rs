@@ -14,13 +14,13 @@ use loggos_io::{ConnId, FileId, FileOptions, SendPart, Sync, Token, WritePart};
 
 use super::kernel_memory::{AcceptState, IoVecs, SendState, SocketAddress};
 
-/// The most operations at once; the limits of the callers are far below.
+/// A sanity limit on operations in flight. The callers' own limits are far lower.
 const OPS_MAX: usize = 1 << 20;
 
-/// User data of operations without memory whose completion is ignored (cancels).
+/// The user data of operations that own no memory and whose completion is ignored, such as cancels.
 pub(super) const UNTRACKED: u64 = u64::MAX;
 
-/// Names one operation in flight: slot and generation.
+/// Identifies an operation in flight by its slab index and generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OpId(pub u64);
 
@@ -82,7 +82,7 @@ pub(super) enum Op {
         conn: ConnId,
         state: Box<SendState>,
     },
-    /// What remains of a zero-copy send until the peer has acknowledged it.
+    /// Keeps the memory of a zero-copy send alive until the peer has acknowledged the bytes.
     #[allow(dead_code, reason = "the kernel reads the bytes")]
     Lent {
         parts: Rc<[SendPart]>,
@@ -125,7 +125,7 @@ pub(super) struct Write {
     /// The number of bytes to write.
     pub length: u32,
     pub sync: Sync,
-    /// Owns what `iovecs` points to.
+    /// Owns the memory that `iovecs` points to.
     #[allow(dead_code, reason = "the kernel reads the bytes")]
     pub parts: Vec<WritePart>,
     pub iovecs: IoVecs,
@@ -133,12 +133,12 @@ pub(super) struct Write {
 
 struct Slot {
     generation: u32,
-    /// How often the operation was started again after EINTR or EAGAIN.
+    /// The number of retries after EINTR or EAGAIN.
     attempts: u32,
     op: Option<Op>,
 }
 
-/// All operations that the kernel knows or is about to know.
+/// All operations that are in flight or queued for submission.
 #[derive(Default)]
 pub(super) struct OpSlab {
     slots: Vec<Slot>,
@@ -167,12 +167,12 @@ impl OpSlab {
         slot
     }
 
-    /// The operation, which stays in the slab.
+    /// Returns the operation without removing it.
     pub(super) fn get(&mut self, id: OpId) -> &mut Op {
         self.slot(id).op.as_mut().expect("a completion names an operation in flight")
     }
 
-    /// Counts another start of the operation; returns how many there were before.
+    /// Increments the operation's attempt counter, and returns the new value.
     pub(super) fn attempt(&mut self, id: OpId) -> u32 {
         let slot = self.slot(id);
         slot.attempts += 1;
@@ -193,7 +193,7 @@ impl OpSlab {
         self.slots.len() - self.free.len()
     }
 
-    /// How many of them are [`Op::Lent`].
+    /// The number of [`Op::Lent`] entries in the slab.
     pub(super) fn lent_count(&self) -> usize {
         self.slots.iter().filter(|slot| matches!(slot.op, Some(Op::Lent { .. }))).count()
     }

@@ -1,4 +1,4 @@
-//! Sizes and switches of a [`super::Uring`]; the defaults serve production.
+//! The configuration of a [`super::Uring`]. The defaults are suitable for production.
 
 use std::time::Duration;
 
@@ -17,28 +17,28 @@ pub struct UringOptions {
     pub recv_buffers: u16,
     /// Size of one receive buffer in bytes.
     pub recv_buffer_bytes: usize,
-    /// The most connections at once; up to [`UringOptions::CONNECTIONS_LIMIT`].
+    /// The maximum number of open connections, at most [`UringOptions::CONNECTIONS_LIMIT`].
     pub connections_max: usize,
-    /// Connections that wait in the kernel to be accepted.
+    /// The length of the kernel's queue of connections waiting to be accepted.
     pub listen_backlog: i32,
-    /// How long sent bytes may stay unacknowledged, or the other side without room for more, before
-    /// the connection fails (TCP_USER_TIMEOUT).
+    /// The connection fails if sent bytes stay unacknowledged, or the peer's receive window stays
+    /// closed, for this long (TCP_USER_TIMEOUT).
     pub send_timeout: Duration,
     /// SO_SNDBUF in bytes; `None` leaves the kernel's own tuning. Tests make it tiny.
     pub send_buffer_bytes: Option<usize>,
     /// SO_RCVBUF in bytes; `None` leaves the kernel's own tuning.
     pub recv_socket_bytes: Option<usize>,
-    /// How durable writes are made durable.
+    /// Whether a durable write uses `RWF_DSYNC` or a separate flush.
     pub log_sync: LogSync,
-    /// How long a turn may poll the ring before it sleeps, at most; zero: it sleeps at once. An
-    /// idle thread does not poll, whatever this says.
+    /// The longest time that a turn polls the ring before it sleeps. Zero disables polling. An idle
+    /// thread does not poll, regardless of this setting.
     pub busy_poll_max: Duration,
     /// Resolves names. All rings of a process share one.
     pub resolver: Resolver,
 }
 
 impl UringOptions {
-    /// What they say of every socket.
+    /// The options that apply to every socket.
     pub(crate) fn sockets(&self) -> SocketOptions {
         SocketOptions {
             send_timeout: self.send_timeout,
@@ -47,8 +47,8 @@ impl UringOptions {
         }
     }
 
-    /// The default of [`UringOptions::busy_poll_max`]: longer than a durable write or a round trip
-    /// takes. Measured on two cores with three replicas: 100 us gain less, 400 us no more.
+    /// The default of [`UringOptions::busy_poll_max`], which is longer than a durable write or a
+    /// round trip. With three replicas on two cores, 100 us performed worse and 400 us no better.
     pub const BUSY_POLL_DEFAULT: Duration = Duration::from_micros(200);
     /// The upper bound of [`UringOptions::connections_max`].
     pub const CONNECTIONS_LIMIT: usize = 1 << 16;

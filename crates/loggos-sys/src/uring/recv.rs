@@ -23,7 +23,7 @@ pub(super) const BUFFERS_MAX: u16 = 1 << 15;
 
 const PAGE_SIZE: usize = 4096;
 
-/// Returned buffers are filled with this in debug builds, so that a use after the return shows.
+/// Debug builds fill returned buffers with this byte, to expose any use after return.
 #[cfg(debug_assertions)]
 const POISON: u8 = 0xdb;
 
@@ -59,7 +59,7 @@ impl RecvPool {
     /// Allocates the buffers and gives all of them to the kernel.
     ///
     /// # Panics
-    /// When `count` is no power of two up to [`BUFFERS_MAX`] or `buffer_size` is 0.
+    /// If `count` is not a power of two or exceeds [`BUFFERS_MAX`], or if `buffer_size` is 0.
     pub(super) fn new(
         submitter: &Submitter<'_>,
         count: u16,
@@ -121,7 +121,7 @@ impl RecvPool {
         RecvChunk { pool: Rc::clone(self), id, length }
     }
 
-    /// The number of buffers that the kernel has and, as far as this process knows, has not filled.
+    /// The number of buffers given to the kernel for which no completion has been handled yet.
     pub(super) fn available(&self) -> u16 {
         self.available.get()
     }

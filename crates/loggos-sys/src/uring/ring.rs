@@ -17,25 +17,25 @@ use super::options::UringOptions;
 use super::stats::UringStats;
 use crate::shared::kernel::KernelVersion;
 
-/// The oldest kernel that is supported: deferred task work and multishot receive.
+/// The oldest supported kernel. The ring needs its deferred task work and multishot receive.
 const KERNEL_VERSION_MIN: KernelVersion = KernelVersion { major: 6, minor: 1 };
 
-/// The most submissions that wait in user memory. At this number they are submitted within the
-/// turn.
+/// Once this many submissions are pending, they are submitted without waiting for the next turn.
 const PENDING_MAX: usize = 4096;
 
-/// The most extra enters of one turn that only fetch completions that the kernel still holds back.
+/// The maximum number of extra `io_uring_enter` calls per turn to fetch deferred completions.
 const FETCH_ROUNDS_MAX: usize = 16;
 
-/// How often a submission that the kernel refuses for lack of resources is tried again, with a
-/// yield between the attempts, before the ring counts as broken.
+/// The maximum number of attempts to submit while the kernel is short of resources. After that, the
+/// ring counts as broken.
 const SUBMIT_RETRIES_MAX: usize = 10_000;
 
-/// How often a ring for which the kernel has no memory is tried again, and after which pause.
+/// The number of times that ring setup is retried after ENOMEM, and the pause between attempts.
 pub(super) const MEMORY_RETRIES_MAX: usize = 20;
 const MEMORY_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The most kernel worker threads for each log of a ring, of each kind (bounded, unbounded).
+/// The limit on kernel worker threads: per log for bounded workers, and per ring for unbounded
+/// ones.
 const WORKERS_MAX: u32 = 2;
 
 /// A completion as the kernel posted it.
@@ -48,10 +48,11 @@ pub(super) struct Completion {
 
 pub(super) struct Ring {
     ring: IoUring,
-    /// Not yet in the submission queue. The kernel does not know them, so they can be dropped.
+    /// Entries that are not in the submission queue yet. The kernel has not seen them, so they can
+    /// be dropped.
     pending: VecDeque<squeue::Entry>,
     wait_flags: EnterFlags,
-    /// Errors that the next enters return without asking the kernel.
+    /// Injected errors, which the next calls to `enter_once` return without a system call.
     #[cfg(test)]
     pub enter_faults: VecDeque<i32>,
 }
@@ -104,12 +105,12 @@ impl Ring {
         })
     }
 
-    /// The ring's descriptor, for messages to it.
+    /// The ring's descriptor, which other threads use as the target of `MSG_RING`.
     pub(super) fn raw_fd(&self) -> RawFd {
         self.ring.as_raw_fd()
     }
 
-    /// The kernel's ring, for registrations.
+    /// The handle for registering buffers, files and limits with the ring.
     pub(super) fn submitter(&self) -> io_uring::Submitter<'_> {
         self.ring.submitter()
     }
@@ -117,8 +118,9 @@ impl Ring {
     /// Queues a submission.
     ///
     /// # Safety
-    /// The memory that `entry` names must stay valid and unmoved until the completion of its
-    /// user data without the "more" flag, or until [`Ring::forget_pending`] has dropped it.
+    /// The memory that `entry` points to must stay valid and unmoved until the operation's final
+    /// completion (the one without the "more" flag), or until [`Ring::forget_pending`] drops the
+    /// entry.
     pub(super) unsafe fn push(
         &mut self,
         entry: squeue::Entry,
@@ -131,7 +133,7 @@ impl Ring {
         Ok(())
     }
 
-    /// Drops the submissions that the kernel does not know; returns the user data of each.
+    /// Drops the entries that have not reached the submission queue, and returns their user data.
     pub(super) fn forget_pending(&mut self) -> Vec<u64> {
         self.pending.drain(..).map(|entry| entry.get_user_data()).collect()
     }
@@ -148,7 +150,7 @@ impl Ring {
             self.enter(None, stats)?;
             self.reap(out, stats);
         }
-        // Completions that are there already must be handled before any sleep.
+        // Do not sleep if completions are already waiting.
         let timeout = timeout.filter(|_| out.is_empty() && self.ring.completion().is_empty());
         self.enter(timeout, stats)?;
         self.reap(out, stats);
@@ -162,12 +164,12 @@ impl Ring {
             self.enter(None, stats)?;
             self.reap(out, stats);
         }
-        // A peer that never stops sending could keep the flag set for ever. The rest comes with the
-        // next turn.
+        // The loop is bounded, because a peer that never stops sending could keep task work pending
+        // for ever. The next turn fetches the remaining completions.
         Ok(())
     }
 
-    /// Whether there are completions, or the kernel has some to post with the next enter. No system
+    /// Whether completions are ready, or the next `enter` would post some. This makes no system
     /// call.
     pub(super) fn has_completions(&mut self) -> bool {
         let held_back = self.ring.submission().taskrun();
@@ -235,7 +237,7 @@ impl Ring {
             Some(duration) => {
                 let timespec = Timespec::from(duration);
                 let args = SubmitArgs::new().timespec(&timespec);
-                // SAFETY: EXT_ARG announces the argument's type; it lives over the call.
+                // SAFETY: EXT_ARG tells the kernel the type of `args`, which outlives the call.
                 unsafe {
                     let flags = self.wait_flags.bits();
                     self.ring.submitter().enter(count, 1, flags, Some(&args))
@@ -269,20 +271,21 @@ impl Ring {
     }
 }
 
-/// There are often fewer cores than busy threads: more workers would only compete for them.
+/// Limits the kernel's worker threads. There are often fewer cores than busy threads, so more
+/// workers would only compete for CPU time.
 pub(super) fn limit_workers(ring: &io_uring::Submitter<'_>, logs: usize) -> Result<(), UringError> {
     let mut workers = [WORKERS_MAX * logs as u32, WORKERS_MAX];
     ring.register_iowq_max_workers(&mut workers).map_err(UringError::setup("limiting its workers"))
 }
 
-/// Flags that some supported kernels lack. They all have the others.
+/// The setup flags that only some supported kernels have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NewFlags {
     /// `NO_SQARRAY`, which exists from 6.6 on.
     pub no_sqarray: bool,
 }
 
-/// The flags with which a ring is tried, in this order: the newest flag is dropped first.
+/// The flag combinations to try, in order, starting with the one for the newest kernels.
 const ATTEMPTS: [NewFlags; 2] = [NewFlags { no_sqarray: true }, NewFlags { no_sqarray: false }];
 
 fn setup(options: &UringOptions, flags: NewFlags) -> io::Result<IoUring> {
@@ -300,9 +303,8 @@ fn setup(options: &UringOptions, flags: NewFlags) -> io::Result<IoUring> {
     builder.build(options.submission_entries)
 }
 
-/// Calls `make`, which needs kernel memory, and tries again for a while if there is none. The
-/// kernel frees the ring of an ended process some time after its end. So a node that is restarted
-/// at once may find that memory still taken.
+/// Calls `make`, and retries for a while after ENOMEM. The kernel frees a dead process's ring with
+/// a delay, so a node that restarts immediately may find that memory still in use.
 pub(super) fn wait_for_memory<T>(
     mut make: impl FnMut() -> Result<T, UringError>,
     mut pause: impl FnMut(Duration),
@@ -316,7 +318,7 @@ pub(super) fn wait_for_memory<T>(
     make()
 }
 
-/// Tries to set up a ring: a kernel that does not know a flag answers EINVAL.
+/// Sets up a ring, and retries with fewer flags if the kernel rejects an unknown one with EINVAL.
 pub(super) fn build<T>(mut setup: impl FnMut(NewFlags) -> io::Result<T>) -> Result<T, UringError> {
     for flags in ATTEMPTS {
         match setup(flags) {

@@ -25,13 +25,13 @@ use crate::shared::connections::ConnectionTable;
 use crate::shared::migration::{Dispatched, HandoffMessage, Refused, WakeTarget};
 use crate::shared::socket_options::{ACCEPT_RETRY, configure, family, listen, shutdown};
 
-/// In one turn at least so many starved receives are armed again.
+/// Each turn may re-arm this many starved receives, even if fewer buffers are free.
 const REARM_MIN: usize = 16;
 
 /// The state of a connection's receiving side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Receiving {
-    /// Nothing in flight: paused, not yet connected, or over.
+    /// No receive is in flight, because the connection is paused, still connecting, or closed.
     Idle,
     /// Waits for a buffer, in [`Sockets::starved`].
     Starved,
@@ -51,16 +51,16 @@ struct Conn {
     paused: bool,
     /// Set while the connection waits for its receive to end, before it is sent to another thread.
     migrating: Option<Box<Migrating>>,
-    /// Sending has failed: reported as `Closed` after everything that was received before.
+    /// The error of a failed send. It is reported as `Closed` after all received bytes.
     failed: Option<io::Error>,
     /// No event may follow: this side has closed the connection, or `Closed` was reported.
     over: bool,
 }
 
-/// Where a connection is migrated to.
+/// The state of a pending migration to another thread.
 struct Migrating {
     group: GroupId,
-    /// Everything that was received on it.
+    /// All bytes received on the connection so far.
     received: Vec<u8>,
 }
 
@@ -99,12 +99,13 @@ impl Sockets {
         self.conns.ids()
     }
 
-    /// When something must be done without a completion.
+    /// The earliest time at which a failed accept must be retried.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.listeners.iter().filter_map(|listener| listener.retry_at).min()
     }
 
-    /// Whether receives wait to be armed although there are buffers: then the loop must not sleep.
+    /// Whether buffers are available for starved receives. If so, the loop must not sleep before
+    /// re-arming them.
     pub(super) fn is_starved_in_vain(&self, recv: &RecvPool) -> bool {
         !self.starved.is_empty() && recv.available() > 0
     }
@@ -124,12 +125,12 @@ impl Sockets {
         })
     }
 
-    /// The connection, closing or not.
+    /// Looks up a connection, even if it is closing.
     fn get(&mut self, id: ConnId) -> Option<&mut Conn> {
         self.conns.get(id)
     }
 
-    /// The connection, if events of it may still come.
+    /// Looks up a connection, unless it is closing.
     fn live(&mut self, id: ConnId) -> Option<&mut Conn> {
         self.get(id).filter(|conn| !conn.over)
     }
@@ -139,8 +140,8 @@ impl Sockets {
         self.get(id).expect("a connection stays until the last completion of its operations")
     }
 
-    /// Notes that a connection is for another thread. Returns whether it can be sent there at once;
-    /// otherwise once its receive has ended.
+    /// Marks a connection for migration. Returns true if it can be sent now, and false if its
+    /// receive must end first or it is already closed.
     fn prepare_migration(&mut self, id: ConnId, group: GroupId, received: Vec<u8>) -> bool {
         let Some(conn) = self.live(id) else { return false };
         assert!(conn.sending.is_none(), "nothing was sent on a connection that is migrated");
@@ -150,7 +151,7 @@ impl Sockets {
         matches!(conn.receiving, Receiving::Idle | Receiving::Starved)
     }
 
-    /// The receive in flight on a connection that is to receive no more: it must be cancelled.
+    /// Marks the connection's armed receive as cancelling, and returns it for the caller to cancel.
     fn cancel_receive(&mut self, id: ConnId) -> Option<OpId> {
         let conn = self.live(id)?;
         let Receiving::Armed(op) = conn.receiving else { return None };
@@ -165,7 +166,7 @@ impl Sockets {
         Some((conn.fd, group, received))
     }
 
-    /// Frees a connection that is over and has nothing in flight.
+    /// Frees the connection if it is closed and has no operations in flight.
     fn release(&mut self, id: ConnId) {
         let Some(conn) = self.get(id) else { return };
         let receiving = matches!(conn.receiving, Receiving::Armed(_) | Receiving::Cancelling(_));
@@ -176,17 +177,16 @@ impl Sockets {
     }
 }
 
-/// The steps of the connections' state machines.
+/// The state transitions of listeners and connections.
 impl Uring {
-    /// Adopts a connected stream socket (blocking mode): it receives from now on.
+    /// Takes ownership of a connected stream socket in blocking mode, and starts receiving on it.
     pub(super) fn adopt_socket(&mut self, fd: OwnedFd) -> Option<ConnId> {
         let id = self.sockets.insert(fd)?;
         self.arm_receive(id);
         Some(id)
     }
 
-    /// Arms what could not be armed earlier: accepts after their pause, and receives that found no
-    /// buffer.
+    /// Re-arms accepts whose retry delay has passed, and receives that had run out of buffers.
     pub(super) fn rearm(&mut self) {
         let clock = crate::shared::read_clock;
         for index in 0..self.sockets.listeners.len() {
@@ -197,7 +197,7 @@ impl Uring {
         if self.sockets.starved.is_empty() || self.recv.available() == 0 {
             return;
         }
-        // Not all at once: every starved connection would compete for a few buffers.
+        // Re-arm only a limited number, or all starved connections would compete for a few buffers.
         let count = usize::from(self.recv.available()).max(REARM_MIN);
         for _ in 0..count {
             let Some(id) = self.sockets.starved.pop_front() else { break };
@@ -239,7 +239,7 @@ impl Uring {
             self.stats.accept_failures += 1;
             let resources = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM];
             if resources.contains(&-result) {
-                // Trying at once would spin: connections must end first.
+                // An immediate retry would spin, so wait for other connections to free resources.
                 let retry_at = self.now + ACCEPT_RETRY;
                 self.sockets.listeners[listener].retry_at = Some(retry_at);
             } else {
@@ -328,7 +328,7 @@ impl Uring {
             unreachable!("the operation is a receive")
         };
         let (result, more) = (completion.result, cqueue::more(completion.flags));
-        // Taken in any case, so that the buffer is returned even if the bytes are not wanted.
+        // Always take the buffer, so that it returns to the pool even if its bytes are discarded.
         let chunk = cqueue::buffer_select(completion.flags)
             .map(|buffer| self.recv.take(buffer, usize::try_from(result).unwrap_or(0)));
         let state = self.sockets.of_op(conn);
@@ -345,11 +345,10 @@ impl Uring {
         let state = self.sockets.of_op(conn);
         let over = state.over;
         if more {
-            // The receive continues although it was cancelled. Either the cancel is on its way, or
-            // it has missed: the kernel does not find a receive that is just delivering bytes. So
-            // it is cancelled again with each delivery. A missed cancel is not reported, and one
-            // that finds nothing does no harm. Without this, a paused connection could receive
-            // without end.
+            // If a cancelled receive is still delivering bytes, the cancel is either pending or has
+            // missed: the kernel cannot find a receive in the middle of a delivery. A miss goes
+            // unnoticed and an extra cancel is harmless, so cancel again after each delivery.
+            // Otherwise a paused connection could keep receiving for ever.
             if state.paused && !over && state.receiving == Receiving::Cancelling(id) {
                 self.cancel(id);
             }
@@ -361,7 +360,7 @@ impl Uring {
             return self.sockets.release(conn);
         }
         if state.migrating.is_some() {
-            // The other thread sees the end of the stream, or a failure, again.
+            // If the stream has ended or failed, the other thread's first receive detects that.
             return self.finish_migration(conn);
         }
         self.after_receive(conn, result, events);
@@ -402,7 +401,7 @@ impl Uring {
     ) {
         let conn = self.sockets.of_op(id);
         assert!(!conn.over, "a connection ends once");
-        // A failed send came first, and says more than the end of the stream that it has caused.
+        // Prefer the error of a failed send to the EOF that it caused.
         let reason = conn.failed.take().map_or(reason, CloseReason::Failed);
         events.push(Event::Closed { conn: id, reason });
         self.end(id);
@@ -427,26 +426,26 @@ impl Uring {
         self.sockets.release(id);
     }
 
-    /// More has been received on the connection than may be migrated: closes it.
+    /// Closes a connection that has received too many bytes to be migrated.
     fn abort_migration(&mut self, conn: ConnId) {
         self.stats.conns_refused += 1;
         Net::close(self, conn);
     }
 
-    /// No operation of the connection is in flight any more: sends it to the other thread.
+    /// Sends a connection to its new thread, once it has no operations in flight.
     fn finish_migration(&mut self, conn: ConnId) {
         if let Some((fd, group, received)) = self.sockets.take_migrating(conn) {
             self.send_connection(fd, group, received);
         }
     }
 
-    /// Sends a connection to the thread of `group`. Without room for it, it is closed.
+    /// Sends a connection to the thread of `group`, or closes it if that thread's queue is full.
     pub(super) fn send_connection(&mut self, fd: OwnedFd, group: GroupId, mut received: Vec<u8>) {
-        // A peer that has disconnected needs no further care.
+        // If the peer has already disconnected, just drop the socket.
         let Ok(Some(from)) = rustix::net::getpeername(&fd) else { return };
         let Ok(from) = SocketAddr::try_from(from) else { return };
         let Some(endpoint) = &mut self.migration else { return };
-        // Spare capacity would be kept as long as the connection waits.
+        // Free the spare capacity, which would otherwise be held while the connection is queued.
         received.shrink_to_fit();
         match endpoint.send(group, HandoffMessage { fd, from, received }) {
             Ok(Dispatched::Awake) | Err(Refused::NoGroup) => {}
@@ -460,7 +459,7 @@ impl Uring {
         }
     }
 
-    /// A message to another thread's ring has arrived there, or has failed.
+    /// Handles the completion of a `MSG_RING` wake-up, and falls back to the eventfd if it failed.
     pub(super) fn complete_message(&mut self, id: OpId, result: i32) {
         let Op::Message { group } = self.ops.remove(id) else {
             unreachable!("the operation is a message")
@@ -508,7 +507,7 @@ impl Uring {
             unreachable!("the operation is a send")
         };
         let (conn, over) = (*conn, self.sockets.of_op(*conn).over);
-        // The limit on locked memory is reached, or the socket cannot send without copying.
+        // Fall back to a copying send if locked memory has run out or zero-copy is unsupported.
         let falls_back = matches!(-result, libc::ENOMEM | libc::ENOBUFS | libc::EOPNOTSUPP)
             && state.is_zero_copy;
         state.is_zero_copy &= result >= 0;
@@ -537,14 +536,14 @@ impl Uring {
         }
     }
 
-    /// Sending has failed. What the peer sent before must still be reported. So the connection ends
-    /// with its receiving side, which the shutdown ends.
+    /// Handles a failed send. Bytes already received must still be delivered, so this shuts the
+    /// socket down and lets the receive path report `Closed`.
     fn fail_send(&mut self, id: ConnId, error: io::Error, events: &mut Vec<Event<RecvChunk>>) {
         let conn = self.sockets.of_op(id);
         shutdown(&conn.fd);
         conn.failed = Some(error);
         if conn.receiving == Receiving::Idle {
-            // Paused: no receive is in flight whose end could be awaited.
+            // The connection is paused, so there is no receive that would report the close.
             self.report_closed(id, CloseReason::Ended, events);
         }
     }
@@ -607,8 +606,8 @@ impl Net for Uring {
     fn resume(&mut self, conn: ConnId) {
         let Some(state) = self.sockets.live(conn) else { return };
         state.paused = false;
-        // While the cancelled receive is still in flight, its completion arms the next one. Two at
-        // once could return bytes in the wrong order.
+        // If the cancelled receive is still in flight, its completion arms the next one. Two
+        // concurrent receives could deliver bytes out of order.
         if state.receiving == Receiving::Idle && state.connecting.is_none() {
             self.arm_receive(conn);
         }

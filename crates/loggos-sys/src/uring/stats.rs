@@ -5,13 +5,13 @@
 pub struct UringStats {
     /// The number of [`loggos_io::Io::turn`] calls.
     pub turns: u64,
-    /// System calls on the ring.
+    /// The number of `io_uring_enter` calls.
     pub enters: u64,
-    /// Those of them that were allowed to sleep.
+    /// The number of `io_uring_enter` calls that were allowed to sleep.
     pub waits: u64,
     /// Waits that polled the ring before they slept.
     pub polls: u64,
-    /// Those of them in which a completion came before the sleep.
+    /// Polls that found a completion, and so avoided sleeping.
     pub poll_hits: u64,
     /// Submissions that the kernel has taken.
     pub sqes: u64,

@@ -1,10 +1,10 @@
 //! The memory of zero-copy sends.
 //!
-//! Such a send completes twice: when the socket has taken the bytes, and when the peer has
-//! acknowledged them and the kernel stops reading them. Waiting for the second completion would
-//! allow only one send in each round trip. So the caller gets its parts back at the first one, and
-//! the kernel reads from a second list of parts, which shares the batches and is kept until the
-//! second one. The socket's send buffer bounds how many bytes are in that state.
+//! A zero-copy send completes twice: first when the socket has accepted the bytes, and again when
+//! the peer has acknowledged them and the kernel stops reading them. Waiting for the second
+//! completion would allow only one send per round trip, so the caller gets its parts back at the
+//! first. The kernel reads from a separate *lent* list of parts, which shares the batches and is
+//! kept until the second completion. The socket's send buffer bounds the number of lent bytes.
 
 use std::rc::Rc;
 

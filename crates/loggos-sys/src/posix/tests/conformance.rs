@@ -1,5 +1,5 @@
-//! Runs the conformance tests of the I/O interface ([`loggos_testkit::conformance`]) on [`Posix`]:
-//! three of them on one thread, two of them connected like the threads of one process.
+//! Runs the conformance tests of the I/O interface ([`loggos_testkit::conformance`]) on [`Posix`].
+//! Three backends run on one thread, and two of them are linked by a migration channel.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -18,19 +18,19 @@ use crate::uring::tests::support::disk_dir;
 loggos_testkit::conformance_tests!(Loops);
 
 const KNOWN_NAME: &str = "node.test:7400";
-/// The folder of the files; the lock's file is beside it.
+/// The subfolder for the test's files, which keeps them apart from the lock file.
 const FILES: &str = "files";
 
 struct Loops {
-    /// By thread. That of [`NODE`] is absent only within [`Fixture::restart`].
+    /// Indexed by thread. The entry for [`NODE`] is `None` only during [`Fixture::restart`].
     loops: [Option<Posix>; THREADS],
     options: PosixOptions,
     lock: Option<DirLock>,
-    // Last: the folder goes after its files are closed.
+    // Declared last, so that the folder is removed after its files are closed.
     dir: TempDir,
 }
 
-/// As a server's; or buffers and sockets so small that each is full all the time.
+/// World 0 uses the production options. World 1 uses buffers so small that they are always full.
 fn options_of(world: u64) -> PosixOptions {
     let resolver = Resolver::with(|name| match name {
         KNOWN_NAME => Ok(vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 7400))]),
@@ -42,8 +42,8 @@ fn options_of(world: u64) -> PosixOptions {
         _ => PosixOptions {
             recv_buffers: 8,
             recv_buffer_bytes: 1024,
-            // The least that the kernel has, a few KiB, and a receive buffer of as much: with less
-            // than that TCP itself stands still between its probes of a full window.
+            // The kernel rounds the send buffer up to its minimum of a few KiB. The receive buffer
+            // must be as large, or TCP stalls between its zero-window probes.
             sockets: SocketOptions {
                 send_buffer_bytes: Some(1),
                 recv_socket_bytes: Some(4096),
@@ -112,7 +112,7 @@ impl Fixture for Loops {
         self.io(thread).waker().wake();
     }
 
-    /// Nothing here takes the power away: O_DIRECT reads at least pass by the kernel's cache.
+    /// This cannot simulate a power loss, but O_DIRECT reads at least bypass the page cache.
     fn restart(&mut self, _: ProcessEnd) {
         self.lock = None;
         self.loops[NODE] = None;

@@ -15,8 +15,8 @@ use crate::uring::tests::support::{
     CHILD_DIR, READY, TEST_TIMEOUT, disk_dir, filled, kill_a_child_with_writes_in_flight,
 };
 
-/// Bytes of one of the child's writes, and how many it has in flight: enough to keep the disk
-/// busy for some tens of milliseconds after the process has gone.
+/// The size and number of the child's writes, which keep the disk busy for tens of milliseconds
+/// after the child is killed.
 const WRITE_BYTES: usize = 64 << 20;
 const WRITES: usize = 4;
 const PART_BYTES: usize = 1 << 20;
@@ -43,7 +43,7 @@ fn lock_of_a_killed_process_outlives_its_writes() {
         let taken = Instant::now();
         let mut storage = DirectStorage::new(dir.path()).unwrap();
         let first = probe(&mut storage);
-        // Long enough for what was in flight to land, if anything still were.
+        // Watch for long enough that any write still in flight would reach the disk.
         while taken.elapsed() < Duration::from_millis(250) {
             assert_eq!(probe(&mut storage), first, "round {round}: blocks change under the lock");
         }
@@ -51,7 +51,7 @@ fn lock_of_a_killed_process_outlives_its_writes() {
     }
 }
 
-/// The first byte of the last block of each part of each write.
+/// Samples one byte from the last block of each quarter of each write.
 fn probe(storage: &mut DirectStorage) -> Vec<u8> {
     let file = storage.open("written", FileOptions::Read).unwrap();
     let mut block = BlockPool::new(0).take(4096);

@@ -12,7 +12,8 @@ use super::{posix_in, turn_until};
 use crate::posix::PosixOptions;
 use crate::uring::tests::support::{disk_dir, filled};
 
-/// Opens of a pipe that has no writer hang until there is one: more of them than there are threads.
+/// The number of blocked operations, which exceeds the number of disk threads. Each opens a FIFO,
+/// which blocks until it has a writer.
 const HANGING: u64 = 20;
 
 #[test]
@@ -36,7 +37,7 @@ fn durable_write_overtakes_operations_that_hang() {
             true
         });
     }
-    // A writer lets them go on, whatever they then find.
+    // Opening the FIFO for writing unblocks the pending opens. Their results do not matter.
     let _writer = File::options().read(true).write(true).open(&pipe).unwrap();
     let mut ended = 0;
     turn_until(&mut posix, "the others", |_, event| {
@@ -61,12 +62,13 @@ fn drop_waits_for_operations_in_flight() {
             let offset = write * (PARTS * PART_BYTES) as u64;
             posix.write(Token(write), file, offset, parts, Sync::Durable);
         }
-        // Some are with the threads, some are not even started.
+        // At the drop, some operations are running on the disk threads and others have not started.
         posix.turn(Wait::No, &mut Vec::new()).unwrap();
         posix.read(Token(99), file, 0, pool.take(4096), 4096);
         drop(posix);
         assert_eq!(pool.live_bytes(), 0, "round {round}: all memory has come back");
-        // Freed memory is poisoned: a write that went on with it would show.
+        // Freed memory is poisoned, so a write from a freed buffer would leave other bytes in the
+        // file.
         let written = std::fs::read(dir.path().join("written")).unwrap();
         assert!(written.iter().all(|byte| [0, 7].contains(byte)), "round {round}");
     }

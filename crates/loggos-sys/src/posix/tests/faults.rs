@@ -17,10 +17,10 @@ use crate::posix::jobs::ATTEMPTS_MAX;
 use crate::posix::{Posix, PosixOptions};
 use crate::uring::tests::support::{disk_dir, filled};
 
-/// Faults to come, one for each system call; none by default.
+/// The faults to inject, one per system call. There are none by default.
 #[derive(Debug, Default)]
 pub(in crate::posix) struct Faults {
-    /// The most parts that a write is given, or how it fails.
+    /// For each upcoming write, the number of parts to keep or the error to return.
     writes: Mutex<VecDeque<Result<usize, Errno>>>,
     flushes: Mutex<VecDeque<Errno>>,
 }
@@ -44,7 +44,7 @@ impl Faults {
 struct OneFile {
     posix: Posix,
     file: FileId,
-    // Last: the folder goes after its files are closed.
+    // Declared last, so that the folder is removed after its files are closed.
     _dir: TempDir,
 }
 
@@ -64,7 +64,7 @@ impl OneFile {
         self.posix.faults.flushes.lock().unwrap().push_back(errno);
     }
 
-    /// A durable write of `count` blocks in as many parts; what became of it.
+    /// Durably writes `count` blocks, one per part, and returns the result.
     fn write_blocks(&mut self, count: usize) -> Result<u32, loggos_io::DiskError> {
         let block = Rc::new(filled(&BlockPool::new(0), 4096, 0x42));
         let parts = (0..count).map(|_| WritePart::Buffer(Rc::clone(&block), 4096)).collect();
@@ -72,7 +72,7 @@ impl OneFile {
         wait_for(&mut self.posix, Token(1)).result
     }
 
-    /// Whether every fault has been met.
+    /// Whether every injected fault has been consumed.
     fn met_all(&self) -> bool {
         let faults = &self.posix.faults;
         faults.writes.lock().unwrap().is_empty() && faults.flushes.lock().unwrap().is_empty()
@@ -86,7 +86,7 @@ fn short_write_is_reported_as_short() {
     for log_sync in BOTH {
         let mut it = OneFile::new(log_sync);
         it.fail_writes([Ok(2)]);
-        // A flush would fail: a short write gets none.
+        // This fault must stay unused, because a short write is not flushed.
         it.fail_flush(Errno::IO);
         assert_eq!(it.write_blocks(5).unwrap(), 2 * 4096, "{log_sync:?}: as much as was written");
         assert!(!it.met_all(), "{log_sync:?}");
@@ -152,7 +152,7 @@ fn kernel_without_dsync_gets_a_flush() {
     for errno in [Errno::OPNOTSUPP, Errno::NOSYS] {
         let mut it = OneFile::new(LogSync::Dsync);
         it.fail_writes([Err(errno)]);
-        // Only the write that follows is flushed, and that flush counts.
+        // The fallback write must be followed by a flush, whose error must be reported.
         it.fail_flush(Errno::IO);
         assert_eq!(it.write_blocks(2).unwrap_err().source.raw_os_error(), Some(libc::EIO));
         assert!(it.met_all());

@@ -19,7 +19,7 @@ fn end_behind_a_short_read_is_seen() {
     for round in 0..50usize {
         let (mut near, far) = UnixStream::pair().unwrap();
         let far = adopt(&mut posix, far);
-        // Bytes and end are one report of epoll, or two.
+        // Depending on timing, epoll reports the data and the EOF together or separately.
         near.write_all(&vec![1; 1 + round]).unwrap();
         if round % 2 == 0 {
             posix.turn(Wait::No, &mut Vec::new()).unwrap();
@@ -47,7 +47,7 @@ fn failed_send_closes_after_what_was_received() {
         if is_paused {
             posix.pause(far);
         }
-        // Nobody reads any more: a send fails with EPIPE.
+        // Shut down the peer's read side, so that the send fails with EPIPE.
         near.shutdown(std::net::Shutdown::Read).unwrap();
         posix.send(far, vec![SendPart::Bytes(vec![1; 100])]);
         let mut received = Vec::new();
@@ -63,7 +63,7 @@ fn failed_send_closes_after_what_was_received() {
             other => panic!("unexpected: {other:?}"),
         });
         assert_eq!(received, if is_paused { &b""[..] } else { b"last words" });
-        // The peer sees the end; a reset where its bytes were not read.
+        // The peer sees EOF, or a reset if its bytes were never read.
         assert_eq!(near.read(&mut [0; 10]).ok(), (!is_paused).then_some(0));
     }
 }

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use super::super::host::read_line;
 
-/// The clock ticks that programs had used at one moment.
+/// A snapshot of user-mode CPU time, in clock ticks.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Ticks {
     /// The ticks of all programs together.
@@ -26,11 +26,11 @@ impl Ticks {
     }
 }
 
-/// Measures from its creation on.
+/// Measures the CPU time that other programs have used since this value was created.
 #[derive(Debug)]
 pub(crate) struct BackgroundCpu {
     since: Instant,
-    /// Absent if the system does not report them.
+    /// The ticks at the start, or `None` if the system does not report them.
     ticks: Option<Ticks>,
 }
 
@@ -40,15 +40,15 @@ impl BackgroundCpu {
         BackgroundCpu { since: Instant::now(), ticks: read() }
     }
 
-    /// The processor time that other programs have used since then, as a share of one processor
-    /// (2.0: two were busy all the time). The kernel's own work is not included: most of it is for
-    /// what is being measured. 0.0 if the system does not report it.
+    /// The CPU time that other programs have used since the start, as a share of one processor (2.0
+    /// means two fully busy processors). Kernel time is excluded, because the benchmark itself
+    /// causes most of it. Returns 0.0 if the system does not report CPU time.
     pub(crate) fn share(&self) -> f64 {
         let (Some(before), Some(after)) = (self.ticks, read()) else { return 0.0 };
         self.share_of(before.others_until(after))
     }
 
-    /// As [`BackgroundCpu::share`], where only the time `own` of this process does not count.
+    /// Like [`BackgroundCpu::share`], but excludes only `own` instead of this whole process's time.
     #[cfg(test)]
     pub(crate) fn share_besides(&self, own: std::time::Duration) -> f64 {
         let (Some(before), Some(after)) = (self.ticks, read()) else { return 0.0 };
@@ -68,7 +68,7 @@ fn read() -> Option<Ticks> {
     Some(Ticks { all: parse_all(&stat)?, own: parse_own(&own)? })
 }
 
-/// The first line of `/proc/stat`: `cpu USER NICE SYSTEM …`.
+/// Returns user plus nice time from the first line of `/proc/stat`: `cpu USER NICE SYSTEM …`.
 fn parse_all(stat: &str) -> Option<u64> {
     let mut numbers = stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace();
     let user: u64 = numbers.next()?.parse().ok()?;
@@ -76,8 +76,8 @@ fn parse_all(stat: &str) -> Option<u64> {
     Some(user + nice)
 }
 
-/// `/proc/self/stat`: the process id, the name in parentheses (with any characters), the state,
-/// and, tenth after that, the time used in the program.
+/// Returns `utime` from `/proc/self/stat`. Fields are counted from the last `)`, because the
+/// process name may contain any character.
 fn parse_own(stat: &str) -> Option<u64> {
     let (_, rest) = stat.rsplit_once(')')?;
     rest.split_whitespace().nth(11)?.parse().ok()
@@ -101,8 +101,8 @@ mod tests {
         let before = Ticks { all: 1_000, own: 100 };
         let others_too = Ticks { all: 1_150, own: 200 };
         assert_eq!(before.others_until(others_too), 50);
-        // The kernel scales the time of a process, and counts whole ticks for the total: the own
-        // time may be the larger one.
+        // The kernel scales per-process time but counts whole ticks for the total, so this process
+        // can appear to have used more than the total.
         let alone = Ticks { all: 1_098, own: 200 };
         assert_eq!(before.others_until(alone), 0);
     }

@@ -21,36 +21,36 @@ const FILE_BYTES: usize = 16 * MIB;
 /// How much one bandwidth write transfers.
 const BANDWIDTH_WRITE_BYTES: usize = MIB;
 
-/// The depths tried for bandwidth; the best counts.
+/// The queue depths at which bandwidth is measured. The best result is reported.
 const BANDWIDTH_DEPTHS: [u64; 2] = [1, 2];
 
-/// The most that is written to fresh blocks, in bytes.
+/// The maximum number of bytes written to measure the burst rate on fresh blocks.
 const FRESH_BYTES_MAX: u64 = 512 * MIB as u64;
 
-/// The same for the sustained rate.
+/// The maximum number of bytes written to measure the sustained rate.
 const SUSTAINED_BYTES_MAX: u64 = 4096 * MIB as u64;
 
-/// Parts of the time for fresh blocks; the best counts.
+/// The fresh-block measurement is split into this many intervals, and the best one is reported.
 const FRESH_PARTS: u32 = 4;
 
 const _: () = assert!(FILE_BYTES.is_multiple_of(BANDWIDTH_WRITE_BYTES));
 
-/// A zero-filled file, written as a log segment is, with a backend to overwrite it through.
+/// A zero-filled file, prepared like a log segment, and the backend that overwrites it.
 pub(super) struct DiskBench<I: Io> {
     io: I,
     file: FileId,
     buffer: Rc<BlockBuf>,
     events: Vec<Event<I::Chunk>>,
-    /// Operations started so far: names the next one.
+    /// The number of operations started so far, which also provides their tokens.
     operations: u64,
-    /// Completions fetched and not yet counted.
+    /// Completions that have arrived, but that `complete_one` has not consumed yet.
     completed: usize,
-    // Last, so that the folder is removed after the backend has let go of the file.
+    // Declared last, so that the folder is removed after the backend has closed the file.
     _dir: tempfile::TempDir,
 }
 
 impl<I: Io> DiskBench<I> {
-    /// Makes the file in a folder of its own in `dir`, for which `open` makes the backend.
+    /// Creates the file in a temporary folder under `dir`, with a backend created by `open`.
     ///
     /// # Errors
     /// When the backend or the folder does not work.
@@ -74,7 +74,7 @@ impl<I: Io> DiskBench<I> {
         Ok(DiskBench { io, file, buffer, events, operations: 0, completed: 0, _dir: dir })
     }
 
-    /// Durable overwrites of one block, one in flight, for `duration`: what each took.
+    /// Durably overwrites one block at a time for `duration`, and returns each write's latency.
     ///
     /// # Errors
     /// When a write fails or takes too long.
@@ -104,7 +104,8 @@ impl<I: Io> DiskBench<I> {
         Ok(samples)
     }
 
-    /// Bytes a second of durable 1 MiB overwrites during `duration`, at the best of a few depths.
+    /// Measures durable 1 MiB overwrites at several queue depths, and returns the best rate in
+    /// bytes per second.
     ///
     /// # Errors
     /// When a write fails or takes too long.
@@ -117,7 +118,7 @@ impl<I: Io> DiskBench<I> {
         Ok(best)
     }
 
-    /// The same with `depth` writes in flight.
+    /// Measures durable 1 MiB overwrites with `depth` writes in flight, in bytes per second.
     ///
     /// # Errors
     /// When a write fails or takes too long.
@@ -130,9 +131,9 @@ impl<I: Io> DiskBench<I> {
         self.bandwidth_at(self.file, &mut places, depth, duration)
     }
 
-    /// Bytes a second of durable 1 MiB writes to the blocks of a file that is reserved and has
-    /// never been written, two in flight, in the best part of `duration`. A file system that cannot
-    /// reserve is measured on a file that grows.
+    /// Measures durable 1 MiB writes to reserved, unwritten blocks, with two in flight. Returns the
+    /// rate of the best interval in bytes per second. If the file system cannot reserve space, the
+    /// writes extend the file instead.
     ///
     /// # Errors
     /// When there is no room, a write fails or takes too long.
@@ -140,18 +141,19 @@ impl<I: Io> DiskBench<I> {
         self.best_fresh_part(FRESH_BYTES_MAX, FRESH_PARTS, duration)
     }
 
-    /// The mean rate of such writes over all of `duration`, or until the file is full. A cache that
-    /// absorbs a burst helps less here.
+    /// The mean rate of writes to fresh blocks over all of `duration`, or until the file is full.
+    /// This depends less on a device cache that absorbs bursts.
     ///
     /// # Errors
     /// When a write fails or takes too long.
     pub(super) fn sustained_bandwidth(&mut self, duration: Duration) -> Result<f64, BaselineError> {
-        // A node may be running on this disk.
+        // Use only a quarter of the free space, because a node may be running on this disk.
         let bytes = SUSTAINED_BYTES_MAX.min(self.io.free_bytes()? / 4);
         self.best_fresh_part(bytes.next_multiple_of(BANDWIDTH_WRITE_BYTES as u64), 1, duration)
     }
 
-    /// Writes up to `bytes` to a new file, and returns the rate in the best of so many `parts`.
+    /// Writes up to `bytes` to a new file in `parts` intervals, and returns the best interval's
+    /// rate.
     fn best_fresh_part(
         &mut self,
         bytes: u64,
@@ -177,7 +179,8 @@ impl<I: Io> DiskBench<I> {
         Ok(best)
     }
 
-    /// Writes to these places, as far as they go.
+    /// Writes at the offsets in `places` until they run out or `duration` passes. Returns bytes per
+    /// second.
     fn bandwidth_at(
         &mut self,
         file: FileId,

@@ -1,10 +1,10 @@
 //! The round trip over loopback: two threads that sleep until woken, on two processors.
 //!
-//! Used by the baseline alone. Placement decides the figure: on one processor a round trip is two
-//! context switches (a few microseconds), on two it wakes a sleeping processor twice (tens of
-//! microseconds). The replicas of a cluster run on different processors, so that is measured: each
-//! thread is bound to a processor of its own, never both to one core. The scheduler alone would
-//! choose either, depending on what else runs at that moment.
+//! Used only by the baseline. Thread placement determines the result. On one processor, a round
+//! trip is two context switches (a few microseconds). On two, it wakes a sleeping processor twice
+//! (tens of microseconds). A cluster's replicas run on different processors, so the threads are
+//! pinned to different cores. Otherwise the scheduler would choose either placement, depending on
+//! the load.
 
 use std::io::{self, Read, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -32,7 +32,7 @@ pub(super) struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// Connects the threads.
+    /// Starts both threads, connected over loopback.
     ///
     /// # Errors
     /// When loopback does not work.
@@ -55,14 +55,14 @@ impl RoundTrips {
             bind_to(cpus.map(|cpus| cpus[0]));
             let mut near = near;
             while let Ok(duration) = asked.recv() {
-                // Nobody waits for the samples only when the measurement was given up.
+                // The send fails only if the measurement was abandoned.
                 drop(answer.send(exchange(&mut near, duration)));
             }
         })?;
         Ok(RoundTrips { cpus, requests: Some(requests), samples, threads: vec![measure, echo] })
     }
 
-    /// Round trips one after the other for `duration`.
+    /// Runs consecutive round trips for `duration`, and returns their latencies.
     ///
     /// # Errors
     /// When the connection fails.
@@ -75,11 +75,12 @@ impl RoundTrips {
 }
 
 impl Drop for RoundTrips {
-    /// Without requests the first thread ends and closes its socket, and with that the second.
+    /// Closing the request channel stops the measuring thread, whose closed socket then stops the
+    /// echo thread.
     fn drop(&mut self) {
         self.requests = None;
         for thread in self.threads.drain(..) {
-            // A panic has been printed, and `run` has failed.
+            // If the thread panicked, the panic was already printed and `run` has failed.
             drop(thread.join());
         }
     }
@@ -98,7 +99,8 @@ fn exchange(stream: &mut TcpStream, duration: Duration) -> Samples {
     Ok(samples)
 }
 
-/// Sends back what comes until the other side has gone; a failure shows there as one too.
+/// Echoes messages until the connection ends. An error closes the socket, which the other thread
+/// then reports.
 fn echo(mut stream: TcpStream) {
     let mut message = [0; MESSAGE_BYTES];
     while stream.read_exact(&mut message).and_then(|()| stream.write_all(&message)).is_ok() {}
@@ -113,13 +115,13 @@ fn two_processors() -> Option<[usize; 2]> {
     cpus.find(|cpu| !siblings.contains(cpu)).map(|second| [first, second])
 }
 
-/// The processors that are threads of the same core; just `cpu` where the system does not tell.
+/// The hardware threads that share a core with `cpu`, or only `cpu` if the topology is unknown.
 fn siblings(cpu: usize) -> Vec<usize> {
     let path = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
     read_line(path).and_then(|list| parse_list(&list)).unwrap_or_else(|| vec![cpu])
 }
 
-/// Reads "0,4" or "0-1".
+/// Parses a CPU list such as "0,4" or "0-1".
 fn parse_list(list: &str) -> Option<Vec<usize>> {
     let mut cpus = Vec::new();
     for part in list.split(',') {
@@ -130,7 +132,7 @@ fn parse_list(list: &str) -> Option<Vec<usize>> {
     Some(cpus)
 }
 
-/// Binds the calling thread. Where that is refused the scheduler chooses.
+/// Pins the calling thread to `cpu`. On failure, logs a warning and leaves the thread unpinned.
 fn bind_to(cpu: Option<usize>) {
     let Some(cpu) = cpu else { return };
     let mut set = CpuSet::new();

@@ -1,7 +1,8 @@
-//! Durable writes of three writers at once, as the replicas of an embedded cluster share one disk.
+//! Measures three concurrent durable writers, like the replicas of an embedded cluster that share
+//! one disk.
 //!
-//! Used by the baseline alone. Each writer is a thread with a backend and a file of its own, so
-//! they share no more than processes do. All begin each part together.
+//! Used only by the baseline. Each writer is a thread with its own backend and file, so the writers
+//! share no more than separate processes would. They start each measurement together.
 
 use std::path::Path;
 use std::sync::Barrier;
@@ -13,19 +14,19 @@ use serde::Serialize;
 use super::disk::DiskBench;
 use super::{BaselineError, Latency, latency};
 
-/// As many as the default cluster has replicas.
+/// One writer for each replica of a default cluster.
 const WRITERS: usize = 3;
 
-/// What a disk gives to three writers at once.
+/// A disk's performance with three concurrent writers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct SharedDisk {
-    /// A durable overwrite of 4 KiB, beside those of the two others.
+    /// The latency of a durable 4 KiB overwrite while the other two writers do the same.
     pub durable_write: Latency,
-    /// Durable overwrites of 1 MiB: bytes a second of all three together.
+    /// The combined throughput of all three writers' durable 1 MiB overwrites.
     pub durable_bytes_per_s: f64,
 }
 
-/// Measures both parts, each for half of `duration`.
+/// Measures latency and throughput, each for half of `duration`.
 ///
 /// # Errors
 /// When the backend or the folder does not work.
@@ -35,7 +36,7 @@ pub(super) fn measure<I: Io>(
     open: &(impl Fn(&Path) -> Result<I, BaselineError> + Sync),
 ) -> Result<SharedDisk, BaselineError> {
     let together = Barrier::new(WRITERS);
-    // A writer that has failed still comes to each barrier: the others would wait for ever.
+    // A writer that has failed must still reach each barrier, or the others would wait for ever.
     let write = || {
         let disk = DiskBench::new(dir, open);
         together.wait();

@@ -1,9 +1,9 @@
-//! A thread that never sleeps on every processor, including the one that takes the disk's
-//! interrupts.
+//! Tests write latency while a busy thread runs on every processor, including the one that handles
+//! the disk's interrupts.
 //!
-//! Each thread turns a ring without ever waiting and has a durable write in flight, as a group's
-//! thread does under load. Without the yield of [`crate::uring::Uring`] the worker that completes
-//! the write waits for the timer tick: about 4 ms each.
+//! Each thread polls its ring without sleeping and has a durable write in flight, like a group's
+//! thread under load. If [`crate::uring::Uring`] did not yield, the kernel worker that completes
+//! each write would wait about 4 ms for the timer tick.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -19,12 +19,12 @@ use crate::uring::baseline::{BackgroundCpu, QUIET_SHARE_MAX};
 
 /// Writes of each thread in one round.
 const WRITES: u64 = 300;
-/// What half of the writes must stay below. Without the yield each of them takes a tick; single
-/// slow ones are the disk's own.
+/// The limit on the median write latency. Without the yield, every write takes a timer tick. The
+/// median ignores occasional slow writes caused by the disk.
 const P50_MAX: Duration = Duration::from_millis(2);
-/// How long the test waits for other programs to leave the processors alone.
+/// How long the test waits for a quiet machine before it is skipped.
 const QUIET_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Quiet rounds of which one must do.
+/// The test fails if this many quiet rounds all exceed the limit.
 const QUIET_ROUNDS: u32 = 5;
 
 #[test]
@@ -35,13 +35,13 @@ fn log_write_beside_busy_threads_takes_no_tick() {
     let started = Instant::now();
     let mut quiet_rounds = 0;
     loop {
-        // Programs that never sleep beside this one cost a tick too, and no yield here helps.
+        // Measure other programs' load, because their busy threads delay writes despite the yield.
         let watch = BackgroundCpu::watch();
         let threads: Vec<_> =
             cpus.iter().copied().map(|cpu| std::thread::spawn(move || busy(cpu))).collect();
         let (medians, own): (Vec<_>, Vec<_>) =
             threads.into_iter().map(|thread| thread.join().unwrap()).unzip();
-        // Tests beside this one are others too.
+        // Other tests in this process also count as background load.
         let others = watch.share_besides(own.iter().sum());
         let worst = medians.iter().max().expect("there is a processor");
         println!("median per processor {medians:?}, others used {others:.2} of one");
@@ -59,8 +59,8 @@ fn log_write_beside_busy_threads_takes_no_tick() {
     }
 }
 
-/// A thread that never sleeps, with one durable write in flight: the median, and the time that the
-/// thread has spent in the program.
+/// Busy-polls on `cpu` with one durable write in flight. Returns the median write latency and the
+/// thread's user CPU time.
 fn busy(cpu: usize) -> (Duration, Duration) {
     let mut only = CpuSet::new();
     only.set(cpu);
@@ -88,7 +88,7 @@ fn busy(cpu: usize) -> (Duration, Duration) {
     (samples[samples.len() / 2], user_time())
 }
 
-/// Time that the calling thread has spent in the program, the kernel's left out.
+/// The user-mode CPU time of the calling thread.
 fn user_time() -> Duration {
     // SAFETY: all zeros is a valid `rusage`, and the call writes nothing else.
     let time = unsafe {

@@ -1,5 +1,5 @@
-//! Runs the conformance tests of the I/O interface ([`loggos_testkit::conformance`]) on io_uring:
-//! three rings of one thread, two of them connected like the threads of one process.
+//! Runs the conformance tests of the I/O interface ([`loggos_testkit::conformance`]) on io_uring.
+//! Three rings run on one thread, and two of them are linked by a migration channel.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -18,20 +18,20 @@ use crate::uring::{LogSync, RecvChunk, Uring, UringOptions};
 loggos_testkit::conformance_tests!(Rings);
 
 const KNOWN_NAME: &str = "node.test:7400";
-/// The folder of the files; the lock's file is beside it.
+/// The subfolder for the test's files, which keeps them apart from the lock file.
 const FILES: &str = "files";
 
 struct Rings {
-    /// By thread. That of [`NODE`] is absent only within [`Fixture::restart`].
+    /// Indexed by thread. The entry for [`NODE`] is `None` only during [`Fixture::restart`].
     rings: [Option<Uring>; THREADS],
     options: UringOptions,
     lock: Option<DirLock>,
-    // Last: the folder goes after the ring has let go of its files.
+    // Declared last, so that the folder is removed after its files are closed.
     dir: TempDir,
 }
 
-/// As a server's; or queues, buffers and sockets so small that each is full all the time. World 2
-/// also has the options for network cards.
+/// Worlds 0 and 2 use the production options, and world 2 later enables zero-copy sends and NAPI
+/// polling. World 1 uses queues and buffers so small that they are always full.
 fn options_of(world: u64) -> UringOptions {
     let resolver = Resolver::with(|name| match name {
         KNOWN_NAME => Ok(vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 7400))]),
@@ -45,8 +45,8 @@ fn options_of(world: u64) -> UringOptions {
             completion_entries: 8,
             recv_buffers: 8,
             recv_buffer_bytes: 1024,
-            // The least that the kernel has, a few KiB, and a receive buffer of as much: with less
-            // than that TCP itself stands still between its probes of a full window.
+            // The kernel rounds the send buffer up to its minimum of a few KiB. The receive buffer
+            // must be as large, or TCP stalls between its zero-window probes.
             send_buffer_bytes: Some(1),
             recv_socket_bytes: Some(4096),
             log_sync: LogSync::WriteThenFsync,
@@ -122,7 +122,7 @@ impl Fixture for Rings {
         self.io(thread).waker().wake();
     }
 
-    /// Nothing here takes the power away: O_DIRECT reads at least pass by the kernel's cache.
+    /// This cannot simulate a power loss, but O_DIRECT reads at least bypass the page cache.
     fn restart(&mut self, _: ProcessEnd) {
         self.lock = None;
         self.rings[NODE] = None;

@@ -16,12 +16,12 @@ use crate::shared::lock::{LockError, lock_within};
 use crate::shared::{DirectStorage, lock_data_dir};
 use crate::uring::{Uring, UringOptions};
 
-/// Bytes of one of the child's writes, and how many it has in flight: enough to keep the disk
-/// busy for some tens of milliseconds after the process has gone.
+/// The size and number of the child's writes, which keep the disk busy for tens of milliseconds
+/// after the child is killed.
 const WRITE_BYTES: usize = 64 << 20;
 const WRITES: usize = 6;
 const PART_BYTES: usize = 1 << 20;
-/// Parts of the file that are looked at.
+/// The number of parts at the end of the file that `probe` samples.
 const PARTS_PROBED: usize = 16;
 
 const NO_WAIT: Duration = Duration::ZERO;
@@ -51,7 +51,7 @@ fn lock_of_a_killed_process_outlives_its_writes() {
         let taken = Instant::now();
         let mut storage = DirectStorage::new(dir.path()).unwrap();
         let first = probe(&mut storage);
-        // Long enough for what was in flight to land, if anything still were.
+        // Watch for long enough that any write still in flight would reach the disk.
         while taken.elapsed() < Duration::from_millis(250) {
             assert_eq!(probe(&mut storage), first, "round {round}: blocks change under the lock");
         }
@@ -60,8 +60,8 @@ fn lock_of_a_killed_process_outlives_its_writes() {
     }
 }
 
-/// The first bytes of one block in each of the parts that were written last, the last one first:
-/// looking takes time too.
+/// Samples the first byte of each of the last parts written. It starts at the end, because writes
+/// could complete while it reads.
 fn probe(storage: &mut DirectStorage) -> Vec<u8> {
     let file = storage.open("written", FileOptions::Read).unwrap();
     let mut block = BlockPool::new(0).take(4096);
@@ -91,7 +91,7 @@ fn child_process_to_be_killed() {
     let mut out = std::io::stdout();
     writeln!(out, "{READY}: {} of {WRITES}", WRITES - events.len()).unwrap();
     out.flush().unwrap();
-    // Blocked here, not in the ring: the kernel's side goes on by itself.
+    // Wait outside the ring. The kernel continues the writes without this thread.
     std::thread::park_timeout(TEST_TIMEOUT);
     panic!("nobody has killed this process");
 }

@@ -1,4 +1,4 @@
-//! What a durable write costs the kernel and the device, and that it is durable.
+//! Tests how much kernel and device work a durable write causes, and that it is flushed.
 //!
 //! The device's counters are shared with whatever else runs on this machine, which only ever adds
 //! to them. A measurement is therefore repeated until it is low enough: other activity cannot cause
@@ -21,10 +21,10 @@ use super::trace::AsyncWork;
 use crate::uring::host::device_of;
 use crate::uring::{LogSync, Uring, UringOptions};
 
-/// Writes of one measurement.
+/// The number of writes per measurement.
 const WRITES: u64 = 200;
 
-/// What the device has done since it was attached.
+/// The device's cumulative counts of writes and flushes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Counters {
     writes: u64,
@@ -36,7 +36,8 @@ struct Device {
 }
 
 impl Device {
-    /// The device below `dir`, when its counters show flushes; otherwise says why they do not.
+    /// The device that holds `dir`. Prints the reason and returns `None` if its flushes cannot be
+    /// counted.
     fn below(dir: &Path) -> Option<Device> {
         let skip = |why: &str| {
             println!("SKIPPED: {why}");
@@ -70,12 +71,12 @@ struct Target {
     uring: Uring,
     file: FileId,
     next: u64,
-    // Last: the folder goes after the ring has let go of the file.
+    // Declared last, so that the folder is removed after its files are closed.
     dir: TempDir,
 }
 
 impl Target {
-    /// A file of which every block has been written, as of a log segment.
+    /// Creates a fully zero-filled file, like a preallocated log segment.
     fn new(log_sync: LogSync) -> Target {
         let dir = disk_dir();
         let mut uring = ring_in(&dir, UringOptions { log_sync, ..UringOptions::default() });
@@ -101,7 +102,7 @@ impl Target {
         assert_eq!(wait_for(&mut self.uring, token).result.unwrap(), BLOCK_SIZE as u32);
     }
 
-    /// The device's work per write over one pass: writes and flushes.
+    /// Performs `WRITES` writes, and returns the average device writes and flushes for each.
     fn pass(&mut self, device: &Device, sync: Sync) -> (f64, f64) {
         let before = device.now();
         (0..WRITES).for_each(|_| self.write(sync));
@@ -110,7 +111,8 @@ impl Target {
         (per_write(before.writes, after.writes), per_write(before.flushes, after.flushes))
     }
 
-    /// Passes until one satisfies `wanted`, which others can only spoil; the smallest figures.
+    /// Repeats `pass` until the lowest figures satisfy `wanted` or the test times out, and returns
+    /// them. Other programs can only raise the figures.
     fn cost(
         &mut self,
         device: &Device,
@@ -127,7 +129,7 @@ impl Target {
     }
 }
 
-/// On a thread of its own: the trace may need a name space of its own.
+/// Runs on a separate thread, because tracing may need its own mount namespace.
 #[test]
 fn steady_writes_need_no_worker_thread() {
     let Some(()) = ring_or_skip() else { return };
@@ -142,7 +144,7 @@ fn steady_writes_need_no_worker_thread() {
         let left = trace.take();
         assert!(left.is_empty(), "{} writes left for a worker: {:?}", left.len(), left.first());
 
-        // The same instrument sees what is wrong: writes that extend their file, separate flushes.
+        // As a control, check that the trace does show extending writes and separate flushes.
         let mut extending = Target::empty();
         (0..20).for_each(|_| extending.write(Sync::Durable));
         let left = trace.take();
@@ -156,8 +158,8 @@ fn steady_writes_need_no_worker_thread() {
     std::thread::spawn(traced).join().unwrap();
 }
 
-/// Besides the write and its flush the file's time of change may be written, on a file
-/// system without a journal at every tick of the clock (a lone write then comes with it each time).
+/// The limit allows for writing the file's modification time. A file system without a journal does
+/// that on every clock tick, which can mean once for each write.
 #[test]
 fn steady_write_costs_two_device_writes_and_a_flush() {
     let Some(()) = ring_or_skip() else { return };
@@ -183,7 +185,7 @@ fn durable_write_is_flushed_before_its_event() {
             let after = device.now().flushes;
             assert!(after > before, "{log_sync:?}: write {write} was answered without a flush");
         }
-        // Writes that need no durability are not flushed, so the counter can tell.
+        // As a control, check that cached writes do not raise the flush counter.
         let none = |(_, flushes)| flushes < 0.5;
         let (_, flushes) = log.cost(&device, Sync::Cached, none);
         assert!(none((0.0, flushes)), "{log_sync:?}: {flushes:.2} flushes per cached write");

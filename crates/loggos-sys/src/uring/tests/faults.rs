@@ -24,15 +24,15 @@ use crate::uring::{ATTEMPTS_MAX, LogSync, Uring, UringOptions};
 
 type Intercept = Box<dyn FnMut(&Op) -> Option<i32>>;
 
-/// Faults to come; none by default.
+/// The faults to inject. There are none by default.
 #[derive(Default)]
 pub(in crate::uring) struct Faults {
-    /// Looks at each operation on its way to the kernel; what it returns is the operation's
-    /// result, and the kernel never sees it.
+    /// Inspects each operation before submission. If it returns a result, the operation completes
+    /// with that result and never reaches the kernel.
     intercept: Option<Intercept>,
-    /// The most iovecs of the next writes or sends, one value each: the kernel does less.
+    /// Limits on the number of iovecs, which make upcoming writes or sends short. Each uses one.
     short: Vec<usize>,
-    /// Cancels that miss what they are to end, the next ones.
+    /// The number of upcoming cancels to drop, as if they had missed their operations.
     pub cancels_lost: u32,
     /// Results of operations that were held back from the kernel.
     pub completions: Vec<Completion>,
@@ -58,7 +58,7 @@ impl Faults {
     }
 }
 
-/// Lets the first `count` operations for which `applies` holds end with `-errno`.
+/// Makes the first `count` operations that match `applies` fail with `errno`.
 fn fail_some(uring: &mut Uring, count: u32, errno: i32, applies: fn(&Op) -> bool) {
     let mut left = count;
     uring.faults.intercept = Some(Box::new(move |op| {
@@ -81,7 +81,7 @@ fn is_send(op: &Op) -> bool {
 struct OneFile {
     uring: Uring,
     file: FileId,
-    // Last: the folder goes after the ring has let go of the file.
+    // Declared last, so that the folder is removed after its files are closed.
     _dir: tempfile::TempDir,
 }
 
@@ -92,7 +92,7 @@ fn one_file(log_sync: LogSync) -> OneFile {
     OneFile { uring, file, _dir: dir }
 }
 
-/// A durable write of `count` blocks in as many parts.
+/// Submits a durable write of `count` blocks, one per part.
 fn write_blocks(it: &mut OneFile, token: Token, count: usize) {
     let block = Rc::new(filled(&BlockPool::new(0), 4096, 0x42));
     let parts = (0..count).map(|_| WritePart::Buffer(Rc::clone(&block), 4096)).collect();
@@ -152,7 +152,6 @@ fn reports_other_write_errors_with_file_and_offset() {
     assert!(wait_for(&mut it.uring, Token(2)).result.unwrap_err().is_full());
 }
 
-/// A file that was made and could not be kept would be in the way of the next attempt.
 #[test]
 fn errors_after_a_rename_use_the_new_name() {
     let Some(()) = ring_or_skip() else { return };
@@ -168,7 +167,7 @@ fn errors_after_a_rename_use_the_new_name() {
     write_blocks(&mut it, Token(3), 2);
     let error = wait_for(&mut it.uring, Token(3)).result.unwrap_err();
     assert!(error.to_string().contains("write 8192 bytes at 0 of again"), "{error}");
-    // One that fails changes no name.
+    // A failed rename leaves the name unchanged.
     it.uring.rename_async(Token(4), "again", "none/there");
     wait_for(&mut it.uring, Token(4)).result.unwrap_err();
     fail_some(&mut it.uring, 1, libc::EIO, is_write);
@@ -202,7 +201,8 @@ fn creates_no_file_while_too_many_are_open() {
     uring.open_async(Token(2), "new", FileOptions::CreateNew);
     let opened = wait_for(&mut uring, Token(2)).result;
     assert!(opened.is_ok() && dir.path().join("new").exists(), "{opened:?}");
-    // Two at once for the last place: neither may be made and then be refused.
+    // Two concurrent opens race for the last free entry. Both must succeed: a file that was created
+    // and then rejected would block the next attempt to create it.
     Storage::close(&mut uring, FileId(opened.unwrap()));
     uring.open_async(Token(3), "one", FileOptions::CreateNew);
     uring.open_async(Token(4), "other", FileOptions::CreateNew);
@@ -234,7 +234,7 @@ fn never_repeats_a_failed_flush() {
     }
 }
 
-/// Sends three parts through a connection that `spoil` has spoilt; what arrives must be whole.
+/// Sends three parts after `spoil` has injected faults, and checks that they arrive intact.
 fn send_through(spoil: impl Fn(&mut Uring)) -> Uring {
     let mut uring = Uring::new(None, UringOptions::default()).unwrap();
     let (near, far) = connected_pair(&mut uring);
@@ -297,7 +297,7 @@ fn failed_send_closes_the_connection() {
 #[test]
 fn repeats_a_cancel_that_missed() {
     let Some(()) = ring_or_skip() else { return };
-    // Paused for good: what comes after the cancel that found its aim stays in the kernel.
+    // First case, a pause: once the second cancel succeeds, further bytes stay in the kernel.
     let mut uring = Uring::new(None, UringOptions::default()).unwrap();
     let (mut near, far) = std::os::unix::net::UnixStream::pair().unwrap();
     let far = uring.adopt_socket(far.into()).unwrap();
@@ -308,7 +308,7 @@ fn repeats_a_cancel_that_missed() {
     let mut events = Vec::new();
     for byte in 0..10 {
         near.write_all(&[byte]).unwrap();
-        // Each byte is there before the turn looks.
+        // The socket pair delivers each byte before this turn runs.
         uring.turn(Wait::No, &mut events).unwrap();
         received += events.drain(..).filter(|e| matches!(e, Event::Received { .. })).count();
     }
@@ -322,7 +322,7 @@ fn repeats_a_cancel_that_missed() {
     });
     assert_eq!(rest, [1, 2, 3, 4, 5, 6, 7, 8, 9]);
 
-    // Migrated: the connection is sent, although only its second cancel ends the receive.
+    // Second case, a migration: it completes although only the second cancel ends the receive.
     let far = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut near = std::net::TcpStream::connect(far.local_addr().unwrap()).unwrap();
     let far = uring.adopt_socket(far.accept().unwrap().0.into()).unwrap();
@@ -345,7 +345,7 @@ fn rearms_receives_after_errors_and_starvation() {
     for errno in [libc::EINTR, libc::EAGAIN, libc::ENOBUFS] {
         let mut uring = send_through(|uring| {
             fail_some(uring, 3, errno, |op| matches!(op, Op::Receive { .. }));
-            // Receives are armed already: make them end and start anew.
+            // The receives are already armed, so restart them to trigger the injected errors.
             let conns = uring.sockets.all();
             conns.iter().for_each(|conn| uring.pause(*conn));
             conns.iter().for_each(|conn| uring.resume(*conn));

@@ -1,5 +1,5 @@
-//! A completion queue and a buffer ring far too small for a flood. Everything arrives, no
-//! completion is lost, and nothing stalls.
+//! Floods a ring whose completion queue and buffer ring are far too small. All bytes must arrive,
+//! without lost completions or stalls.
 
 use std::io::{Read, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -16,13 +16,13 @@ use crate::uring::{RecvChunk, Uring, UringOptions};
 
 /// Connections that send as fast as they can.
 const CONNECTIONS: usize = 24;
-/// What each of them sends.
+/// The number of bytes that each connection sends.
 const BYTES_EACH: usize = 2 * MIB;
-/// Log writes made beside them, two in flight.
+/// The number of log writes during the flood, with two in flight.
 const WRITES: u64 = 200;
-/// The longest time without any event.
+/// A gap of this length between events counts as a stall.
 const STALL_MAX: Duration = Duration::from_millis(100);
-/// Floods of which one must have no stall: another program can stop this one for as long.
+/// Only one of this many floods must be free of stalls, because other programs can also cause one.
 const ATTEMPTS: usize = 8;
 
 #[test]
@@ -39,7 +39,7 @@ fn flood_through_tiny_queues_never_stalls() {
     panic!("each flood stalled: {stalls:?}");
 }
 
-/// One flood; the longest time without any event.
+/// Runs one flood, and returns the longest gap between events.
 fn flood() -> Duration {
     let dir = disk_dir();
     let options = UringOptions {
@@ -74,19 +74,19 @@ fn flood() -> Duration {
     longest
 }
 
-/// A client in blocking calls: sends its bytes, then waits for the end.
+/// Spawns a blocking client that sends its bytes and then waits briefly for EOF.
 fn start_client(address: SocketAddr, client: usize) -> JoinHandle<()> {
     std::thread::spawn(move || {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.write_all(&vec![client as u8; BYTES_EACH]).unwrap();
         stream.shutdown(std::net::Shutdown::Write).unwrap();
-        // The other side closes nothing; it is the ring that goes, or this very stream's end.
+        // The test never closes the server's end explicitly, so wait only briefly for EOF.
         stream.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
         drop(stream.read(&mut [0]));
     })
 }
 
-/// What has come of the flood.
+/// Tracks the received bytes, closed connections and log writes of a flood.
 #[derive(Debug)]
 struct Sink {
     file: FileId,

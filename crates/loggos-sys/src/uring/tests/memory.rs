@@ -21,12 +21,12 @@ use crate::uring::{Uring, UringOptions};
 
 /// Batches that pass through disk and socket.
 const BATCHES: u64 = 300;
-/// The largest of them in bytes.
+/// The maximum size of a batch's value, in bytes.
 const VALUE_BYTES_MAX: u64 = 96 * KIB as u64;
 /// Bytes before a value on the wire: its length and its checksum.
 const HEAD_BYTES: usize = 8;
 
-/// A batch of some length, every byte from the generator.
+/// Creates a batch with a random length and random contents.
 fn random_batch(pool: &BlockPool, rng: &mut Rng) -> Batch {
     let length = 1 + rng.below(VALUE_BYTES_MAX) as usize;
     let value: Vec<u8> = (0..length).map(|_| rng.below(256) as u8).collect();
@@ -38,14 +38,14 @@ fn head_of(batch: &Batch) -> Vec<u8> {
     [length.to_le_bytes(), batch.checksum().0.to_le_bytes()].concat()
 }
 
-/// What the test still expects of one batch.
+/// The location and expected checksum of a batch on disk.
 struct Written {
     offset: u64,
     length: usize,
     checksum: Checksum,
 }
 
-/// A writer and sender that lets go of every batch as soon as it has handed it in.
+/// Writes and sends batches, and drops its own reference to each as soon as it is submitted.
 struct Pump {
     pool: BlockPool,
     rng: Rng,
@@ -61,7 +61,7 @@ struct Pump {
 
 impl Pump {
     fn go_on(&mut self, uring: &mut Uring) {
-        // A few at a time, so that buffers come back and are used again.
+        // Keep only a few batches in flight, so that their buffers are reused.
         while self.made < BATCHES && self.made - self.writes_done() < 4 && self.unsent.len() < 4 {
             let batch = random_batch(&self.pool, &mut self.rng);
             let (length, checksum) = (batch.value_size(), batch.checksum());
@@ -131,7 +131,7 @@ fn batches_arrive_intact_on_disk_and_at_the_peer() {
     assert_eq!(pump.pool.live_bytes(), 0, "every batch has been let go");
 }
 
-/// Checks and removes whole values from the front; how many there were.
+/// Verifies and removes the complete values at the front of `received`, and returns their number.
 fn check_received(received: &mut Vec<u8>) -> u64 {
     let (mut at, mut count) = (0, 0);
     while received.len() - at >= HEAD_BYTES {
@@ -196,7 +196,7 @@ fn closed_connection_keeps_memory_of_its_send() {
     uring.pause(far);
     let mut events = Vec::new();
     uring.turn(Wait::No, &mut events).unwrap();
-    // Far more than the socket takes while nobody reads: the send stays in flight.
+    // Send far more than the socket can buffer, so that the send stays in flight.
     let batches: Vec<Batch> =
         (0..8).map(|_| Batch::copy_of(&pool, &vec![0x66; 2 * MIB - 5 * BLOCK_SIZE])).collect();
     uring.send(near, batches.into_iter().map(SendPart::Value).collect());

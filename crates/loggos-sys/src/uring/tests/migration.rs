@@ -14,15 +14,15 @@ use crate::shared::migration::{MIGRATING_BYTES_MAX, MIGRATIONS_MAX};
 use crate::shared::{MigrationEndpoint, Waker, migration_endpoints};
 use crate::uring::{Uring, UringOptions};
 
-/// Connections of the larger test.
+/// The number of connections in `migrated_connections_lose_no_bytes`.
 const CONNECTIONS: usize = 40;
-/// Bytes that each client sends. No connection may have received more than may be migrated, however
-/// fast the client is.
+/// The number of bytes that each client sends. It is within the migration limit, even if all of
+/// them arrive before the migration.
 const BYTES: usize = 200_000;
 
 const _: () = assert!(BYTES <= MIGRATION_BYTES_MAX);
 
-/// The byte at a place of a client's stream.
+/// The expected byte at offset `place` of a client's stream.
 fn byte_at(client: usize, place: usize) -> u8 {
     (place * 31 + place / 251 + client * 7) as u8
 }
@@ -31,8 +31,8 @@ fn ring() -> Uring {
     Uring::new(None, UringOptions::default()).expect("io_uring works here")
 }
 
-/// A thread that receives migrated connections, sends back everything that arrives on them, and
-/// ends when it is woken. It sleeps as long as it may.
+/// Spawns a thread that echoes the data of migrated connections, and exits on `Event::Woken`. It
+/// sleeps with a long timeout, so that a lost wake-up fails the test.
 fn receiver(endpoint: MigrationEndpoint, running: Sender<Waker>) -> JoinHandle<usize> {
     std::thread::spawn(move || {
         let mut uring = ring();
@@ -100,7 +100,7 @@ fn migrated_connections_lose_no_bytes() {
     let mut given = 0;
     let started = Instant::now();
     let (mut events, mut turn) = (Vec::new(), Vec::<(ConnId, Vec<u8>)>::new());
-    // Some wait until their last receive has ended here.
+    // Keep turning until all sockets have left, because a migration waits for its receive to end.
     while given < CONNECTIONS || !uring.sockets.is_empty() {
         uring.turn(Wait::AtMost(Duration::from_millis(10)), &mut events).unwrap();
         for event in events.drain(..) {
@@ -111,7 +111,8 @@ fn migrated_connections_lose_no_bytes() {
             }
         }
         for (conn, bytes) in turn.drain(..) {
-            // To the groups in turn. There is no further event here: it would be counted again.
+            // Alternate between the two groups. Any later event for this connection would be
+            // counted again, and fail the assertion below.
             uring.migrate(conn, GroupId(1 + (given % 2) as u16), bytes);
             given += 1;
         }
@@ -152,11 +153,11 @@ fn wakes_sleeping_threads_and_waits_for_late_ones() {
         while !uring.sockets.is_empty() {
             uring.turn(Wait::AtMost(Duration::from_millis(10)), &mut events).unwrap();
         }
-        // What was asked of the ring last goes with the next turn.
+        // One more turn submits the pending wake-up message.
         uring.turn(Wait::No, &mut events).unwrap();
         stream
     };
-    // Before the other thread is there.
+    // Migrate one connection before the receiving thread exists.
     let early = give(&mut uring);
     let (told, hears) = channel();
     let endpoint = endpoints.next().unwrap();
@@ -170,7 +171,7 @@ fn wakes_sleeping_threads_and_waits_for_late_ones() {
                 uring.turn(Wait::AtMost(TEST_TIMEOUT * 10), &mut events).unwrap();
             }
             assert!(matches!(events[0], Event::Migrated { .. }), "{events:?}");
-            // Far below its sleep: it was woken.
+            // The turn returned long before its timeout, so the thread must have been woken.
             assert!(started.elapsed() < TEST_TIMEOUT);
             told.send(()).unwrap();
         }
@@ -202,7 +203,7 @@ fn migrated_bytes_are_bounded() {
         near.read(&mut [0; 8]).unwrap_or(0) == 0
     };
 
-    // Too much had arrived before the migration.
+    // The connection exceeds the byte limit before the migration starts.
     let (near, far) = pair();
     let conn = uring.adopt_socket(far.into()).unwrap();
     uring.migrate(conn, GroupId(1), vec![0; MIGRATION_BYTES_MAX + 1]);
@@ -210,7 +211,7 @@ fn migrated_bytes_are_bounded() {
     assert_eq!(uring.stats().conns_refused, 1);
     assert!(is_closed(near));
 
-    // Too much arrives while its receive ends.
+    // The connection exceeds the byte limit while its receive is being cancelled.
     let (mut near, far) = pair();
     let conn = uring.adopt_socket(far.into()).unwrap();
     uring.turn(Wait::No, &mut events).unwrap();
@@ -226,7 +227,7 @@ fn migrated_bytes_are_bounded() {
     assert_eq!(uring.stats().conns_refused, 2);
     assert!(is_closed(near));
 
-    // Each of them may be migrated, but not all may wait.
+    // Each connection is within its own limit, but together they exceed that of the queue.
     let most = MIGRATING_BYTES_MAX / MIGRATION_BYTES_MAX;
     let mut kept = Vec::new();
     for _ in 0..=most {
@@ -237,7 +238,7 @@ fn migrated_bytes_are_bounded() {
     assert_eq!(uring.stats().conns_refused, 3);
     assert!(is_closed(kept.pop().unwrap()), "the one too many");
 
-    // They arrive whole, and make room.
+    // The queued connections arrive intact, which frees the queue for another one.
     let mut other = ring();
     other.set_migration_endpoint(absent);
     let mut count = 0;
@@ -282,8 +283,8 @@ fn closes_connections_without_a_thread_or_room() {
     drop(absent);
 }
 
-/// Migrates as many connections as may wait for group 1, and one more. The other side does not
-/// look.
+/// Queues `waiting_max + 1` connections for group 1, which never receives them, and checks that the
+/// last one is closed.
 fn fill_the_queue(uring: &mut Uring, waiting_max: usize) {
     let mut kept = Vec::new();
     for _ in 0..=waiting_max {
@@ -291,7 +292,7 @@ fn fill_the_queue(uring: &mut Uring, waiting_max: usize) {
         uring.send_connection(far.into(), GroupId(1), Vec::new());
         kept.push(near);
         if kept.len() > 64 {
-            // Their other ends lie in the queue; these descriptors are not needed.
+            // Close old client ends to save descriptors. Their server ends stay in the queue.
             kept.remove(0);
         }
     }

@@ -13,7 +13,7 @@ fn ring(busy_poll_max: Duration) -> Uring {
         .expect("io_uring works here")
 }
 
-/// Turns until `counts` wakes have been handed out, one asked for before each wait.
+/// Wakes the ring and waits for the resulting event, `count` times.
 fn wake_and_wait(uring: &mut Uring, count: usize) {
     let waker = uring.waker();
     let mut events = Vec::new();
@@ -29,7 +29,7 @@ fn wake_and_wait(uring: &mut Uring, count: usize) {
 #[test]
 fn finds_early_completions_without_sleeping() {
     let Some(()) = ring_or_skip() else { return };
-    // So long that every wait here counts as short, however slow the machine.
+    // With this polling time, every wait counts as short, however slow the machine is.
     let mut uring = ring(Duration::from_secs(60));
     wake_and_wait(&mut uring, 1);
     let before = uring.stats();

@@ -1,4 +1,4 @@
-//! Setting a ring up where the kernel lacks something or forbids it, through an injected setup.
+//! Tests ring setup with injected errors from kernels that lack or forbid a feature.
 
 use std::io;
 
@@ -6,7 +6,8 @@ use super::support::disk_dir;
 use crate::uring::ring::{MEMORY_RETRIES_MAX, NewFlags, build, wait_for_memory};
 use crate::uring::{Uring, UringError, UringOptions};
 
-/// A kernel that answers `answers`, one after the other.
+/// Runs `build` against a fake kernel that returns `answers` in order. Also returns the flags of
+/// each attempt.
 fn build_against(answers: &[Result<(), i32>]) -> (Result<(), UringError>, Vec<NewFlags>) {
     let mut asked = Vec::new();
     let result = build(|flags| {
@@ -50,14 +51,14 @@ fn refusals_name_the_remedy() {
         assert!(error.to_string().contains(advice), "{error}");
         assert_eq!(asked.len(), 1);
     }
-    // Also when only the attempt with fewer flags is refused.
+    // The advice is also given if the error comes from the retry with fewer flags.
     let (result, _) = build_against(&[Err(libc::EINVAL), Err(libc::ENOMEM)]);
     assert!(result.unwrap_err().to_string().contains("ulimit -l"));
 }
 
 #[test]
 fn waits_for_kernel_memory_within_a_bound() {
-    // Attempts until there is memory, and what becomes of it.
+    // Each case has the number of attempts that fail with ENOMEM, and whether setup succeeds.
     for (lacking, is_made) in [(0, true), (3, true), (MEMORY_RETRIES_MAX, true), (1000, false)] {
         let (mut attempts, mut pauses) = (0, 0);
         let make = || {
@@ -70,7 +71,7 @@ fn waits_for_kernel_memory_within_a_bound() {
         assert_eq!(pauses, lacking.min(MEMORY_RETRIES_MAX));
         assert_eq!(attempts, pauses + 1);
     }
-    // Nothing else is worth a wait.
+    // Other errors are not retried.
     let denied = || build::<()>(|_| Err(io::Error::from_raw_os_error(libc::EPERM)));
     assert!(wait_for_memory(denied, |_| panic!("it waits")).is_err());
 }

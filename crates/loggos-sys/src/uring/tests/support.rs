@@ -12,11 +12,11 @@ use tempfile::TempDir;
 use crate::uring::host::filesystem_of;
 use crate::uring::{Uring, UringOptions, try_ring};
 
-/// How long anything that must happen by itself may take: far above what it takes, so that a
-/// slow machine does not fail a test.
+/// The timeout for any expected event. It is generous, so that a slow machine does not fail a test.
 pub(crate) const TEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// A fresh folder on a real disk: a flush costs nothing in memory, and proves nothing there.
+/// Creates a temporary folder on a real disk, because flushes do nothing on an in-memory file
+/// system.
 pub(crate) fn disk_dir() -> TempDir {
     let candidates = [std::env::temp_dir(), PathBuf::from(env!("CARGO_MANIFEST_DIR"))];
     let is_real = |path: &PathBuf| filesystem_of(path).is_ok_and(|found| !found.in_memory);
@@ -24,9 +24,8 @@ pub(crate) fn disk_dir() -> TempDir {
     tempfile::tempdir_in(parent).expect("a scratch folder can be made")
 }
 
-/// Something where a ring can be made. Nothing where the host forbids io_uring: says why, and the
-/// test that asks is passed over, except in CI. A ring that fails for any other reason fails the
-/// test.
+/// Returns `None` and prints the reason if the host forbids io_uring, so that the caller can skip
+/// its test. In CI, it panics instead. Any other ring error returns `Some`, and so fails the test.
 pub(crate) fn ring_or_skip() -> Option<()> {
     match try_ring() {
         Err(error) if error.is_unsupported() => {
@@ -38,9 +37,9 @@ pub(crate) fn ring_or_skip() -> Option<()> {
     }
 }
 
-/// Tells a child process its data directory.
+/// The environment variable that passes the data directory to a child process.
 pub(crate) const CHILD_DIR: &str = "LOGGOS_TEST_CHILD_DIR";
-/// What a child prints once its writes are on their way.
+/// The line that a child prints once its writes are in flight.
 pub(crate) const READY: &str = "the writes are in flight";
 
 /// Starts the test `child_process_to_be_killed` of a module in a process of its own, waits until
@@ -61,12 +60,12 @@ pub(crate) fn kill_a_child_with_writes_in_flight(module: &str, dir: &Path) -> St
     ready.expect("the child has said that its writes are in flight")
 }
 
-/// A ring over the folder.
+/// Creates a ring with `dir` as its data directory.
 pub(super) fn ring_in(dir: &TempDir, options: UringOptions) -> Uring {
     Uring::new(Some(dir.path()), options).expect("io_uring works here")
 }
 
-/// A file of `bytes` zeros that are written, not merely reserved, as a log segment's are.
+/// Creates a file of `bytes` zeros. Like a log segment, it is written rather than just reserved.
 pub(super) fn zeroed_file(uring: &mut Uring, name: &str, bytes: usize) -> FileId {
     const STEP: usize = 1 << 20;
     let file = uring.open(name, FileOptions::CreateNew).expect("the file can be made");
@@ -88,10 +87,10 @@ pub(crate) fn filled(pool: &BlockPool, length: usize, byte: u8) -> BlockBuf {
     buffer
 }
 
-/// Turns until `done` has what it waits for; it sees every event once.
+/// Runs the event loop, and passes every event to `done` until that returns true.
 ///
 /// # Panics
-/// After [`TEST_TIMEOUT`], with `what`.
+/// After [`TEST_TIMEOUT`], with `what` in the message.
 pub(crate) fn turn_until<I: Io>(
     io: &mut I,
     what: &str,
@@ -113,7 +112,7 @@ pub(crate) fn turn_until<I: Io>(
     }
 }
 
-/// Turns until the operation `token` has completed.
+/// Runs the event loop until the operation `token` has completed.
 pub(super) fn wait_for(uring: &mut Uring, token: Token) -> DiskEvent {
     let mut found = None;
     turn_until(uring, "a disk operation", |_, event| {
@@ -134,7 +133,7 @@ pub(super) fn blocks(uring: &mut Uring, file: FileId, count: usize) -> Vec<u8> {
     (0..count).map(|block| buffer[block * BLOCK_SIZE]).collect()
 }
 
-/// Two connections of this ring to each other, without events left behind.
+/// Registers both ends of a socket pair with the ring, which produces no events.
 pub(super) fn connected_pair(uring: &mut Uring) -> (ConnId, ConnId) {
     let (near, far) = std::os::unix::net::UnixStream::pair().expect("a socket pair");
     let near = uring.adopt_socket(near.into()).expect("there is room");

@@ -5,24 +5,24 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::{fs, io};
 
-/// Where the kernel's trace files are when they are mounted.
+/// The usual mount points of tracefs.
 const MOUNTS: [&str; 2] = ["/sys/kernel/tracing", "/sys/kernel/debug/tracing"];
-/// The event of an operation that leaves for a worker thread.
+/// The tracepoint that fires when an operation is offloaded to a worker thread.
 const EVENT: &str = "events/io_uring/io_uring_queue_async_work";
 
-/// The trace, running.
+/// A running trace of this thread's offloaded operations.
 pub(super) struct AsyncWork {
     instance: PathBuf,
-    /// Mounted by this value, for this thread alone.
+    /// The private tracefs mount, if this value had to create one.
     mounted: Option<tempfile::TempDir>,
 }
 
 impl AsyncWork {
-    /// Starts to trace. To be called on a thread of the test's own: when the trace files are not
-    /// mounted they are mounted in a name space that only this thread sees.
+    /// Starts tracing. Call this on a dedicated thread: if tracefs is not mounted, the thread moves
+    /// to a private mount namespace and mounts it there.
     ///
     /// # Errors
-    /// With the reason, when this machine or this user has no such trace.
+    /// Returns the reason if tracing is unavailable on this machine or to this user.
     pub(super) fn start() -> Result<AsyncWork, String> {
         let mounted_already = MOUNTS.iter().map(Path::new).find(|path| path.join(EVENT).exists());
         let (root, mounted) = match mounted_already {
@@ -51,7 +51,8 @@ impl AsyncWork {
         fs::write(self.instance.join(file), text).expect("the trace takes its settings");
     }
 
-    /// The operations of this thread that have left for a worker since the last call.
+    /// Returns the trace lines of the operations that this thread has offloaded since the last
+    /// call.
     pub(super) fn take(&self) -> Vec<String> {
         let text = fs::read_to_string(self.instance.join("trace")).expect("the trace can be read");
         self.write("trace", "");
@@ -61,7 +62,7 @@ impl AsyncWork {
 
 impl Drop for AsyncWork {
     fn drop(&mut self) {
-        // What cannot be removed (a test that panicked half way) only costs memory until reboot.
+        // Ignore errors: an instance that is left behind only costs memory until the next reboot.
         drop(fs::write(self.instance.join(EVENT).join("enable"), "0"));
         drop(fs::remove_dir(&self.instance));
         if let Some(folder) = &self.mounted {
