@@ -8,7 +8,7 @@
 //! token    name text, actions u8, expiry in ms since 1970 u64 (0: never), quota 4 x u64 (0: none),
 //!          patterns of logs, patterns of basins (each: count u8, texts), S2's scope text
 //! request  kind u8, then: 1 token, secret text; 2 name text; 3 after text;
-//!          4 secret text, linearizable u8; 5 by text, action text, subject text
+//!          4 secret text, linearizable u8; 5 by text, action text, subject text; 6 after text
 //! ```
 
 use std::fmt;

@@ -233,7 +233,8 @@ impl KeyRange {
     fn validate(&self) -> Result<(), Rejection> {
         match (self.start.len(), self.end.len()) {
             (0, 0) => Err(Rejection::EmptyKey),
-            // Allow one extra byte, because the next page starts at the last key plus one byte.
+            // Allow one extra byte, so that a client can resume a range just after the longest
+            // possible key.
             (start, end) if start.max(end) > KEY_BYTES_MAX + 1 => Err(Rejection::TooLarge),
             _ => Ok(()),
         }
