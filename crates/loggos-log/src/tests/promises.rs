@@ -177,3 +177,21 @@ fn panics_on_lower_promise() {
     let lower = loggos_base::Ballot { round: 1, node: loggos_base::NodeId(1) };
     fixture.log().promise(lower);
 }
+
+#[test]
+fn a_repair_that_changes_the_record_writes_the_damaged_copy_first() {
+    for damaged in 0..2 {
+        let mut fixture = promised(1, &options());
+        fixture.kill(&mut Rng::new(1));
+        let (disk, options) = (&mut fixture.disk, &fixture.options);
+        disk.flip_at(&promise_file(), (damaged * BLOCK_SIZE + 33) as u64, 1);
+        let before = disk.file_bytes(&promise_file()).unwrap();
+        let found = crate::write::promise::read(disk, &folder(), options).unwrap();
+        disk.inject(OpKind::Write, 1, OpFault::Error);
+        assert!(found.repair(disk, options, loggos_base::Ballot::NONE, true).is_err());
+        let after = disk.durable_bytes(&promise_file()).unwrap();
+        let [before, after] =
+            [&before, &after].map(|file| &file[damaged * BLOCK_SIZE..][..BLOCK_SIZE]);
+        assert!(before != after, "copy {damaged} is still damaged");
+    }
+}

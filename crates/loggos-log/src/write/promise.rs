@@ -228,6 +228,8 @@ impl FoundPromise {
     ) -> Result<(PromiseRecord, bool), LogError> {
         let FoundPromise { name, file, copies, mut record } = self;
         let agree = copies[0].is_ok() && copies[0] == copies[1];
+        // The newest intact copy is overwritten last, so that it survives a crash in between.
+        let order = if copies[0].as_ref() == Ok(&record) { [1, 0] } else { [0, 1] };
         if record.ballot < ballot_min {
             (record.ballot, record.sequence) = (ballot_min, record.sequence + 1);
         }
@@ -235,8 +237,6 @@ impl FoundPromise {
             (record.losses, record.sequence) = (record.losses + 1, record.sequence + 1);
         }
         if copies.iter().any(|copy| copy.as_ref() != Ok(&record)) {
-            // The good copy is overwritten last, so that one is whole at any crash.
-            let order = if copies[0].as_ref() == Ok(&record) { [1, 0] } else { [0, 1] };
             let repairing = format!("repairing {name}");
             write_copies(storage, file, options, &record, order, &repairing)?;
         }
