@@ -71,10 +71,12 @@ impl FileBudget {
     }
 }
 
-/// The minimum number of open files with which a node can serve a client. Each group needs two
-/// connections per peer, one for the client, and its log's files.
+/// The minimum number of open files with which a node can serve a client. Each group needs
+/// connections for its peers, a handshake and the client, as well as its log's files.
 fn files_least(groups: usize, members: usize) -> u64 {
-    let connections = 2 * members;
+    let admits_a_client = |count: &usize| ConnectionLimits::within(*count, members).clients_max > 0;
+    let connections =
+        (2 * members..CONNECTIONS_MAX).find(admits_a_client).unwrap_or(CONNECTIONS_MAX);
     ((connections + FILES_OF_LOG_LEAST.max(connections)) * groups) as u64 + FILES_BESIDES
 }
 
@@ -93,6 +95,15 @@ fn connections_within(files: u64, groups: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_lowest_accepted_limit_admits_a_client() {
+        for (groups, members) in (1..=15).flat_map(|members| [(1, members), (64, members)]) {
+            let connections =
+                connections_within(files_least(groups, members) - FILES_BESIDES, groups);
+            assert!(ConnectionLimits::within(connections, members).clients_max > 0, "{members}");
+        }
+    }
 
     #[test]
     fn connections_leave_the_logs_their_files() {
