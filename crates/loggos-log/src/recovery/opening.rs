@@ -61,7 +61,7 @@ use super::scan::{
 use super::truncation::{self, TRUNCATION_TEMPORARY, TruncationKind, TruncationRecord};
 use crate::error::{Damage, LogError};
 use crate::format::block_header::Owner;
-use crate::format::checkpoint::CHECKPOINT_TEMPORARY;
+use crate::format::checkpoint::{CHECKPOINT_TEMPORARY, CheckpointHeader};
 use crate::format::footer::{self, Trailer};
 use crate::format::headers::{
     BlockLocation, EntryHeader, EntryKind, GENERATION_FIRST, check_numbers, is_segment_temporary,
@@ -87,7 +87,9 @@ use crate::space::sparse::find_hole;
 use crate::types::{LogRecovered, LogStats};
 use crate::write::checkpointer::Checkpointer;
 use crate::write::create::{create_segment, write_zeros};
-use crate::write::promise::{self, LogStart, PROMISE_FILE, PromiseWriter};
+use crate::write::promise::{
+    self, FoundPromise, LogStart, PROMISE_FILE, PromiseRecord, PromiseWriter,
+};
 use crate::write::writer::Writer;
 
 pub(crate) use checkpoints::RestoreState;
@@ -185,134 +187,213 @@ fn open_skipping(
         );
         options.verify_at_start = true;
     }
-    // Nothing on disk is changed until the verdict is known.
+
+    // Read and verify. Nothing on disk changes until the verdict is known.
     let mut checkpoints = Checkpoints::read(storage, folder, &options, &names)?;
-    let found_promise = promise::read(storage, folder, &options)?;
-    let (promise_file, start) = (found_promise.file, found_promise.record.start);
-    let summaries = FoundSummaries::read(storage, folder, &options, &names, start.segment)?;
-    let mut recovery = Recovery {
-        storage,
-        folder,
-        options: &options,
-        start,
-        files: Vec::new(),
-        found: Vec::new(),
-        summaries,
-        range_bytes_left: CacheLimit::default_for(&options.reads).range_bytes(),
-        chain: Chain::start_of(&start),
-        ballot_max: Ballot::NONE,
-        applied: Slot::NONE,
-        footers_damaged: 0,
-        torn_bytes: 0,
-        flag_durable: flag.as_ref().map_or(0, |flag| flag.durable),
-        repairable: if options.has_peers { checkpoints.reach() } else { (0, Slot::NONE) },
-        repairs: Repairs::default(),
-    };
+    let promise = promise::read(storage, folder, &options)?;
+    let (start, flag_durable) =
+        (promise.record.start, flag.as_ref().map_or(0, |flag| flag.durable));
+    let mut recovery =
+        Recovery::new(storage, folder, &options, &names, start, &checkpoints, flag_durable)?;
     recovery.list_segments(&names)?;
     let skipped =
         if may_skip { recovery.take_by_outlines(checkpoints.reach().1)? } else { Slot::NONE };
     recovery.open_segments()?;
     let end = recovery.scan()?;
     let verdict = recovery.classify_end(&end, &checkpoints)?;
-    // Count the loss in the promise file before truncating, so that peers that remember a longer
-    // log can tell why this one is shorter.
-    let loses = verdict.record.as_ref().is_some_and(|r| r.kind == TruncationKind::Damaged);
-    let (promise, promise_repaired) =
-        found_promise.repair(recovery.storage, &options, recovery.ballot_max, loses)?;
-    let truncation = recovery.truncate(verdict, &names)?;
-    if recovery.files.is_empty() {
-        recovery.create_first(promise.sequence)?;
+
+    let repaired = recovery.repair_files(promise, verdict, &names)?;
+    let state = recovery.load_state(&mut checkpoints, restore.as_deref_mut(), skipped)?;
+    if state.slot() >= skipped {
+        return recovery.assemble(repaired, state, &checkpoints, &names, flag.is_some());
     }
-    recovery.remove_leftovers(&names)?;
-    recovery.summaries.remove_stale(recovery.storage, folder, &recovery.found)?;
-    truncation::reserve(recovery.storage, folder, &options)?;
-    let reserve = SpaceReserve::find(recovery.storage, folder, &names)?;
-    checkpoints.keep_own(&recovery.found)?;
-    let newest = checkpoints.newest().copied();
-    let restored = match &mut restore {
-        Some(restore) => {
-            let (storage, found) = (&mut *recovery.storage, &recovery.found);
-            // Do not pass on a state older than the skipped segments. The log is reopened below in
-            // that case, and may then start without any checkpoint.
+
+    // The replay needs skipped segments after all, so their footers must be verified.
+    recovery.files.iter().flatten().for_each(|file| recovery.storage.close(*file));
+    recovery.storage.close(repaired.promise_file);
+    let torn_bytes = recovery.torn_bytes;
+    let (opened, mut recovered) = open_skipping(storage, folder, options, restore, false)?;
+    recovered.torn_bytes += torn_bytes;
+    recovered.promise_repaired |= repaired.promise_repaired;
+    Ok((opened, recovered))
+}
+
+/// The files beside the segments, after any repairs.
+struct RepairedFiles {
+    promise_file: FileId,
+    promise: PromiseRecord,
+    promise_repaired: bool,
+    truncation: Option<TruncationRecord>,
+    reserve: SpaceReserve,
+}
+
+/// The checkpoint from which the replay starts.
+struct LoadedState {
+    restored: Option<RestoredCheckpoint>,
+    /// The header of the restored checkpoint, or else of the newest one.
+    last_checkpoint: Option<CheckpointHeader>,
+}
+
+impl LoadedState {
+    fn slot(&self) -> Slot {
+        self.restored.as_ref().map_or(Slot::NONE, |restored| restored.header.slot)
+    }
+}
+
+// The phases of `open_skipping`.
+impl<'a> Recovery<'a> {
+    fn new(
+        storage: &'a mut dyn Storage,
+        folder: &'a str,
+        options: &'a LogOptions,
+        names: &[String],
+        start: LogStart,
+        checkpoints: &Checkpoints<'_>,
+        flag_durable: u64,
+    ) -> Result<Recovery<'a>, LogError> {
+        let summaries = FoundSummaries::read(storage, folder, options, names, start.segment)?;
+        Ok(Recovery {
+            storage,
+            folder,
+            options,
+            start,
+            files: Vec::new(),
+            found: Vec::new(),
+            summaries,
+            range_bytes_left: CacheLimit::default_for(&options.reads).range_bytes(),
+            chain: Chain::start_of(&start),
+            ballot_max: Ballot::NONE,
+            applied: Slot::NONE,
+            footers_damaged: 0,
+            torn_bytes: 0,
+            flag_durable,
+            repairable: if options.has_peers { checkpoints.reach() } else { (0, Slot::NONE) },
+            repairs: Repairs::default(),
+        })
+    }
+
+    /// Applies the verdict to the files, and removes the leftovers of interrupted operations.
+    fn repair_files(
+        &mut self,
+        found: FoundPromise,
+        verdict: Verdict,
+        names: &[String],
+    ) -> Result<RepairedFiles, LogError> {
+        // Count the loss in the promise file before truncating, so that peers that remember a
+        // longer log can tell why this one is shorter.
+        let loses = verdict.record.as_ref().is_some_and(|r| r.kind == TruncationKind::Damaged);
+        let promise_file = found.file;
+        let (promise, promise_repaired) =
+            found.repair(self.storage, self.options, self.ballot_max, loses)?;
+        let truncation = self.truncate(verdict, names)?;
+        if self.files.is_empty() {
+            self.create_first(promise.sequence)?;
+        }
+        self.remove_leftovers(names)?;
+        self.summaries.remove_stale(self.storage, self.folder, &self.found)?;
+        truncation::reserve(self.storage, self.folder, self.options)?;
+        let reserve = SpaceReserve::find(self.storage, self.folder, names)?;
+        Ok(RepairedFiles { promise_file, promise, promise_repaired, truncation, reserve })
+    }
+
+    /// Passes the newest usable checkpoint to `restore`.
+    fn load_state(
+        &mut self,
+        checkpoints: &mut Checkpoints<'_>,
+        restore: Option<&mut RestoreState<'_>>,
+        skipped: Slot,
+    ) -> Result<LoadedState, LogError> {
+        checkpoints.keep_own(&self.found)?;
+        let (newest, mut restored) = (checkpoints.newest().copied(), None);
+        if let Some(restore) = restore {
+            // Do not pass on a state older than the skipped segments. The log is reopened in that
+            // case, and may then start without any checkpoint.
             let mut restore = |slot: Slot, state: &[u8]| {
                 if slot < skipped { Ok(()) } else { restore(slot, state) }
             };
-            let restored = checkpoints.restore(storage, found, &start, &mut restore)?;
-            checkpoints.remove_wrong(storage)?;
-            restored
+            restored = checkpoints.restore(self.storage, &self.found, &self.start, &mut restore)?;
+            checkpoints.remove_wrong(self.storage)?;
         }
-        None => None,
-    };
-    let last_checkpoint = restored.as_ref().map(|restored| restored.header).or(newest);
-    let is_restored = restored.is_some();
-    let checkpoint = restored.as_ref().map_or(Slot::NONE, |restored| restored.header.slot);
-    if checkpoint < skipped {
-        // The replay needs skipped segments after all, so their footers must be verified.
-        recovery.files.iter().flatten().for_each(|file| recovery.storage.close(*file));
-        recovery.storage.close(promise_file);
-        let torn_bytes = recovery.torn_bytes;
-        let (opened, mut recovered) = open_skipping(storage, folder, options, restore, false)?;
-        recovered.torn_bytes += torn_bytes;
-        recovered.promise_repaired |= promise_repaired;
-        return Ok((opened, recovered));
+        let last_checkpoint = restored.as_ref().map(|restored| restored.header).or(newest);
+        Ok(LoadedState { restored, last_checkpoint })
     }
-    // The slots that a checkpoint covers are known to be chosen.
-    let covered = checkpoints.covered(checkpoint);
-    let chosen = recovery.chain.chosen.max(recovery.applied).max(covered);
-    let missing = restored.as_ref().map(|restored| restored.missing.clone()).unwrap_or_default();
-    let passed_over = if restored.is_some() { checkpoints.passed_over() } else { 0 };
-    let (unattested, unread) = (recovery.is_unattested(), recovery.unread());
-    let by_footer = unread.len() as u64;
-    let stats = LogStats {
-        started_by_footer: by_footer,
-        started_by_scan: recovery.found.len() as u64 - by_footer,
-        checkpoints_passed_over: passed_over,
-        ..LogStats::default()
-    };
-    let (mut index, mut unlocated) = recovery.build_index(restored)?;
-    if is_restored && last_checkpoint.is_some_and(|header| header.permits_large_footers) {
-        index.permit_large_footers();
+
+    fn stats(&self, started_by_footer: u64, checkpoints_passed_over: u64) -> LogStats {
+        let started_by_scan = self.found.len() as u64 - started_by_footer;
+        LogStats {
+            started_by_footer,
+            started_by_scan,
+            checkpoints_passed_over,
+            ..LogStats::default()
+        }
     }
-    unlocated.retain(|entry| missing.has(entry.slot));
-    let accepted = recovery.read_accepted(&index, chosen)?;
-    let active = index.active().number;
-    let spares = recovery.open_spares(active)?;
-    let last_segment = recovery.last_segment();
-    let hole = find_hole(recovery.storage, folder, &names, index.active(), last_segment)?;
-    let allocator = SegmentAllocator::new(active, last_segment, spares, hole.is_some());
-    let recovered = LogRecovered {
-        promised: promise.ballot.max(recovery.ballot_max),
-        chosen,
-        accepted,
-        entries: recovery.chain.sequence - 1,
-        torn_bytes: recovery.torn_bytes,
-        truncation,
-        footers_damaged: recovery.footers_damaged,
-        promise_repaired,
-        checkpoint,
-        corruption_flagged: flag.is_some(),
-    };
-    // Every segment was made durable before it was read.
-    let slot_max = recovered.accepted.last().map_or(chosen, |(slot, ..)| chosen.max(*slot));
-    let Chain { sequence, previous, .. } = recovery.chain;
-    let mut opened = Opened {
-        writer: Writer::new(sequence, previous, chosen, slot_max, &options, unattested),
-        promises: PromiseWriter::new(promise_file, promise),
-        allocator,
-        checkpointer: Checkpointer::new(last_checkpoint.as_ref(), is_restored),
-        scrubber: Scrubber::new(unread),
-        reclaimer: Reclaimer::new(segment_numbers(&names), start),
-        reserve,
-        missing,
-        unlocated,
-        repairs: recovery.repairs,
-        replay_through: chosen,
-        is_flagged: flag.is_some(),
-        stats,
-        shared: Shared::new(folder, options, index, sequence - 1),
-    };
-    opened.shared.hole = hole;
-    Ok((opened, recovered))
+
+    /// Builds the index and the parts of the running log.
+    fn assemble(
+        mut self,
+        files: RepairedFiles,
+        state: LoadedState,
+        checkpoints: &Checkpoints<'_>,
+        names: &[String],
+        is_flagged: bool,
+    ) -> Result<(Opened, LogRecovered), LogError> {
+        let Recovery { folder, options, start, .. } = self;
+        let RepairedFiles { promise_file, promise, promise_repaired, truncation, reserve } = files;
+        let (checkpoint, LoadedState { restored, last_checkpoint }) = (state.slot(), state);
+        let is_restored = restored.is_some();
+        // The slots that a checkpoint covers are known to be chosen.
+        let covered = checkpoints.covered(checkpoint);
+        let chosen = self.chain.chosen.max(self.applied).max(covered);
+        let missing =
+            restored.as_ref().map(|restored| restored.missing.clone()).unwrap_or_default();
+        let (unattested, unread) = (self.is_unattested(), self.unread());
+        let passed_over = if is_restored { checkpoints.passed_over() } else { 0 };
+        let stats = self.stats(unread.len() as u64, passed_over);
+        let (mut index, mut unlocated) = self.build_index(restored)?;
+        if is_restored && last_checkpoint.is_some_and(|header| header.permits_large_footers) {
+            index.permit_large_footers();
+        }
+        unlocated.retain(|entry| missing.has(entry.slot));
+        let accepted = self.read_accepted(&index, chosen)?;
+        let active = index.active().number;
+        let spares = self.open_spares(active)?;
+        let last_segment = self.last_segment();
+        let hole = find_hole(self.storage, folder, names, index.active(), last_segment)?;
+        let allocator = SegmentAllocator::new(active, last_segment, spares, hole.is_some());
+        let recovered = LogRecovered {
+            promised: promise.ballot.max(self.ballot_max),
+            chosen,
+            accepted,
+            entries: self.chain.sequence - 1,
+            torn_bytes: self.torn_bytes,
+            truncation,
+            footers_damaged: self.footers_damaged,
+            promise_repaired,
+            checkpoint,
+            corruption_flagged: is_flagged,
+        };
+        // Every segment was made durable before it was read.
+        let slot_max = recovered.accepted.last().map_or(chosen, |(slot, ..)| chosen.max(*slot));
+        let Chain { sequence, previous, .. } = self.chain;
+        let mut opened = Opened {
+            writer: Writer::new(sequence, previous, chosen, slot_max, options, unattested),
+            promises: PromiseWriter::new(promise_file, promise),
+            allocator,
+            checkpointer: Checkpointer::new(last_checkpoint.as_ref(), is_restored),
+            scrubber: Scrubber::new(unread),
+            reclaimer: Reclaimer::new(segment_numbers(names), start),
+            reserve,
+            missing,
+            unlocated,
+            repairs: self.repairs,
+            replay_through: chosen,
+            is_flagged: is_flagged,
+            stats,
+            shared: Shared::new(folder, options.clone(), index, sequence - 1),
+        };
+        opened.shared.hole = hole;
+        Ok((opened, recovered))
+    }
 }
 
 impl Recovery<'_> {
