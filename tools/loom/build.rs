@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 /// The files that the models run.
-const FILES: [&str; 3] = ["spsc", "channel", "wake"];
+const FILES: [&str; 2] = ["channel", "wake"];
 
 struct Mutant {
     name: &'static str,
@@ -15,27 +15,6 @@ struct Mutant {
 }
 
 const MUTANTS: &[Mutant] = &[
-    Mutant {
-        name: "value_pushed_relaxed",
-        file: "spsc",
-        edits: &[(
-            "pushed.0.store(self.pushed, Ordering::Release)",
-            "pushed.0.store(self.pushed, Ordering::Relaxed)",
-        )],
-    },
-    Mutant {
-        name: "cell_left_relaxed",
-        file: "spsc",
-        edits: &[(
-            "popped.0.store(self.popped, Ordering::Release)",
-            "popped.0.store(self.popped, Ordering::Relaxed)",
-        )],
-    },
-    Mutant {
-        name: "cell_seen_relaxed",
-        file: "spsc",
-        edits: &[("popped.0.load(Ordering::Acquire)", "popped.0.load(Ordering::Relaxed)")],
-    },
     Mutant {
         name: "sleep_checked_before_the_push",
         file: "channel",

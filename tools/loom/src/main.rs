@@ -83,12 +83,8 @@ const RACE: Option<&str> = Some("Causality violation");
 const LOST_WAKE: Option<&str> = Some("deadlock");
 
 const RUNS: &[Run] = runs! {
-    product under queue_keeps_order: None,
     product under no_wake_is_lost: None,
     product under askers_are_heard: None,
-    value_pushed_relaxed under queue_keeps_order: RACE,
-    cell_left_relaxed under queue_keeps_order: RACE,
-    cell_seen_relaxed under queue_keeps_order: RACE,
     sleep_checked_before_the_push under no_wake_is_lost: LOST_WAKE,
     sleep_checked_relaxed under no_wake_is_lost: LOST_WAKE,
     sleep_announced_relaxed under no_wake_is_lost: LOST_WAKE,

@@ -9,27 +9,7 @@ use loom::sync::atomic::{AtomicBool, Ordering};
 use loom::thread;
 
 use super::channel::{Sent, channel};
-use super::spsc::queue;
 use super::wake::WakeFlags;
-
-/// What is pushed comes out once and in order, or is given back; the cells are used again.
-pub fn queue_keeps_order() {
-    loom::model(|| {
-        let (mut sender, mut receiver) = queue(2);
-        // Boxes: a value that is read twice or never dropped is seen, too.
-        let pusher = thread::spawn(move || {
-            (0..4).take_while(|number| sender.push(Box::new(*number)).is_ok()).count()
-        });
-        let mut popped = Vec::new();
-        for _ in 0..3 {
-            popped.extend(receiver.pop());
-        }
-        let pushed = pusher.join().unwrap();
-        popped.extend(std::iter::from_fn(|| receiver.pop()));
-        assert!(receiver.is_empty());
-        assert!(popped.into_iter().map(|number| *number).eq(0..pushed));
-    });
-}
 
 /// Two values for a loop that sleeps whenever it may: it gets both. The turn is that of
 /// `Uring::turn`, the wake that of a kernel without messages between rings.

@@ -10,8 +10,9 @@
 //! sees the flag, or the receiver sees the value. A plain store would break this chain of swaps.
 //! `tools/loom` checks the argument, together with [`super::wake`].
 
-use super::spsc;
-use super::sync::{Arc, AtomicBool, AtomicUsize, Ordering};
+use super::sync::{
+    Arc, AtomicBool, AtomicUsize, Consumer, Ordering, Producer, PushError, RingBuffer,
+};
 
 struct Shared {
     /// Whether the receiver may be asleep. If the sender clears this flag, it must wake the
@@ -23,14 +24,14 @@ struct Shared {
 
 /// The sending end, which cannot be cloned.
 pub(crate) struct Sender<T> {
-    queue: spsc::Sender<(T, usize)>,
+    queue: Producer<(T, usize)>,
     shared: Arc<Shared>,
     bytes_max: usize,
 }
 
 /// The receiving end, which cannot be cloned.
 pub(crate) struct Receiver<T> {
-    queue: spsc::Receiver<(T, usize)>,
+    queue: Consumer<(T, usize)>,
     shared: Arc<Shared>,
     /// The receiver has announced that it may sleep.
     announced: bool,
@@ -45,10 +46,10 @@ pub(crate) enum Sent {
     Asleep,
 }
 
-/// Creates a channel that holds up to `capacity` values (a power of two), with a total size of at
+/// Creates a channel that holds up to `capacity` values, with a total size of at
 /// most `bytes_max`.
 pub(crate) fn channel<T: Send>(capacity: usize, bytes_max: usize) -> (Sender<T>, Receiver<T>) {
-    let (sender, receiver) = spsc::queue(capacity);
+    let (sender, receiver) = RingBuffer::new(capacity);
     let (sleeps, queued_bytes) = (AtomicBool::new(false), AtomicUsize::new(0));
     let shared = Arc::new(Shared { sleeps, queued_bytes });
     let sender = Sender { queue: sender, shared: shared.clone(), bytes_max };
@@ -62,11 +63,11 @@ impl<T: Send> Sender<T> {
         // thread increases the count.
         let queued_bytes = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let pushed = if queued_bytes > self.bytes_max {
-            Err((value, bytes))
+            Err(PushError::Full((value, bytes)))
         } else {
             self.queue.push((value, bytes))
         };
-        if let Err((value, _)) = pushed {
+        if let Err(PushError::Full((value, _))) = pushed {
             self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err(value);
         }
@@ -96,7 +97,7 @@ impl<T: Send> Receiver<T> {
 
     /// Removes the first value.
     pub(crate) fn receive(&mut self) -> Option<T> {
-        let (value, bytes) = self.queue.pop()?;
+        let (value, bytes) = self.queue.pop().ok()?;
         self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
         Some(value)
     }

@@ -15,7 +15,6 @@ pub mod poll;
 pub(crate) mod random;
 pub mod resolver;
 pub(crate) mod socket_options;
-pub(crate) mod spsc;
 pub mod storage;
 pub(crate) mod sync;
 pub(crate) mod wake;
