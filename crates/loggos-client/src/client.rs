@@ -36,7 +36,7 @@ use crate::reading::detour::{has_time_to_retry, set_clears_cache};
 use crate::reading::find_time::find_time;
 use crate::reading::follower::Follower;
 use crate::sequences::Shared;
-use group_end::GroupEnd;
+use group_end::GroupConnections;
 
 /// The positions assigned to appended records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ struct Inner {
     addresses: AddressBook,
     options: ClientOptions,
     /// Indexed by group. Each entry is created on first use.
-    groups: Box<[OnceLock<GroupEnd>]>,
+    groups: Box<[OnceLock<GroupConnections>]>,
     /// The number of groups in the cluster, as reported by the first node reached.
     group_count: OnceLock<u16>,
     seeds: AtomicU64,
@@ -72,8 +72,8 @@ impl Inner {
         self.seeds.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn group(&self, group: GroupId) -> &GroupEnd {
-        self.groups[usize::from(group.0)].get_or_init(|| GroupEnd::new(self, group))
+    fn group(&self, group: GroupId) -> &GroupConnections {
+        self.groups[usize::from(group.0)].get_or_init(|| GroupConnections::new(self, group))
     }
 }
 
@@ -156,7 +156,7 @@ impl Client {
         let groups = inner.groups.into_iter().filter_map(OnceLock::into_inner);
 
         // Drop all senders before waiting, so that the drivers close their sessions concurrently.
-        let tasks: Vec<JoinHandle<()>> = groups.flat_map(GroupEnd::into_tasks).collect();
+        let tasks: Vec<JoinHandle<()>> = groups.flat_map(GroupConnections::into_tasks).collect();
         for task in tasks {
             let _ = timeout_at(deadline, task).await;
         }
@@ -217,7 +217,7 @@ impl Client {
         Ok(*self.inner.group_count.get_or_init(|| count))
     }
 
-    fn end(&self) -> &GroupEnd {
+    fn end(&self) -> &GroupConnections {
         self.inner.group(self.log.group())
     }
 

@@ -23,7 +23,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The pipes that were opened or changed since a group's last turn.
 #[derive(Default)]
-struct News {
+struct PendingEvents {
     opened: Vec<(ConnId, NodeEnd)>,
     changed: Vec<ConnId>,
     opened_count: u64,
@@ -31,7 +31,7 @@ struct News {
 
 /// The endpoint at which pipes to one group are opened. It exists while the group is serving.
 struct Port {
-    news: Mutex<News>,
+    news: Mutex<PendingEvents>,
     has_news: AtomicBool,
     waker: Waker,
 }

@@ -54,12 +54,12 @@ impl<Id: Copy + Ord> Table<Id> {
         until: usize,
         encode: impl Fn(Id, &mut Encoder),
     ) -> bool {
-        out.put_last(std::mem::take(&mut self.head).bytes());
+        out.put_and_fold(std::mem::take(&mut self.head).bytes());
         while out.bytes().len() < until
             && let Some(id) = self.ids.pop_front()
         {
             match self.preserved.remove(&id) {
-                Some(row) => out.put_last(row.bytes()),
+                Some(row) => out.put_and_fold(row.bytes()),
                 None => encode(id, out),
             }
         }

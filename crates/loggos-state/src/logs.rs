@@ -48,7 +48,7 @@ pub struct LogState<'a> {
 struct LogTail {
     tail: Position,
     /// The first slot in which an append must add an index point to [`KeptRecords`].
-    note_from: Slot,
+    next_point_slot: Slot,
     /// When the last record arrived.
     timestamp_ms: u64,
     /// The bytes appended since the last index point.
@@ -312,8 +312,9 @@ impl Logs {
                 }
             }
             let bytes = plain_bytes as u32;
-            if state.note_from <= slot || state.bytes.checked_add(bytes).is_none() {
-                state.note_from = self.kept.add(log, (slot, timestamp_ms), first, state.bytes);
+            if state.next_point_slot <= slot || state.bytes.checked_add(bytes).is_none() {
+                state.next_point_slot =
+                    self.kept.add(log, (slot, timestamp_ms), first, state.bytes);
                 state.bytes = 0;
             }
             state.bytes += bytes;
@@ -336,8 +337,8 @@ impl Logs {
         settings.check_fence(fence)?;
         settings.accept_fence(fence);
         state.has_rules = settings.has_rules();
-        let (first, note_from) = self.kept.trim(log, before.min(state.tail), state.tail);
-        state.note_from = note_from;
+        let (first, next_point_slot) = self.kept.trim(log, before.min(state.tail), state.tail);
+        state.next_point_slot = next_point_slot;
         Ok(first)
     }
 
@@ -347,7 +348,7 @@ impl Logs {
         let Some(state) = self.tails.get_mut(log) else { return false };
         let is_taken = state.tail == Position(0) && first.0 <= COUNTER_MAX / 2;
         if is_taken {
-            (state.tail, state.note_from) = self.kept.trim(log, first, first);
+            (state.tail, state.next_point_slot) = self.kept.trim(log, first, first);
         }
         is_taken
     }
@@ -358,7 +359,7 @@ impl Logs {
         let Some(due) = self.kept.relocate(slot, (log, state.tail), relocation) else {
             return false;
         };
-        state.note_from = due;
+        state.next_point_slot = due;
         let records = relocation.timestamps.records() as u32;
         self.spans.push(Span { log, first: relocation.first, records });
         true
@@ -443,7 +444,7 @@ impl Logs {
             && let Some(due) =
                 self.kept.evict(eviction, LogEnd { tail: state.tail, bytes: state.bytes })
         {
-            state.note_from = due;
+            state.next_point_slot = due;
         }
     }
 
@@ -529,7 +530,7 @@ impl Logs {
         out.put_bytes(&config.retention.encode());
         self.kept.encode(log, out);
         out.put_u16(config.name.len() as u16);
-        out.put_last(config.name.as_bytes());
+        out.put_and_fold(config.name.as_bytes());
     }
 
     /// Decodes the head and all logs, in a state after `applied`.
@@ -566,7 +567,7 @@ impl Logs {
             let fence = FenceToken(from.u64()?);
             let (timestamp_ms, bytes) = (from.u64()?, from.u32()?);
             let retention = Retention::decode(from.array()?);
-            let note_from = logs.kept.decode(log, (tail, applied), from)?;
+            let next_point_slot = logs.kept.decode(log, (tail, applied), from)?;
             let name_bytes = usize::from(from.u16()?).min(LOG_NAME_BYTES_MAX + 1);
             let name = std::str::from_utf8(from.bytes(name_bytes)?);
             let name = name.map_err(|_| DecodeError::Wrong("a log's name is not UTF-8"))?;
@@ -584,7 +585,7 @@ impl Logs {
             settings.fence = fence;
             let (has_rules, span) = (settings.has_rules(), 0);
             let state = logs.tails.get_mut(log).expect("inserted above");
-            *state = LogTail { tail, note_from, timestamp_ms, bytes, span, has_rules };
+            *state = LogTail { tail, next_point_slot, timestamp_ms, bytes, span, has_rules };
         }
         Ok(logs)
     }

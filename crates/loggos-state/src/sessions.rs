@@ -381,8 +381,8 @@ impl Sessions {
         out.put_u64(session.last.0);
         out.put_u32(session.results.len() as u32);
         let (first, rest) = session.results.as_slices();
-        out.put_last(first.as_flattened());
-        out.put_last(rest.as_flattened());
+        out.put_and_fold(first.as_flattened());
+        out.put_and_fold(rest.as_flattened());
         if !session.parts.is_empty() {
             session.parts.encode(out);
         }

@@ -162,7 +162,7 @@ impl Encoder {
     }
 
     /// Appends the last bytes of a row, and updates the checksum if enough bytes have accumulated.
-    pub(super) fn put_last(&mut self, bytes: &[u8]) {
+    pub(super) fn put_and_fold(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
         if self.out.len() - self.folded >= FOLD_BYTES {
             self.fold();

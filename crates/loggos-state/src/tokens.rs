@@ -117,7 +117,7 @@ impl Tokens {
             let stored = self.by_id[id].encode();
             out.put_u64(id.0);
             out.put_u16(stored.len() as u16);
-            out.put_last(&stored);
+            out.put_and_fold(&stored);
         }
     }
 

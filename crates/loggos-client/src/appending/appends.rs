@@ -138,7 +138,7 @@ struct Entry<T> {
     /// Whether the entry became a void, or lost its headers, since it was last sent.
     has_changed: bool,
     /// The number of attempts that may take or have taken effect, including those in flight.
-    open_tries: u32,
+    unresolved_attempts: u32,
     inflight: u32,
     /// Whether the entry has been sent at least once with its current sequence number.
     sent: bool,
@@ -221,7 +221,7 @@ impl<T> AppendQueue<T> {
             headers,
             void: None,
             has_changed: false,
-            open_tries: 0,
+            unresolved_attempts: 0,
             inflight: 0,
             sent: false,
             answered: false,
@@ -259,7 +259,7 @@ impl<T> AppendQueue<T> {
         let entry = &mut self.entries[self.cursor];
         self.cursor += 1;
         entry.inflight += 1;
-        entry.open_tries += 1;
+        entry.unresolved_attempts += 1;
         entry.sent = true;
         entry.has_changed = false;
         let unanswered = u16::try_from(entry.sequence.0 - oldest.0).expect("within the window");
@@ -356,7 +356,7 @@ impl<T> AppendQueue<T> {
     fn on_failure(&mut self, at: usize, code: ErrorCode, detail: u64, text: &str) -> Verdict<T> {
         let entry = &mut self.entries[at];
         if code.append_had_no_effect() {
-            entry.open_tries = entry.open_tries.saturating_sub(1);
+            entry.unresolved_attempts = entry.unresolved_attempts.saturating_sub(1);
         }
         match code {
             // These rejections are final: the state machine has consumed the sequence number.
@@ -429,7 +429,7 @@ impl<T> AppendQueue<T> {
     fn on_expired(&mut self, at: usize, text: &str) -> Verdict<T> {
         self.session = Session::Ended;
         let entry = &mut self.entries[at];
-        if entry.open_tries > 0 {
+        if entry.unresolved_attempts > 0 {
             let why = format!("{text}, and an earlier attempt got no reply");
             self.end(at, Err(AppendError::OutcomeUnknown { why }))
         } else if let Some(why) = entry.void.take() {
@@ -447,7 +447,7 @@ impl<T> AppendQueue<T> {
         }
         // Appends with an unanswered attempt cannot move to a new session, so wait until
         // [`AppendQueue::take_doubtful`] has failed them. All others are then renumbered.
-        if self.entries.iter().any(|entry| entry.open_tries > 0 && !entry.answered) {
+        if self.entries.iter().any(|entry| entry.unresolved_attempts > 0 && !entry.answered) {
             return;
         }
         self.session = Session::None;
@@ -467,8 +467,9 @@ impl<T> AppendQueue<T> {
         if !matches!(self.session, Session::Ended) {
             return None;
         }
-        let doubtful =
-            |entry: &Entry<T>| entry.open_tries > 0 && entry.inflight == 0 && !entry.answered;
+        let doubtful = |entry: &Entry<T>| {
+            entry.unresolved_attempts > 0 && entry.inflight == 0 && !entry.answered
+        };
         let Some(at) = self.entries.iter().position(doubtful) else {
             self.leave_ended_session();
             return None;
@@ -503,7 +504,7 @@ impl<T> AppendQueue<T> {
     #[cfg(feature = "tokio")]
     pub(crate) fn oldest_mut(&mut self) -> Option<(&mut T, Option<&mut AppendRequest>)> {
         self.entries.iter_mut().find_map(|entry| {
-            Some((entry.tag.as_mut()?, (entry.open_tries == 0).then_some(&mut entry.ask)))
+            Some((entry.tag.as_mut()?, (entry.unresolved_attempts == 0).then_some(&mut entry.ask)))
         })
     }
 
@@ -523,11 +524,12 @@ impl<T> AppendQueue<T> {
         mut is_wanted: impl FnMut(&mut T, Option<&mut AppendRequest>) -> bool,
     ) {
         for at in (0..self.entries.len()).rev() {
-            let Entry { tag: Some(tag), ask, open_tries, void: None, .. } = &mut self.entries[at]
+            let Entry { tag: Some(tag), ask, unresolved_attempts, void: None, .. } =
+                &mut self.entries[at]
             else {
                 continue;
             };
-            if !is_wanted(tag, (*open_tries == 0).then_some(ask)) {
+            if !is_wanted(tag, (*unresolved_attempts == 0).then_some(ask)) {
                 self.give_up(at);
             }
         }
@@ -535,7 +537,7 @@ impl<T> AppendQueue<T> {
 
     fn give_up(&mut self, at: usize) -> Option<(T, bool)> {
         let tag = self.entries[at].tag.take()?;
-        let no_effect = self.entries[at].open_tries == 0;
+        let no_effect = self.entries[at].unresolved_attempts == 0;
         let is_first_batch =
             self.entries[at].headers.producer.is_some_and(|of| of.first_sequence == 0);
         if is_first_batch || self.entries.range(at..).any(|entry| entry.sent) {

@@ -83,7 +83,7 @@ struct Caller {
 
 /// The record sizes in a run. If the run succeeds, the planner learns that its logs accept them.
 #[derive(Debug)]
-enum Lesson {
+enum RecordSizes {
     None,
     Run(Run),
     Parts(Vec<(usize, LogId, usize)>),
@@ -101,7 +101,7 @@ pub(crate) struct Queued {
 #[derive(Debug)]
 pub(crate) struct Callers {
     waiting: VecDeque<Caller>,
-    lesson: Lesson,
+    lesson: RecordSizes,
     /// The number of parts, or 0 if the run does not span logs.
     pub(crate) parts: usize,
     /// The lane mark of the run's last append.
@@ -132,7 +132,7 @@ impl Callers {
                 request.block = spanning.encode(places.iter().copied().zip(blocks)).into();
                 let callers = Callers::of(
                     backlog.drain(..places.len()).zip(places),
-                    Lesson::Parts(spanning.size_tests()),
+                    RecordSizes::Parts(spanning.size_tests()),
                 );
                 request.records = callers.records();
                 return Some((Callers { parts: spanning.parts(), ..callers }, request));
@@ -144,13 +144,13 @@ impl Callers {
             request.block = block.into();
         }
         let jobs = backlog.drain(..count).map(|job| (job, RunOffset::default()));
-        let mut callers = Callers::of(jobs, Lesson::Run(run));
+        let mut callers = Callers::of(jobs, RecordSizes::Run(run));
         callers.place_in_order();
         request.records = callers.records();
         Some((callers, request))
     }
 
-    fn of(jobs: impl Iterator<Item = (Job, RunOffset)>, lesson: Lesson) -> Callers {
+    fn of(jobs: impl Iterator<Item = (Job, RunOffset)>, lesson: RecordSizes) -> Callers {
         let mut last = 0;
         let waiting =
             VecDeque::from_iter(jobs.map(|(Job { ask, deadline, reply, mark, .. }, place)| {
@@ -177,9 +177,9 @@ impl Callers {
     /// holds the result of each part.
     pub(crate) fn teach(&self, planner: &mut RunPlanner, results: &[u8]) {
         match &self.lesson {
-            Lesson::None => {}
-            Lesson::Run(run) => planner.on_appended(run),
-            Lesson::Parts(tests) => tests
+            RecordSizes::None => {}
+            RecordSizes::Run(run) => planner.on_appended(run),
+            RecordSizes::Parts(tests) => tests
                 .iter()
                 .filter(|(part, ..)| spanning::result_of(results, *part).is_ok())
                 .for_each(|(_, log, bytes)| planner.learn(*log, *bytes)),
@@ -225,7 +225,7 @@ impl Callers {
                 (caller.place, block)
             }));
             // An emptied part proves nothing about the record sizes that its log accepts.
-            self.lesson = Lesson::None;
+            self.lesson = RecordSizes::None;
             run.encode(appends)
         };
         (request.block, request.records) = (block.into(), self.records());

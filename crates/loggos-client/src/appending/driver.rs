@@ -263,12 +263,12 @@ impl Driver {
             tokio::select! {
                 biased;
                 Some(answer) = back.recv() => {
-                    if let Some(left) = self.on_back(session, answer).await {
+                    if let Some(left) = self.on_driver_reply(session, answer).await {
                         break left;
                     }
                     // Handle all replies that have already arrived before sending again.
                     while let Ok(answer) = back.try_recv() {
-                        if let Some(left) = self.on_back(session, answer).await {
+                        if let Some(left) = self.on_driver_reply(session, answer).await {
                             self.leave(&left);
                             return left;
                         }
@@ -317,7 +317,7 @@ impl Driver {
         if matches!(left, LeaveReason::Reconnect) {
             self.pause_until = None;
             self.queue.on_connection_lost();
-            self.tell_doubtful();
+            self.fail_unknown_outcomes();
         }
     }
 
@@ -367,7 +367,7 @@ impl Driver {
         submission.send(operation, reply);
     }
 
-    async fn on_back(&mut self, session: &Arc<Session>, back: Back) -> Option<LeaveReason> {
+    async fn on_driver_reply(&mut self, session: &Arc<Session>, back: Back) -> Option<LeaveReason> {
         let (again, leader) = match back {
             Back::Probe(reply) => {
                 if let Reply::Parts(_) = reply {
@@ -425,7 +425,7 @@ impl Driver {
                     _ => return None,
                 };
                 let verdict = self.queue.on_answer(number, sequence, reply);
-                self.tell_doubtful();
+                self.fail_unknown_outcomes();
                 match verdict {
                     Verdict::Done { tag, result } => {
                         self.backoff.reset();
@@ -475,7 +475,7 @@ impl Driver {
         None
     }
 
-    fn tell_doubtful(&mut self) {
+    fn fail_unknown_outcomes(&mut self) {
         while let Some((tag, error)) = self.queue.take_doubtful() {
             if let Some(callers) = tag {
                 callers.finish(&Err(error.into()), &[]);

@@ -19,7 +19,7 @@ use crate::network::transport::Destination;
 const JOBS_MAX: usize = 1024;
 
 #[derive(Debug)]
-pub(super) struct GroupEnd {
+pub(super) struct GroupConnections {
     /// Carries the appends of the first lane, and all calls other than appends.
     pub(super) link: Arc<Link>,
     second: Arc<SecondConnection>,
@@ -29,11 +29,11 @@ pub(super) struct GroupEnd {
     sessionless: Mutex<Option<Arc<inbox::Sender<Job>>>>,
 }
 
-impl GroupEnd {
-    pub(super) fn new(client: &Inner, group: GroupId) -> GroupEnd {
+impl GroupConnections {
+    pub(super) fn new(client: &Inner, group: GroupId) -> GroupConnections {
         let (second, drivers, settled, lanes, sessionless) = Default::default();
         let link = new_link(client, group);
-        GroupEnd { link, second, drivers, settled, lanes, sessionless }
+        GroupConnections { link, second, drivers, settled, lanes, sessionless }
     }
 
     /// Tells the drivers to close their sessions, and returns their tasks.

@@ -53,7 +53,7 @@ impl Client {
         from: Position,
         options: ReadOptions,
     ) -> Result<RecordBatch, ClientError> {
-        self.read_patiently(from, options).await
+        self.read_with_retries(from, options).await
     }
 
     /// Like [`Client::read`], but returns Kafka's batches whole, and has no limit on records.
@@ -63,10 +63,10 @@ impl Client {
         from: Position,
         options: ReadOptions,
     ) -> Result<StoredRead, ClientError> {
-        self.read_patiently(from, options).await
+        self.read_with_retries(from, options).await
     }
 
-    async fn read_patiently<T: ReadResult>(
+    async fn read_with_retries<T: ReadResult>(
         &self,
         from: Position,
         options: ReadOptions,

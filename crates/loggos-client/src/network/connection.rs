@@ -27,7 +27,7 @@ use loggos_protocol::{
 
 use crate::appending::block_headers::BlockHeaders;
 use crate::network::inflight::{Expected, Slab};
-use crate::network::reused_buffer::{ReusedBuffer, SHARED_BYTES_MIN, SpareBuffer};
+use crate::network::reused_buffer::{BufferPool, ReusedBuffer, SHARED_BYTES_MIN};
 use crate::new_record::AsRecord;
 
 /// The highest limit on in-flight requests that a connection can be configured with.
@@ -121,7 +121,7 @@ enum State {
 pub struct ClientConnection<T> {
     encoder: FrameEncoder,
     decoder: FrameDecoder<ReusedBuffer>,
-    spare: SpareBuffer,
+    spare: BufferPool,
     output: Vec<u8>,
     slab: Slab<T>,
     state: State,
@@ -216,7 +216,7 @@ impl<T> ClientConnection<T> {
         ClientConnection {
             encoder,
             decoder,
-            spare: SpareBuffer::default(),
+            spare: BufferPool::default(),
             output,
             slab: Slab::new(inflight_max),
             state: State::Handshaking,
@@ -958,7 +958,7 @@ pub(crate) struct Delivery<'a> {
 /// callback.
 fn answer_assembled<T>(
     frame: Frame<'_, ReusedBuffer>,
-    spare: &SpareBuffer,
+    spare: &BufferPool,
     slab: &mut Slab<T>,
     plain: &mut Vec<u8>,
     on_incoming: &mut impl FnMut(Incoming<'_, T>, Delivery<'_>),

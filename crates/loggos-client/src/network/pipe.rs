@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use tokio::io::AsyncWrite;
 
-use crate::network::reused_buffer::{SHARED_BYTES_MIN, SpareBuffer};
+use crate::network::reused_buffer::{BufferPool, SHARED_BYTES_MIN};
 
 /// How many bytes may wait in each direction, as in the buffers of a socket.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -42,7 +42,7 @@ impl Shared {
 /// and when the client has left.
 pub fn pipe(wake_node: impl Fn() + Send + Sync + 'static) -> (ClientEnd, NodeEnd) {
     let shared = Arc::new(Shared { state: Mutex::default(), wake_node: Box::new(wake_node) });
-    (ClientEnd(shared.clone()), NodeEnd { shared, spare: SpareBuffer::default() })
+    (ClientEnd(shared.clone()), NodeEnd { shared, spare: BufferPool::default() })
 }
 
 /// The client's end. Dropping it closes the pipe.
@@ -114,7 +114,7 @@ impl AsyncWrite for RequestWriter {
 /// The node's end. Dropping it closes the pipe, but the client still gets what was sent.
 pub struct NodeEnd {
     shared: Arc<Shared>,
-    spare: SpareBuffer,
+    spare: BufferPool,
 }
 
 impl NodeEnd {

@@ -15,9 +15,9 @@ const SPARE_BYTES_MAX: usize = 2 << 20;
 
 /// A shared pool of unused buffers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SpareBuffer(Arc<Mutex<Vec<Vec<u8>>>>);
+pub(crate) struct BufferPool(Arc<Mutex<Vec<Vec<u8>>>>);
 
-impl SpareBuffer {
+impl BufferPool {
     fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -36,13 +36,13 @@ impl SpareBuffer {
 #[derive(Debug)]
 pub(crate) struct ReusedBuffer {
     bytes: Vec<u8>,
-    spare: SpareBuffer,
+    spare: BufferPool,
 }
 
 impl PayloadBuffer for ReusedBuffer {
-    type Source = SpareBuffer;
+    type Source = BufferPool;
 
-    fn take(spare: &SpareBuffer, size: usize) -> ReusedBuffer {
+    fn take(spare: &BufferPool, size: usize) -> ReusedBuffer {
         let mut bytes = spare.take();
         if bytes.len() < size {
             bytes = vec![0; size];
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn buffer_is_used_again_and_grows() {
-        let spare = SpareBuffer::default();
+        let spare = BufferPool::default();
         ReusedBuffer::take(&spare, 3).payload_mut(3).fill(7);
         assert_eq!(ReusedBuffer::take(&spare, 2).payload(2), [7, 7]);
         assert_eq!(ReusedBuffer::take(&spare, 4).payload(4), [0; 4]);

@@ -28,8 +28,8 @@ use crate::format::old_sectors::OldSectors;
 use crate::identity::Identity;
 use crate::recovery::scan::{
     Chain, ChainEnd, EndKind, FoundFooter, SegmentReader, SegmentStart, check_start,
-    classify_invalid_start, generation_of, header_at, is_blank, read_footer, scan_behind,
-    scan_entries,
+    classify_invalid_start, generation_of, header_at, is_blank, read_footer, scan_entries,
+    scan_past_end,
 };
 use crate::recovery::truncation::{self, TruncationKind, TruncationRecord};
 use crate::repair::corruption_flag::{self, CORRUPTION_FLAG_FILE};
@@ -627,7 +627,7 @@ impl<'a> GroupInspection<'a> {
             let block = self.first_block(&mut reader)?;
             let location = self.location(index, &block);
             let from = if self.files[index].scanned { self.files[index].tail } else { 0 };
-            let found = scan_behind(&mut reader, self.storage, &location, from, missing)?;
+            let found = scan_past_end(&mut reader, self.storage, &location, from, missing)?;
             if let Some(proof) = found.proof {
                 let ChainEnd { offset, slot, why, .. } = &end.chain;
                 let why = format!("{why}; {proof} proves that entry {missing} was durable");

@@ -55,8 +55,8 @@ use loggos_io::{FileId, FileOptions, Storage};
 
 use super::scan::{
     Chain, ChainEnd, EndKind, FoundFooter, READ_AHEAD_BYTES, SegmentReader, SegmentStart,
-    check_start, classify_invalid_start, generation_of, is_blank, read_footer, scan_behind,
-    scan_entries,
+    check_start, classify_invalid_start, generation_of, is_blank, read_footer, scan_entries,
+    scan_past_end,
 };
 use super::truncation::{self, TRUNCATION_TEMPORARY, TruncationKind, TruncationRecord};
 use crate::error::{Damage, LogError};
@@ -197,7 +197,7 @@ fn open_skipping(
         Recovery::new(storage, folder, &options, &names, start, &checkpoints, flag_durable)?;
     recovery.list_segments(&names)?;
     let skipped =
-        if may_skip { recovery.take_by_outlines(checkpoints.reach().1)? } else { Slot::NONE };
+        if may_skip { recovery.load_from_outlines(checkpoints.reach().1)? } else { Slot::NONE };
     recovery.open_segments()?;
     let end = recovery.scan()?;
     let verdict = recovery.classify_end(&end, &checkpoints)?;
@@ -556,7 +556,7 @@ impl Recovery<'_> {
                     continue;
                 }
             };
-            let segment_end = match self.take_by_footer(&mut reader, &location)? {
+            let segment_end = match self.load_from_footer(&mut reader, &location)? {
                 Some(segment_end) => segment_end,
                 None => {
                     reader.read_ahead = READ_AHEAD_BYTES;
@@ -721,7 +721,7 @@ impl Recovery<'_> {
                 continue;
             }
             let from = scanned.map_or(0, |found| found.tail);
-            let found = scan_behind(&mut reader, self.storage, &location, from, missing)?;
+            let found = scan_past_end(&mut reader, self.storage, &location, from, missing)?;
             proof = proof.or(found.proof);
             ranges
                 .extend(found.ranges.into_iter().map(|(offset, length)| (behind, offset, length)));

@@ -483,7 +483,7 @@ fn is_unwritten_at(
 /// Each block is checked alone, since after damage it is unknown where entries start. A client
 /// could store a forged header in a record. Bound to this segment, offset and generation, it could
 /// at worst make a torn tail look like damage, never the other way round.
-pub(crate) fn scan_behind(
+pub(crate) fn scan_past_end(
     reader: &mut SegmentReader,
     storage: &mut dyn Storage,
     location: &BlockLocation,

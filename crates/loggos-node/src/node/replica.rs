@@ -651,7 +651,10 @@ impl Node {
     ///
     /// # Errors
     /// When the record may still be there: the process must end.
-    pub(crate) fn forget_cut<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
+    pub(crate) fn remove_truncation_record<I: Io>(
+        &mut self,
+        io: &mut I,
+    ) -> Result<(), NodeFailure> {
         if std::mem::take(&mut self.must_remove_truncation_record) {
             self.upkeep.request();
             let had_vote = self.core.has_vote();

@@ -137,7 +137,7 @@ impl QuorumRoom {
             recovery_bytes: left.eventual_bytes,
             learn_bytes: left.learn_bytes,
         }));
-        let is_short = |(_, of): &(NodeId, Resources)| of.are_short();
+        let is_short = |(_, of): &(NodeId, Resources)| of.has_shortage();
         self.needs_update =
             left.is_some() || is_refusing || has_any_full || self.members.iter().any(is_short);
     }

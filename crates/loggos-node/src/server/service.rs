@@ -58,7 +58,7 @@ pub struct Server {
     is_contended: bool,
     /// The bytes of small requests that have overtaken the held-back clients since one of those was
     /// last served.
-    passed_bytes: usize,
+    overtaking_bytes: usize,
     /// Connections that are migrated to other groups' threads at the end of the turn.
     migrating: Vec<ConnId>,
     /// A change of the members was handled after the node had ended its turn.
@@ -123,7 +123,7 @@ impl Server {
             pool,
             backpressured: FairQueue::default(),
             is_contended: false,
-            passed_bytes: 0,
+            overtaking_bytes: 0,
             migrating: Vec::new(),
             needs_turn: false,
             started: now,
@@ -281,7 +281,7 @@ impl Server {
             self.on_event(io, event)?;
         }
         self.settle_founding(io)?;
-        self.node.forget_cut(io)?;
+        self.node.remove_truncation_record(io)?;
         self.end_turn(io)?;
         let now = io.measure();
         self.node.latencies_mut().on_replied(now);

@@ -330,7 +330,7 @@ impl Resources {
     const SMALL_SEGMENTS: u8 = 8;
 
     #[inline]
-    pub(crate) fn are_short(&self) -> bool {
+    pub(crate) fn has_shortage(&self) -> bool {
         let Resources { has_no_clients, has_small_segments, .. } = *self;
         self.differs_urgently(&Resources {
             has_no_clients,

@@ -50,7 +50,7 @@ impl<V: Value> Core<V> {
         }
         let now = self.replica.view.now();
         if self.replica.lease_grantor.is_bound_against(None, Release::NONE, now) {
-            return self.replica.election.campaign_then(self.replica.lease_grantor.bound_until());
+            return self.replica.election.set_campaign_at(self.replica.lease_grantor.bound_until());
         }
         self.role = RoleState::Campaigning(Candidacy::pre_voting(0, &mut self.replica));
         self.report_role(fx);
@@ -68,7 +68,7 @@ impl<V: Value> Core<V> {
             let handicap =
                 own_disk::election_handicap(self.replica.acceptor.persists(), &self.replica.view);
             let delay = self.replica.rng.between(Duration::ZERO, soon) + handicap;
-            self.replica.election.campaign_then(from + delay);
+            self.replica.election.set_campaign_at(from + delay);
         }
     }
 

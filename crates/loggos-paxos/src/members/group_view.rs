@@ -49,7 +49,7 @@ impl Peer {
     }
 
     /// Whether the outgoing connection to the peer is open, according to
-    /// [`super::Input::PeerConnected`] and [`super::Input::PeerDisconnected`]. The incoming
+    /// [`crate::Input::PeerConnected`] and [`crate::Input::PeerDisconnected`]. The incoming
     /// connection is independent of it.
     pub(crate) fn is_connected(&self) -> bool {
         self.is_connected

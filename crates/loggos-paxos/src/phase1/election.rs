@@ -118,7 +118,7 @@ impl Election {
         self.campaign_at = now + self.delay;
     }
 
-    pub(crate) fn campaign_then(&mut self, at: Instant) {
+    pub(crate) fn set_campaign_at(&mut self, at: Instant) {
         self.campaign_at = at;
     }
 

@@ -87,7 +87,7 @@ impl Transfer {
     }
 
     /// Whether new proposals wait for the transfer to end.
-    pub(crate) fn holds_proposals(&self) -> bool {
+    pub(crate) fn blocks_proposals(&self) -> bool {
         self.stage().is_some_and(|stage| stage != TransferStage::CatchingUp)
     }
 

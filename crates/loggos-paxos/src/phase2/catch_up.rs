@@ -205,7 +205,8 @@ impl CatchUp {
     /// any quorum that needs this replica.
     fn find_snapshot_source(&self, next: Slot, view: &GroupView) -> Option<usize> {
         let is_withheld = self.times_withheld(next) >= UNANSWERED_BEFORE_SNAPSHOT;
-        snapshot_source(next, view).or_else(|| is_withheld.then(|| heard_without(next, view))?)
+        snapshot_source(next, view)
+            .or_else(|| is_withheld.then(|| live_peer_that_trimmed(next, view))?)
     }
 
     fn times_withheld(&self, slot: Slot) -> u32 {
@@ -227,7 +228,7 @@ impl CatchUp {
         let Some(fetch) = self.fetch.take_if(|fetch| view.now() >= fetch.deadline) else { return };
         counters.fetches_expired += 1;
         let wanted = acceptor.chosen().next();
-        if !fetch.has_progressed && heard_without(wanted, view).is_some() {
+        if !fetch.has_progressed && live_peer_that_trimmed(wanted, view).is_some() {
             self.withheld = (wanted, self.times_withheld(wanted) + 1);
         }
         if fetch.has_progressed || self.find_snapshot_source(wanted, view).is_some() {
@@ -268,7 +269,7 @@ fn snapshot_source(next: Slot, view: &GroupView) -> Option<usize> {
 }
 
 /// A responsive peer that knows the slot as chosen but has trimmed it.
-fn heard_without(slot: Slot, view: &GroupView) -> Option<usize> {
+fn live_peer_that_trimmed(slot: Slot, view: &GroupView) -> Option<usize> {
     let has_dropped = |index: &usize| {
         let peer = view.peer(*index);
         peer.is_connected() && peer.chosen() >= slot && peer.lacks_slot(slot)

@@ -104,7 +104,13 @@ impl ReadIndex {
 
     /// Queues a follower's read index request. If the queue is full, the request is dropped and the
     /// follower retries.
-    pub(crate) fn add_peers(&mut self, peer: NodeId, id: u64, by_lease: bool, view: &GroupView) {
+    pub(crate) fn add_peer_request(
+        &mut self,
+        peer: NodeId,
+        id: u64,
+        by_lease: bool,
+        view: &GroupView,
+    ) {
         let reader = Reader::Peer { peer, id };
         if !self.groups.iter().any(|group| group.reader == reader) {
             self.add(reader, by_lease, view);

@@ -95,7 +95,7 @@ impl<V: Value> Leadership<V> {
 
     /// Whether the leader takes new proposals, and has room in its window and its disk queue.
     pub(crate) fn can_propose(&self, replica: &Replica<V>) -> bool {
-        !self.transfer.holds_proposals()
+        !self.transfer.blocks_proposals()
             && !self.is_ending
             && self.replication.has_room(replica.chosen(), &replica.view)
             && !replica.acceptor.persists().is_backlogged(replica.view.config())
@@ -299,7 +299,7 @@ impl<V: Value> Leadership<V> {
         if by_lease && let Some(index) = self.lease_index(replica) {
             return replica.view.send(peer, Message::ReadIndexReply { id, index }, fx);
         }
-        replica.read_index.add_peers(replica.view.id_of(peer), id, by_lease, &replica.view);
+        replica.read_index.add_peer_request(replica.view.id_of(peer), id, by_lease, &replica.view);
     }
 
     /// Starts a round of heartbeats for the reads that wait for one.

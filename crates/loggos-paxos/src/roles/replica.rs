@@ -129,7 +129,7 @@ impl<V: Value> Replica<V> {
     pub(crate) fn permit_campaign(&mut self, soon: bool) {
         let is_new = self.view.permit_campaign();
         if soon {
-            self.election.campaign_then(self.view.now());
+            self.election.set_campaign_at(self.view.now());
         } else if is_new && self.view.member_count() > 1 {
             self.schedule_election();
         }

@@ -102,7 +102,7 @@ impl Row {
         out.put_u16(self.epoch);
         out.put_u32(self.next_sequence);
         out.put_u32(self.seen_records);
-        out.put_last(&self.used_ms.to_le_bytes());
+        out.put_and_fold(&self.used_ms.to_le_bytes());
     }
 
     /// Decodes a row of a state at the log time `now_ms`.

@@ -113,7 +113,7 @@ impl PartResults {
         for (sequence, results) in &self.0 {
             out.put_u64(sequence.0);
             out.put_u32(results.len() as u32);
-            out.put_last(results.as_flattened());
+            out.put_and_fold(results.as_flattened());
         }
     }
 

@@ -547,7 +547,7 @@ impl Io for Uring {
             return Err(error);
         }
         let timeout =
-            self.wait_limit(wait).filter(|_| !self.sockets.is_starved_in_vain(&self.recv));
+            self.wait_limit(wait).filter(|_| !self.sockets.can_rearm_receives(&self.recv));
         let timeout = timeout.filter(|_| self.may_sleep());
         events.append(&mut self.deferred);
         let mut completions = std::mem::take(&mut self.completions);

@@ -106,7 +106,7 @@ impl Sockets {
 
     /// Whether buffers are available for starved receives. If so, the loop must not sleep before
     /// re-arming them.
-    pub(super) fn is_starved_in_vain(&self, recv: &RecvPool) -> bool {
+    pub(super) fn can_rearm_receives(&self, recv: &RecvPool) -> bool {
         !self.starved.is_empty() && recv.available() > 0
     }
 

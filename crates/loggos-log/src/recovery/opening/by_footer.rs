@@ -23,7 +23,7 @@ impl Recovery<'_> {
     /// Loads a segment from its footer without reading its entries. Its header must continue the
     /// chain, and the next segment's header must confirm the footer: an intact footer may be left
     /// over from a different history of this log, and list other entries.
-    pub(super) fn take_by_footer(
+    pub(super) fn load_from_footer(
         &mut self,
         reader: &mut SegmentReader,
         location: &BlockLocation,
@@ -35,7 +35,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// Like [`Recovery::take_by_footer`], but ignores `verify_at_start`. With `by_last_entry`, the
+    /// Like [`Recovery::load_from_footer`], but ignores `verify_at_start`. With `by_last_entry`, the
     /// segment's last entry may also confirm the footer, in case the next segment is damaged or
     /// unused.
     fn take_linked(

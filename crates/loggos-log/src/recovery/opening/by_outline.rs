@@ -20,7 +20,7 @@ const SKIPPED_BYTES_MIN: u64 = if cfg!(test) { 1 } else { 256 * MIB as u64 };
 impl Recovery<'_> {
     /// Loads the leading segments that have outlines and no slot above `covered`. Returns their
     /// highest slot.
-    pub(super) fn take_by_outlines(&mut self, covered: Slot) -> Result<Slot, LogError> {
+    pub(super) fn load_from_outlines(&mut self, covered: Slot) -> Result<Slot, LogError> {
         if self.options.verify_at_start || self.summaries.is_flagged || covered == Slot::NONE {
             return Ok(Slot::NONE);
         }

@@ -61,7 +61,7 @@ pub(crate) struct Backfill {
     pause_until: Option<Instant>,
     fetched: u64,
     /// In this round over the missing slots, some peer was away or silent.
-    has_doubt: bool,
+    has_silent_peer: bool,
     /// In the last round, every peer has refused every slot that is still missing.
     is_exhausted: bool,
     /// The records in the missing slots, if they were computed at startup.
@@ -81,7 +81,7 @@ impl Backfill {
             from: Slot::NONE,
             pause_until: None,
             fetched: 0,
-            has_doubt: false,
+            has_silent_peer: false,
             is_exhausted: false,
             gaps,
         }
@@ -133,14 +133,14 @@ impl Backfill {
             self.asked = None;
             let is_incomplete = self.from > Slot::NONE && log.missing_from(keep_from).is_some();
             self.pause_until = is_incomplete.then(|| now + ROUND_PAUSE);
-            self.is_exhausted = is_incomplete && (!self.has_doubt || peers.count() == 0);
-            (self.from, self.has_doubt) = (Slot::NONE, false);
+            self.is_exhausted = is_incomplete && (!self.has_silent_peer || peers.count() == 0);
+            (self.from, self.has_silent_peer) = (Slot::NONE, false);
             return;
         };
         match self.asked {
             Some(asked) if asked.deadline > now => return,
             Some(asked) => {
-                self.has_doubt |= !asked.is_refused || !peers.are_all_connected();
+                self.has_silent_peer |= !asked.is_refused || !peers.are_all_connected();
                 self.source = peers.connected_after(self.source);
                 self.attempts += 1;
                 if self.attempts >= ATTEMPTS_MIN.max(peers.count()) {

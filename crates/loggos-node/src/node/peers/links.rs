@@ -349,7 +349,7 @@ impl Peers {
         let resources = (feature_level_max >= Resources::FEATURE_LEVEL).then(Resources::default);
         let inbound = Inbound { node, standing, decoder, received, resources };
         self.inbound.insert(conn, inbound);
-        if self.own_resources.are_short() || self.own_resources.has_small_segments {
+        if self.own_resources.has_shortage() || self.own_resources.has_small_segments {
             self.peer_mut(node).report_now(now);
         }
         self.peer_mut(node).on_inbound(now);

@@ -87,7 +87,7 @@ impl MemberCoverage {
 
     /// The slot up to which all of `nodes` have every retained record on disk. A checkpoint alone
     /// does not prove this, because a snapshot's records are fetched afterwards.
-    pub(crate) fn whole_at_all(&self, nodes: impl Iterator<Item = NodeId>) -> Slot {
+    pub(crate) fn complete_at_all_members(&self, nodes: impl Iterator<Item = NodeId>) -> Slot {
         nodes.map(|node| self.of(node).whole_through).min().unwrap_or_default()
     }
 

@@ -88,7 +88,7 @@ impl KeptSlots<'_> {
     fn held_by_voters(&self) -> Option<Slot> {
         let known = self.identity.configuration.as_ref().filter(|_| self.identity.is_witness())?;
         let full = known.members.iter().filter(|member| member.may_lead());
-        let held = self.coverage.whole_at_all(full.map(|member| member.node));
+        let held = self.coverage.complete_at_all_members(full.map(|member| member.node));
         Some(held.min(self.applier.machine().applied()))
     }
 }

@@ -89,10 +89,11 @@ impl Server {
         conn: ConnId,
         bytes: &'b [u8],
     ) -> &'b [u8] {
-        let may_pass = bytes.len() <= SMALL_INPUT_BYTES_MAX && self.passed_bytes < QUANTUM_BYTES;
+        let may_pass =
+            bytes.len() <= SMALL_INPUT_BYTES_MAX && self.overtaking_bytes < QUANTUM_BYTES;
         let before = self.node.admitted_bytes();
         let rest = self.decode(io, conn, bytes, if may_pass { usize::MAX } else { 0 });
-        self.passed_bytes += self.node.admitted_bytes().saturating_sub(before);
+        self.overtaking_bytes += self.node.admitted_bytes().saturating_sub(before);
         rest
     }
 
@@ -135,7 +136,7 @@ impl Server {
             if self.node.is_limited_by_tier() {
                 self.node.charge_tier_limit(io.now(), admitted);
             }
-            self.passed_bytes = 0;
+            self.overtaking_bytes = 0;
             self.node.propose_if_large(io.now());
             if self.clients.return_backlog(io, conn, (backlog, decoded)) && self.is_client(conn) {
                 self.hold_back(conn);
