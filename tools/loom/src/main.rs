@@ -79,7 +79,6 @@ macro_rules! runs {
     };
 }
 
-const RACE: Option<&str> = Some("Causality violation");
 const LOST_WAKE: Option<&str> = Some("deadlock");
 
 const RUNS: &[Run] = runs! {
