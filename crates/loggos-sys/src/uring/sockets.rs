@@ -206,6 +206,11 @@ impl Uring {
                 conn.receiving = Receiving::Idle;
                 if !conn.paused {
                     self.arm_receive(id);
+                } else if let Some(error) = conn.failed.take() {
+                    // No receive will report this, and the caller may never resume the connection.
+                    self.deferred
+                        .push(Event::Closed { conn: id, reason: CloseReason::Failed(error) });
+                    self.end(id);
                 }
             }
         }

@@ -421,3 +421,22 @@ fn signals_interrupt_nothing() {
     signals.join().unwrap();
     assert!(arrived.load(Ordering::Relaxed), "signals did arrive");
 }
+
+#[test]
+fn a_failed_send_closes_a_paused_connection_that_had_run_out_of_buffers() {
+    let Some(()) = ring_or_skip() else { return };
+    let mut uring = Uring::new(None, UringOptions::default()).unwrap();
+    uring.faults.intercept = Some(Box::new(|op| match op {
+        Op::Receive { .. } => Some(-libc::ENOBUFS),
+        Op::Send { .. } => Some(-libc::EPIPE),
+        _ => None,
+    }));
+    let (near, _) = connected_pair(&mut uring);
+    uring.pause(near);
+    uring.send(near, vec![SendPart::Bytes(vec![1])]);
+    turn_until(
+        &mut uring,
+        "the close",
+        |_, event| matches!(event, Event::Closed { conn, .. } if conn == near),
+    );
+}
