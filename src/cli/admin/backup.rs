@@ -12,6 +12,7 @@ use loggos_backup::{
 use loggos_base::LogId;
 use loggos_client::blocking::Client;
 use loggos_io::tier::{TierError, TierErrorKind};
+use loggos_stores::directory::Volatility;
 use serde::Serialize;
 use serde_json::json;
 
@@ -23,7 +24,6 @@ use crate::cli::client::targets::connect;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::node::format::make_folder;
 use crate::cli::output::Output;
-use crate::directory::Volatility;
 
 /// Between two lines that say how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -387,7 +387,7 @@ impl<'a> Recovery<'a> {
             unlocated,
             repairs: self.repairs,
             replay_through: chosen,
-            is_flagged: is_flagged,
+            is_flagged,
             stats,
             shared: Shared::new(folder, options.clone(), index, sequence - 1),
         };
