@@ -97,6 +97,7 @@ impl CliError {
     pub(crate) fn operation(error: &ClientError) -> CliError {
         match error {
             ClientError::OutcomeUnknown { .. }
+            | ClientError::BadAnswer { .. }
             | ClientError::Server { code: ErrorCode::OutcomeUnknown, .. } => {
                 CliError::unknown(error)
             }

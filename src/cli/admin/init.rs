@@ -25,6 +25,9 @@ pub(crate) fn run(args: &InitArgs) -> Result<(), CliError> {
         ClientError::Server { text, .. } => {
             CliError::failed(format!("the cluster is not founded: {text}"))
         }
+        error @ (ClientError::OutcomeUnknown { .. } | ClientError::BadAnswer { .. }) => {
+            CliError::unknown(error)
+        }
         other => CliError::failed(format!("the cluster is not founded: {other}")),
     })?;
     let mut output = Output::stdout();

@@ -25,17 +25,24 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
     let status = client.cluster_status().map_err(CliError::usage)?;
     let health = client.block_on(async |client| client.health(status).await);
     let (status, dangers) = (&health.status, describe_dangers(&health.dangers));
-    let mut output = Output::stdout();
-    if args.json {
-        output.json(&health)?;
-    } else if args.stages {
-        status.all_groups().iter().try_for_each(|group| output.write(stages(group).as_bytes()))?;
-    } else {
-        output.write(table(status).as_bytes())?;
-        dangers.iter().try_for_each(|danger| output.line(&format!("\ndanger: {danger}")))?;
-    }
-    output.flush()?;
-    let Some(wanted) = args.check else { return Ok(()) };
+    let print = || {
+        let mut output = Output::stdout();
+        if args.json {
+            output.json(&health)?;
+        } else if args.stages {
+            status
+                .all_groups()
+                .iter()
+                .try_for_each(|group| output.write(stages(group).as_bytes()))?;
+        } else {
+            output.write(table(status).as_bytes())?;
+            dangers.iter().try_for_each(|danger| output.line(&format!("\ndanger: {danger}")))?;
+        }
+        output.flush()
+    };
+    // A closed pipe counts as success, so it must not hide a failed check.
+    let printed = print();
+    let Some(wanted) = args.check else { return printed };
     status.all_groups().iter().try_for_each(|group| {
         check(group, wanted).map_err(|why| {
             CliError::new(Exit::Found, format!("the check has failed{}: {why}", of_group(group)))
@@ -47,7 +54,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
             format!("the check has failed: {}", dangers.join("; ")),
         ));
     }
-    Ok(())
+    printed
 }
 
 /// A danger that several groups of a node share is described once.

@@ -110,7 +110,13 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
                 set_local_retention(&client, LogId(found.log), local)?;
             }
             let set = client.of_log(LogId(found.log)).set_retention(retention);
-            set.map_err(|error| CliError::operation(&error))?;
+            set.map_err(|error| {
+                if sets_local {
+                    CliError::unknown(format!("{error}; the local retention was changed"))
+                } else {
+                    CliError::operation(&error)
+                }
+            })?;
             output.set_effect(format!("the retention of the log {name:?} was changed"));
             print(&mut output, &[LogStatus { retention, ..found }], *json)?;
         }

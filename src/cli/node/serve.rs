@@ -303,6 +303,7 @@ pub(crate) fn identity_exit(error: &IdentityError) -> Exit {
         IdentityError::Damaged(_) | IdentityError::FoundingDamaged(_) => Exit::Corrupt,
         IdentityError::Io { source, .. } => io_exit(source),
         IdentityError::Log(error) => open_exit(error),
+        IdentityError::OtherVersion { .. } => Exit::NewerVersion,
         _ => Exit::Usage,
     }
 }
@@ -341,6 +342,6 @@ mod tests {
         assert_eq!(open_exit(&io(ErrorKind::StorageFull)), Exit::Disk);
         assert_eq!(identity_exit(&IdentityError::Damaged("a bit".to_owned())), Exit::Corrupt);
         assert_eq!(identity_exit(&IdentityError::Unformatted), Exit::Usage);
-        assert_eq!(identity_exit(&IdentityError::OtherVersion { found: 1 }), Exit::Usage);
+        assert_eq!(identity_exit(&IdentityError::OtherVersion { found: 99 }), Exit::NewerVersion);
     }
 }

@@ -74,6 +74,10 @@ fn missing_catalogs_are_reported_everywhere() {
     }
     let text = cluster.command("status --check").expect("it is available");
     assert_eq!(text.matches("danger: the internal log").count(), 2, "{text}");
+    let (_, closed) = std::io::pipe().unwrap();
+    let mut check = crate::harness::loggos();
+    check.args(["status", "--check", "healthy", "--target", &cluster.targets()]).stdout(closed);
+    assert_eq!(check.output().unwrap().status.code(), Some(1));
     let error = cluster.command("status --check healthy").unwrap_err();
     assert!(error.contains("\"s2/catalog\" is missing"), "{error}");
     let status: Value = serde_json::from_str(&cluster.command("status --json").unwrap()).unwrap();

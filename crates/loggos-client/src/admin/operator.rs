@@ -73,20 +73,24 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorCode::Unsupported`] if a node is too old, or if the time must be set back and the
-    /// feature level is below [`crate::ClockStatus::FEATURE_LEVEL`]. Earlier groups may already
-    /// have been confirmed.
+    /// feature level is below [`crate::ClockStatus::FEATURE_LEVEL`]. An error after the first group
+    /// becomes [`ClientError::OutcomeUnknown`].
     pub async fn confirm_clock(&self) -> Result<(), ClientError> {
-        for group in (0..self.group_count().await?).map(GroupId) {
-            let client = self.of_group(group);
+        let confirm = async |client: Client| {
             client.require_level_2("confirm the clocks").await?;
             match client.ask_done(&Operation::ConfirmClock).await {
                 Err(ClientError::Server { code: ErrorCode::Unsupported, .. })
                     if self.raise_to_founders_level().await? =>
                 {
-                    client.ask_done(&Operation::ConfirmClock).await?;
+                    client.ask_done(&Operation::ConfirmClock).await
                 }
-                confirmed => confirmed?,
+                confirmed => confirmed,
             }
+        };
+        for group in 0..self.group_count().await? {
+            confirm(self.of_group(GroupId(group)))
+                .await
+                .map_err(|error| after_effect(group, error))?;
         }
         Ok(())
     }
@@ -423,7 +427,7 @@ const UPGRADE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Turns an error in any group but the first into `OutcomeUnknown`, because the earlier groups have
 /// already been changed.
-fn after_effect(group: u16, error: ClientError) -> ClientError {
+pub(super) fn after_effect(group: u16, error: ClientError) -> ClientError {
     match group {
         0 => error,
         _ => ClientError::OutcomeUnknown { why: format!("group {group} is not changed: {error}") },

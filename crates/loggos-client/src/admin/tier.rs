@@ -23,6 +23,7 @@ use loggos_protocol::tier::{FEATURE_LEVEL, TierReply, TierRequest, URL_IN_USE};
 use loggos_protocol::{ErrorCode, GroupId, LogId, MemberRole, NodeId, NodeStatus, Position};
 
 use crate::admin::member_status::{ask_status, member_session};
+use crate::admin::operator::after_effect;
 use crate::client::{Client, bad_answer};
 use crate::error::ClientError;
 pub use crate::error::ReadError;
@@ -105,8 +106,9 @@ impl Tier {
             self.claim(&settings.url).await?;
         }
         self.client.require_feature_level("tiering", FEATURE_LEVEL).await?;
-        for group in &groups {
-            group.ask(TierRequest::Configure(settings.clone())).await?;
+        for (number, group) in (0..).zip(&groups) {
+            let configured = group.ask(TierRequest::Configure(settings.clone())).await;
+            configured.map_err(|error| after_effect(number, error))?;
         }
         Ok(())
     }

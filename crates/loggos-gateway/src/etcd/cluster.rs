@@ -16,6 +16,7 @@ use super::messages::{
 };
 use crate::common::app::App;
 use crate::common::caller::Caller;
+use crate::common::error::ApiError;
 use crate::json::cluster::change_members;
 
 pub(super) async fn list(at: Context, _: Empty) -> Result<MemberListResponse, EtcdError> {
@@ -50,7 +51,7 @@ async fn node_of(at: &Context, id: u64) -> Result<NodeId, EtcdError> {
 
 async fn change(at: Context, steps: &[MemberChange]) -> Result<MemberListResponse, EtcdError> {
     change_members(at.space.client(), steps, None).await?;
-    list(at, Empty {}).await
+    list(at, Empty {}).await.map_err(|error| ApiError::outcome_unknown(error.0.message()).into())
 }
 
 /// The new node must run already, formatted with `--join`.

@@ -20,7 +20,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use crate::common::app::{App, stopped};
 use crate::common::body::{EVENT_STREAM, session_response};
 use crate::common::caller::Caller;
-use crate::common::error::ApiError;
+use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::HISTORY_INTERVAL;
 use crate::common::request::{NoQuery, read_json};
 use crate::monitoring::history::Sample;
@@ -62,9 +62,11 @@ pub(crate) async fn events(caller: Caller) -> Result<Response, ApiError> {
                 Ok(()) => caller.app.cluster_health().await,
                 Err(error) => Err(error),
             };
+            let is_revoked =
+                matches!(&status, Err(error) if error.code == ApiCode::Unauthenticated);
             let data = status.map_or_else(|error| error.to_json(), |status| json!(*status));
             room.send(format!("data: {data}\n\n").into());
-            if timeout(EVENT_INTERVAL, stopped(&mut stop)).await.is_ok() {
+            if is_revoked || timeout(EVENT_INTERVAL, stopped(&mut stop)).await.is_ok() {
                 return;
             }
         }
@@ -182,7 +184,11 @@ async fn change(
     if_epoch: Option<u32>,
 ) -> Result<Json<ClusterStatus>, ApiError> {
     change_members(&client, steps, if_epoch).await?;
-    Ok(Json(client.cluster_status().await?))
+    client
+        .cluster_status()
+        .await
+        .map(Json)
+        .map_err(|error| ApiError::outcome_unknown(&error.to_string()))
 }
 
 /// Takes these steps, for as long as a request may wait.

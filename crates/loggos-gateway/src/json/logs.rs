@@ -162,7 +162,8 @@ pub(crate) async fn create(
         return Ok((StatusCode::OK, SortedJson(found.into())));
     }
     client.create_log(&config).await?;
-    let created = caller.find_log(&name, ReadLevel::ReadIndex).await?;
+    let created = caller.find_log(&name, ReadLevel::ReadIndex).await;
+    let created = created.map_err(|error| ApiError::outcome_unknown(&error.message))?;
     Ok((StatusCode::CREATED, SortedJson(created.into())))
 }
 
