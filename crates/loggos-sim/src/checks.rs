@@ -73,7 +73,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What the messages of a send contained, as far as the cluster must act on it.
+/// The messages in a send to which the cluster must react.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SentMessages {
     /// A leader has asked another node to take over.
@@ -135,7 +135,7 @@ impl Checker {
 
     // ---- nodes ------------------------------------------------------------------------------
 
-    /// A node has started with what its disk held.
+    /// Checks the state that a node recovered from its disk at startup.
     ///
     /// # Errors
     /// The first violation.
@@ -156,10 +156,10 @@ impl Checker {
         self.promises.recovered(node, found, &|slot| agreement.checksum(slot), coverage)
     }
 
-    /// A node has installed a snapshot: the state after `slot`.
+    /// Checks a snapshot that a node has installed as its state after `slot`.
     ///
     /// # Errors
-    /// It is not the state after that slot, or an older one than the node had.
+    /// When the state is wrong for that slot, or the node had already applied the slot.
     pub(super) fn installed(
         &mut self,
         node: NodeId,
@@ -204,7 +204,7 @@ impl Checker {
         self.unknown_value = Some(value);
     }
 
-    /// A node has applied a slot.
+    /// Checks a slot that a node has applied.
     ///
     /// # Errors
     /// The first violation.
@@ -260,7 +260,7 @@ impl Checker {
         Ok(())
     }
 
-    /// The watermarks of a node after a turn.
+    /// Checks a node's watermarks after a turn.
     ///
     /// # Errors
     /// When one went down, or they are out of order.
@@ -272,7 +272,8 @@ impl Checker {
         self.watermarks.check(node, watermarks)
     }
 
-    /// A node sends bytes on a connection to `to` that it dialled, while its clock shows `clock`.
+    /// Checks the bytes that a node sends on its outgoing connection to `to`. `clock` is its local
+    /// time.
     ///
     /// # Errors
     /// When a message breaks a promise.
@@ -287,7 +288,7 @@ impl Checker {
         self.promises.sent(node, (now, clock), (conn, to), bytes, coverage)
     }
 
-    /// The promise of a node after a turn, to be compared with what it has sent.
+    /// Compares a node's promise after a turn with the ballots that it has sent.
     ///
     /// # Errors
     /// When the node has sent a higher one.
@@ -308,7 +309,7 @@ impl Checker {
         self.promises.leases()
     }
 
-    /// Who has granted which lease.
+    /// The leader lease grants of all nodes.
     pub(super) fn leases_mut(&mut self) -> &mut Leases {
         self.promises.leases_mut()
     }
@@ -318,8 +319,8 @@ impl Checker {
         self.promises.is_voteless(node)
     }
 
-    /// The node has its vote. If this is new after a start without one: the acceptances that it had
-    /// sent and lost.
+    /// Records that the node can vote. If it has just regained its vote, returns the acceptances
+    /// that it had sent and then lost.
     pub(super) fn vote_regained(&mut self, node: NodeId) -> Option<BTreeMap<Slot, Ballot>> {
         self.promises.vote_regained(node)
     }
@@ -434,7 +435,7 @@ impl Checker {
 
     // ---- the end ----------------------------------------------------------------------------
 
-    /// Checks that a node finds the records.
+    /// Checks that a node can find its local records.
     ///
     /// # Errors
     /// The first violation.
@@ -446,8 +447,8 @@ impl Checker {
         stored::check(node, self.values.logs(), coverage)
     }
 
-    /// The bytes of the slots that a node needs, and those of its local records, each with its
-    /// length and a command of its own.
+    /// Returns the size of the slots that a node needs, and the size of its local records if each
+    /// had its own length prefix and command.
     pub(super) fn needed_and_live_bytes(&self, node: &Node) -> (u64, u64) {
         let kept = self.values.logs().filter_map(|log| {
             self.values.log(log).get(node.machine().logs().first_local(log)?.0 as usize..)

@@ -35,15 +35,15 @@ use std::fmt;
 
 pub use search::explore;
 
-/// The most replicas in a world.
+/// The maximum number of replicas in a world.
 pub(crate) const REPLICAS_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checks {
     /// Agreement, validity, and each replica's own promises (see `local`).
     All,
-    /// Agreement and validity alone: what a user would notice. For trying whether a mutant
-    /// really leads there.
+    /// Only agreement and validity, which users would notice. Shows whether a mutant causes visible
+    /// harm.
     Agreement,
 }
 
@@ -52,25 +52,24 @@ pub enum Checks {
 pub struct Bounds {
     /// Replicas, all of them acceptors; at most [`REPLICAS_MAX`].
     pub replicas: usize,
-    /// So many of them, the first, campaign and propose.
+    /// The number of replicas, counted from the first, that campaign and propose.
     pub proposers: usize,
-    /// The voters of each epoch, a bit for each replica. A leader may propose the next ones in
-    /// place of a client's value. Empty: all vote, for good.
+    /// The voters of each epoch, as bit masks of replicas. A leader may propose the next set
+    /// instead of a client's value. If empty, all replicas always vote.
     pub epochs: &'static [u8],
     /// The greatest slot used.
     pub slots: u64,
-    /// Whether the exploration begins with the first replica elected by all, in peace. That
+    /// Whether the exploration begins after a fault-free election of the first replica. That
     /// campaign is not counted.
     pub elected: bool,
-    /// Values proposed by clients, in all.
+    /// The total number of values that clients propose.
     pub proposals: u8,
     pub campaigns: u8,
-    /// How often a leader is told to transfer its leadership, or to keep its leadership after all;
-    /// in all. The campaigns of those who take over are not counted.
+    /// The total number of requests to start or cancel a leadership transfer. The successors'
+    /// campaigns are not counted.
     pub transfers: u8,
     pub crashes: u8,
-    /// Steps, in all, whose writes become durable at some later moment; those of the other steps
-    /// become durable at once.
+    /// The total number of steps whose writes are delayed. All other writes become durable at once.
     pub delays: u8,
     /// Whether refusals (Nack) and the answers to heartbeats are delivered. They carry hints only;
     /// without them more is reached with the same number of worlds.
@@ -79,7 +78,7 @@ pub struct Bounds {
     pub heartbeats: bool,
     /// Whether replicas learn chosen slots from each other.
     pub catch_up: bool,
-    /// The exploration ends, incomplete, after so many worlds.
+    /// The number of worlds after which the exploration stops as incomplete.
     pub worlds_max: usize,
     pub checks: Checks,
 }
@@ -111,12 +110,13 @@ impl Bounds {
         self.epochs.get(epoch).copied().unwrap_or((1 << self.replicas) - 1)
     }
 
-    /// The second replica gets a vote, and the first one loses its own: no quorums meet.
+    /// The second replica replaces the other two as the only voter, so the old and new quorums are
+    /// disjoint.
     pub(crate) fn disjoint_change() -> Bounds {
         Bounds { epochs: &[0b101, 0b010], slots: 2, elected: true, proposals: 3, ..Bounds::small() }
     }
 
-    /// What the tests explore, by name. It takes seconds.
+    /// The named bounds that the tests explore, which takes seconds.
     #[cfg(test)]
     pub(crate) fn quick() -> Vec<(&'static str, Bounds)> {
         let small = Bounds::small();
@@ -136,8 +136,8 @@ impl Bounds {
         ]
     }
 
-    /// What `loggos sim --explore` explores, by name: about half an hour, and up to 2 GiB of
-    /// memory.
+    /// The named bounds that `loggos sim --explore` explores. That takes about half an hour, and up
+    /// to 2 GiB of memory.
     pub fn full() -> Vec<(&'static str, Bounds)> {
         let small = Bounds::small();
         let one = Bounds { heartbeats: false, ..small.clone() };
@@ -190,29 +190,29 @@ impl Bounds {
     }
 }
 
-/// How the exploration stands, reported now and then.
+/// A periodic progress report of an exploration.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
     pub worlds: usize,
-    /// Worlds found and not yet looked at.
+    /// Worlds found but not yet expanded.
     pub waiting: usize,
     /// Steps from the first world to the present one.
     pub depth: usize,
 }
 
-/// What came of an exploration.
+/// The result of an exploration.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Different worlds found, without those that another covers from the start.
+    /// Distinct worlds found, excluding any that a known world already covered.
     pub worlds: usize,
     /// Steps between worlds, those to known worlds included.
     pub steps: u64,
     /// Different states of single replicas.
     pub replica_states: usize,
-    /// Different combinations of them.
+    /// Distinct combinations of replica states.
     pub combinations: usize,
     pub messages: usize,
-    /// Worlds in which a value was chosen; in which two slots or more were.
+    /// The number of worlds with at least one chosen slot, and with at least two.
     pub worlds_chosen: [usize; 2],
     /// The longest schedule followed.
     pub depth: usize,
@@ -222,7 +222,7 @@ pub struct Report {
     pub violation: Option<Violation>,
 }
 
-/// A property that does not hold, and how to get there.
+/// A violated property, and the schedule that reproduces it.
 #[derive(Clone, Debug)]
 pub struct Violation {
     pub what: String,

@@ -1,4 +1,4 @@
-//! Fuzzing of whole parts over simulated `io`: arbitrary bytes decide what happens.
+//! Fuzzes whole components over simulated I/O, using the input bytes as a script.
 //!
 //! The fuzz targets under `fuzz/` and the property tests here call the same functions. Those of the
 //! wire format alone are in `wire::fuzz`. The same bytes give the same run.
@@ -15,7 +15,7 @@ pub use client::{ClientRun, drive_client};
 pub use log::{LogRun, recover_log};
 pub use server::{ServerRun, drive_server};
 
-/// Reads the bytes that decide what happens. Behind their end it reads zeros.
+/// Reads fuzz input as a sequence of decisions. Returns zeros once the input is exhausted.
 struct Script<'a> {
     rest: &'a [u8],
 }
@@ -46,7 +46,7 @@ impl<'a> Script<'a> {
         self.number::<8>()
     }
 
-    /// A number that is small, or near a power of two, or anything.
+    /// A number biased towards edge cases: small values, and those near a power of two.
     fn odd_number(&mut self) -> u64 {
         let (shape, byte) = (self.u8(), u64::from(self.u8()));
         match shape {

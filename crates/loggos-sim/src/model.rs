@@ -54,9 +54,9 @@ use loggos_state::SessionLimits;
 /// The result of a command, as its client gets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Its records have these positions.
+    /// The records were appended at these positions.
     Appended {
-        /// The first one's position, or the tail when there are none.
+        /// The first record's position, or the tail for an empty append.
         first: Position,
         records: u32,
     },
@@ -74,9 +74,9 @@ pub enum Decision {
         /// The position of its first record; its tail, if it has none.
         first: Position,
     },
-    /// It took effect, and has no result.
+    /// The command took effect, and has no result.
     Done,
-    /// It had no effect.
+    /// The command had no effect.
     Refused {
         code: ErrorCode,
         /// Its meaning depends on the code.
@@ -93,8 +93,8 @@ fn refused(code: ErrorCode, detail: u64) -> Decision {
 pub(super) struct Step<'a> {
     pub command: Command<'a>,
     pub decided: Decision,
-    /// It appends its records now, and does not repeat an earlier result; or its copies or its
-    /// upload count.
+    /// Whether the command takes effect now: an append that is not a duplicate, a valid relocation,
+    /// or a valid tier commit.
     pub adds: bool,
 }
 
@@ -104,7 +104,7 @@ struct Log {
     record_bytes_max: u32,
     retention: [u64; 3],
     first: Position,
-    /// The retained records below it are in the tier.
+    /// Retained records below this position are in the tier.
     first_local: Position,
     tail: Position,
     fence: FenceToken,
@@ -119,7 +119,7 @@ struct Session {
     last: Sequence,
     /// The results of the commands up to `last`.
     results: VecDeque<Decision>,
-    /// Their digest, to which each adds its own.
+    /// The XOR of the digests of `results`.
     results_digest: u64,
     /// The results of the parts of those commands that are spanning runs.
     parts: BTreeMap<u64, Vec<Decision>>,
@@ -143,12 +143,12 @@ impl Session {
         }
     }
 
-    /// How much of the limit on results it takes.
+    /// The session's usage of the limit on stored results.
     fn held(&self) -> u64 {
         (self.results.len() + self.parts.values().map(|run| run.len() + 1).sum::<usize>()) as u64
     }
 
-    /// The number of the oldest result that it holds; the next one, if it holds none.
+    /// The sequence of the oldest stored result, or the next sequence if there is none.
     fn oldest(&self) -> u64 {
         self.last.0 + 1 - self.results.len() as u64
     }
@@ -173,9 +173,9 @@ pub(super) struct Model {
     last_log: LogId,
     sessions: BTreeMap<SessionId, Session>,
     last_session: SessionId,
-    /// The results that all sessions hold.
+    /// The number of results stored by all sessions.
     held: u64,
-    /// The digest of all logs and sessions, each of which adds its own.
+    /// The XOR of the digests of all logs and sessions.
     parts: u64,
     /// The digest of the state after each slot.
     states: Vec<u64>,
@@ -369,7 +369,8 @@ impl Model {
         Decision::Trimmed { first }
     }
 
-    /// Whether the copies count. (`checks/values.rs` compares their bytes.)
+    /// Applies a relocation, and returns whether it takes effect. `checks/values.rs` compares the
+    /// copied bytes.
     fn relocate(&mut self, copies: &Relocate<'_>) -> Result<bool, String> {
         for (position, (timestamp_ms, _)) in (copies.first.0..).zip(&copies.records) {
             if self.timestamp(copies.log, Position(position)) != Some(*timestamp_ms) {
@@ -416,7 +417,7 @@ impl Model {
         (decided, true)
     }
 
-    /// Applies an append that is no repetition.
+    /// Applies an append that is not a duplicate.
     fn append_now(&mut self, append: &Append<'_>) -> Decision {
         let Some(log) = self.logs.get(&append.log) else {
             return refused(ErrorCode::NoSuchLog, 0);
@@ -451,7 +452,7 @@ impl Model {
 
     // ---- the tier ---------------------------------------------------------------------------
 
-    /// Returns whether the command is a commit that counts.
+    /// Applies a tier command, and returns whether it is a commit that takes effect.
     fn change_tier(&mut self, command: &TierCommand<'_>) -> Result<bool, String> {
         match (&mut self.tier, command) {
             (None, TierCommand::Configure(settings)) => {
@@ -519,7 +520,7 @@ impl Model {
         self.copies.get(&log).is_some_and(|copies| copies.was_relocated(position))
     }
 
-    /// The lowest slot that the records of a log need, from the existing one at `first` on.
+    /// The lowest slot needed by a log's records from `first` on. The record at `first` must exist.
     pub(super) fn lowest_slot(&self, log: LogId, first: Position) -> Slot {
         self.copies[&log].lowest_slot(first).expect("the record exists")
     }
@@ -644,8 +645,8 @@ impl Model {
         Err(text)
     }
 
-    /// Checks the slots that a state names for the records of a log: they hold them, and the first
-    /// is not behind the first kept record, since a node may drop all slots before it.
+    /// Checks the slots that a state lists for a log. They must hold the stated records, and start
+    /// no later than the first retained record, since a node may drop all earlier slots.
     fn check_kept(&self, found: &FoundLog) -> Result<(), String> {
         let FoundLog { id, log, slots, runs } = found;
         for (records, from) in runs {

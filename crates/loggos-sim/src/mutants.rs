@@ -9,7 +9,7 @@ pub mod options;
 #[cfg(feature = "mutants")]
 mod values;
 
-/// Has the nodes on this thread show what the planted mutant makes of them.
+/// Installs the decorators that apply the active mutant to this thread's nodes.
 #[cfg(feature = "mutants")]
 pub(crate) fn decorate_nodes() {
     use loggos_node::node::{Decorators, decorate};

@@ -35,11 +35,11 @@ use replica::draw_core;
 pub(super) const NODES_MAX: usize = 7;
 pub(super) const CLIENTS_MAX: usize = 5;
 
-/// A leader's disk counts as stalled after the time of so many of the slowest writes: a single
-/// write may be a straggler and take ten times as long as the others.
+/// The minimum disk stall timeout, in worst-case write times. It allows for a straggler, which can
+/// take ten times as long as other writes.
 const STALL_WRITES: u32 = 12;
 
-/// The mean time between two strikes of repeated faults: often within a recovery.
+/// The mean interval between repeated faults, short enough that they often interrupt a recovery.
 const REPEATED_EVERY: Duration = Duration::from_millis(400);
 
 /// Restrictions on what a seed draws. Shrinking tightens them.
@@ -47,13 +47,13 @@ const REPEATED_EVERY: Duration = Duration::from_millis(400);
 pub struct Limits {
     /// Only these fault classes strike.
     pub faults: FaultSet,
-    /// If there are any: only these strike, in every run and many times.
+    /// If not empty, only these classes strike, and they do so frequently in every run.
     pub repeated: FaultSet,
     /// Every plan has this focus.
     pub focus: Option<Focus>,
     pub nodes_max: usize,
     pub clients_max: usize,
-    /// The most operations of each client in the safety phase.
+    /// The maximum number of operations per client in the safety phase.
     pub operations_max: u64,
     pub strikes_max: u64,
     /// The known bug to run with, in builds with the feature `mutants`.
@@ -86,7 +86,7 @@ pub struct Plan {
     pub library_clients: usize,
     /// The duration of the safety phase, in which nearly everything may fail.
     pub safety: Duration,
-    /// Windows and timeouts, with a template's members.
+    /// The core's windows and timeouts. Its members are placeholders.
     pub core: Config,
     pub log: LogPlan,
     pub cache_bytes_max: usize,
@@ -105,7 +105,7 @@ pub struct Plan {
     /// The mean time between two strikes.
     pub strike_every: Duration,
     pub strikes_max: u64,
-    /// The most operations of each client.
+    /// The maximum number of operations per client.
     pub operations_max: u64,
     pub environment: Environment,
     /// Applies if the plan has [`Fault::Tiered`].
@@ -216,7 +216,7 @@ impl Plan {
         self.faults.has(Fault::Tiered)
     }
 
-    /// The most bytes that the clients have in flight.
+    /// An upper bound on the bytes that the clients have in flight.
     fn bytes_in_flight(&self) -> usize {
         let appends = self.clients * self.workload.inflight * (self.log.entry_bytes_max / 2);
         appends.min(self.core.window_bytes_max + self.log.entry_bytes_max)
@@ -230,7 +230,8 @@ impl Plan {
         self.net.capacity = self.net.capacity.max(needed as usize);
     }
 
-    /// The first so many nodes found the cluster. The others may join it.
+    /// The number of nodes, counted from the first, that found the cluster. The others may join
+    /// later.
     pub fn founders(&self) -> usize {
         if !self.faults.has(Fault::MembersChanged) {
             return self.nodes;
@@ -242,7 +243,8 @@ impl Plan {
         self.nodes.min(if self.keeps_three_voters() { drawn.max(3) } else { drawn })
     }
 
-    /// Where the members change: whether a disk may be damaged, which every epoch must survive.
+    /// Whether membership changes must keep three voters, so that every epoch survives one damaged
+    /// disk.
     pub(crate) fn keeps_three_voters(&self) -> bool {
         let damages = [Fault::PowerCutAllBitRot, Fault::DamageSealed];
         self.nodes >= 3 && damages.into_iter().any(|class| self.drawn.has(class))
@@ -271,7 +273,7 @@ fn draw_net(rng: &mut Rng) -> NetOptions {
     }
 }
 
-/// As measured, or much slower, with more or fewer stragglers.
+/// Draws disk timings: the measured ones or much slower ones, with a random share of stragglers.
 fn draw_disk(rng: &mut Rng) -> DiskTiming {
     let slower = pick(rng, &[1, 1, 1, 1, 5, 5, 30, 300]);
     let stretch = |(low, high): (Duration, Duration)| (low, high * slower);

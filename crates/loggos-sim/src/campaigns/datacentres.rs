@@ -23,15 +23,15 @@ use crate::plan::{Environment, Limits, Plan, Workload};
 
 /// The names of the datacentres.
 pub const SITES: [&str; 3] = ["A", "B", "C"];
-/// The longest round trip: the default election timeout leaves room for no more.
+/// The longest round trip that the default election timeout allows.
 pub const ROUND_TRIP_MS_MAX: u64 = 200;
 
-/// What every message takes besides its distance: the way within a datacentre.
+/// The latency within a datacentre, which is added to every message.
 const LOCAL_LATENCY: Duration = Duration::from_micros(125);
-/// What a write takes, and a flush.
+/// The duration of one disk write, and of one flush.
 pub const DISK_STEP: Duration = Duration::from_micros(250);
-/// What an append may take besides: three wakes of a node, of up to 60 us each, and the transfer of
-/// a block. It is less than another round trip or flush would take.
+/// The tolerance on an append's latency: three node wake-ups of up to 60 us each, and the transfer
+/// of a block. It is too small to hide an extra round trip or flush.
 const WAKES_MAX: Duration = Duration::from_micros(200);
 /// For how long the client appends.
 const LOAD_TIME: Duration = Duration::from_secs(5);
@@ -61,13 +61,13 @@ pub struct Commits {
     pub to_leader: Duration,
     /// The round trip from the leader to the nearest other node.
     pub to_quorum: Duration,
-    /// Both, and a durable write.
+    /// The sum of both round trips and one durable write.
     pub expected: Duration,
     /// The median append, as the client saw it.
     pub measured: Duration,
 }
 
-/// Runs a cluster for each datacentre of the leader and each of the client.
+/// Runs a cluster for each combination of leader and client datacentre.
 ///
 /// # Errors
 /// The first violation.
@@ -80,7 +80,8 @@ pub fn run(seed: u64, distances: &Distances) -> Result<Vec<Commits>, Violation> 
     all
 }
 
-/// Three nodes with even disks on an even network, and one client with one append in flight.
+/// Plans three nodes with constant disk and network latency, and one client with one append in
+/// flight.
 pub fn plan(seed: u64) -> Plan {
     let mut plan = Plan::draw(seed, &Limits { faults: FaultSet::NONE, ..Limits::default() });
     (plan.nodes, plan.groups, plan.clients, plan.library_clients) = (SITES.len(), 1, 1, 0);
@@ -99,7 +100,7 @@ pub fn plan(seed: u64) -> Plan {
     let step = (DISK_STEP, DISK_STEP);
     plan.disk_timing =
         DiskTiming { write: step, flush: step, stragglers: 0, ..DiskTiming::MEASURED };
-    // So that few appends meet the end of a segment.
+    // With larger segments, few appends hit a segment boundary.
     plan.log.segment_bytes += MIB as u64;
     plan.workload = Workload {
         inflight: 1,

@@ -15,15 +15,15 @@ use crate::parts::fault_class::{Fault, FaultSet};
 use crate::plan::{Focus, Limits};
 use crate::run::run;
 
-/// A mutant that the explorer finds for certain gets no more seeds than these.
+/// The seed budget for a mutant that the explorer is certain to detect.
 const SEEDS_BEFORE_EXPLORER: u64 = 64;
 
-/// What has detected a mutant.
+/// How a mutant was detected.
 #[derive(Clone, Debug)]
 pub enum Detection {
     /// The run of this seed, with its violation.
     Seed(u64, String),
-    /// The explorer, after so many worlds.
+    /// The explorer, with the number of worlds visited and the violation.
     Explorer(usize, String),
 }
 
@@ -42,44 +42,43 @@ pub struct Hunt {
 /// show.
 pub fn left_to_test(mutant: Mutant) -> Option<&'static str> {
     match mutant {
-        // Segments are not used again yet, so no block holds an entry of an older use.
+        // A dedicated test constructs a block that holds an entry from a segment's earlier use.
         Mutant::StaleGenerationAccepted => Some("-p loggos-log tests::mutants"),
-        // A slot in two segments of which the first alone has lost its footer: one world in
-        // thousands.
+        // Needs a slot stored in two segments, only the first of which has lost its footer. That
+        // happens in one run in thousands.
         Mutant::OlderValueAfterFooterLoss => Some("-p loggos-log tests::mutants"),
-        // Writes in flight that fill one segment and begin another, of which a power loss loses the
-        // first.
+        // Needs in-flight writes to span two segments, and a power loss to drop those in the first.
         Mutant::SparesTakenForBlank => Some("-p loggos-log tests::mutants"),
         // Bit rot in an acknowledged last entry of a recycled segment: 260 seeds did not show it.
         Mutant::DamageTakenForOldSector => Some("-p loggos-log tests::mutants"),
         // No simulated client ends its records in their checksums.
         Mutant::OldSectorTakenForNew => Some("-p loggos-log tests::mutants"),
-        // Whole footers of another life of the log come to no disk of the simulator; and a log that
-        // has lost its end, on a disk that may be damaged, is taken out whether the node sees it or
-        // not.
+        // Simulated disks never get intact footers from another incarnation of the log. A node
+        // whose corruptible disk loses the end of its log is evicted whether or not it detects the
+        // loss.
         Mutant::FooterWithoutChain | Mutant::CheckpointAheadIgnored => {
             Some("-p loggos-log tests::mutants")
         }
-        // A damaged checkpoint beside a trimmed log takes a node out, whether that is right or not.
-        // And the core promises each ballot by itself, so that no promise is in entries alone.
+        // A node with a trimmed log and a damaged checkpoint is evicted in any case. The core
+        // persists each promise separately, so no promise exists only in log entries.
         Mutant::OneCheckpointSuffices | Mutant::PromiseTrimmedAway => {
             Some("-p loggos-log tests::mutants")
         }
-        // Slots that trickle for longer than a bound while a quorum needs the one before them.
-        // Where traffic is light, one append is in flight, so none follows the missing slot.
+        // Needs later slots to trickle in for a long time while a quorum still lacks an earlier
+        // one. Under light load only one append is in flight, so no slot follows the missing one.
         Mutant::ResendOnSilenceOnly => Some("-p loggos-paxos tests::replication"),
-        // The missing slots must come from a peer that was away while the snapshot is written; and
-        // a copy must be accepted that another leader's value has replaced.
+        // The first needs a returning peer to supply the missing slots while a snapshot is being
+        // written. The second needs an accepted copy that another leader's value has replaced.
         Mutant::OldSnapshotInstalled | Mutant::AnyCopyConfirmed => {
             Some("-p loggos-node snapshots::tests")
         }
-        // A leader proposes copies only when it has applied those before them. So a gap takes a
-        // value that outlives its leader, behind a whole lap of the next one.
+        // A leader proposes a relocation only after applying the previous one. A gap therefore
+        // needs a value that outlives its leader and is chosen after a full lap by the next leader.
         Mutant::RelocatedBehindGap => Some("-p loggos-state relocation::tests"),
         // The leadership ends with the epoch. So the later slot must have its quorum first, and a
         // leader of the next epoch must have chosen another value for it meanwhile.
         Mutant::ProposesBehindConfiguration => Some("-p loggos-paxos tests::replication"),
-        // Only those clusters have TLS and tokens.
+        // Only the clusters of the access tests use TLS and access tokens.
         Mutant::MemberIdUnchecked
         | Mutant::TokenCheckedAtProposalOnly
         | Mutant::AppendScopeUnchecked
@@ -88,14 +87,14 @@ pub fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         | Mutant::QuotaPerConnection => Some("-p loggos-sim tests::access"),
         // All simulated nodes are of one version.
         Mutant::FeatureLevelRaisedEarly => Some("-p loggos-node changes::tests"),
-        // A client whose read gets no answer asks again, and hundreds of seeds see no harm.
+        // Clients retry unanswered reads, which hides this bug across hundreds of seeds.
         Mutant::ConfirmedReadDropped => Some("-p loggos-paxos read_index::tests"),
         // The member gets a snapshot, which costs it time and nothing else.
         Mutant::MemberLeftBehind => Some("-p loggos-node member_coverage::tests"),
-        // Both copies of a promise are damaged: that takes a node out, whatever it does.
+        // A node with both copies of its promise damaged is evicted, however it reacts.
         Mutant::DamagedPromiseTakenForNone => Some("-p loggos-log tests::mutants"),
-        // A start with the flag finds the damage also without it, unless it is in what no start
-        // reads.
+        // Startup finds the damage even without the flag, unless it lies in data that startup
+        // skips.
         Mutant::CorruptionFlagIgnored => Some("-p loggos-log tests::mutants"),
         _ => None,
     }
@@ -194,7 +193,7 @@ pub fn hunt_all(
     hunts
 }
 
-/// Leaves `count` of them, drawn by `seed`.
+/// Reduces `mutants` to a random sample of `count`, determined by `seed`.
 pub fn draw(mutants: &mut Vec<Mutant>, count: usize, seed: u64) {
     let mut rng = loggos_base::rng::Rng::new(seed);
     while mutants.len() > count {
@@ -207,10 +206,10 @@ mod tests {
     use super::*;
 
     const SAMPLE: usize = 3;
-    /// Ten times what the rarest mutant has needed: worlds change with the code.
+    /// Ten times the seeds that the hardest mutant needed, because code changes alter every run.
     const BUDGET: u64 = 1000;
 
-    /// A test, so that one build serves it and the tests to which mutants are left.
+    /// Written as a test so that it can share a build with the tests named by `left_to_test`.
     #[test]
     fn sample_drawn_by_the_commit_is_caught() {
         // `tools/hunt-mutants` sets it.

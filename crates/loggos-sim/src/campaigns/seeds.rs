@@ -13,7 +13,7 @@ use crate::parts::coverage::Coverage;
 use crate::plan::Limits;
 use crate::run::{Report, run};
 
-/// The sums over many runs.
+/// Totals over many runs.
 #[derive(Debug, Default)]
 pub struct Summary {
     /// Seeds that have run.
@@ -24,13 +24,13 @@ pub struct Summary {
     pub events: u64,
     pub operations: u64,
     pub slots: u64,
-    /// Worlds by their number of nodes.
+    /// The number of runs for each cluster size.
     pub worlds: BTreeMap<usize, u64>,
-    /// The sum of the trace hashes: the same seeds have the same, in whatever order they ended.
+    /// The sum of the trace hashes, which does not depend on the order in which seeds finish.
     pub trace_hash: u64,
     /// How long a healed quorum took to make progress.
     pub progress: Spread,
-    /// The longest that appends stood still although some quorum was healthy.
+    /// Each run's longest stall of appends while a quorum was healthy.
     pub standstill: Spread,
     /// What each failing seed violates.
     pub violations: BTreeMap<u64, Violation>,

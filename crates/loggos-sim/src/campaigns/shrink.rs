@@ -7,17 +7,17 @@
 use crate::parts::fault_class::{Fault, FaultSet};
 use crate::plan::{Limits, Plan};
 
-/// The most runs of one shrinking.
+/// The maximum number of runs spent on shrinking one seed.
 pub(crate) const TRIES_MAX: u64 = 400;
-/// Strikes and operations are looked for up to this number.
+/// The upper bound of the search for the smallest strike and operation counts.
 const NUMBER_MAX: u64 = 1 << 14;
 
 /// The result of shrinking.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shrunk {
-    /// The least that still fails.
+    /// The smallest limits with which the seed still fails.
     pub limits: Limits,
-    /// Runs that it took.
+    /// The number of runs tried.
     pub tries: u64,
 }
 
@@ -25,7 +25,7 @@ pub struct Shrunk {
 /// in the same check.
 pub fn shrink(seed: u64, start: &Limits, fails: &mut dyn FnMut(&Limits) -> bool) -> Shrunk {
     let mut shrinker = Shrinker { limits: start.clone(), tries: 0, fails };
-    // Classes that the seed has not drawn make no difference: leaving them out takes no run.
+    // Fault classes that the seed did not draw have no effect, so drop them without a run.
     let plan = Plan::draw(seed, start);
     shrinker.limits.faults = plan.faults;
     shrinker.limits.nodes_max = plan.nodes;
@@ -63,7 +63,8 @@ impl Shrinker<'_> {
         fails
     }
 
-    /// Leaves out classes: all, then runs of them, half as long each time, down to single ones.
+    /// Tries disabling fault classes: first all at once, then in chunks that halve down to one
+    /// class.
     fn lessen_faults(&mut self) {
         let mut size = self.limits.faults.iter().count();
         while size > 0 {
@@ -81,7 +82,7 @@ impl Shrinker<'_> {
         }
     }
 
-    /// The least size, one after the other.
+    /// Finds the smallest failing size by linear search.
     fn lessen_size(&mut self, part: impl Fn(&mut Limits) -> &mut usize) {
         for size in 1..*part(&mut self.limits) {
             let mut candidate = self.limits.clone();
@@ -92,7 +93,8 @@ impl Shrinker<'_> {
         }
     }
 
-    /// The least number: doubling until it fails (small runs are short), then between the last two.
+    /// Finds the smallest failing count: doubles it until the run fails (small runs are fast), then
+    /// bisects.
     fn lessen_number(&mut self, part: impl Fn(&mut Limits) -> &mut u64) {
         let now = (*part(&mut self.limits)).min(NUMBER_MAX);
         let (mut low, mut number) = (0, 0);
@@ -102,7 +104,7 @@ impl Shrinker<'_> {
             }
             (low, number) = (number + 1, (number * 2).max(1));
         }
-        // Below `low` it does not fail, as far as it was tried.
+        // No value tried below `low` has failed.
         let mut high = *part(&mut self.limits);
         while low < high && high <= NUMBER_MAX {
             let middle = low + (high - low) / 2;

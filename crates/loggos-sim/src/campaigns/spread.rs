@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-/// One time per seed.
+/// A distribution with one duration per seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Spread {
     /// Sorted, by time and then by seed.

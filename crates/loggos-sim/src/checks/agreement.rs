@@ -22,7 +22,7 @@ struct Truth {
     by: NodeId,
 }
 
-/// What was applied first, by slot from 1.
+/// The first applied value of each slot, starting at slot 1.
 pub(super) struct Agreement {
     truth: Vec<Truth>,
     /// The last slot each node applied since it started.
@@ -35,12 +35,12 @@ impl Agreement {
         Agreement { truth: Vec::new(), applied }
     }
 
-    /// A node has started anew, from the checkpoint of this slot (0: none).
+    /// Records a restart from the checkpoint at `slot` (0 if there is none).
     pub(super) fn restarted(&mut self, node: NodeId, slot: Slot) {
         self.applied[usize::from(node.0) - 1] = slot;
     }
 
-    /// A node goes on from a snapshot of this slot.
+    /// Records that a node has installed the snapshot at `slot`.
     ///
     /// # Errors
     /// When it had applied the slot.

@@ -18,7 +18,7 @@ use crate::parts::trace::digest;
 
 const NAME: &str = "backup";
 
-/// What a listing would show after each slot.
+/// Records the log listing after each slot, to check backups against.
 #[derive(Debug)]
 pub(super) struct Backups {
     is_first_group: bool,
@@ -39,15 +39,15 @@ impl Backups {
         Backups { is_first_group, listings: Vec::new() }
     }
 
-    /// The model has applied the next slot.
+    /// Records the listing after the slot that the model has just applied.
     pub(super) fn chosen(&mut self, model: &Model) {
         // Only the first group lists its log 0.
         let logs = model.listing().filter(|(log, _)| self.is_first_group || *log != LogId(0));
         self.listings.push(digest_logs(logs));
     }
 
-    /// Judges all points. `applied_at` says when each slot was first applied, and `chosen` gives
-    /// the record at a position with its timestamp.
+    /// Checks all backup points. `applied_at` gives the time at which each slot was first applied,
+    /// and `chosen` the record at a position with its timestamp.
     ///
     /// # Errors
     /// The first violation.

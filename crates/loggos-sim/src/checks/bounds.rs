@@ -13,7 +13,7 @@ use crate::plan::Plan;
 
 const NAME: &str = "bounds";
 
-/// What a node may hold.
+/// Upper bounds on a node's memory and queues.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     /// Block memory in bytes.
@@ -22,9 +22,9 @@ pub(crate) struct Bounds {
     pub peer_bytes_max: usize,
     /// Bytes that wait to be sent to one client.
     pub client_bytes_max: usize,
-    /// Bytes that wait for a client whose next request is taken.
+    /// Bytes queued for a client at the moment when the node accepts its next request.
     pub client_bytes_at_request_max: usize,
-    /// Bytes held back of one client's input.
+    /// Bytes of one client's input that are buffered under backpressure.
     pub backpressured_bytes_max: usize,
 }
 
@@ -37,10 +37,10 @@ impl Bounds {
         let window = (plan.core.window_bytes_max + entry) * 2;
         let ahead = (plan.core.accept_ahead_bytes_max * 2 + entry) * 2;
         let retained = (plan.core.retained_bytes_max + entry) * 2;
-        // Learnt, and on its way to the disk.
+        // Values learnt from peers and not yet written to disk.
         let learnt = (plan.core.retained_bytes_max.max(plan.core.window_bytes_max * 2) + entry) * 2;
         let held = window.max(ahead) + retained + learnt + plan.cache_bytes_max;
-        // Of old slots, each into memory for the largest entry.
+        // Each disk read of an old slot may use a buffer sized for the largest entry.
         let read_ahead = NodeLimits::default().read_ahead_bytes_max(entry);
         let reads = ServerLimits::default().disk_reads_max * entry * 2 + peers * read_ahead * 2;
         Bounds {
@@ -52,7 +52,7 @@ impl Bounds {
         }
     }
 
-    /// A node's gauges after a turn.
+    /// Checks a node's gauges after a turn.
     ///
     /// # Errors
     /// When one is over its bound.

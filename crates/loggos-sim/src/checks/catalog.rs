@@ -46,7 +46,7 @@ impl Catalog {
         Catalog { entries: is_first_group.then_some(default).into_iter().collect() }
     }
 
-    /// The first replica has applied a slot.
+    /// Records the logs that a slot creates or deletes, when it is first applied.
     pub(super) fn chosen(&mut self, now: Time, steps: &[Step<'_>]) {
         for step in steps {
             match (&step.command, step.decided) {
@@ -69,7 +69,7 @@ impl Catalog {
         }
     }
 
-    /// Judges a whole history.
+    /// Checks a whole history.
     ///
     /// # Errors
     /// The first violation.
@@ -94,7 +94,7 @@ impl Catalog {
 
     fn check_listing(&self, listing: &Listing) -> Result<(), String> {
         let Listing { invoked, returned, name, logs_max, logs, .. } = listing;
-        // Behind the last log of a full list there may be more.
+        // A listing that reached its limit may omit the logs after its last one.
         let last = logs.last().filter(|_| logs.len() >= *logs_max).map(|last| &last.name);
         for Entry { log, created, deleted } in &self.entries {
             let is_wanted = name.as_ref().is_none_or(|name| *name == log.name)

@@ -19,7 +19,7 @@ pub(crate) const PARTITIONS: usize = 6;
 /// The offset of each partition. Zero stands for none.
 pub(crate) type Offsets = [i64; PARTITIONS];
 
-/// What replies have established. A request is judged by the facts at the time it was sent.
+/// The facts established by replies. A request is checked against the facts known when it was sent.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Facts {
     generation: i32,

@@ -11,7 +11,7 @@ use crate::parts::record::{Record, ValueId};
 
 const NAME: &str = "durability";
 
-/// What has been acknowledged.
+/// Checks acknowledged appends incrementally.
 #[derive(Default)]
 pub(super) struct Durability {
     /// Operations below this index are settled.
@@ -19,7 +19,7 @@ pub(super) struct Durability {
 }
 
 impl Durability {
-    /// Looks at the operations that may have been answered since the last call.
+    /// Checks the operations that may have been answered since the last call.
     ///
     /// # Errors
     /// When something acknowledged is not where it should be.
@@ -34,13 +34,13 @@ impl Durability {
         let unsettled = history.operations[self.settled..]
             .iter()
             .position(|operation| operation.outcome == Outcome::Unknown);
-        // Operations that stay unknown for ever must not be looked at for ever.
+        // Some outcomes stay unknown for ever, so limit how many operations are rechecked.
         let open = unsettled.map_or(history.operations.len(), |index| self.settled + index);
         self.settled = open.max(history.operations.len().saturating_sub(OPEN_MAX));
         Ok(())
     }
 
-    /// Looks at everything.
+    /// Checks every operation in the history.
     ///
     /// # Errors
     /// As [`Durability::check_new`].
@@ -49,7 +49,7 @@ impl Durability {
     }
 }
 
-/// Operations that are looked at again on every call.
+/// The maximum number of operations that the next call rechecks.
 const OPEN_MAX: usize = 256;
 
 fn check(operation: &Operation, values: &Values) -> Result<(), Violation> {

@@ -18,18 +18,18 @@ use crate::parts::coverage::{Check, Coverage};
 
 const NAME: &str = "elections";
 
-/// Who has granted what.
+/// The pre-votes, promises and leadership transfers observed so far.
 #[derive(Default)]
 pub(super) struct Elections {
-    /// The ballots of leaders that have ended their epochs, each with that of the one campaign for
-    /// the next epoch, which needs no pre-votes.
+    /// Maps the ballot of a leader that ended its epoch to the ballot of its campaign for the next
+    /// epoch. That one campaign needs no pre-votes.
     renewals: BTreeMap<Ballot, Option<Ballot>>,
     grants: BTreeMap<Ballot, BTreeSet<NodeId>>,
     promises: BTreeMap<Ballot, BTreeSet<NodeId>>,
-    /// Of each node: the last ballot whose proposals were found to have a quorum.
+    /// For each node, the last ballot that was verified to have a quorum of promises.
     backed: BTreeMap<NodeId, Ballot>,
-    /// The successors of leadership transfers with their releases, and the ballot of the campaign
-    /// that followed.
+    /// Maps the target and release of each leadership transfer to the ballot of the resulting
+    /// campaign.
     transfers: BTreeMap<(NodeId, Release), Option<Ballot>>,
 }
 
@@ -50,7 +50,7 @@ impl Elections {
         voters.elect(ballot.node, |node| promises.is_some_and(|of| of.contains(&node)))
     }
 
-    /// A node sends this to another one.
+    /// Records and checks a message from `node` to `to`.
     ///
     /// # Errors
     /// When it is a prepare without the grants for it, or a proposal without the promises.

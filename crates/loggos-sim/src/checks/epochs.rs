@@ -1,6 +1,6 @@
 //! The configurations that were chosen, and their requirements on every quorum.
 //!
-//! The other checks ask it whose votes count. Its own properties:
+//! The other checks use this module to decide whose votes count. It also checks that:
 //! - each epoch has one configuration, and its voters are members in the epochs next to it;
 //! - an id is never reused after its removal, or with another incarnation;
 //! - an epoch is called established only after an accept quorum has reported holding it;
@@ -16,7 +16,7 @@ use crate::parts::time::Time;
 
 const NAME: &str = "epochs";
 
-/// Who decides in one epoch. The sizes are worked out here once more, not taken from the nodes.
+/// The voters of one epoch. Quorum sizes are computed here, independently of the nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct Voters {
     pub configuration: Configuration,
@@ -56,7 +56,7 @@ impl Voters {
 #[derive(Debug)]
 pub(crate) struct Epochs {
     chosen: Vec<Voters>,
-    /// What leaders have proposed for the next epoch.
+    /// The configurations proposed for the next epoch.
     proposed: Vec<Voters>,
     established: Epoch,
     /// The highest epoch that each node has reported to hold.
@@ -64,7 +64,7 @@ pub(crate) struct Epochs {
 }
 
 impl Epochs {
-    /// Epoch 0, of the first so many nodes.
+    /// Starts in epoch 0, whose members are the first `founders` nodes.
     pub(super) fn new(founders: usize) -> Epochs {
         let founder = |node| Member {
             node: NodeId(node),
@@ -88,7 +88,7 @@ impl Epochs {
         &self.chosen
     }
 
-    /// Who decides the first slot that nobody has applied.
+    /// The voters of the next slot to be applied.
     pub(crate) fn newest(&self) -> &Voters {
         self.chosen.last().expect("there is an epoch 0")
     }
@@ -104,7 +104,7 @@ impl Epochs {
         self.chosen[1..].iter().rfind(|of| of.since.0 <= slot).map(|of| &of.configuration)
     }
 
-    /// The epochs whose quorums may be needed for progress: no earlier one than the established.
+    /// The epochs whose quorums may be needed for progress: the established one and all later ones.
     pub(crate) fn needed(&self) -> impl Iterator<Item = &Voters> {
         self.chosen[self.established.0 as usize..].iter().chain(&self.proposed)
     }
@@ -149,7 +149,8 @@ impl Epochs {
         *held = epoch.max(*held);
     }
 
-    /// A leader calls a change done in this epoch, or proposes the next one.
+    /// Checks that an accept quorum holds `epoch`. Called when a leader reports a change as done,
+    /// or proposes the next epoch.
     pub(crate) fn check_established(
         &mut self,
         leader: NodeId,

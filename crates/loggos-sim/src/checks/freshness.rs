@@ -64,14 +64,14 @@ fn check_log(
     doubted_clocks: &[(Time, Time)],
     coverage: &mut Coverage,
 ) -> Result<(), Violation> {
-    // What was known, by the time at which it was known; then a sweep over the invocations.
+    // Sort the observed tails by reply time, then sweep over the reads in invocation order.
     let mut known: Vec<(Time, u64)> = Vec::new();
     let mut reads: Vec<(Time, u64, u32)> = Vec::new();
     for operation in history.of_log(log) {
         if let (Outcome::Failed(returned), Kind::Append { moved_to: Some(tail), .. }) =
             (operation.outcome, &operation.kind)
         {
-            // The tail that violated the condition was the tail at some moment in between.
+            // The tail reported by a failed condition was current at some point during the call.
             known.push((returned, tail.0));
             reads.push((operation.invoked, tail.0, operation.process));
         }
@@ -144,7 +144,7 @@ mod tests {
         assert!(!passes(ReadLevel::ReadIndex, 5, Some((1, 20))));
         assert!(passes(ReadLevel::Local, 0, None));
         assert!(!passes(ReadLevel::Lease, 5, None));
-        // It was invoked at 6 and answered at 9.
+        // The read was invoked at time 6 and answered at time 9.
         assert!(!passes(ReadLevel::Lease, 5, Some((10, 20))));
         assert!(passes(ReadLevel::Lease, 5, Some((9, 20))));
         assert!(passes(ReadLevel::Lease, 5, Some((1, 7))));

@@ -16,7 +16,7 @@ const NAME: &str = "inspect";
 /// value, once some replica has applied it.
 ///
 /// # Errors
-/// What is damaged or differs.
+/// When the disk is damaged, or a chosen value differs.
 pub(crate) fn check(
     node: NodeId,
     storage: &mut dyn Storage,

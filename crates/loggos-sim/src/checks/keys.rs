@@ -37,7 +37,8 @@ pub(super) struct KeyHistory<'a> {
 
 impl KeyHistory<'_> {
     pub(super) fn check(&self, coverage: &mut Coverage) -> Result<(), Violation> {
-        // The calls that have a slot, by their ends, each with the highest slot so far.
+        // Sort the calls that report a slot by return time, and keep a running maximum of the
+        // slots.
         let mut told: Vec<_> =
             self.calls.iter().filter_map(|of| Some((of.returned, of.slot()?))).collect();
         told.sort();
@@ -107,7 +108,7 @@ impl KeyHistory<'_> {
     ) -> Result<(), String> {
         let made: Vec<_> =
             self.model.made.iter().filter(|(of, _)| of == change).map(|of| &of.1).collect();
-        // Each of these has a value, or a number, of its own.
+        // Each transaction or grant is identified by a unique value or number.
         let is_unique = matches!(change, Change::Txn(_) | Change::Grant(..));
         let is_explained = match told {
             Ok(Replied { header, value }) => made.iter().any(|reply| {
@@ -133,7 +134,7 @@ impl KeyHistory<'_> {
         }
     }
 
-    /// A lease whose renewal was asked for then has run out in `slot`.
+    /// Checks that a key lease renewed at `asked_at` did not expire early in `slot`.
     fn check_expiry(
         &self,
         asked_at: Time,
@@ -146,7 +147,7 @@ impl KeyHistory<'_> {
             return Ok(());
         }
         coverage.hit(Check::LeaseExpiryChecked);
-        // Within its bound a clock runs a tenth too fast at most.
+        // A clock within its drift bound runs at most 10% fast.
         let lasted_ms = ended_at.since(asked_at).as_millis() as u64;
         if lasted_ms >= ttl_s * 900 {
             Ok(())

@@ -24,12 +24,12 @@ const NAME: &str = "leases";
 
 /// The present time by a node's clock.
 pub(super) type Clock<'a> = dyn Fn(NodeId) -> Instant + 'a;
-/// Whether leases may not rely on a node's clock.
+/// Whether a node's clock is too unreliable for leader leases.
 pub(super) type Doubted<'a> = dyn Fn(NodeId) -> bool + 'a;
 
 /// The grants of all nodes.
 pub(crate) struct Leases {
-    /// Of each node: by ballot, the last grant. Those that have run out are dropped in time.
+    /// Each node's latest grant per ballot. Expired grants are dropped lazily.
     grants: Vec<BTreeMap<Ballot, Granted>>,
     /// The release of each ballot's leader.
     released: BTreeMap<Ballot, Release>,
@@ -50,7 +50,7 @@ impl Leases {
         }
     }
 
-    /// A node has taken a turn, and is bound by this grant since.
+    /// Records the grant that binds a node after its turn.
     pub(crate) fn granted(&mut self, node: NodeId, grant: Granted, clock: &Clock<'_>) {
         let grants = &mut self.grants[usize::from(node.0) - 1];
         let now = clock(node);
@@ -58,7 +58,7 @@ impl Leases {
         grants.insert(grant.asked.ballot, grant);
     }
 
-    /// A leader has taken a turn, and holds a lease.
+    /// Checks the lease that a leader holds after its turn.
     ///
     /// # Errors
     /// When no quorum of the newest epoch is bound by it.
@@ -84,7 +84,7 @@ impl Leases {
         Err(Violation::new(NAME, format!("{text}, and no quorum of {voters:?} is bound")))
     }
 
-    /// A node sends this.
+    /// Checks an outgoing message against the sender's grants.
     ///
     /// # Errors
     /// When a grant forbids it.
@@ -204,7 +204,7 @@ mod tests {
             truncated: false,
         };
         assert!(leases.sent(NodeId(3), &promise, Instant(60), coverage).is_err());
-        // The reply to a message with a greater release than the last one.
+        // The promise may answer an earlier Prepare, whose release was greater than the latest one.
         leases.sent(NodeId(2), &prepare(8), Instant(100), coverage).unwrap();
         leases.sent(NodeId(2), &prepare(0), Instant(100), coverage).unwrap();
         assert_eq!(leases.sent(NodeId(3), &promise, Instant(60), coverage), Ok(()));

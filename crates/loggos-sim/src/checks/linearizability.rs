@@ -29,9 +29,9 @@ pub(super) fn check(history: &History, values: &Values) -> Result<(), Violation>
     Ok(())
 }
 
-/// Appends in real time.
+/// Checks that the positions of appends respect real-time order.
 fn check_order(history: &History, log: LogId, values: &Values) -> Result<(), Violation> {
-    // What has returned, by time; then a sweep over the invocations.
+    // Sort the acknowledged appends by return time, then sweep over the invocations.
     let mut returned: Vec<(Time, Position, ValueId)> = Vec::new();
     let mut invoked: Vec<(Time, Position, ValueId)> = Vec::new();
     for operation in history.of_log(log) {

@@ -12,7 +12,7 @@ use crate::plan::Plan;
 /// Checks one group, whose leader's time of day is `now_ms`.
 ///
 /// # Errors
-/// Which log has records that are due.
+/// When a log has records that should have left the disk.
 pub(super) fn check(
     (model, values, agreement): (&Model, &Values, &Agreement),
     plan: &Plan,
@@ -30,7 +30,7 @@ pub(super) fn check(
             Some(_) => {
                 values.log(log)[tiered.end.0 as usize..].iter().map(|of| u64::from(of.size)).sum()
             }
-            // The groups share the cluster's size, which is kept to within a segment.
+            // The size limit is shared among the groups, and enforced to within one segment.
             None => {
                 let needed = agreement.entry_bytes_from(model.lowest_slot(log, tiered.end));
                 needed.saturating_sub(plan.log.segment_bytes) * plan.groups as u64

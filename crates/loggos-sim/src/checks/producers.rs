@@ -23,7 +23,7 @@ pub(super) struct Producers {
 }
 
 impl Producers {
-    /// The first replica has applied a slot.
+    /// Checks the producers' records in a slot when it is first applied.
     ///
     /// # Errors
     /// When it appends a record that is not its producer's next one.
@@ -55,7 +55,7 @@ impl Producers {
     }
 }
 
-/// Why a batch has added nothing.
+/// The coverage branch for the reason why a batch appended no records.
 fn branch_of(decided: Decision) -> Option<Branch> {
     let Decision::Refused { code, detail } = decided else { return Some(Branch::ProducerRepeated) };
     match ProducerRejection::of_failure(code, detail)? {

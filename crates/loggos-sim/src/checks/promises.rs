@@ -42,14 +42,14 @@ struct NodeRecord {
     accepted: BTreeMap<Slot, Ballot>,
     /// The highest ballot of a promise or acceptance before the last restart.
     floor: Ballot,
-    /// It has started without a vote, and has not regained it.
+    /// The node started without a vote, and has not regained it.
     voteless: bool,
     was_voteless: bool,
-    /// The acceptances that it had sent and lost.
+    /// The acceptances that the node sent and then lost from its disk.
     lost: BTreeMap<Slot, Ballot>,
     /// The highest ballot of an Accepted in any slot.
     accepted_at: Ballot,
-    /// The highest ballot of a Prepare; and before the last restart.
+    /// The highest ballot of a Prepare sent. The next field is its value at the last restart.
     prepared: Ballot,
     prepared_before: Ballot,
 }
@@ -58,7 +58,7 @@ struct Stream {
     node: NodeId,
     decoder: FrameDecoder,
     promised: Ballot,
-    /// The node copies a client's bytes, including those that were damaged on their way to it.
+    /// The node relays a client's bytes, which may have been corrupted before they reached it.
     is_relayed: bool,
 }
 
@@ -92,10 +92,10 @@ impl Promises {
         }
     }
 
-    /// A node has started with this on its disk.
+    /// Checks the state that a node recovered from its disk at startup.
     ///
     /// # Errors
-    /// When it does not hold what the node had sent.
+    /// When a promise or acceptance that the node had sent is missing.
     pub(super) fn recovered(
         &mut self,
         node: NodeId,
@@ -280,7 +280,7 @@ impl Promises {
     }
 }
 
-/// The branch of the protocol that a message shows.
+/// The coverage branch that a message proves was taken.
 fn branch_of(message: &Message<Batch>) -> Option<Branch> {
     match message {
         Message::PreVoteReply { granted: false, .. } => Some(Branch::PreVoteRefused),

@@ -20,7 +20,7 @@ pub(super) struct Quorums {
     /// The acceptances of slots that no replica has applied.
     votes: BTreeMap<Slot, BTreeMap<Ballot, BTreeSet<NodeId>>>,
     applied: Slot,
-    /// Of each node: the highest ballot of a Promise or Accepted that it has sent.
+    /// For each node, the highest ballot of a Promise or Accepted that it has sent.
     reported: Vec<Ballot>,
 }
 
@@ -29,7 +29,7 @@ impl Quorums {
         Quorums { votes: BTreeMap::new(), applied: Slot::NONE, reported: vec![Ballot::NONE; nodes] }
     }
 
-    /// A node sends this.
+    /// Records a message sent by `node`.
     pub(super) fn sent<V>(&mut self, node: NodeId, message: &Message<V>) {
         let ballot = match message {
             Message::Promise { ballot, .. } => *ballot,
@@ -46,7 +46,7 @@ impl Quorums {
         *reported = (*reported).max(ballot);
     }
 
-    /// A node's own promise after a turn.
+    /// Checks a node's promise after a turn.
     ///
     /// # Errors
     /// When it has sent a higher one.
@@ -59,10 +59,10 @@ impl Quorums {
         Err(Violation::new(NAME, format!("{text}, its promise is {promised}")))
     }
 
-    /// A slot is applied for the first time.
+    /// Checks that a slot had a quorum when it is first applied.
     ///
     /// # Errors
-    /// When no quorum of its epoch has accepted it, at a ballot that one has promised.
+    /// When no quorum of the slot's epoch has accepted it at an elected ballot.
     pub(super) fn chosen(
         &mut self,
         slot: Slot,
@@ -75,7 +75,7 @@ impl Quorums {
         let is_quorum = |(ballot, nodes): (&Ballot, &BTreeSet<NodeId>)| {
             voters.accept_with(ballot.node, |node| nodes.contains(&node)) && is_elected(*ballot)
         };
-        // A lone voter needs nobody.
+        // With an accept quorum of one, no Accepted message is needed.
         if voters.accept > 1 && !ballots.iter().any(is_quorum) {
             let text = format!("slot {slot} is applied with the acceptances {ballots:?}");
             return Err(Violation::new(

@@ -27,7 +27,7 @@ pub(super) struct Replies {
 }
 
 impl Replies {
-    /// The first replica has applied a slot.
+    /// Records the model's decisions for a slot when it is first applied.
     pub(super) fn chosen(&mut self, now: Time, steps: &[Step<'_>]) {
         for step in steps {
             let request = match &step.command {
@@ -50,7 +50,7 @@ impl Replies {
                 | Command::EndRestore
                 | Command::Relocate(_)
                 | Command::Tier(_) => continue,
-                // Their replies have a check of their own.
+                // These replies are checked in `keys`.
                 Command::ChangeKeys(_) | Command::Tick(..) => continue,
             };
             self.decided.entry(request).or_default().push((now, step.decided));
@@ -108,12 +108,12 @@ pub(crate) fn is_decided_by_slots(code: ErrorCode) -> bool {
         | ErrorCode::Corrupted
         | ErrorCode::NotFounded
         | ErrorCode::ChangePending
-        // These clients have no tokens: `access` has those that do.
+        // These clients have no access tokens. The `access` tests cover those.
         | ErrorCode::Denied
         | ErrorCode::Unauthenticated
         | ErrorCode::TokenExists
         | ErrorCode::NoSuchToken
-        // For reads and followers only.
+        // Only reads and subscriptions get this error.
         | ErrorCode::Trimmed => false,
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// A node sends this.
+    /// Records the message if it is a heartbeat reply.
     pub(super) fn sent<V>(&mut self, node: NodeId, message: &Message<V>, at: Time) {
         if let Message::HeartbeatReply { ballot, .. } = message {
             self.answers.push((at, node, *ballot));

@@ -14,7 +14,7 @@ use crate::parts::coverage::{Check, Coverage};
 
 const NAME: &str = "stored";
 
-/// The most records of one log that are looked for; of more, some, evenly spread.
+/// The maximum number of records checked per log. Longer logs are sampled evenly.
 const RECORDS_MAX: u64 = 500;
 
 /// Checks that a node has dropped no slot that is needed once `chosen`, the newest one, is applied.
@@ -36,7 +36,7 @@ pub(crate) fn check_log_start(node: &Node, chosen: Slot) -> Result<(), Violation
     Err(Violation::new(NAME, format!("{text}, and needs the slots from {needed} on")))
 }
 
-/// Checks one node by these logs.
+/// Checks that a node can find the local records of these logs.
 ///
 /// # Errors
 /// When it does not find a record.

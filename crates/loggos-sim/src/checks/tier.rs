@@ -32,7 +32,7 @@ use crate::parts::time::Time;
 
 const NAME: &str = "tier";
 
-/// What a manifest is compared with.
+/// The reference state against which a manifest is checked.
 pub(super) struct Truth<'a> {
     pub model: &'a Model,
     pub values: &'a Values,
@@ -77,7 +77,7 @@ impl TierObjects {
         TierObjects { group, ..TierObjects::default() }
     }
 
-    /// A slot has been applied for the first time.
+    /// Checks the tier commits in a slot when it is first applied.
     pub(super) fn chosen(
         &mut self,
         now: Time,
@@ -131,7 +131,8 @@ impl TierObjects {
             }
             coverage.hit(Check::HeadChecked);
         }
-        // The deletion of any other one would have been reported.
+        // Load only newly reached objects: `check_change` would have caught the deletion of an
+        // older one.
         let new = self.reached.keys().filter(|object| !before.contains_key(object));
         new.chain(&self.top).try_for_each(|object| self.load(*object, truth).map(drop))?;
 
@@ -283,7 +284,8 @@ impl TierObjects {
         }
     }
 
-    /// The leader reports `unknown_objects`.
+    /// Checks the store once the cluster is idle. `unknown_objects` is the count that the leader
+    /// reports.
     pub(super) fn check_at_rest(
         &self,
         model: &Model,

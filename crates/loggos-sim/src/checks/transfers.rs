@@ -21,7 +21,7 @@ const NAME: &str = "transfers";
 pub(super) struct Transfers {
     /// By ballot and node: the last slot that the leader has proposed to the node.
     proposed: BTreeMap<(Ballot, NodeId), Slot>,
-    /// Of each node: the highest watermark that it has sent.
+    /// The highest chosen watermark that each node has sent.
     chosen: Vec<Slot>,
 }
 
@@ -30,13 +30,14 @@ impl Transfers {
         Transfers { proposed: BTreeMap::new(), chosen: vec![Slot::NONE; nodes] }
     }
 
-    /// A node sends this to another one.
+    /// Records a message from `node` to `to`.
     pub(super) fn sent<V>(&mut self, node: NodeId, to: NodeId, message: &Message<V>) {
         if let Message::Accept { ballot, slot, .. } = message {
             let last = self.proposed.entry((*ballot, to)).or_default();
             *last = (*last).max(*slot);
         }
-        // Also what it sent as a leader: its successor may transfer the leadership back at once.
+        // Include messages sent as leader, since the successor may transfer leadership straight
+        // back.
         let chosen = match message {
             Message::PreVote { chosen, .. }
             | Message::PreVoteReply { chosen, .. }
@@ -57,7 +58,7 @@ impl Transfers {
     /// `to`, which has reported these slots as `accepted`.
     ///
     /// # Errors
-    /// When it lacks a slot.
+    /// When the successor lacks a slot.
     pub(super) fn timeout_now_sent(
         &self,
         (ballot, known): (Ballot, Slot),
@@ -115,13 +116,13 @@ mod tests {
         assert!(check(&transfers, &accepted).is_err(), "accepted at a lower ballot");
         tell(&mut transfers, 3);
         assert_eq!(check(&transfers, &accepted), Ok(()));
-        // The message was held up while the leader went on with the third node.
+        // The TimeoutNow was delayed while the leader continued with the third node.
         propose(&mut transfers, 4, NodeId(3));
         assert_eq!(check_at(&transfers, &accepted, 3), Ok(()));
         assert!(check_at(&transfers, &accepted, 4).is_err(), "chosen, and never sent to it");
         propose(&mut transfers, 4, NodeId(2));
         assert!(check_at(&transfers, &accepted, 3).is_err(), "sent to it before the message");
-        // What it sent as a leader counts too.
+        // A watermark that the successor sent as leader also counts.
         let (ballot, chosen) = (Ballot::NONE, Slot(4));
         let beat = Message::<()>::Heartbeat { ballot, chosen, sequence: 1, lease_ms: 0 };
         transfers.sent(NodeId(2), NodeId(3), &beat);

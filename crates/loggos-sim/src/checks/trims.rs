@@ -32,7 +32,7 @@ fn check_log(
     doubted_clocks: &[(Time, Time)],
     coverage: &mut Coverage,
 ) -> Result<(), Violation> {
-    // By time, each with the highest position so far.
+    // Sort the trims by time, and keep a running maximum of their positions.
     let of_log = history.trims.iter().filter(|(_, of, _)| *of == log);
     let mut trims: Vec<(Time, Position)> = of_log.map(|(at, _, first)| (*at, *first)).collect();
     trims.sort_unstable();

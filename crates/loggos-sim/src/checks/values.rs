@@ -29,10 +29,10 @@ pub(super) struct Values {
     logs: BTreeMap<LogId, Vec<Record>>,
     /// The last value of each client in each log.
     last: BTreeMap<(LogId, u16), ValueId>,
-    /// The size asked for and the operation, by its first value; filled as the history grows.
+    /// Maps each append's first value to its index in the history. Filled as the history grows.
     sent: BTreeMap<ValueId, usize>,
     operations_known: usize,
-    /// The id of [`OPAQUE_LOG`], whose contents `consumer_groups` judges by their effect.
+    /// The id of [`OPAQUE_LOG`], whose contents `consumer_groups` checks indirectly.
     opaque_log: Option<LogId>,
     positions: BTreeMap<ValueId, (LogId, Position)>,
 }
@@ -43,7 +43,7 @@ impl Values {
         self.logs.get(&log).map_or(&[], Vec::as_slice)
     }
 
-    /// The logs that hold any.
+    /// The logs that hold records.
     pub(super) fn logs(&self) -> impl Iterator<Item = LogId> + '_ {
         self.logs.keys().copied()
     }
@@ -63,7 +63,7 @@ impl Values {
         self.operations_known = history.operations.len();
     }
 
-    /// A slot has been applied for the first time; `steps` is what the model makes of it.
+    /// Checks a slot when it is first applied. `steps` holds the model's decisions for it.
     ///
     /// # Errors
     /// When its records are not what clients sent.
@@ -159,10 +159,10 @@ impl Values {
         Ok(kind)
     }
 
-    /// What was answered as without effect is not there.
+    /// Checks that no append that was reported to have had no effect is in a log.
     ///
     /// # Errors
-    /// When it is.
+    /// When such an append is found.
     pub(super) fn check_failed(&self, history: &History) -> Result<(), Violation> {
         for operation in &history.operations {
             if let (Outcome::Failed(at), Kind::Append { first, .. }) =

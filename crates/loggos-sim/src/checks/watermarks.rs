@@ -21,7 +21,7 @@ impl Watermarks {
         Watermarks { last: vec![None; nodes] }
     }
 
-    /// A node has started anew.
+    /// Resets a node's watermarks after a restart.
     pub(super) fn restarted(&mut self, node: NodeId) {
         self.last[usize::from(node.0) - 1] = None;
     }

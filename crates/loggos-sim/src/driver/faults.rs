@@ -32,11 +32,11 @@ use tiering::TieringFaults;
 
 pub(crate) use targeted::start_waits_until;
 
-/// What a strike has drawn.
+/// The random parameters of one fault injection.
 #[derive(Clone, Copy, Debug)]
 struct Strike {
     class: Fault,
-    /// It strikes the leader instead of `node`, if there is one.
+    /// Whether to target the leader, if there is one, instead of `node`.
     is_aimed: bool,
     node: usize,
     other: usize,
@@ -47,7 +47,7 @@ struct Strike {
     more: u64,
 }
 
-/// Owns the injectors, and lets them act.
+/// Owns the fault injectors, and dispatches their events.
 pub(crate) struct Faults {
     nemesis: Nemesis,
     stops: CleanStops,
@@ -71,7 +71,7 @@ impl Faults {
         }
     }
 
-    /// Schedules the first strikes, except for the aimed ones and newer versions.
+    /// Schedules the first strike of each injector, except for targeted faults and newer versions.
     pub(crate) fn begin(&self, cluster: &mut Cluster) {
         let first = cluster.plan().strike_every;
         cluster.after(first, SimEvent::Strike(Injector::Nemesis));
@@ -86,8 +86,8 @@ impl Faults {
         }
     }
 
-    /// Schedules the first aimed strike and the newer version, and counts the faults that hold
-    /// during the whole run.
+    /// Schedules the first targeted strike and the newer version, and counts the faults that last
+    /// for the whole run.
     pub(crate) fn begin_targeted(&self, cluster: &mut Cluster) {
         newer_version::schedule(cluster);
         for fault in CONSTANT_FAULTS {
@@ -99,7 +99,8 @@ impl Faults {
         }
     }
 
-    /// An injector strikes. `is_founded` tells whether every node belongs to the cluster.
+    /// Runs an injector's next strike. `is_founded` is true once every node has adopted the
+    /// founding.
     ///
     /// # Errors
     /// The first violation.
@@ -140,21 +141,21 @@ impl Faults {
             FaultStep::ResetMidFrame { tries } => nemesis::reset_mid_frame(cluster, tries),
             FaultStep::RepeatStop(node) => stops::repeat_stop(cluster, node),
             FaultStep::ResumeClient(client) => {
-                // It may have been paused again, or lost its power, for longer.
+                // A later pause or power loss may have extended the client's pause.
                 let until = cluster.clients()[client].paused_until();
                 if until.is_some_and(|until| until <= cluster.now()) {
                     cluster.resume_client(client)?;
                 }
             }
             FaultStep::ResumeNode(node) => {
-                // It may have been restarted and paused again meanwhile.
+                // The node may have been restarted and paused again in the meantime.
                 let until = cluster.node(node).turns().paused_until();
                 if until.is_some_and(|until| until <= cluster.now()) {
                     cluster.resume_node(node);
                 }
             }
             FaultStep::RestoreOwnDisks(nodes) => wrong_disks::restore_own(cluster, &nodes),
-            // The rest belongs to the safety phase.
+            // The remaining steps run only in the safety phase.
             _ if !is_safety => {}
             FaultStep::Heal(pairs) => {
                 pairs.into_iter().for_each(|(from, to)| cluster.heal_cut(from, to));

@@ -20,25 +20,25 @@ use crate::parts::fault_class::Fault;
 use crate::parts::time::Time;
 use crate::plan::{Plan, Stream};
 
-/// The first request of the operator; nodes may not run yet.
+/// The delay before the operator's first request. Nodes may not be running yet.
 const FIRST_REQUEST: Duration = Duration::from_millis(10);
 /// The longest time between two requests.
 const REQUEST_INTERVAL_MAX: Duration = Duration::from_millis(400);
 /// How long a request may wait.
 const REQUEST_WAIT: Duration = Duration::from_secs(1);
-/// The cluster must be founded by then, since only the crashes below disturb it.
+/// The deadline for the founding, which only this module's faults can delay.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(60);
-/// The request has no connection: the simulator looks at the nodes themselves.
+/// A placeholder connection id. The simulator inspects the nodes instead of waiting for a reply.
 const NO_CONNECTION: ConnId = ConnId(u64::MAX);
 
 const NAME: &str = "founding";
 
 pub(crate) struct Founding {
     rng: Rng,
-    /// How many nodes still crash or find no room meanwhile.
+    /// The number of crashes or full-disk errors still to inject during the founding.
     crashes: u64,
     founding: Option<ClusterFounding>,
-    /// The nodes that have adopted it.
+    /// For each node, whether it has adopted the founding.
     adopted: Vec<bool>,
 }
 
@@ -84,7 +84,7 @@ impl Founding {
         Ok(())
     }
 
-    /// Looks at a node after its turn. Returns whether the cluster was founded just now.
+    /// Checks a node after its turn. Returns whether the cluster has just been founded.
     ///
     /// # Errors
     /// When the node campaigns too early, or adopts another founding than the others.

@@ -32,16 +32,16 @@ use crate::plan::{Plan, Stream};
 /// The longest pause between two requests.
 const ASK_INTERVAL_MAX: Duration = Duration::from_millis(40);
 
-/// A change is left half done after one request in so many.
+/// Before each request, the operator abandons its change with a chance of one in this number.
 const ABANDON_ONE_IN: u64 = 40;
 
 pub(crate) struct Operator {
     rng: Rng,
-    /// The nodes that were made to join.
+    /// The spare nodes, which are formatted to join the cluster.
     spares: Vec<Member>,
-    /// What is left of the present change: each step for each group.
+    /// The remaining steps of the current change, each with its group.
     steps: VecDeque<(MemberChange, usize)>,
-    /// How many founders it has begun to replace; `None` once the power has been cut.
+    /// The number of founders whose replacement has begun, or `None` after the final power cut.
     replaced: Option<usize>,
 }
 
@@ -56,7 +56,8 @@ impl Operator {
         self.steps.front().map(|(step, _)| step)
     }
 
-    /// The cluster is founded: the other nodes are told so, as by `format --join`, and start.
+    /// Called after the founding. Prepares the spare nodes as `format --join` does, and starts
+    /// them.
     pub(crate) fn begin(&mut self, cluster: &mut Cluster) {
         if !cluster.plan().faults.has(Fault::MembersChanged) {
             return;
@@ -83,10 +84,10 @@ impl Operator {
         cluster.after(Duration::ZERO, SimEvent::ChangeMembers);
     }
 
-    /// Asks for the next step.
+    /// Requests the next step of the membership change.
     ///
     /// # Errors
-    /// When a leader goes on too early.
+    /// When a leader proceeds before its epoch is established.
     pub(crate) fn act(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         let pause = self.rng.between(Duration::ZERO, ASK_INTERVAL_MAX);
         cluster.after(pause, SimEvent::ChangeMembers);
@@ -98,7 +99,7 @@ impl Operator {
         (0..cluster.plan().nodes).try_for_each(|node| self.ask(cluster, node))
     }
 
-    /// Draws another change, if the last one has ended or is left.
+    /// Draws a new change if the previous one is complete or gets abandoned.
     fn choose(&mut self, cluster: &mut Cluster) {
         let (groups, is_careful) = (cluster.plan().groups, cluster.plan().keeps_three_voters());
         let replaces = cluster.plan().environment.replaces_founders;
@@ -140,8 +141,8 @@ impl Operator {
         Vec::new()
     }
 
-    /// A `careful` change leaves three voters at least, one witness at most, and quorums that can
-    /// do without any one voter.
+    /// Draws a membership change. With `is_careful`, it leaves at least three voters, at most one
+    /// witness, and quorums that survive the loss of any one voter.
     fn draw(&mut self, current: &Configuration, is_careful: bool) -> Vec<MemberChange> {
         let rng = &mut self.rng;
         let [one, other] =
@@ -181,7 +182,7 @@ impl Operator {
         }
     }
 
-    /// Asks this node, if it believes to lead.
+    /// Submits the current step to this node, if the node believes that it is the leader.
     fn ask(&mut self, cluster: &mut Cluster, index: usize) -> Result<(), Violation> {
         let Some((step, group)) = self.steps.front().cloned() else { return Ok(()) };
         let (now, newest) =
@@ -202,7 +203,8 @@ impl Operator {
                 cluster.epochs_mut(group).note_proposed(next);
                 self.strike(cluster, index);
             }
-            // A server confirms a read first, so it gives no such answer.
+            // Ignore a stale leader's result: the real server confirms its leadership before
+            // replying.
             _ if epoch < newest.epoch => {}
             Ok(ChangeStep::Done) => {
                 cluster.epochs_mut(group).check_established(id, epoch)?;
@@ -232,7 +234,7 @@ impl Operator {
         }
         cluster.hit(Branch::ChangeStruck);
         match how {
-            // Others accept it, and the leader does not hear of that.
+            // Some peers accept the configuration, but their replies do not reach the leader.
             0 => {
                 _ = cluster.cut(
                     pairs(nodes, |from, to| to == leader || from == leader && sides >> to & 1 == 0),
@@ -273,10 +275,10 @@ fn branch_of(step: &MemberChange) -> Branch {
     }
 }
 
-/// A node has stopped as removed from this group.
+/// Handles a node that has exited because it believes that it was removed from `group`.
 ///
 /// # Errors
-/// When it is not.
+/// When the node was not removed.
 pub(crate) fn on_removed(
     cluster: &mut Cluster,
     index: usize,

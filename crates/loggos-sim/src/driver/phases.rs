@@ -38,7 +38,7 @@ enum State {
 #[derive(Debug, Default)]
 pub(crate) struct Phases {
     state: State,
-    /// How long it took at most until every client had its checklist done.
+    /// The longest time that the clients took to complete their checklists.
     progress_after: Option<Duration>,
 }
 
@@ -97,7 +97,7 @@ impl Phases {
     }
 }
 
-/// How many segments the running ones of these nodes have neither read at their start nor verified.
+/// The number of segments on the running nodes that neither startup nor the scrub has verified.
 fn unverified_segments<'a>(nodes: impl Iterator<Item = &'a SimNode>) -> u64 {
     let groups = nodes.filter_map(SimNode::process).flat_map(|process| process.groups());
     groups.map(|group| group.node().log().stats().unverified_segments).sum()
@@ -115,9 +115,9 @@ fn liveness_bound(plan: &Plan) -> Duration {
     // Leases of a dead leader must run out, by clocks that drift; and those that a replica may have
     // granted before its restart.
     let leases = core.lease * 2 + core.lease / 5;
-    // A dead connection holds its sender up until it is given up.
+    // A dead connection blocks its sender until the send timeout.
     let connections = plan.net.send_timeout;
-    // What was chosen in the safety phase is learnt again no more slowly than it was chosen.
+    // Catching up takes at most as long as the safety phase took to choose the slots.
     let catch_up = plan.safety;
     // A client may be connected to a node that stays broken, and then to another one.
     let clients = CLIENT_TIMEOUT * 2;

@@ -1,10 +1,9 @@
 //! Runs `loggos recover` on a copy of one node's disk, as if all other members were permanently
 //! lost.
 //!
-//! A recovery may lose acknowledged records, so it cannot take place in the world that the other
-//! checks watch. The drill starts the survivor in a world of its own, and the run continues
-//! unaffected. It takes place at a random moment, and when a node first fetches old slots after a
-//! snapshot.
+//! A recovery may lose acknowledged records, which would trip the other checks. So the drill starts
+//! the survivor in isolation, and the run continues unaffected. It happens at a random moment, and
+//! when a node first fetches old slots after a snapshot.
 //!
 //! Properties of the survivor:
 //!
@@ -38,11 +37,11 @@ use crate::plan::{Plan, Stream};
 
 const NAME: &str = "recover";
 const GROUP: GroupId = GroupId(0);
-/// The drill at a drawn moment takes place in one run of so many.
+/// The randomly timed drill runs with a chance of one in this number.
 const DRAWN_ONE_IN: u64 = 4;
 /// How long each step may take, without faults.
 const STEP_WITHIN: Duration = Duration::from_secs(60);
-/// Each log is read at so many positions at most, evenly spread.
+/// The maximum number of evenly spaced positions read from each log.
 const READS_MAX: u64 = 12;
 
 /// When the drills of a run take place.
@@ -100,7 +99,7 @@ impl RecoveryDrill {
     }
 }
 
-/// Whether a node may have accepted a command that it would stop at.
+/// Whether a node may have accepted an unknown command, which would make it exit.
 pub(super) fn has_newer_leader(cluster: &Cluster) -> bool {
     cluster.plan().faults.has(Fault::NewerCommand)
 }
@@ -119,7 +118,8 @@ pub(super) struct Survivor {
 }
 
 impl Survivor {
-    /// Does what the command does, and starts the node. `None` where the command refuses.
+    /// Performs `loggos recover` on a copy of the disk, and starts the node. Returns `None` if the
+    /// command would refuse.
     pub(super) fn recover(node: &SimNode, plan: &Plan) -> Result<Option<Survivor>, String> {
         let mut io = node.copy_io();
         let opened = open_unaudited(&mut io, plan, GROUP, new_pool());
@@ -149,7 +149,7 @@ impl Survivor {
         Ok(Some(Survivor { lone, gaps, tails, runs }))
     }
 
-    /// The reported records that are still kept.
+    /// The records that were reported as missing and have not been trimmed.
     fn missing(&self) -> Vec<(LogId, Range<u64>)> {
         self.gaps.kept(self.lone.node().machine().logs()).collect()
     }

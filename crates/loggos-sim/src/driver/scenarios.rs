@@ -34,13 +34,14 @@ use loggos_paxos::Role;
 use second_failure::SecondFailure;
 use unequal_disks::UnequalDisks;
 
-/// After so many election timeouts appends are as fast as before.
+/// The number of election timeouts after which appends must be as fast as before.
 const QUICK_TIMEOUTS: u32 = 3;
-/// What the median append may take longer besides: the time to see that a write is late.
+/// The extra median latency allowed for detecting that a write is late.
 const LATENCY_BESIDES: Duration = Duration::from_millis(8);
-/// What a read may take besides election timeouts: some wait for records that do not come.
+/// The extra time allowed for a read, since some reads wait for records that never arrive.
 const READ_BESIDES: Duration = Duration::from_millis(400);
-/// A replica refuses a read after so many election timeouts, and a client may meet so many of them.
+/// The number of election timeouts after which a replica rejects a read. A client may get up to
+/// `REFUSALS_MAX` such rejections.
 const REFUSED_TIMEOUTS: u32 = 5;
 const REFUSALS_MAX: u32 = 2;
 
@@ -51,18 +52,18 @@ const NAME: &str = "giving way";
 pub(crate) enum Scenario {
     #[default]
     None,
-    /// It begins at its first event.
+    /// The scenario is waiting for its first event.
     Pending(Fault),
     /// Since `since`, this node's disk is slow. It was the leader.
     SlowDisk {
         node: usize,
         since: Time,
     },
-    /// The disks fill up. So often the last one was not full yet.
+    /// The disks are filling up. `looks` counts the checks that still found free space.
     FillingDisks {
         looks: u32,
     },
-    /// No disk has room since then. There had been so many elections.
+    /// All disks have been full since `since`. `elections` is the election count at that time.
     FullDisks {
         since: Time,
         elections: u64,
@@ -82,7 +83,7 @@ impl Scenario {
         class.map_or(Scenario::None, Scenario::Pending)
     }
 
-    /// The next step is due.
+    /// Runs the next step of the scenario.
     ///
     /// # Errors
     /// When the cluster does not do what the scenario requires.
@@ -115,13 +116,13 @@ impl Scenario {
     }
 }
 
-/// Begins the liveness phase: nothing more happens before it.
+/// Ends the scenario, and starts the liveness phase immediately.
 fn end(cluster: &mut Cluster) -> Scenario {
     cluster.after(Duration::ZERO, SimEvent::Phase);
     Scenario::None
 }
 
-/// Asks the leader to raise the feature level, until it has.
+/// Keeps asking the leader to raise the feature level until record indexes are enabled.
 fn permit_record_indexes(cluster: &mut Cluster) -> Scenario {
     if let Some(leader) = cluster.leader() {
         let now = cluster.now();
@@ -205,7 +206,8 @@ fn fill_disks(cluster: &mut Cluster) -> Scenario {
         return Scenario::None;
     }
     for node in 0..cluster.plan().nodes {
-        // Somebody else also takes what a compaction frees: a member with room should lead.
+        // With zero capacity, compaction cannot free disk space. A member that regained space would
+        // rightly become leader.
         cluster.node_mut(node).disk_mut().set_capacity(0);
     }
     cluster.hit(Fault::AllDisksFull);
@@ -237,7 +239,8 @@ fn await_full_disks(cluster: &mut Cluster, looks: u32) -> Scenario {
     Scenario::FillingDisks { looks }
 }
 
-/// Compaction can give a member room while its disk stays full, and that member should then lead.
+/// Counts the elections won by members without free space. Compaction can give a member room even
+/// on a full disk, and electing that member is correct.
 fn elections_without_room(cluster: &Cluster) -> u64 {
     cluster.coverage().get(Branch::Elected) - cluster.coverage().get(Branch::ElectedWithRoom)
 }

@@ -24,9 +24,9 @@ use crate::parts::coverage::Branch;
 use crate::parts::time::Time;
 use crate::plan::Plan;
 
-/// The most events of a run: the busiest runs need a tenth of it.
+/// The limit on events per run. The busiest runs use a tenth of it.
 const EVENTS_MAX: u64 = 40_000_000;
-/// Without an event, a run with library clients waits for so long at a time.
+/// The longest sleep of a run with library clients when no event is due.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Simulator {
@@ -211,7 +211,7 @@ impl Simulator {
         match cluster.start_process(node) {
             Err(DownReason::Stopped) => self.faults.targeted.on_start_crashed(cluster, node),
             Err(reason) => {
-                // Whatever made it refuse may have cost it a checkpoint too.
+                // The fault that prevented startup may also have destroyed a checkpoint.
                 cluster.node_mut(node).forget_stop_checkpoints();
                 if let DownReason::NeedsNewer(slot) = reason {
                     return self.faults.newer_version.on_stopped(cluster, node, slot);
@@ -237,7 +237,7 @@ impl Simulator {
         Ok(())
     }
 
-    /// A node takes its turn, unless another one has replaced this one.
+    /// Runs a node's turn, unless the turn has been rescheduled.
     fn take_turn(&mut self, node: usize, number: u64) -> Result<(), Violation> {
         let cluster = &mut self.cluster;
         let now = cluster.now();
@@ -284,7 +284,7 @@ impl Simulator {
         }
     }
 
-    /// The output of a turn leaves now, or at the end of the turn if that takes a while.
+    /// Sends a turn's output, after the turn's simulated duration if it has one.
     fn end_turn(&mut self, node: usize) -> Result<(), Violation> {
         let cluster = &mut self.cluster;
         let takes = self.faults.targeted.draw_turn_time(cluster.plan())
@@ -300,7 +300,7 @@ impl Simulator {
         Ok(())
     }
 
-    /// A process has ended itself.
+    /// Handles a process that has exited with a failure.
     fn on_failed(&mut self, node: usize, failure: &NodeFailure) -> Result<(), Violation> {
         let cluster = &mut self.cluster;
         cluster.note(cluster.node(node).host(), "failed", [0; 3]);

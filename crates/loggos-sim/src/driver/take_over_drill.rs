@@ -24,14 +24,14 @@ use crate::parts::time::Time;
 use crate::plan::{Plan, Stream};
 
 const NAME: &str = "take-over";
-/// The drill takes place in one of so many runs with a tier.
+/// A run with a tier includes the drill with a chance of one in this number.
 const DRAWN_ONE_IN: u64 = 2;
-/// Each log is read at so many positions at most, evenly spread.
+/// The maximum number of evenly spaced positions read from each log.
 const READS_MAX: u64 = 12;
 
 pub(crate) struct TakeoverDrill {
     rng: Rng,
-    /// When the disk is copied, and once that is done, when the survivor starts.
+    /// The time of the next step: first copying the disk, then starting the survivor.
     next_at: Option<Time>,
     survivor: Option<Box<Survivor>>,
 }

@@ -19,9 +19,9 @@ use crate::plan::{Plan, Stream, TierPlan};
 
 const URL: &str = "file:///simulated";
 const ASK_INTERVAL: Duration = Duration::from_millis(50);
-/// Once a group has its tier, a retention changes in one interval of so many.
+/// Once a group has a tier, each interval changes a retention with a chance of one in this number.
 const CHANGE_ONE_IN: u64 = 12;
-/// A tier without heads is upgraded in one interval of so many.
+/// Each interval upgrades a tier without heads with a chance of one in this number.
 const FINALIZE_ONE_IN: u64 = 100;
 /// No connection waits for the result.
 pub(crate) const NOBODY: RequestHandle = RequestHandle { conn: ConnId(u64::MAX), request: 0 };

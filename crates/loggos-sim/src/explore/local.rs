@@ -20,17 +20,17 @@ use loggos_paxos::{
 
 use super::{Bounds, Checks};
 
-/// Longer than every timeout together.
+/// Longer than all timeouts combined.
 const LONG: Duration = Duration::from_secs(3600);
 
-/// Ticks after which a replica must have started a campaign, whatever it was.
+/// The number of ticks after which a replica in any role must have started a campaign.
 const TICKS_TO_CAMPAIGN_MAX: usize = 3;
 
-/// A value: its proposer and a number of that proposer's; the no-op is 0.
+/// A value, identified by its proposer and that proposer's counter. The no-op has id 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct Tag {
     id: u16,
-    /// Of a configuration: its epoch, and its voters and members, a bit for each replica.
+    /// For a configuration: its epoch, and bit masks of its voters and members.
     pub(super) change: Option<[u8; 3]>,
 }
 
@@ -95,21 +95,22 @@ impl Value for Tag {
     }
 }
 
-/// What may happen to a replica.
+/// An event that one replica handles.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
     Deliver(usize, Message<Tag>),
-    /// All its timeouts run out, and others grant its pre-vote.
+    /// All of the replica's timeouts expire, and its peers grant the pre-vote.
     Campaign,
     /// A client's value is proposed.
     Propose,
     /// The voters of the next epoch are proposed.
     Change,
-    /// It is told to transfer the leadership; to itself: to keep it after all.
+    /// A request to transfer leadership to this replica. Naming the leader itself cancels a
+    /// transfer.
     Transfer(usize),
     /// The oldest write of the promise file, or of the log, becomes durable.
     Durable(File),
-    /// It loses its memory and what is not durable, and starts again.
+    /// The replica restarts, losing its memory and all writes that are not durable.
     Crash,
 }
 
@@ -119,7 +120,7 @@ pub(super) enum File {
     Log,
 }
 
-/// A message, and to whom.
+/// A recipient and the message sent to it.
 pub(super) type Sent = (usize, Message<Tag>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -145,7 +146,7 @@ pub(super) struct Local {
     disk: Disk,
     promises_pending: VecDeque<(PersistId, Pending)>,
     log_pending: VecDeque<(PersistId, Pending)>,
-    /// What it knows to be chosen, from slot 1, and the ballot it holds it at.
+    /// The values known to be chosen, from slot 1, each with the ballot at which it is stored.
     chosen: Vec<(Ballot, Tag)>,
     /// Client values it has proposed.
     pub(super) proposals: u8,
@@ -186,7 +187,7 @@ impl Local {
         }
     }
 
-    /// Everything that decides what comes of it, as bytes: equal only for equal replicas.
+    /// Encodes all state that affects future behaviour. Only equivalent replicas have equal keys.
     pub(super) fn key(&self) -> Box<[u8]> {
         let mut bytes = Bytes(Vec::with_capacity(256));
         let Local { me, core, disk, promises_pending, log_pending, chosen, .. } = self;
@@ -231,7 +232,8 @@ impl Local {
         }
     }
 
-    /// What comes of an event. With `delay`, writes that it asks for wait for their own event.
+    /// Returns the replica after `event`. With `delay`, its new writes stay pending until a later
+    /// `Event::Durable`.
     pub(super) fn after(
         &self,
         event: &Event,
@@ -272,9 +274,9 @@ const FILES: [File; 2] = [File::Promise, File::Log];
 fn config(me: usize, bounds: &Bounds) -> Config {
     let mut config = Config::new(id(me), (0..bounds.replicas).map(id).collect());
     config.window_slots_max = bounds.slots;
-    // Nothing is read, and no start waits for leases to run out.
+    // The explorer makes no reads, and a restart should not wait for leader leases to expire.
     config.lease = Duration::ZERO;
-    // No disk counts as stalled, whatever time does.
+    // Never treat a disk as stalled, however far the clock jumps.
     config.disk_stall_timeout = Duration::MAX;
     config.slow_disk_factor = 0;
     config
@@ -295,7 +297,7 @@ fn new_core(
     let mut effects = Vec::new();
     for other in (0..bounds.replicas).filter(|other| *other != me) {
         core.step(Instant(0), Input::PeerConnected(id(other)), &mut effects);
-        // Who has not said that it is free to lead gets no leadership.
+        // A peer can be the target of a transfer only after it has reported that it can lead.
         let reply = Message::HeartbeatReply {
             ballot: Ballot::NONE,
             sequence: 0,
@@ -324,9 +326,9 @@ fn message_from(replica: usize, message: Message<Tag>) -> Input<Tag> {
 struct Run<'a> {
     local: Local,
     sent: Vec<Sent>,
-    /// The ballot it has asked pre-votes for.
+    /// The ballot for which the replica has requested pre-votes.
     asked: Option<Ballot>,
-    /// Whose writes waited already, so that those behind them wait too.
+    /// For each file, whether it already had pending writes, behind which new ones must queue.
     waiting: [bool; 2],
     bounds: &'a Bounds,
 }
@@ -340,7 +342,7 @@ impl Run<'_> {
     }
 
     fn step(&mut self, input: Input<Tag>) -> Result<(), String> {
-        // The core goes on from the greatest time that it was handed.
+        // Passing time 0 is harmless, since the core keeps the latest time that it has seen.
         self.step_at(Instant(0), input)?;
         self.step_at(Instant(0), Input::EndOfTurn)
     }
@@ -448,15 +450,15 @@ impl Run<'_> {
             }
             Message::Heartbeat { .. } if !self.bounds.heartbeats => return Ok(()),
             Message::Fetch { .. } if !self.bounds.catch_up => return Ok(()),
-            // The count decides nothing but whether an answer is wished.
+            // Normalize the sequence: here it only determines whether a reply is wanted.
             Message::Heartbeat { sequence, .. } => *sequence = (*sequence).min(1),
-            // Nor does the fitness, which depends on the time: no leader steps down for it here.
+            // Also normalize the fitness, which depends on time and makes no leader step down here.
             Message::HeartbeatReply { sequence, fitness, .. } => {
                 *sequence = (*sequence).min(1);
                 *fitness = Fitness::default();
             }
             Message::Prepare { ballot, release, .. } => {
-                // There are no leases: which of them are released decides nothing.
+                // Leases are disabled, so the release's sequence has no effect.
                 release.sequence = 0;
                 self.check_promised(*ballot)?;
             }
@@ -524,7 +526,7 @@ impl Run<'_> {
         self.step(Input::Persisted(id))
     }
 
-    /// Completes the writes that do not stand behind one that waits, in the order they were asked.
+    /// Completes, in submission order, the writes that are not queued behind a delayed one.
     fn complete_new(&mut self) -> Result<(), String> {
         loop {
             let free = (0..2).filter(|file| !self.waiting[*file]).map(|file| FILES[file]);

@@ -5,7 +5,7 @@ use loggos_mutants::Mutant;
 
 use super::Bounds;
 
-/// The worlds in which the mutant does harm: as small as possible.
+/// The smallest bounds within which the mutant causes a violation.
 pub fn bounds(mutant: Mutant) -> Option<Bounds> {
     let base = Bounds { heartbeats: false, worlds_max: 2_000_000, ..Bounds::small() };
     Some(match mutant {
@@ -16,10 +16,10 @@ pub fn bounds(mutant: Mutant) -> Option<Bounds> {
         | Mutant::AcceptedCountedTwice => Bounds { crashes: 1, delays: 1, ..base },
         Mutant::PromiseOmitsUndurable => Bounds { delays: 1, ..base },
         Mutant::LearnUnchosen => Bounds { delays: 2, ..base },
-        // The own promise and one other are a majority of three already.
+        // With three replicas, the candidate's promise and one other are already a majority.
         Mutant::PromiseCountedTwice => Bounds { replicas: 5, ..base },
         Mutant::LowestBallotTaken => Bounds { campaigns: 3, ..base },
-        // Only a lost acceptance of the leader's own lets another value in between.
+        // Another value can intervene only if the leader loses its own acceptance.
         Mutant::AcceptedOfOtherBallot => {
             Bounds { campaigns: 3, crashes: 1, delays: 1, catch_up: false, ..base }
         }

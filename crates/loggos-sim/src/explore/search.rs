@@ -6,8 +6,8 @@
 //! Two rules reduce the number of worlds. They lose nothing, because every message and every
 //! bounded event is optional:
 //!
-//! - A delivery that changes no replica, and only makes it answer, is taken at once: the world with
-//!   the answer can become whatever the world without it can.
+//! - A delivery that only triggers replies, without changing a replica, is applied at once. The
+//!   world with the replies can reach every state that the world without them can.
 //! - A world whose replicas are in the same states as in a known one, and which has no message and
 //!   no event that the known one lacks, is skipped.
 
@@ -25,7 +25,7 @@ use super::{Bounds, Checks, Progress, REPLICAS_MAX, Report, Violation};
 /// Worlds between two reports of progress.
 const PROGRESS_WORLDS: usize = 1 << 14;
 
-/// Nobody chooses these keys to collide, so they get a fast hash.
+/// The keys are not adversarial, so a fast hash is safe.
 type Map<K, V> = rustc_hash::FxHashMap<K, V>;
 
 /// A step: what happens, to which replica, and whether its writes wait.
@@ -48,7 +48,7 @@ enum Action {
     Deliver(u16),
 }
 
-/// What an event makes of a replica.
+/// The result of one step: the replica's next state, and its messages.
 #[derive(Clone)]
 struct Outcome {
     replica: u32,
@@ -57,7 +57,8 @@ struct Outcome {
     delayed: bool,
 }
 
-/// What may happen to one replica, deliveries left aside: five kinds, and a transfer to each.
+/// The maximum number of actions per replica, excluding deliveries: six fixed ones, and a transfer
+/// to each replica.
 const ACTIONS_MAX: usize = 6 + REPLICAS_MAX;
 
 struct Envelope {
@@ -87,10 +88,10 @@ struct Search<'a> {
     sent: Vec<u16>,
     /// The steps that break a property of one replica, by its state.
     broken: Map<(u32, Step), String>,
-    /// By the states of the replicas: the worlds that no other covers, and how many slots are
-    /// chosen there.
+    /// Maps each combination of replica states to its number of chosen slots, and to its worlds
+    /// that no other world covers.
     known: Map<[u32; REPLICAS_MAX], (usize, Vec<WorldState>)>,
-    /// By world, in the order they were found: the world before it, and the step from there.
+    /// For each world in order of discovery, its predecessor and the step that led from there.
     origins: Vec<(u32, Step)>,
     waiting: Vec<(World, u32, u32)>,
     report: Report,
@@ -185,7 +186,7 @@ impl Search<'_> {
                 self.report.complete = true;
                 break;
             };
-            // It may have been covered while it waited.
+            // A world found since this one was queued may cover it.
             if !self.known[&world.replicas].1.contains(&world.rest) {
                 continue;
             }
@@ -239,7 +240,7 @@ impl Search<'_> {
 
     // ---- one replica ----
 
-    /// What the step makes of the replica, remembered.
+    /// Returns the memoized outcome of `step` in replica state `number`.
     fn outcome(&mut self, number: u32, step: Step) -> Result<Outcome, BrokenStep> {
         match self.outcomes[number as usize].get(&step) {
             Some(outcome) => Ok(outcome.clone()),
@@ -321,7 +322,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// What may happen to the replica, deliveries left aside.
+    /// The actions that are enabled for the replica, excluding deliveries.
     fn actions(&self, world: &World, replica: usize) -> [Option<Action>; ACTIONS_MAX] {
         let local = &self.locals[world.replicas[replica] as usize];
         let left = world.rest.left;
@@ -344,7 +345,7 @@ impl Search<'_> {
         actions
     }
 
-    /// Takes the step, once with its writes durable at once, and once with them waiting.
+    /// Explores the step twice: with immediately durable writes, and with delayed ones.
     fn take(&mut self, world: &World, number: u32, depth: u32, step: Step) -> Result<(), Schedule> {
         for delay in [false, true] {
             let step = Step { delay, ..step };
@@ -418,7 +419,7 @@ impl Search<'_> {
         }
     }
 
-    /// Adds a message; false when it was there.
+    /// Adds a message, and returns whether it is new.
     fn send(&self, messages_sent: &mut MessageSet, message: u16) -> Result<bool, String> {
         let envelope = |number: u16| &self.messages[usize::from(number)].message;
         if !messages_sent.add(message) {
@@ -430,8 +431,8 @@ impl Search<'_> {
         Ok(true)
     }
 
-    /// What may have an answer in `world` that was not given in `before`, which was closed:
-    /// `step` led from there to `world`.
+    /// The messages that may trigger new replies after `step` has led from the closed world
+    /// `before` to `world`.
     fn opened(&self, world: &World, before: &World, step: Step) -> Vec<u16> {
         let messages_sent = &world.rest.messages_sent;
         let addressed = &self.addressed[usize::from(step.replica)];
@@ -442,8 +443,8 @@ impl Search<'_> {
         open
     }
 
-    /// Delivers those of `open` that change no replica but make it answer, and so on with the
-    /// answers.
+    /// Closes a world: delivers each message in `open` that triggers replies without changing a
+    /// replica, and repeats this for the replies.
     fn close(&mut self, mut world: World, mut open: Vec<u16>) -> Result<World, BrokenStep> {
         while let Some(message) = open.pop() {
             let step = self.delivery(message);
@@ -494,7 +495,7 @@ impl Search<'_> {
 
     // ---- the way to a violation ----
 
-    /// The steps that were chosen on the way to the world, and `last`.
+    /// The steps that led to world `number`, followed by `last`.
     fn steps_to(&self, mut number: u32, last: Vec<Step>) -> Vec<Step> {
         let mut steps = Vec::new();
         while number != 0 {
@@ -507,13 +508,13 @@ impl Search<'_> {
         steps
     }
 
-    /// A schedule without what it does not need: what remains breaks the property at its last step,
-    /// and would not without any one of its steps. `steps` are those between closed worlds.
+    /// Minimizes a schedule, so that its last step violates the property and no single step can be
+    /// removed. `steps` are the transitions between closed worlds.
     fn shrink(&mut self, steps: Vec<Step>, what: &str) -> Vec<Step> {
         let mut schedule = self.with_answers(&steps);
         loop {
             let length = schedule.len();
-            // From the end, so that causes go after what they caused.
+            // Go backwards, so that effects are removed before their causes.
             for index in (0..length).rev() {
                 let mut shorter = schedule.clone();
                 shorter.remove(index);
@@ -527,7 +528,7 @@ impl Search<'_> {
         }
     }
 
-    /// The steps with the deliveries that were taken at once between them.
+    /// Expands `steps` with the implicit deliveries that `close` made between them.
     fn with_answers(&mut self, steps: &[Step]) -> Vec<Step> {
         let mut all = Vec::new();
         let mut world = self.first_world();

@@ -8,7 +8,7 @@ fn quick_worlds_agree() {
         let report = explore(&bounds, &mut |_| {});
         println!("{name}: {report}");
         assert!(report.violation.is_none() && report.complete, "{name}: {report}");
-        // A world in which nothing is ever chosen agrees, too.
+        // Agreement holds trivially if nothing is chosen, so check that most worlds choose values.
         let [one, two] = report.worlds_chosen;
         assert!(one > report.worlds / 2, "{name}: {report}");
         assert!(bounds.slots == 1 || two > report.worlds / 2, "{name}: {report}");
@@ -29,8 +29,8 @@ mod mutants {
     use super::super::mutants::bounds;
     use super::super::{Bounds, Checks, explore};
 
-    /// Whether agreement itself breaks within those bounds (or an assertion of the core that
-    /// stands guard before it), and not only a rule that keeps it.
+    /// Whether the mutant violates agreement itself within its bounds, or trips a core assertion
+    /// that protects it. The others violate only a supporting rule.
     fn breaks_agreement(mutant: Mutant) -> bool {
         !matches!(
             mutant,

@@ -1,5 +1,5 @@
-//! A world: the states of all replicas by number, every message sent so far, and what may still
-//! happen; and the properties of all replicas together.
+//! Defines a world: the numbered states of all replicas, every message sent so far, and the
+//! remaining event budget. Checks the properties that span replicas:
 //!
 //! - *Agreement*: for each slot, at most one value is ever durable on a majority at one ballot, and
 //!   any replica that reports the slot as chosen reports this value.
@@ -22,10 +22,10 @@ pub(super) struct World {
     pub(super) rest: WorldState,
 }
 
-/// What a world is beside the states of its replicas.
+/// The part of a world outside its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WorldState {
-    /// What may still happen.
+    /// The remaining budget of events.
     pub(super) left: Budget,
     /// The messages sent so far.
     pub(super) messages_sent: MessageSet,
@@ -49,8 +49,8 @@ impl Budget {
 }
 
 impl WorldState {
-    /// Whether everything that can come of `other` can come of this, with the same replicas: a
-    /// message may be left alone, and so may an event.
+    /// Whether every world reachable from `other` is also reachable from `self`, given the same
+    /// replica states. Extra messages and budget can simply go unused.
     pub(super) fn covers(&self, other: &WorldState) -> bool {
         let (own, less) = (self.left, other.left);
         own.campaigns >= less.campaigns
@@ -72,7 +72,7 @@ impl MessageSet {
         word.is_some_and(|word| word >> (message % 64) & 1 == 1)
     }
 
-    /// Adds the message; false when it was there.
+    /// Adds the message, and returns whether it is new.
     pub(super) fn add(&mut self, message: u16) -> bool {
         let index = usize::from(message) / 64;
         if self.0.len() <= index {
@@ -150,11 +150,11 @@ fn chosen_values(
     }
     let mut chosen: BTreeMap<Slot, (Ballot, Tag)> = BTreeMap::new();
     for ((slot, ballot, value), holders) in holders {
-        // Behind a hole the epoch is not known yet.
+        // The epoch of a slot after a hole is not known yet.
         if !bounds.epochs.is_empty() && chosen.range(..slot).count() as u64 + 1 < slot.0 {
             break;
         }
-        // What was proposed before the epoch began counts for nothing.
+        // Proposals from before the epoch began do not count.
         let (mut epoch, mut began) = (0, Ballot::NONE);
         for (_, (at, earlier)) in chosen.range(..slot) {
             if earlier.epoch_after(epoch) > epoch {

@@ -56,7 +56,7 @@ impl Fixture {
         self.send(conn, &hello(HelloRole::Client));
     }
 
-    /// Lets time pass as the server asks for it; what it does about it must end.
+    /// Advances the clock by `time`, and runs the server's turns whenever it is due to wake up.
     fn wait(&mut self, time: Duration) {
         let end = self.now + time.as_nanos() as u64;
         while self.now < end {

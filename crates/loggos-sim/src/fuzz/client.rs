@@ -18,7 +18,7 @@ use loggos_node::wire::{
 
 use super::Script;
 
-/// What happened in a run.
+/// The statistics of one client fuzzing run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClientRun {
     /// How many requests were submitted.
@@ -110,7 +110,7 @@ impl Drive<'_> {
             }
             11 => self.welcome_again(),
             12 => {
-                // A bit of what is on its way is flipped.
+                // Flip one bit of the bytes in transit.
                 let at = usize::from(self.script.u16());
                 let bit = self.script.u8() % 8;
                 if let Some(byte) = self.wire.get_mut(at) {
@@ -168,7 +168,7 @@ impl Drive<'_> {
         }
     }
 
-    /// A response that is well formed, to a request that was made, or to none.
+    /// Sends a well-formed response, to either a real request or an unknown one.
     fn respond(&mut self) {
         let choice = usize::from(self.script.u8());
         let request = match self.ids.get(choice) {

@@ -24,20 +24,20 @@ use loggos_testkit::disk::{DiskCopy, DiskOptions, TestDisk};
 
 use super::Script;
 
-/// The most changes to one disk.
+/// The maximum number of edits to one disk.
 const EDITS_MAX: usize = 16;
-/// A log must come to rest within so many completions.
+/// The number of disk completions within which a log must become idle.
 const EVENTS_MAX: usize = 100_000;
 const SLOTS: u64 = 14;
 /// The state in the checkpoints.
 const STATE: &[u8] = b"the state of a machine";
 
-/// What happened in a run.
+/// The result of one log fuzzing run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogRun {
     /// Whether the log was opened, not refused as damaged.
     pub opened: bool,
-    /// Whether a checksum was made to fit a change.
+    /// Whether an edit recomputed a checksum to hide itself.
     pub forged: bool,
     /// How many chosen slots were replayed.
     pub replayed: u64,
@@ -102,7 +102,7 @@ fn make_original() -> Original {
         if number % 5 == 0 {
             log.promise(ballot);
         }
-        // Some slots stand twice, the later time at a higher ballot.
+        // Write some slots twice, the second time at a higher ballot.
         let slots =
             if number % 5 == 1 && number > 1 { number - 1..=number } else { number..=number };
         for slot in slots.map(Slot) {
@@ -126,7 +126,7 @@ fn make_original() -> Original {
     Original { copy: disk.save_copy(), files, values }
 }
 
-/// Every other slot has records in a log of its own, too, and a command that was refused.
+/// A layout in which even slots also have records in a second log, and a rejected command.
 fn layout_of(slot: Slot) -> SlotLayout {
     let mut layout = SlotLayout::simple(Position(slot.0), 1);
     if slot.0.is_multiple_of(2) {
@@ -158,7 +158,7 @@ fn open(disk: &mut TestDisk) -> Result<(Log, LogRecovered), LogError> {
     })
 }
 
-/// Whether the log finds damage in what its opening has not read; it does nothing more then.
+/// Scrubs the segments that startup skipped, and returns whether the scrub finds damage.
 fn finds_damage(log: &mut Log, disk: &mut TestDisk) -> bool {
     for _ in 0..EVENTS_MAX {
         log.submit(disk.now(), disk);
@@ -192,7 +192,7 @@ fn run(log: &mut Log, disk: &mut TestDisk) -> Vec<LogEvent> {
     panic!("the log does not come to rest");
 }
 
-/// Lets time pass until the log has nothing to do by itself.
+/// Runs the log until it is idle, including the work of its next timer.
 fn rest(log: &mut Log, disk: &mut TestDisk) {
     run(log, disk);
     if let Some(deadline) = log.next_deadline() {
@@ -228,7 +228,7 @@ impl Edits<'_, '_> {
     fn edit(&mut self) {
         let (kind, name) = (self.script.u8() % 10, self.name());
         if kind == 0 {
-            // Gone already, perhaps.
+            // An earlier edit may already have removed the file.
             drop(self.disk.remove(&name));
             return;
         }
@@ -249,7 +249,7 @@ impl Edits<'_, '_> {
             3 => bytes.truncate(start),
             4 | 5 => self.change(&mut bytes[start..end], BLOCK_SIZE),
             6 => {
-                // Small pieces anywhere: torn blocks of 512 bytes.
+                // Overwrite one 512-byte sector, like a torn write.
                 let sector = start + usize::from(self.script.u8() % 8) * 512;
                 let end = (sector + 512).min(bytes.len());
                 bytes[sector.min(end)..end].fill(self.script.u8());
@@ -261,7 +261,7 @@ impl Edits<'_, '_> {
         self.put(&name, &bytes);
     }
 
-    /// Sets a few bytes within the first `within`.
+    /// Overwrites a few bytes, starting at an offset below `within`.
     fn change(&mut self, block: &mut [u8], within: usize) {
         let at = usize::from(self.script.u16()) % within;
         let count = 1 + usize::from(self.script.u8() % 16);
@@ -277,7 +277,7 @@ impl Edits<'_, '_> {
         self.set_checksum(block, ENTRY_HEADER_SIZE);
     }
 
-    /// Sets one of the numbers of an entry's header to something odd.
+    /// Sets one field of an entry header to an edge-case value, and recomputes a checksum.
     fn forge_field(&mut self, block: &mut [u8]) {
         let at = 8 * (usize::from(self.script.u8()) % (ENTRY_HEADER_SIZE / 8 - 1));
         let number = self.script.odd_number().to_le_bytes();
@@ -367,8 +367,8 @@ fn recover_changed(original: &Original, data: &[u8]) -> LogRun {
         Ok(Rc::new(layout_of(slot)))
     });
     if let Err(error) = result {
-        // What the opening has read was in order; only a forged file may surprise the replay, or
-        // damage in what it has not read.
+        // The data read at startup was valid, so replay may fail only on forged data, or on damage
+        // that startup skipped.
         assert!(forged || !sound, "a log that was opened replays: {error}");
         return LogRun { opened: true, forged, replayed, covered };
     }

@@ -27,16 +27,16 @@ use crate::machines::sim_io::SimIo;
 use crate::machines::single_node::{address, start};
 use crate::parts::time::Time;
 
-/// The most turns until the server comes to rest.
+/// The number of turns within which the server must become idle.
 const TURNS_MAX: usize = 200;
 const CLIENTS_MAX: usize = 4;
 const STEPS_MAX: usize = 400;
-/// Every waiting read must end within so many seconds.
+/// The number of seconds within which every waiting read must end.
 const READ_WAIT_S_MAX: u64 = 120;
-/// The most bytes that may wait to be sent to one client.
+/// The limit on bytes queued for one client.
 const CLIENT_BYTES_MAX: usize = 64 << 20;
 
-/// What happened in a run.
+/// The statistics of one server fuzzing run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ServerRun {
     /// How many requests were sent in well-formed frames.
@@ -130,7 +130,7 @@ impl Drive<'_> {
                 self.wait(time);
             }
             5..=9 => self.request(index, 0),
-            // Several in one piece.
+            // Send several requests in one chunk.
             10..=13 => {
                 let more = 1 + self.script.u8() % 16;
                 self.request(index, more);
@@ -222,7 +222,7 @@ impl Drive<'_> {
                     let drawn = script.u16();
                     let length = usize::from(drawn % 4096);
                     let filled = script.take(length % 16).to_vec();
-                    // Some say that they begin with an envelope.
+                    // Set the envelope flag on some records.
                     let envelope_bit = u32::from(drawn >> 12 == 0xf) << 31;
                     block.extend_from_slice(&(length as u32 | envelope_bit).to_le_bytes());
                     block.extend(filled.iter().chain(std::iter::repeat(&7)).take(length));
@@ -243,7 +243,8 @@ impl Drive<'_> {
                     conditions.if_tail = Some(Position(script.odd_number()));
                     conditions.fence = Some(FenceToken(script.odd_number()));
                 }
-                // A repetition gets the first reply again; and each log counts from 0.
+                // Positions are unique only without sessions, which replay replies, and within one
+                // log.
                 unique = conditions.session == SessionId::NONE && log == LogId(0);
                 Request::Append { request, log, conditions, records, block: &block }
             }
@@ -363,14 +364,14 @@ impl Drive<'_> {
                 NetCommand::Connect(..) | NetCommand::LookUp(..) => {
                     panic!("a cluster of one dials nobody")
                 }
-                // What arrives in spite of a pause was on its way already.
+                // Ignore pauses: later input counts as having been in flight already.
                 NetCommand::Pause(_) | NetCommand::Resume(_) => {}
             }
         }
     }
 
     fn receive(&mut self, conn: ConnId, bytes: &[u8]) {
-        // It may be gone by now.
+        // The client may have disconnected.
         let Some(client) = self.clients.iter_mut().find(|client| client.conn == conn) else {
             return;
         };
@@ -395,7 +396,7 @@ impl Drive<'_> {
                 *count = count.saturating_sub(1);
                 true
             });
-            // What cannot be read as a request is answered once, under no request's number.
+            // An unparsable request gets one error reply, whose id matches no request.
             let unreadable =
                 matches!(response, Response::Failed { error: ErrorCode::BadRequest, .. });
             assert!(known || unreadable || client.raw, "an answer to nothing: {response:?}");

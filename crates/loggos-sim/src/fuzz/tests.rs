@@ -37,7 +37,7 @@ fn unchanged_disk_is_opened() {
 
 #[test]
 fn ignores_input_after_refusal() {
-    // A client connects, says hello to another cluster, and goes on with what is no frame.
+    // A client connects, sends a hello for another cluster, and then sends garbage.
     let hello = [0, 1, 3, 9, 9, 9, 9, 9, 9, 9, 9];
     let garbage = [[2, 0, 40].as_slice(), &[0xff; 40]].concat();
     let run = drive_server(&[&hello[..], &garbage[..]].concat());

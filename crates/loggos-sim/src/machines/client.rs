@@ -38,16 +38,15 @@ use loggos_client::ClientConnection;
 use loggos_io::{ConnId, Event, SendPart};
 use loggos_node::wire::ReadLevel;
 
-/// A dial or handshake that takes longer is given up.
+/// The timeout for dialling and completing the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause before the next node is tried.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
-/// The pause before an operation is repeated that had no effect.
+/// The pause before retrying an operation that had no effect.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// The longest pause between two operations of a client at ease.
+/// The longest pause between operations once a client has finished its checklist and slowed down.
 pub(crate) const EASE_PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A client that has lost its power goes on under another number, since it has forgotten its
-/// appends.
+/// Added to a client's id after a power loss, because the client restarts its record numbering.
 const NUMBER_STEP: u16 = 100;
 
 /// An operation in flight, or waiting to be repeated.
@@ -55,18 +54,18 @@ const NUMBER_STEP: u16 = 100;
 struct Call {
     /// Its index in the history.
     index: usize,
-    /// It is not repeated before.
+    /// The earliest time for a retry.
     not_before: Time,
     /// When it was last sent.
     sent_at: Time,
     tries: u32,
-    /// It is an append in the queue of the session.
+    /// Whether the call is an append in the session's queue.
     queued: bool,
-    /// The entry of the checklist that it is for.
+    /// The checklist entry that the call fulfils.
     demand: Option<Demand>,
 }
 
-/// What a request is for.
+/// Identifies the purpose of a request when its reply arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tag {
     /// The operation of this process.
@@ -90,13 +89,13 @@ enum Tag {
     SetRetention(LogId),
     /// The trimming of a log to this position.
     Trim(LogId, Position),
-    /// The log with this index, by its name.
+    /// A lookup by name of the log with this index.
     FindLog(usize, LogsQuery),
-    /// So many logs at most.
+    /// A listing of at most this many logs.
     ListLogs(u32, LogsQuery),
 }
 
-/// When a client has asked for logs, and how fresh the reply must be.
+/// The read level and start time of a log lookup or listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LogsQuery {
     level: ReadLevel,
@@ -106,10 +105,10 @@ struct LogsQuery {
 /// A logical process of the client: one operation at a time.
 #[derive(Debug)]
 struct Slot {
-    /// The next operation does not start before.
+    /// The earliest start of the next operation.
     next_at: Time,
     call: Option<Call>,
-    /// When the reply is late; `None` while the call waits to be sent.
+    /// The deadline for the reply, or `None` while the call waits to be sent.
     deadline: Option<Time>,
 }
 
@@ -129,7 +128,7 @@ struct Link {
     target: usize,
     protocol: ClientConnection<Tag>,
     since: Time,
-    /// When it last received something.
+    /// When the connection last received data.
     heard: Time,
     sending: bool,
     connected: bool,
@@ -138,7 +137,7 @@ struct Link {
 /// What a client needs for a step.
 pub(crate) struct Context<'a> {
     pub now: Time,
-    /// Where it notes what it saw.
+    /// The history in which the client records its operations.
     pub history: &'a mut History,
     pub coverage: &'a mut Coverage,
 }
@@ -154,7 +153,7 @@ pub(crate) struct ClientLocation {
 }
 
 pub(crate) struct SimClient {
-    /// Its number, which its records carry.
+    /// The client's id, which is embedded in its records.
     id: u16,
     location: ClientLocation,
     workload: Workload,
@@ -164,7 +163,7 @@ pub(crate) struct SimClient {
     reconnect_at: Time,
     /// The node to connect to next.
     target: usize,
-    /// It knows a better node, and moves there once nothing is in flight.
+    /// Whether the client will switch to `target` once no request is in flight.
     moving: bool,
     slots: Vec<Slot>,
     next_value: u32,
@@ -177,22 +176,23 @@ pub(crate) struct SimClient {
     session: Option<SessionQueue>,
     follower: Option<Follower>,
     follow_at: Time,
-    /// Where a follower with a goal has come to. The next one goes on from there, as the library's
-    /// does: connections may last for fewer records than the checklist demands.
+    /// The log, position and goal of the checklist's subscriber. The next subscriber resumes there,
+    /// as in the library, since a connection may break before the goal is reached.
     followed_to: Option<(LogId, Position, Position)>,
-    /// When it next asks for a log of another group.
+    /// The time of the next request for a log of another group.
     foreign_at: Time,
-    /// When it next asks for a leadership transfer, and to which node.
+    /// The time of the next request for a leadership transfer.
     transfer_at: Time,
     transfer_to: Option<NodeId>,
     habits: Habits,
-    /// While it is paused: the events that wait for it.
+    /// The events queued while the client is paused, or `None` if it is running.
     paused: Option<Vec<Event<Chunk>>>,
-    /// When the last of its pauses so far ends.
+    /// The latest end of any pause so far.
     paused_until: Time,
-    /// The network has flipped a bit on its connection: it or the server may find errors.
+    /// Whether the network has flipped a bit on the connection, so that protocol errors are
+    /// expected.
     is_corrupted: bool,
-    /// The first thing that no correct server does.
+    /// The first incorrect server behaviour that the client has observed.
     complaint: Option<String>,
     acknowledged: u64,
     checklist: Checklist,
@@ -208,8 +208,8 @@ impl SimClient {
         seed: u64,
     ) -> SimClient {
         let mut rng = Rng::new(seed);
-        // Clients differ in patience, and some only read, from whatever node they are connected to:
-        // these would get the stale replies.
+        // Vary the clients' timeouts, and make some read-only. Read-only clients stay with any
+        // node, so they are the likeliest to expose stale replies.
         let mut workload = workload;
         workload.timeout = workload.timeout * [1, 1, 2, 6][rng.below(4) as usize] / 2;
         if workload.append_percent < 100 && index > 0 && rng.below(3) == 0 {
@@ -257,7 +257,7 @@ impl SimClient {
         &mut self.port
     }
 
-    /// Takes the first thing that no correct server does.
+    /// Takes the first incorrect server behaviour that the client has observed.
     pub(crate) fn take_complaint(&mut self) -> Option<String> {
         self.complaint.take()
     }
@@ -273,12 +273,12 @@ impl SimClient {
         calls.any(|call| matches!(history.operations[call.index].kind, Kind::Append { .. }))
     }
 
-    /// Whether a node has accepted it on this connection.
+    /// Whether the client has completed its handshake on this connection.
     pub(crate) fn is_served_by(&self, conn: ConnId) -> bool {
         self.link.as_ref().is_some_and(|link| link.conn == conn && link.protocol.is_ready())
     }
 
-    /// Changes its workload, and ends its habits.
+    /// Replaces the workload, and disables the client's habits.
     pub(crate) fn set_workload(&mut self, workload: Workload, operations_max: u64) {
         let inflight = self.workload.inflight.min(workload.inflight);
         self.workload = Workload { inflight, ..workload };
@@ -286,7 +286,7 @@ impl SimClient {
         self.habits.stop();
     }
 
-    /// Asks for the leadership of this node, as soon as it can.
+    /// Queues a request to transfer leadership to `node`.
     pub(crate) fn request_transfer(&mut self, node: usize) {
         self.transfer_to = Some(NodeId(node as u16 + 1));
     }
@@ -294,31 +294,30 @@ impl SimClient {
     /// Begins a new checklist.
     pub(crate) fn begin_checklist(&mut self, appends: usize) {
         self.checklist.begin(appends);
-        // A follower without credit would never reach the goal of the checklist.
+        // A subscriber without credit would never reach the checklist's goal.
         if let (Some(follower), Some(link)) = (&mut self.follower, &mut self.link) {
             follower.stop(&mut link.protocol);
         }
     }
 
-    /// Whether it does little, because its checklist is done.
+    /// Whether the client has reduced its load because its checklist is done.
     fn is_at_ease(&self) -> bool {
         self.workload.eases_off && self.checklist.missing().is_empty()
     }
 
-    /// What is left of its checklist.
+    /// The checklist entries that remain to be done.
     pub(crate) fn missing(&self) -> &[Demand] {
         self.checklist.missing()
     }
 
-    /// The name of the log that it creates for its checklist of this number.
+    /// The name of the log that the client creates for checklist `number`.
     fn log_of_checklist(&self, number: usize) -> String {
         log_of_checklist(self.id, number, self.location.group, self.location.group_count)
     }
 
     // ---- its host ---------------------------------------------------------------------------
 
-    /// Stops the client until then, or until an earlier pause ends, whichever is later. Returns
-    /// whether it was running.
+    /// Pauses the client until at least `until`. Returns whether it was running.
     pub(crate) fn pause(&mut self, until: Time) -> bool {
         let was_running = self.paused.is_none();
         self.paused.get_or_insert_default();
@@ -357,7 +356,7 @@ impl SimClient {
         self.is_corrupted = is_corrupted;
     }
 
-    /// Its host has lost power: it forgets everything, and goes on as another client.
+    /// Simulates a power loss: the client drops its state, and continues under a new id.
     pub(crate) fn lose_power(&mut self, context: &mut Context<'_>) {
         for slot in 0..self.slots.len() {
             if self.slots[slot].call.is_some() {
@@ -378,7 +377,7 @@ impl SimClient {
 
     // ---- steps ------------------------------------------------------------------------------
 
-    /// Does what is due, and returns when it wants to be called again.
+    /// Performs all due work, and returns the time of the next step.
     pub(crate) fn step(&mut self, context: &mut Context<'_>) -> Time {
         let now = context.now;
         self.give_up_late(context);
@@ -425,7 +424,7 @@ impl SimClient {
                 (Some(call), None) => call.not_before,
                 (None, None) => slot.next_at,
             };
-            // What is due already waits for the connection.
+            // Work that is already due is waiting for the connection, and needs no timer.
             if due > now {
                 next = next.min(due);
             }
@@ -440,7 +439,7 @@ impl SimClient {
         let conn = self.port.connect(address_of(HostId(target as u16)));
         // Half of the clients name their cluster.
         let cluster = Some(self.location.cluster).filter(|_| self.id.is_multiple_of(2));
-        // With room for repetitions while the first try is in flight.
+        // Leave room for retries while the first attempt is still in flight.
         let inflight = 4 * self.slots.len() + 8;
         let mut protocol = ClientConnection::of_group(cluster, self.location.group, inflight);
         protocol.set_compression(self.habits.compression());
@@ -480,7 +479,7 @@ impl SimClient {
         let Some(mut link) = self.link.take() else { return };
         let open: Vec<Tag> = link.protocol.drain().collect();
         for tag in open {
-            // A process that has given up before has gone on already.
+            // Skip processes that are no longer waiting for this reply.
             if let Tag::Process(slot) = tag
                 && self.slots[slot].deadline.is_some()
             {
@@ -503,8 +502,8 @@ impl SimClient {
         let Some(link) = &self.link else { return };
         let handshake = !link.protocol.is_ready() && now.since(link.since) >= HANDSHAKE_TIMEOUT;
         let late = |slot: &Slot| slot.deadline.is_some_and(|due| due <= now) && !slot.is_queued();
-        // Nothing else is sent before the log is known, or while the window is full of requests
-        // that no process waits for: the client would stay with a node without power.
+        // While creating a log, or with a window full of abandoned requests, the client may have no
+        // deadline running. Without this timeout it would stay with a dead node for ever.
         let is_full = link.protocol.is_ready() && !link.protocol.can_submit();
         let is_waiting = self.creating || is_full;
         let is_silent = is_waiting && now.since(link.heard) >= self.workload.timeout;
@@ -516,7 +515,8 @@ impl SimClient {
         }
     }
 
-    /// Keeps the reads that are not late for the next connection. Their time goes on running.
+    /// Marks reads that have not timed out for a retry on the next connection. They keep their
+    /// invocation times.
     fn take_back_reads(&mut self, context: &Context<'_>) {
         for slot in &mut self.slots {
             let Some(call) = &slot.call else { continue };
@@ -553,8 +553,8 @@ impl SimClient {
         }
     }
 
-    /// The node knows no leader: sometimes the client turns to another one. It does not change its
-    /// mind while it waits for hundreds of replies, or it would stay for ever.
+    /// Sometimes switches nodes when the current one knows no leader. The decision is final: if
+    /// each of hundreds of replies could reverse it, the client would never leave.
     fn maybe_leave(&mut self, target: usize) {
         if !self.moving && self.rng.below(4) == 0 {
             self.target = self.rng.below(self.location.nodes as u64) as usize;
@@ -562,7 +562,7 @@ impl SimClient {
         }
     }
 
-    /// The node cannot help: the client turns to another one.
+    /// Switches to a random other node.
     fn leave(&mut self, target: usize) {
         if !self.moving && self.location.nodes > 1 {
             let others = self.rng.below(self.location.nodes as u64 - 1) as usize;
@@ -608,7 +608,7 @@ impl SimClient {
         }
     }
 
-    /// A slow reader takes no more bytes for a while.
+    /// Pauses receiving if the client is a slow reader.
     pub(crate) fn pause_reading(&mut self, context: &mut Context<'_>) {
         let Some(link) = &self.link else { return };
         if self.habits.pause_reading(context.now) {
@@ -628,7 +628,7 @@ impl SimClient {
 
     // ---- what it waits for ------------------------------------------------------------------
 
-    /// What its follower waits for, if the node may send more.
+    /// The record that the subscriber is waiting for, if it has credit.
     pub(crate) fn awaited_push(&self) -> Option<AwaitedPush> {
         let link = self.link.as_ref()?;
         let (log, next) = self.follower.as_ref()?.awaits()?;
@@ -641,7 +641,7 @@ impl SimClient {
         })
     }
 
-    /// Notes whether the node could send more at `now`. Returns since when it could.
+    /// Records whether a push is due (`due` is then the current time), and returns since when.
     pub(crate) fn note_push_due(&mut self, due: Option<Time>) -> Option<Time> {
         self.follower.as_mut()?.note_push_due(due)
     }
@@ -674,7 +674,7 @@ pub(crate) struct AwaitedRead {
     pub sent_at: Time,
 }
 
-/// The next record for a follower that has credit.
+/// The next record for a subscriber that has credit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AwaitedPush {
     pub node: usize,

@@ -21,12 +21,12 @@ pub(crate) const RATE_MIN: u64 = RATE_TRUE / 100;
 pub(crate) struct NodeClock {
     anchor: Time,
     reading: u64,
-    /// Parts per million of true time.
+    /// The clock's rate, in parts per million of true time.
     rate: u64,
     assumed: Assumed,
-    /// Since when its rate is outside the bound.
+    /// The time since which the rate has been outside the drift bound.
     wrong_since: Option<Time>,
-    /// The past spans in which no lease may rely on it.
+    /// Earlier periods in which the clock was too unreliable for leases.
     unreliable_spans: Vec<(Time, Time)>,
 }
 
@@ -60,13 +60,14 @@ impl NodeClock {
         }
     }
 
-    /// Whether leases may not rely on it at this time, which is not before the last change.
+    /// Whether the clock is too unreliable for leases at `at`, which must not precede its last
+    /// change.
     pub(crate) fn is_unreliable(&self, at: Time) -> bool {
         self.wrong_since.is_some()
             || self.unreliable_spans.last().is_some_and(|(_, until)| at < *until)
     }
 
-    /// The spans in which leases may not rely on it.
+    /// The periods in which the clock is too unreliable for leases.
     pub(crate) fn unreliable_spans(&self) -> impl Iterator<Item = (Time, Time)> + '_ {
         let lasting = self.wrong_since.map(|since| (since, Time(u64::MAX)));
         self.unreliable_spans.iter().copied().chain(lasting)

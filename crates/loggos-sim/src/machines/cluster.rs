@@ -63,7 +63,7 @@ pub(crate) struct Cluster {
     /// The nodes whose disks may lie and be corrupted: a minority.
     corruptible: Vec<bool>,
     clients: Vec<SimClient>,
-    /// Of each client: the time and the number of its next turn.
+    /// The time and number of each client's next turn.
     client_turns: Vec<(Time, u64)>,
     library: LibraryClients,
     /// The checker of each group.
@@ -73,9 +73,9 @@ pub(crate) struct Cluster {
     phase: Phase,
     coverage: Coverage,
     trace: Trace,
-    /// For everything that no other stream decides.
+    /// Randomness for decisions that have no dedicated stream.
     rng: Rng,
-    // Kept for reuse:
+    // Scratch buffers, kept to avoid allocations.
     applied: Vec<AppliedSlot>,
     sent: Vec<u8>,
 }
@@ -251,13 +251,13 @@ impl Cluster {
         self.faults.count_strike() <= self.plan.strikes_max && self.plan.faults.has(fault)
     }
 
-    /// Whether the plan has the fault, be it left out by the limits.
+    /// Whether the plan includes the fault, even if the limits then disabled it.
     pub(crate) fn has_drawn(&self, fault: Fault) -> bool {
         self.plan.drawn.union(self.plan.faults).has(fault)
     }
 
-    /// A node that leads, the one with the highest ballot if there are several. It is that of one
-    /// group, the same during the whole run.
+    /// The leader of `leading_group`. If several nodes claim to lead, returns the one with the
+    /// highest ballot.
     pub(crate) fn leader(&self) -> Option<usize> {
         let group = self.leading_group();
         let ballot = |node: &usize| {
@@ -337,7 +337,7 @@ impl Cluster {
         self.apply_faults(target);
     }
 
-    /// Sets the target to what the faults in force make of it.
+    /// Updates the target's latency, rate or capacity to reflect its active faults.
     pub(crate) fn apply_faults(&mut self, target: FaultTarget) {
         let now = self.now();
         let amount = self.faults.amount(target, now);
@@ -366,7 +366,7 @@ impl Cluster {
         self.network.reset_connection(&mut self.schedule, mid_frame)
     }
 
-    /// From now on a connection delivers nothing towards some ends, and reports nothing.
+    /// Makes a connection silently drop the traffic towards the selected ends.
     pub(crate) fn silence_connection(
         &mut self,
         key: u64,
@@ -414,7 +414,7 @@ pub(crate) fn pairs(
 /// Draws the nodes whose disks may lie and be corrupted: always a minority.
 fn draw_corruptible(plan: &Plan, rng: &mut Rng) -> Vec<bool> {
     if plan.faults.has(Fault::MembersChanged) {
-        // One node is a minority in every epoch only where three voters stay.
+        // One corruptible node is a safe minority only if every epoch has at least three voters.
         return (0..plan.nodes).map(|node| node == 0 && plan.keeps_three_voters()).collect();
     }
     let nodes = plan.nodes;
@@ -438,7 +438,8 @@ fn make_clients(plan: &Plan) -> Vec<SimClient> {
         let seed = Stream::Client.seed(plan.seed, index);
         let workload = plan.workload.clone();
         let mut client = SimClient::new(index, location, workload, plan.operations_max, seed);
-        // While all disks are full one client must read: the others may wait for their appends.
+        // Make one client read-only, since the others may block on appends while all disks are
+        // full.
         if index == 1 && plan.faults.has(Fault::AllDisksFull) {
             let workload = crate::plan::Workload { append_percent: 0, ..plan.workload.clone() };
             client.set_workload(workload, u64::MAX);

@@ -46,35 +46,36 @@ use loggos_io::Event;
 /// What a client needs to run.
 #[derive(Clone, Debug)]
 struct ClientSetup {
-    /// Its number, which its records carry.
+    /// The client's id, which is embedded in its records.
     id: u16,
     seed: u64,
     net: Arc<HostNet>,
     targets: Vec<String>,
-    /// The nodes with these addresses.
+    /// The node indexes that correspond to `targets`.
     target_nodes: Vec<usize>,
     group: GroupId,
     group_count: u16,
-    /// The log that it uses; `None`: `default`.
+    /// The client's log, or `None` for `default`.
     log: Option<String>,
-    /// The logs to which it also appends in bursts, so that its runs span logs.
+    /// Additional logs for bursts of appends, which produce spanning runs.
     burst_logs: Vec<String>,
-    /// The writers of this log show fencing tokens.
+    /// Whether the log's writers must present fencing tokens.
     fenced: bool,
-    /// Not with large records: a follower that begins with the first one would delay all replies on
-    /// the connection for longer than the client waits.
+    /// Whether the client subscribes. Disabled with large records, since a subscription from the
+    /// start would delay the connection's other replies beyond their timeout.
     follows: bool,
-    /// The checklist includes a follower. Not where nodes accept few of them.
+    /// Whether the checklist requires a subscription. Disabled if nodes accept few subscribers or
+    /// may lag.
     must_follow: bool,
     uses_keys: bool,
     takes_backups: bool,
-    /// It also restores a log, unless the group has room for only a few.
+    /// Whether the client also restores a log. Disabled if the limit on logs is low.
     restores: bool,
-    /// It also runs an idempotent producer, unless its log is fenced.
+    /// Whether the client also runs an idempotent producer. Ignored if its log is fenced.
     produces: bool,
-    /// The most bytes of records in one of its Kafka batches.
+    /// The maximum size of the records in one Kafka batch.
     batch_bytes_max: usize,
-    /// The runtime's time at the begin of the run.
+    /// The runtime's time at the start of the run.
     began: Option<Instant>,
     exactly_once: bool,
     session_timeout: Duration,
@@ -212,7 +213,7 @@ impl LibraryClients {
         usize::from(self.clients[index].setup.group.0)
     }
 
-    /// What this client asks of the network.
+    /// Takes the client's pending network commands.
     pub(crate) fn take_commands(&self, index: usize) -> Vec<NetCommand> {
         self.clients[index].setup.net.take_commands()
     }
@@ -221,7 +222,7 @@ impl LibraryClients {
     /// was anything.
     ///
     /// # Errors
-    /// What no correct library does.
+    /// When a task has reported incorrect behaviour.
     pub(crate) fn write_reports(
         &mut self,
         index: usize,
@@ -270,7 +271,7 @@ impl LibraryClients {
     /// been connected, and has no address of one.
     pub(crate) fn begin_checklists(&mut self, appends: usize, healed: &[usize]) {
         for client in &self.clients {
-            // Its only reachable node may stay broken.
+            // Lift the NAT restriction, since the only reachable node may stay broken.
             client.setup.net.set_forwarded(None);
             let targets = &client.setup.target_nodes;
             if client.reports.has_connected() || targets.iter().any(|node| healed.contains(node)) {
@@ -296,7 +297,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
     let rng = &mut Rng::new(seed);
     let name = if plan.named { |host| name_of(host) } else { |host| address_of(host).to_string() };
     let mut target_nodes: Vec<usize> = (0..plan.nodes).collect();
-    // One address is enough: the members tell the others.
+    // One address is enough, since the client learns the others from that member.
     target_nodes.rotate_left(rng.below(plan.nodes as u64) as usize);
     target_nodes.truncate(1 + rng.below(plan.nodes as u64) as usize);
     let targets = target_nodes.iter().map(|node| name(HostId(*node as u16))).collect();
@@ -305,7 +306,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
     let is_default = log == 0 && group == GroupId(0);
     let (workload, limits) = (&plan.workload, &plan.environment.limits.server);
     let follows = !plan.faults.has(Fault::LargeRecords);
-    // A follower stays with a node that sends records, however far behind that is.
+    // A subscriber stays with any node that sends records, however far that node lags.
     let may_lag = plan.faults.has(Fault::LeaderDiskSlow);
     let takes_all = limits.followers_max >= plan.clients + plan.library_clients;
     ClientSetup {
@@ -319,7 +320,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
         follows,
         must_follow: follows && takes_all && !may_lag,
         fenced: workload.fenced_log && !is_default && log == workload.logs,
-        // All clients of a run do, or none.
+        // Either all clients of a run use keys, or none do.
         uses_keys: Rng::new(Stream::Library.seed(plan.seed, 9)).below(3) > 0,
         takes_backups: follows && Rng::new(!seed).below(2) == 0,
         restores: plan.environment.limits.logs_max > 100
@@ -333,7 +334,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
         log: (!is_default).then(|| log_name(log, group, plan.groups as u16)),
         exactly_once: workload.session_timeout.is_some(),
         session_timeout: workload.session_timeout.unwrap_or(Duration::from_secs(60)),
-        // Enough for two connections, two handshakes and the operation, where all is far away.
+        // Allow for two connections, two handshakes and the operation, even at maximum latency.
         operation_timeout: Duration::from_millis([800, 2_000, 5_000][rng.below(3) as usize])
             .max((plan.net.latency_max + plan.net.distance_max) * 16),
         workers: 1 + rng.below(3) as u32,

@@ -26,9 +26,9 @@ use crate::parts::record::Record;
 use crate::parts::time::Time;
 use crate::plan::{Plan, TierPlan};
 
-/// Between two turns at least.
+/// The minimum time between two turns.
 const STEP_NS_MIN: u64 = 1000;
-/// A request is answered by then.
+/// The time within which a request must be answered.
 const REPLY_WITHIN: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLLS_MAX: usize = 300;
@@ -37,7 +37,7 @@ const POLLS_MAX: usize = 300;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadRecord {
     pub timestamp_ms: u64,
-    /// It stands for a record that was given up.
+    /// Whether this is a placeholder for an abandoned record.
     pub is_lost: bool,
     /// `None` if no simulated client makes such a record.
     pub content: Option<Record>,
@@ -61,12 +61,12 @@ pub(crate) struct LoneNode {
     client: ClientConnection<()>,
     reply: Option<Reply>,
     tier_worker: Option<TierWorker>,
-    /// The worker's pauses, each of which ends in the first turn after its time.
+    /// The tier worker's pending sleeps. Each ends in the first turn after its deadline.
     timers: Vec<(u64, Responder)>,
 }
 
 impl LoneNode {
-    /// The server has been started at time 1.
+    /// Wraps a server that was started at time 1.
     pub(crate) fn new(server: Server, mut io: SimIo) -> LoneNode {
         let conn = io.port.next_conn();
         io.inbox.push(Event::Accepted { conn, from: address() });
@@ -94,7 +94,8 @@ impl LoneNode {
         adjust: impl FnOnce(&mut NodeOptions),
     ) -> Result<LoneNode, String> {
         let mut io = SimIo::new(disk, port, Instant(1));
-        // Every read must succeed at once, even beside those of a compaction and of tiering.
+        // Restore the default read limit, so that reads succeed even while compaction and tiering
+        // also read.
         let mut plan = plan.clone();
         plan.environment.limits.reads.reads_max = ReadLimits::default().reads_max;
         let node = open_adjusted(&mut io, &plan, GroupId(0), new_pool(), adjust);
@@ -220,7 +221,7 @@ impl LoneNode {
     /// Submits one request, and waits for its reply.
     ///
     /// # Panics
-    /// When none comes.
+    /// When no reply arrives in time.
     pub(crate) fn ask(
         &mut self,
         submit: impl FnOnce(&mut ClientConnection<()>) -> Submitted,

@@ -36,13 +36,13 @@ use name_service::NameService;
 const CONNECT_RETRY: Duration = Duration::from_millis(1000);
 /// After this silence an idle end probes the other one.
 const KEEPALIVE: Duration = Duration::from_secs(25);
-/// The numbers of accepted connections: above those that hosts give out.
+/// The first id for accepted connections, above all ids that hosts assign when dialling.
 const ACCEPTED_BASE: u64 = 1 << 60;
 
 /// The properties of the network that a seed draws.
 #[derive(Clone, Debug)]
 pub struct NetOptions {
-    /// The least and the usual most time from host to host.
+    /// The minimum one-way latency. Faults and distance can add to `latency_max`.
     pub latency_min: Duration,
     pub latency_max: Duration,
     /// The largest chunk that arrives at once, in bytes.
@@ -57,7 +57,7 @@ pub struct NetOptions {
     pub refuse_ppm: u64,
     /// The bandwidth of a link; 0: unlimited.
     pub bytes_per_s: u64,
-    /// The most that distance adds to the latency between two hosts.
+    /// The maximum latency that distance adds between two hosts.
     pub distance_max: Duration,
     /// Chunks per million that arrive with a flipped bit.
     pub flips_ppm: u64,
@@ -73,13 +73,13 @@ pub(crate) enum NetEvent {
     Connected(u64),
     /// The dialling end learns that it was refused.
     Refused(u64),
-    /// The sender towards this end has waited since then.
+    /// The send timeout expires for data towards this end, which has waited since the given time.
     SenderTimeout(u64, usize, Time),
     /// An end that has heard nothing probes the other one.
     Keepalive(u64, usize),
     /// A look-up is answered.
     LookedUp(u64),
-    /// Look-ups find a host that has moved.
+    /// The name service begins to return a moved host's new subnet.
     Published(HostId, u8),
 }
 
@@ -124,12 +124,12 @@ pub(crate) struct Network {
     options: NetOptions,
     rng: Rng,
     hosts: usize,
-    /// The first hosts are nodes.
+    /// The number of nodes, which have the lowest host ids.
     nodes: usize,
     names: NameService,
     /// Look-ups in progress: the host that asked, and the result.
     lookups: BTreeMap<u64, (HostId, LookupId, io::Result<Vec<SocketAddr>>)>,
-    /// What commands of hosts have covered since this was last taken.
+    /// Coverage counted while executing host commands, until `take_coverage` collects it.
     own_coverage: Coverage,
     conns: BTreeMap<u64, Conn>,
     by_id: BTreeMap<ConnId, (u64, usize)>,
@@ -292,7 +292,7 @@ impl Network {
         );
     }
 
-    /// Removes this end. The other end receives `last` behind what was sent.
+    /// Closes this end, and queues `last` for the peer after any data in transit.
     fn leave(&mut self, queue: &mut dyn NetSchedule, key: u64, side: usize, last: Transmission) {
         let conn = self.conn_mut(key);
         conn.ends[side].open = false;
@@ -409,7 +409,7 @@ impl Network {
         }
     }
 
-    /// The host has lost power. Nothing tells the other ends.
+    /// Drops the connections of a host that has lost power, without notifying their other ends.
     pub(crate) fn power_lost(&mut self, queue: &mut dyn NetSchedule, host: HostId) {
         self.listening.remove(&host);
         self.paused_hosts.remove(&host);
@@ -420,7 +420,7 @@ impl Network {
             conn.ends[side].open = false;
             conn.ends[side].ghost = true;
             conn.pipes[side].waiting.clear();
-            // What is in transit still arrives; nothing follows.
+            // Data already in transit still arrives, but unsent data is dropped.
             conn.pipes[1 - side].unsent.clear();
             conn.pipes[1 - side].parts = None;
             self.by_id.remove(&id);
@@ -497,7 +497,7 @@ impl Network {
         self.names.set_faults(faults);
     }
 
-    /// What commands of hosts have covered since the last call.
+    /// Takes the coverage counted while executing host commands.
     pub(crate) fn take_coverage(&mut self) -> Coverage {
         std::mem::take(&mut self.own_coverage)
     }

@@ -41,12 +41,12 @@ pub(crate) enum DownReason {
     Stopped,
     /// A write or a flush failed, and the process ended itself.
     DiskFailed(String),
-    /// It refuses what it finds on its disk.
+    /// The node has rejected the contents of its disk.
     Refused(String),
     /// This slot holds a command of a newer version.
     NeedsNewer(Slot),
-    /// It does not come back: its disk has lied and lacks what the node had acknowledged, or it was
-    /// left without power. Or it is to join, and the cluster is not founded yet.
+    /// The node must not be started: its disk has silently lost acknowledged data, it was left
+    /// powered off, or it is a spare that waits for the founding.
     Evicted,
 }
 
@@ -62,7 +62,8 @@ pub(crate) struct SimNode {
     starts: u64,
     disk_health: DiskHealth,
     wrong_disk: Option<WrongDisk>,
-    /// By group: the last entry that the disk has acknowledged. A node votes only with all of them.
+    /// For each group, the last entry that the disk has acknowledged. The node may vote only if it
+    /// recovers all entries up to it.
     durable_entries: Vec<u64>,
     /// By group: the checkpoint of the last clean stop, if nothing was done to the disk since.
     stop_checkpoints: Vec<Slot>,
@@ -71,8 +72,8 @@ pub(crate) struct SimNode {
     /// The product's counters of all processes that have ended.
     coverage: Coverage,
     events: Vec<Event<Chunk>>,
-    /// The buffers of the checks that open a copy of the disk. New ones would cost more than a
-    /// check.
+    /// Buffers for the checks that open a copy of the disk. Allocating new ones would cost more
+    /// than the check itself.
     copy_pool: BlockPool,
 }
 
@@ -145,7 +146,7 @@ impl SimNode {
         self.process.is_some()
     }
 
-    /// Why it has no process, if it has none.
+    /// The reason why the node is down, if it has no process.
     pub(crate) fn down(&self) -> &DownReason {
         &self.down
     }
@@ -189,8 +190,8 @@ impl SimNode {
         &mut self.disk_health
     }
 
-    /// The simulator has damaged the disk: by single flipped bits in these regions, or worse if
-    /// there are none.
+    /// Records injected damage. `flipped` lists the regions with single bit flips, and is empty for
+    /// worse damage.
     pub(crate) fn note_damage(&mut self, flipped: &[Region]) {
         self.disk_health.note_damage(flipped, self.process.is_some());
     }
@@ -220,7 +221,8 @@ impl SimNode {
         self.durable_entries[group] = entry;
     }
 
-    /// Something was done to the disk: the next start need not go on from the last checkpoint.
+    /// Called after tampering with the disk, so that the next start is not required to use the last
+    /// checkpoint.
     pub(crate) fn forget_stop_checkpoints(&mut self) {
         self.stop_checkpoints.fill(Slot::NONE);
     }
@@ -238,7 +240,7 @@ impl SimNode {
     /// Starts the process from what the disk holds.
     ///
     /// # Errors
-    /// Why it refuses, or [`DownReason::Stopped`] when the power has failed meanwhile.
+    /// The reason why startup failed, or [`DownReason::Stopped`] if the power was cut during it.
     pub(crate) fn start(
         &mut self,
         plan: &Plan,
@@ -277,7 +279,7 @@ impl SimNode {
         }
     }
 
-    /// Opens a group on a copy of what a power cut right now would leave of the disk.
+    /// Opens a group on a copy of the data that would survive a power cut now.
     ///
     /// # Errors
     /// Why the start is refused.
@@ -286,7 +288,7 @@ impl SimNode {
         open_unaudited(&mut self.copy_io(), plan, group, self.copy_pool.clone())
     }
 
-    /// A host of its own with what a power cut right now would leave of the disk.
+    /// A separate host whose disk holds the data that would survive a power cut now.
     pub(crate) fn copy_io(&self) -> SimIo {
         SimIo::new(self.disk().after_power_cut(), Port::new(self.host), Instant(0))
     }
@@ -307,7 +309,7 @@ impl SimNode {
         true
     }
 
-    /// Gives every group one turn, beginning with another group each time.
+    /// Runs each thread's ready groups, rotating which thread goes first.
     ///
     /// # Errors
     /// When the process must end.
@@ -317,7 +319,7 @@ impl SimNode {
         process.turn(now, &self.clock, self.turns.scheduled() as usize, &mut self.events)
     }
 
-    /// When the next turn is due although nothing arrives.
+    /// When the next turn is due if no network event arrives first.
     pub(crate) fn next_turn_at(&self, now: Time) -> Time {
         let process = self.process.as_ref().expect("only a running node takes turns");
         process.next_turn_at(now, &self.clock)
@@ -326,10 +328,10 @@ impl SimNode {
     /// Checks after a turn that the process has ended if a write or flush has failed.
     ///
     /// # Errors
-    /// When it goes on.
+    /// When the process is still serving.
     pub(crate) fn check_stops_after_failure(&self) -> Result<(), Violation> {
         let Some(process) = &self.process else { return Ok(()) };
-        // A group that is stopping does not hear of every write any more.
+        // A stopping group may no longer process its write completions.
         let serves = |group: &GroupServer| group.stop_progress() == StopProgress::Serving;
         if !process.groups.iter().all(serves) || !self.disk_health.must_stop(self.disk()) {
             return Ok(());

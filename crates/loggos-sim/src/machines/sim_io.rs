@@ -22,8 +22,8 @@ use crate::parts::time::Time;
 /// The time of day at which every run begins, in milliseconds since 1970.
 const TIME_OF_DAY_MS: u64 = 1_700_000_000_000;
 
-/// The `io` of all groups of a node. Each group takes turns of its own with it, and gets its own
-/// events ([`SimIo::group`]).
+/// The `io` shared by all groups of a node. Each simulated thread uses it in turn, and receives
+/// only its own events ([`SimIo::group`]).
 pub(crate) struct SimIo {
     pub disk: SimDisk,
     pub port: Port,
@@ -160,7 +160,7 @@ impl Net for SimIo {
         }
         self.owners.insert(conn, group);
         self.migrated += 1;
-        // What was received since then follows it.
+        // Queue the migration ahead of the connection's pending events.
         let is_of_it = |event: &Event<Chunk>| match event {
             Event::Received { conn: of, .. } | Event::Closed { conn: of, .. } => *of == conn,
             _ => false,

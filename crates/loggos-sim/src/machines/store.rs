@@ -17,9 +17,9 @@ use crate::plan::{Plan, Stream, TierPlan};
 
 /// The longest outage, and the longest delay of a response during one.
 const OUTAGE_MAX: Duration = Duration::from_millis(1500);
-/// A failed or repeated request takes effect within one of these times.
+/// Alternative bounds on the delay before a failed or duplicated request takes effect.
 const LATE_MS_MAX: [u64; 3] = [1, 300, 5000];
-/// Most requests are reads, so each of the others is this much more likely to meet a fault.
+/// Most requests are reads, so faults hit other requests more often by this factor.
 const RARE_REQUEST_WEIGHT: u64 = 4;
 const OUTAGES: [Fault; 3] = [Fault::StoreSlow, Fault::StoreDown, Fault::StoreDenies];
 
@@ -54,7 +54,7 @@ pub(crate) struct SimStore {
     misread_at: Vec<Option<Time>>,
     /// Changes that were decided, and have not taken effect yet.
     pending_changes: usize,
-    /// The objects whose write has failed, but takes effect.
+    /// Objects whose write was reported as failed, but still takes effect.
     late_puts: BTreeSet<String>,
 }
 
@@ -168,7 +168,8 @@ impl SimStore {
         }
         let classes: &[Fault] = match request {
             _ if self.rng.below(4) == 0 => &OUTAGES,
-            // A retry must not look as if the node had sent other bytes.
+            // Never damage this retry: next to the late write, it would look like an overwrite with
+            // other bytes.
             StoreRequest::Put(name, _) if self.late_puts.contains(name) => {
                 &[StoreFailsWithEffect, StoreRepeats]
             }
@@ -188,7 +189,7 @@ impl SimStore {
         if !self.faults.has(class) {
             return None;
         }
-        // Between two outages, such a fault affects only this request.
+        // Start an outage only if the last one ended a while ago. Otherwise fail just this request.
         if OUTAGES.contains(&class) && self.outage.is_none_or(|of| of.until + OUTAGE_MAX < now) {
             let until = now + self.rng.between(Duration::ZERO, OUTAGE_MAX);
             let node = (self.rng.below(2) == 0).then_some(node);
@@ -256,7 +257,7 @@ impl SimStore {
                 let other = self.bucket.names(folder).nth(index)?;
                 self.bucket.get(&format!("{folder}/{other}"), range.as_ref())
             }
-            // It lacks some objects, and still has some that were deleted.
+            // A stale listing omits some objects, and includes some deleted ones.
             (Fault::StoreListsStale, StoreRequest::List(folder)) => {
                 Ok(listing(self.archive.names(folder).filter(|_| self.rng.below(2) == 0)))
             }

@@ -138,7 +138,7 @@ impl TierPort for Port {
     }
 }
 
-/// What a worker has done until it had to wait.
+/// The output of running a worker until it blocks.
 #[derive(Default)]
 pub(crate) struct WorkerOutput {
     pub calls: Vec<(Call, Responder)>,

@@ -1,10 +1,11 @@
 //! The model's own parser of chosen values, in their format on disk.
 //!
-//! Little-endian. A batch: 32 bytes (magic, u16 format, u16 flags, u32 commands, u32 records, u32
-//! size, u64 log time, u32 logs), then its commands: 32 bytes each (u8 kind, u8 flags, u16
-//! unanswered, u32 log, u64 session, u64 sequence, u32 records, u32 size of the block), the
-//! conditions that the flags announce (u64 tail, u64 fence), and the records, padded to 8 bytes. A
-//! record: u32 length, the envelope if bit 31 of the length is set, the body.
+//! All numbers are little-endian. A batch has a 40-byte header (magic, u16 format, u16 flags, u32
+//! commands, u32 records, u32 size, u64 log time, u32 logs, u64 timestamp), followed by its
+//! commands. A command has a 32-byte header (u8 kind, u8 flags, u16 unanswered, u32 log, u64
+//! session, u64 sequence, u32 records, u32 block size), the conditions that its flags announce (u64
+//! tail, u64 fence), and its records, padded to 8 bytes. A record has a u32 length, an envelope if
+//! bit 31 of the length is set, and a body.
 
 use loggos_base::records::{HeaderList, RecordParts};
 use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId, Slot};
@@ -23,45 +24,43 @@ const TIER_MARKER: &[u8] = &[0xff; 24];
 pub(crate) enum Command<'a> {
     Append(Append<'a>),
     OpenSession {
-        /// How long it lives unused, in milliseconds.
+        /// The session's idle timeout, in milliseconds.
         timeout_ms: u32,
-        /// The most results that it holds.
+        /// The maximum number of results that the session stores.
         window: u32,
-        /// Its client's number for it.
+        /// A client-chosen number that identifies retries of this command.
         nonce: u128,
     },
-    /// The end of a session.
     CloseSession(SessionId),
     CreateLog {
-        /// The largest record that it takes.
+        /// The log's record size limit.
         record_bytes_max: u32,
-        /// How much of it is kept: age, bytes, records.
+        /// The retention limits: age, bytes and records.
         retention: [u64; 3],
         name: &'a str,
     },
-    /// The end of a log.
     DeleteLog(LogId),
     /// The founding of the cluster, or a later configuration: see `checks/epochs.rs`.
     Members,
-    /// First in a batch of a restore, whose records keep its timestamp.
+    /// Opens a restore batch, whose records get the batch's old timestamp.
     Backdate,
     /// Changes nothing, and carries the reply to a restore.
     EndRestore,
     SetRetention {
         log: LogId,
-        /// How much of it is kept: age, bytes, records.
+        /// The retention limits: age, bytes and records.
         retention: [u64; 3],
     },
     Trim {
         log: LogId,
-        /// The token that it shows.
+        /// The fencing token that the trim presents.
         fence: FenceToken,
         /// The first position that is to be kept.
         before: Position,
     },
     Relocate(Relocate<'a>),
     ChangeKeys(Box<SpaceRequest>),
-    /// How many ticks it follows, and how many milliseconds have passed.
+    /// A tick of the key lease clock: the number of earlier ticks, and the elapsed milliseconds.
     Tick(u64, u64),
     Tier(TierCommand<'a>),
 }
@@ -79,9 +78,9 @@ pub(crate) enum TierCommand<'a> {
 pub(crate) struct Eviction {
     pub log: LogId,
     pub end: Position,
-    /// The record at `end` is said to be in this slot or a later one.
+    /// The claimed lower bound on the slot of the record at `end`.
     pub rest_from: Slot,
-    /// It is said to have arrived at this time or later.
+    /// The claimed lower bound on that record's arrival time.
     pub rest_ms: u64,
 }
 
@@ -90,9 +89,9 @@ pub(crate) struct Eviction {
 pub(crate) struct Relocate<'a> {
     pub log: LogId,
     pub first: Position,
-    /// The record behind them is said to be in this slot or a later one.
+    /// The claimed lower bound on the slot of the first record after the copies.
     pub rest_from: Slot,
-    /// Each with its timestamp.
+    /// The copied records, each with its timestamp.
     pub records: Vec<(u64, RecordParts<'a>)>,
 }
 
@@ -110,18 +109,18 @@ impl Command<'_> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Append<'a> {
     pub log: LogId,
-    /// Its session, or none.
+    /// The append's session, or `SessionId::NONE`.
     pub session: SessionId,
     pub sequence: Sequence,
-    /// How many before it are unanswered.
+    /// The number of preceding appends that are still unanswered.
     pub unanswered: u64,
-    /// The tail that it wants.
+    /// The tail that the append requires.
     pub if_tail: Option<Position>,
-    /// The token that it shows.
+    /// The fencing token that the append presents.
     pub fence: FenceToken,
     pub guard: Option<FenceGuard>,
     pub producer: Option<ProducerBatch>,
-    /// This many of the next commands are the parts of a run that it begins.
+    /// For the head of a spanning run, the number of following commands that are its parts.
     pub parts: usize,
     pub records: Vec<RecordParts<'a>>,
 }
@@ -156,8 +155,7 @@ impl<'a> Bytes<'a> {
     }
 }
 
-/// The log's time, the time of day and the commands of a value; nothing for the empty one, which is
-/// a no-op.
+/// Parses a value into its log time, time of day and commands. An empty value is a no-op.
 pub(crate) fn read(value: &[u8]) -> Result<([u64; 2], Vec<Command<'_>>), String> {
     if value.is_empty() {
         return Ok(([0, 0], Vec::new()));
@@ -200,7 +198,8 @@ pub(super) fn read_part_count(block: &mut Bytes<'_>) -> Result<usize, String> {
     Ok((block.number(8)? & 0xffff) as usize)
 }
 
-/// u8 kind, u8 records, u16 size, u32 log, and the records, padded to 8 bytes and at least 24.
+/// Reads a part of a spanning run: u8 kind, u8 records, u16 size, u32 log, and the records, padded
+/// to a multiple of 8 bytes and to at least 24.
 pub(super) fn read_part<'a>(bytes: &mut Bytes<'a>) -> Result<Append<'a>, String> {
     let [PART, count] = *bytes.take(2)? else { return Err("a run lacks a part".to_owned()) };
     let (size, log) = (bytes.number(2)? as usize, LogId(bytes.number(4)? as u32));
@@ -242,7 +241,8 @@ pub(super) fn read_record<'a>(block: &mut Bytes<'a>) -> Result<RecordParts<'a>, 
     Ok(RecordParts { headers, client_timestamp_ms, body: bytes.0 })
 }
 
-/// u64 first, u64 slot, u32 bytes of timestamps, each u32 records and u64 ms, the records.
+/// Reads a relocation: u64 first position, u64 slot, u32 size of the timestamp runs, the runs (u32
+/// records and u64 ms each), and the records.
 fn read_relocate<'a>(log: LogId, block: &mut Bytes<'a>) -> Result<Relocate<'a>, String> {
     let (first, rest_from) = (Position(block.number(8)?), Slot(block.number(8)?));
     let size = block.number(4)? as usize;

@@ -1,7 +1,8 @@
 //! The model's view of compaction: the slot with the newest copy of every single record.
 //!
-//! Owned by [`super::Model`]. Copies count if they continue where the last ones of their log ended,
-//! or begin at the log's first local record while no older copies are left after that end.
+//! Owned by [`super::Model`]. A relocation takes effect if it continues where the log's previous
+//! one ended. It may also restart at the first local record, if no older relocation reaches beyond
+//! that end.
 //!
 //! Property: neither a command nor a state ever says that a kept record is in a later slot than its
 //! newest copy. Nodes drop slots based on these claims.
@@ -17,9 +18,9 @@ use super::batch::Relocate;
 pub(super) struct Copies {
     /// The slot of the newest copy, by position.
     newest: Vec<Slot>,
-    /// Where the last copies ended.
+    /// The end position of the latest relocation.
     last_end: Position,
-    /// The highest position at which any have ended.
+    /// The highest end position of any relocation.
     end_max: Position,
 }
 
@@ -29,10 +30,11 @@ impl Copies {
         self.newest.resize(tail.0 as usize, slot);
     }
 
-    /// Whether the copies in `slot` count, in a log that keeps the records `kept`.
+    /// Applies the relocation in `slot` to a log that retains `kept`. Returns whether it takes
+    /// effect.
     ///
     /// # Errors
-    /// When the command is wrong about the record behind them.
+    /// When `rest_from` is wrong for the record after the copies.
     pub(super) fn relocate(
         &mut self,
         slot: Slot,

@@ -14,12 +14,12 @@ use loggos_protocol::kv::{
 };
 use loggos_state::StateMachine;
 
-/// The most that a tick counts for, in milliseconds.
+/// The maximum time by which one tick advances the clock, in milliseconds.
 const STEP_MS_MAX: u64 = 400;
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
-/// How far a key space is after some slot.
+/// A key space's revisions and leases after some slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Point {
     revision: Revision,
@@ -31,17 +31,17 @@ struct Point {
 #[derive(Debug, Default)]
 pub(crate) struct KeysModel {
     name: String,
-    /// From revision 2 on.
+    /// The keys at each revision, starting with revision 2.
     states: Vec<Keys>,
     events: Vec<KeyValue>,
     compacted: Revision,
     history_revisions: u64,
-    /// Of each lease: its time to live in seconds, and its deadline.
+    /// Each key lease's time to live in seconds, and its deadline.
     leases: BTreeMap<LeaseId, (u64, u64)>,
     leases_given: u64,
     ticks: u64,
     time_ms: u64,
-    /// Of each client: the numbers that it has used, and the lowest that it may send.
+    /// For each client, its used sequence numbers and the lowest one that it may still send.
     clients: BTreeMap<Bytes, (BTreeSet<u64>, u64)>,
     points: BTreeMap<Slot, Point>,
     /// The id and the keys of an uncommitted import. Simulated imports have one part.
@@ -63,7 +63,7 @@ fn find(keys: &Keys, range: &Range) -> RangeResult {
     found
 }
 
-/// What a transaction has done so far.
+/// The uncommitted effects of a transaction.
 struct Draft {
     keys: Keys,
     events: Vec<KeyValue>,
@@ -281,7 +281,7 @@ impl KeysModel {
 
     // ---- what is compared with it -----------------------------------------------------------
 
-    /// The revision after a slot, and what a range finds then.
+    /// The revision after `slot`, and the result of querying `range` at that point.
     pub(crate) fn read(
         &self,
         slot: Slot,
@@ -314,7 +314,7 @@ impl KeysModel {
             || self.replaced.contains(&Revision(first.0 - 1))
     }
 
-    /// Compares an encoded state with the model's after `slot`, by what it answers.
+    /// Compares an encoded state with the model after `slot`, by running queries against it.
     pub(super) fn check_state(&self, slot: Slot, state: &[u8]) -> Result<(), String> {
         if self.points.range(..=slot).next().is_none() {
             return Ok(());

@@ -17,7 +17,7 @@ use crate::parts::record::Record;
 /// A record's place in the order of the manifest.
 pub(crate) type Key = (LogId, Position);
 
-/// A page if the object is an index, which is part 0 of its upload, and a block otherwise.
+/// A byte range of an object: a page in an index (part 0 of an upload), or else a block of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Chunk {
     pub object: ObjectId,

@@ -29,9 +29,9 @@ struct Producer {
     used_ms: u64,
     epoch: u16,
     start: u64,
-    /// The records that were appended since the start.
+    /// The number of records appended since `start`.
     records: u64,
-    /// The records before each batch, its position and its own records.
+    /// For each batch: the number of records before it, its position and its record count.
     batches: Vec<(u64, Position, u32)>,
 }
 
@@ -54,7 +54,8 @@ impl Producers {
         self.known.retain(|(of, _), _| *of != log);
     }
 
-    /// The rejection of an append by its guard, whose log has this `fence`.
+    /// Returns a rejection if the append's guard fails. `fence` is the fencing token of the guard's
+    /// log.
     pub(super) fn check_guard(
         &self,
         append: &Append<'_>,
@@ -73,7 +74,8 @@ impl Producers {
         Some(refused(ErrorCode::BadRequest, why as u64))
     }
 
-    /// The result of a batch, unless it is to be appended.
+    /// Returns the result of a rejected or duplicate batch, or `None` if the batch should be
+    /// appended.
     pub(super) fn decide(
         &mut self,
         log: LogId,
@@ -117,7 +119,7 @@ impl Producers {
         known.records += u64::from(records);
     }
 
-    /// What [`read_digest`] must find in a state.
+    /// The digest that [`read_digest`] must compute from a replica's state.
     pub(super) fn digest(&self) -> u64 {
         self.known.iter().fold(0, |all, ((log, id), known)| {
             let mut numbers = vec![log.0.into(), *id];

@@ -19,14 +19,14 @@ use super::batch::{Bytes, read_retention};
 use super::tier::Tier;
 use super::{Decision, Log, Session, digest, digest_log, digest_session, refused};
 
-/// A state, as far as the model knows it.
+/// The parts of a replica's state that the model tracks.
 #[derive(Debug)]
 pub(super) struct Found {
-    /// The slot after which it was taken.
+    /// The last slot applied to the state.
     pub applied: Slot,
-    /// As the model makes it.
+    /// The state's digest, computed in the same way as the model's.
     pub digest: u64,
-    // For people:
+    // Fields with a leading underscore exist only for `Debug` output.
     _records: u64,
     _time_ms: u64,
     _tier: Option<Tier>,
@@ -34,15 +34,15 @@ pub(super) struct Found {
     _sessions: Vec<(SessionId, Session)>,
 }
 
-/// A log of a state.
+/// One log in a parsed state.
 #[derive(Debug)]
 pub(super) struct FoundLog {
     /// Its number within the group.
     pub id: LogId,
     pub(super) log: Log,
-    /// Some of the slots with its records, each with the position of one of them.
+    /// A sample of the slots that hold the log's records, each with one such record's position.
     pub slots: Vec<(Slot, Position)>,
-    /// If records were relocated: from which slot on each part of the log is.
+    /// After relocations: each range of positions, with the lowest slot that it needs.
     pub runs: Vec<(Range<Position>, Slot)>,
 }
 
@@ -83,7 +83,7 @@ pub(super) fn read(state: &[u8]) -> Result<Found, String> {
         sessions.push((id, session));
     }
     bytes.take(4)?;
-    // The key spaces are compared by what they answer.
+    // Skip the key spaces, which `KeysModel::check_state` compares through queries.
     if !bytes.0.is_empty() && !has_keys {
         return Err(format!("{} bytes stand behind it", bytes.0.len()));
     }

@@ -10,7 +10,7 @@ use loggos_state::{
 
 use super::*;
 
-/// Few of everything, so that commands meet each other.
+/// Small limits, so that random commands often interact.
 const LIMITS: SessionLimits = SessionLimits {
     sessions_max: 4,
     results_max: 12,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use loggos_node::node::NodeOptions;
 use loggos_node::server::ServerLimits;
 
-/// Longer than any world.
+/// Longer than any simulated run.
 const NEVER: Duration = Duration::from_secs(24 * 3600);
 
 /// Changes the options of a node that starts.
@@ -28,7 +28,7 @@ pub fn node(options: &mut NodeOptions) {
     }
 }
 
-/// The limits of its server.
+/// Applies the active mutant to a server's limits.
 pub fn server(limits: ServerLimits) -> ServerLimits {
     if mutant!(ClientQueueUnbounded) {
         ServerLimits { client_queue_bytes_max: usize::MAX, ..limits }

@@ -9,10 +9,10 @@ use loggos_state::{BatchError, BatchView, CommandKind};
 
 /// The shortest and the longest time-out of a session, in ms.
 const TIMEOUTS_MS: (u32, u32) = (1_000, 24 * 3_600_000);
-/// What one replica leaves out: some of these slots hold records.
+/// The slots that the diverging replica skips. The range is wide enough to include records.
 const LEFT_OUT: std::ops::Range<u64> = 20..30;
 
-/// What `node` applies in `slot` in the place of `value`.
+/// The value that `node` applies in `slot` instead of `value`, under the active mutant.
 pub(crate) fn applied(node: NodeId, slot: Slot, value: &[u8]) -> Cow<'_, [u8]> {
     let batch = match BatchView::parse(value) {
         Ok(batch) => batch,

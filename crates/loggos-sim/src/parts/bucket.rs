@@ -24,7 +24,7 @@ impl StoreRequest {
     }
 }
 
-/// The body of a listing has one name in each line. That of a change is empty.
+/// A response body. A listing has one name per line, and a change returns an empty body.
 pub(crate) type StoreResponse = Result<Bytes, ErrorKind>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -13,8 +13,8 @@ use loggos_testkit::disk::counts;
 
 use super::fault_class::{Fault, named};
 
-/// Each counter is to be hit at least so often in so many runs. What is hit less often is hardly
-/// tested.
+/// Each counter should be hit at least `HITS_MIN` times per `HITS_MIN_RUNS` runs. Rarer cases are
+/// barely tested.
 const HITS_MIN: u64 = 300;
 const HITS_MIN_RUNS: u64 = 3_000;
 
@@ -211,7 +211,7 @@ named! {
 }
 
 named! {
-    /// A check that had something to check.
+    /// A check that a run should exercise.
     Check {
         LibraryCall = "call of the client library answered in time",
         GroupMemberChecked = "member of a consumer group accepted only while current",
@@ -379,7 +379,7 @@ impl Coverage {
         self.disk.iter().map(|(name, count)| (*name, *count))
     }
 
-    /// The name and the count of everything that runs are to hit.
+    /// The name and value of every counter that runs are expected to hit.
     fn expected(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         let own = Counter::all().map(move |counter| (counter.name(), self.get(counter)));
         let of_disk = move |name: &'static str| (name, self.disk.get(name).copied().unwrap_or(0));
@@ -391,7 +391,7 @@ impl Coverage {
         self.expected().filter(|(_, count)| *count == 0).map(|(name, _)| name)
     }
 
-    /// What was counted, but too seldom for so many runs: the names and the counts.
+    /// The names and values of the non-zero counters that are too low for `runs` runs.
     pub fn rarely_hit(&self, runs: u64) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         let is_rare = move |count: u64| count > 0 && count * HITS_MIN_RUNS < HITS_MIN * runs;
         self.expected().filter(move |(_, count)| is_rare(*count))

@@ -154,7 +154,7 @@ named! {
 }
 
 impl Fault {
-    /// What the healing of a quorum leaves broken on the other nodes.
+    /// The faults that stay on the unhealed nodes throughout the liveness phase.
     pub(crate) const PERMANENT: [Fault; 5] = [
         Fault::LeftPoweredOff,
         Fault::LeftPaused,
@@ -163,7 +163,7 @@ impl Fault {
         Fault::LeftStalled,
     ];
 
-    /// Whether the healing of a quorum leaves nodes broken in this way.
+    /// Whether this fault stays on an unhealed node throughout the liveness phase.
     pub(crate) fn is_permanent(self) -> bool {
         Fault::PERMANENT.contains(&self)
     }

@@ -17,21 +17,21 @@ use super::record::{Record, ValueId};
 use super::time::Time;
 use crate::model::Decision;
 
-/// A log, the position of the first record of a read, and when its records arrived: how many, and
-/// the time of day in milliseconds.
+/// The timestamps that a read returned: the log, the first position, and runs of (record count,
+/// time of day in milliseconds).
 pub(crate) type ReadTimestamps = (LogId, Position, Vec<(u32, u64)>);
 
-/// What a client has asked of a key space, and was told.
+/// A key space request and its reply.
 #[derive(Clone, Debug)]
 pub enum KeyExchange {
     Change(Change, Result<Replied<kv::Outcome>, KvError>),
     /// A range, and whether it was read linearizably.
     Read(Range, bool, Replied<RangeResult>),
-    /// A page of a watch that had come up to this revision.
+    /// A watch's keys, the revision that it had reached, and its next page.
     Events(KeyRange, Revision, Result<Replied<Vec<kv::Event>>, Rejection>),
 }
 
-/// One call, with the times of its begin and its end.
+/// One key space call, with its start and end times.
 #[derive(Clone, Debug)]
 pub struct KeyCall {
     pub invoked: Time,
@@ -40,7 +40,7 @@ pub struct KeyCall {
 }
 
 impl KeyCall {
-    /// The slot at which it has taken its place in the order of all calls, if it has one.
+    /// The slot at which the call is linearized, for successful changes and linearizable reads.
     pub fn slot(&self) -> Option<u64> {
         match &self.exchange {
             KeyExchange::Change(_, Ok(Replied { header, .. }))
@@ -66,7 +66,8 @@ pub enum Kind {
     Append {
         first: ValueId,
         records: u32,
-        /// The size of each. (A record has [`super::record::NAME_SIZE`] bytes at least.)
+        /// The requested size of each record, which is raised to at least
+        /// [`super::record::NAME_SIZE`].
         size: usize,
         /// The condition that the tail is at this position.
         if_tail: Option<Position>,
@@ -95,7 +96,7 @@ pub struct Operation {
     /// A logical client: its operations follow one another.
     pub process: u32,
     pub log: LogId,
-    /// Before the client sent the first byte.
+    /// The invocation time, taken before the client sends the first byte.
     pub invoked: Time,
     pub outcome: Outcome,
     pub kind: Kind,
@@ -110,7 +111,7 @@ impl Operation {
     }
 }
 
-/// A request of a client, by what identifies it.
+/// The identity of a client's request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
     /// An append of a session.
@@ -134,7 +135,7 @@ pub enum Request {
 pub struct ObservedReply {
     pub request: Request,
     pub node: usize,
-    /// The begin of the connection, which is before the request.
+    /// When the connection was opened, which is a lower bound on the request's time.
     pub since: Time,
     pub at: Time,
     pub decided: Decision,
@@ -155,9 +156,9 @@ pub struct Listing {
     pub level: ReadLevel,
     pub invoked: Time,
     pub returned: Time,
-    /// The log of this name was asked for; `None`: the first logs by name.
+    /// The name that was looked up, or `None` for a listing in name order.
     pub name: Option<String>,
-    /// The most logs that were asked for.
+    /// The maximum number of logs requested.
     pub logs_max: usize,
     /// The logs of the reply, by name.
     pub logs: Vec<ListedLog>,
@@ -179,7 +180,7 @@ pub struct CopiedRecord {
 pub struct BackupPoint {
     pub invoked: Time,
     pub logs: Vec<LogStatus>,
-    /// The records that it adds to the points before.
+    /// The records copied since the previous backup points.
     pub records: Vec<CopiedRecord>,
 }
 
@@ -192,12 +193,11 @@ pub struct History {
     pub trims: Vec<(Time, LogId, Position)>,
     /// The calls of clients that use keys.
     pub key_calls: Vec<KeyCall>,
-    /// What followers of the library were told of trims: the first position that is kept. The
-    /// checker has not looked at it yet.
+    /// The first positions from `Trimmed` errors that library clients received, not yet checked.
     pub told_trims: Vec<(LogId, Position)>,
-    /// What clients were told of the group's logs.
+    /// The replies to log listings and lookups.
     pub listings: Vec<Listing>,
-    /// In the order in which they ended.
+    /// Successful backups, in order of completion.
     pub backups: Vec<BackupPoint>,
     /// Timestamps that the checker has not looked at yet.
     pub timestamps: Vec<ReadTimestamps>,
@@ -227,7 +227,7 @@ impl History {
     /// Writes one JSON object a line.
     ///
     /// # Errors
-    /// What the writer says.
+    /// Any error from the writer.
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
         for operation in &self.operations {
             for line in operation.lines() {

@@ -16,7 +16,7 @@ use loggos_client::NewRecord;
 
 use super::trace::digest;
 
-/// The client of a record and its number there. Unique in a run.
+/// Identifies a record within a run, by its client and that client's counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ValueId {
     pub client: u16,
@@ -53,13 +53,13 @@ impl ValueId {
         owner.filter(|id| *id < CLIENTS_MAX).unwrap_or(self.client)
     }
 
-    /// The record of this value with `size` bytes, or with as many as its name takes.
+    /// The record with this id and `size` bytes, but at least `NAME_SIZE`.
     pub(crate) fn sized(self, size: usize) -> Record {
         Record { value: self, size: size.max(NAME_SIZE) as u32 }
     }
 }
 
-/// A record, as checkers compare it. It determines the bytes, and they determine it.
+/// A compact form of a record for the checkers. It maps one-to-one to the record's bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Record {
     pub value: ValueId,
@@ -135,11 +135,12 @@ impl Record {
         (envelope_is_right && is_content).then_some(record)
     }
 
-    /// The words behind the name. Every other record repeats one word, so that it compresses.
+    /// Generates the words after the record's name. Even-numbered records repeat one word, so that
+    /// they compress.
     fn content(self) -> impl FnMut() -> u64 {
         let ValueId { client, number } = self.value;
         let name = u64::from(client) << 32 | u64::from(number);
-        // Mixed once: neighbours' streams must not be one stream, a step apart.
+        // Hash the seed, so that neighbouring records do not get shifted copies of one stream.
         let seed = Rng::new(name << 16 ^ u64::from(self.size)).next_u64();
         let mut rng = Rng::new(seed);
         move || if number.is_multiple_of(2) { seed } else { rng.next_u64() }

@@ -10,10 +10,10 @@ use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// The most events in the queue: more means that a run is out of control.
+/// The limit on queued events. Exceeding it indicates a runaway simulation.
 const QUEUE_MAX: usize = 4 << 20;
 
-/// Nanoseconds since the begin of the run. Nodes do not see it: each has its own clock.
+/// Nanoseconds since the start of the run. Nodes see only their own clocks, never this time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
@@ -54,7 +54,7 @@ pub fn of_thread() -> Option<Time> {
     OF_THREAD.get()
 }
 
-/// The run on this thread has ended.
+/// Clears this thread's simulated time at the end of a run.
 pub(crate) fn forget_of_thread() {
     OF_THREAD.set(None);
 }
@@ -137,7 +137,7 @@ impl<T> Schedule<T> {
     /// Moves the time forward to `now`.
     ///
     /// # Panics
-    /// When an event is due before.
+    /// When an event is due before `now`.
     pub(crate) fn pass_until(&mut self, now: Time) {
         assert!(self.next_at().is_none_or(|next| next >= now), "no event is skipped");
         self.now = self.now.max(now);

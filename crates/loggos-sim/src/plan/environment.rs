@@ -22,8 +22,8 @@ use super::{Focus, Limits, Plan, Stream, Workload};
 use crate::machines::network::NetOptions;
 use crate::parts::fault_class::{Fault, FaultSet};
 
-/// The classes that are drawn here. Half of all plans have any of them; of these plans one in so
-/// many has the class.
+/// The fault classes drawn here, each with its odds. Up to half of all plans draw from this list,
+/// and include each class with a chance of one in the given number.
 const CLASSES: &[(Fault, u64)] = &[
     (Fault::TinyLimits, 2),
     (Fault::HostSlow, 2),
@@ -56,7 +56,7 @@ const CLASSES: &[(Fault, u64)] = &[
     (Fault::TargetStalled, 4),
 ];
 
-/// Of these, the ones that hold during the whole run, and are counted once.
+/// The faults that last for the whole run, and are counted once.
 pub(crate) const CONSTANT_FAULTS: &[Fault] = &[
     Fault::UnequalHosts,
     Fault::TinyLimits,
@@ -68,41 +68,40 @@ pub(crate) const CONSTANT_FAULTS: &[Fault] = &[
     Fault::LogsManaged,
 ];
 
-/// A link may take this fraction of an election timeout to carry what the clients have in flight.
+/// A link must carry the clients' in-flight data within the election timeout divided by this.
 const CARRIED_WITHIN: u32 = 8;
-/// The longest distance between two nodes, as a fraction of an election timeout.
+/// Distance adds a latency of at most the election timeout divided by this.
 const DISTANCE_PART: u32 = 10;
-/// With slow reads, a read takes so many times longer than a write, at least and at most.
+/// The minimum and maximum duration of a slow read, as multiples of a durable write.
 const READ_FACTORS: (u32, u32) = (4, 12);
 /// The longest safety phase under an endless load.
 const ENDLESS_MAX: Duration = Duration::from_secs(3);
-/// What a leader with a stalled disk waits besides two election timeouts before it steps down.
+/// Added to two election timeouts to get the disk stall timeout.
 const STALL_BESIDES: Duration = Duration::from_millis(500);
 /// More operations than a client can invoke in that time.
 const ENDLESS_OPERATIONS: u64 = 100_000;
-/// About the most slots that wait where a leader sends one at a time.
+/// A rough bound on the number of queued slots when a leader sends one at a time.
 const QUEUED_SLOTS: u32 = 32;
-/// The members change in one plan of so many.
+/// A plan has membership changes with a chance of one in this number.
 const MEMBERS_ONE_IN: u64 = 8;
-/// Every founder is replaced in one of so many of the other plans.
+/// Any other plan replaces all founders with a chance of one in this number.
 const REPLACEMENT_ONE_IN: u64 = 16;
-/// The same for a consumer group.
+/// A remaining plan has a consumer group with a chance of one in this number.
 const CONSUMER_GROUPS_ONE_IN: u64 = 20;
-/// The same for paused gateways.
+/// A remaining plan has paused gateways with a chance of one in this number.
 const PAUSED_GATEWAYS_ONE_IN: u64 = 25;
 
 const MANY_LOGS: usize = 40;
-/// With light traffic, the longest pause between two appends, as a multiple of the time after which
-/// a leader sends a slot again.
+/// With light traffic, the longest pause between appends, in resend timeouts.
 const PAUSE_RESENDS: u32 = 2;
 /// With light traffic, the least time between two strikes, in election timeouts.
 const LIGHT_STRIKE_TIMEOUTS: u32 = 2;
 const SNAPSHOT_CHUNK_BYTES: usize = 512;
-/// The most bytes of a list of logs.
+/// An upper bound on the size of a log listing.
 const LIST_BYTES: usize = 8 * KIB;
-/// The most bytes of a reply without records.
+/// An upper bound on the size of a reply without records.
 const SMALL_REPLY_BYTES: usize = 512;
-/// The length before each record.
+/// The space allowed for each record's length prefix.
 const RECORD_OVERHEAD: usize = 8;
 
 #[derive(Clone, Debug)]
@@ -112,7 +111,7 @@ pub struct Environment {
     pub turn_max: Duration,
     /// The longest time that a start takes.
     pub start_max: Duration,
-    /// The least draws of a disk that may be corrupted, as long as those stay a minority.
+    /// The minimum number of random picks of a corruptible disk, capped at a minority of the nodes.
     pub corruptible_min: u64,
     /// Half of the nodes found the cluster, and the operator replaces them with the others.
     pub replaces_founders: bool,
@@ -200,9 +199,9 @@ impl LimitsPlan {
 }
 
 impl Environment {
-    /// The most bytes that may wait to be sent to a client. A node takes no more requests once the
-    /// queue is full, but it still answers what it has: reads with as much as one returns,
-    /// everything else with a few bytes.
+    /// An upper bound on the bytes queued for one client. A node stops accepting requests when the
+    /// queue is full, but still answers those in progress: reads with up to a full reply each, and
+    /// other requests with a few bytes.
     pub(crate) fn client_bytes_max(&self, workload: &Workload) -> usize {
         let LimitsPlan { server, node, .. } = &self.limits;
         // Each record may have a timestamp of its own, which is no longer than the record.
@@ -210,7 +209,7 @@ impl Environment {
         let reads =
             2 * server.disk_reads_max + server.waiting_reads_max + node.confirming_reads_max;
         let small = workload.requests_max() * SMALL_REPLY_BYTES;
-        // One more reply fills the queue, and one push to a follower.
+        // Allow two extra replies: the one that overfills the queue, and one push to a subscriber.
         server.client_queue_bytes_max + (reads + 2) * largest + small + LIST_BYTES
     }
 }
@@ -235,7 +234,7 @@ pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
     }
     let drawn = Some(Focus::draw(rng)).filter(|_| rng.below(8) < 7);
     let Some(focus) = given.or(drawn).or_else(|| Focus::draw_rare(rng)) else { return };
-    // These do not strike again and again, so they keep nothing else from it.
+    // Keep these classes: they do not strike repeatedly, so they cannot crowd out the focus.
     let kept = Fault::PERMANENT.into_iter().chain([Fault::NewerCommand, Fault::ShortLivedClients]);
     let kept = kept.fold(FaultSet::NONE.with(Fault::CrashedWhileFounding), FaultSet::with);
     (plan.drawn, plan.faults) = (plan.drawn.intersection(kept), plan.faults.intersection(kept));
@@ -257,7 +256,7 @@ fn draw_classes(rng: &mut Rng) -> FaultSet {
     drawn
 }
 
-/// Gives the plan these classes, and what they need.
+/// Adds these fault classes to the plan, and adjusts its settings to suit them.
 fn add_classes(plan: &mut Plan, drawn: FaultSet, limits: &Limits) {
     let permitted = limits.faults;
     plan.drawn = plan.drawn.union(drawn);
@@ -291,12 +290,12 @@ fn add_classes(plan: &mut Plan, drawn: FaultSet, limits: &Limits) {
         shape_light_traffic(plan, limits);
     }
     if has(Fault::LeaderStalled) || has(Fault::LeaderDiskFull) {
-        // The leader notices soon, since the disks are fast otherwise.
+        // Use fast disks, which allow a short stall timeout.
         let stragglers = plan.disk_timing.stragglers;
         plan.disk_timing =
             DiskTiming { read: plan.disk_timing.read, stragglers, ..DiskTiming::MEASURED };
         plan.core.disk_stall_timeout = if has(Fault::LeaderStalled) {
-            // Sooner than the leader would transfer its leadership because of a slow disk.
+            // Detect the stall before the leader would transfer leadership because of a slow disk.
             plan.core.election_timeout * 3 / 2
         } else {
             plan.core.election_timeout * 2 + STALL_BESIDES
@@ -311,8 +310,8 @@ fn add_classes(plan: &mut Plan, drawn: FaultSet, limits: &Limits) {
         let rng = &mut rng_of(Fault::TinyLimits);
         plan.environment.limits.draw(&mut plan.core, rng);
         if plan.library_clients > 0 || plan.groups > 1 {
-            // The client library cannot do without its log, and only group 0 has one that nobody
-            // creates.
+            // Every client needs at least one log. Library clients create their own, and only group
+            // 0 has a default log.
             plan.environment.limits.logs_max = LOGS_MAX;
         }
         shape_sessions(plan, rng);
@@ -361,14 +360,15 @@ fn shape_light_traffic(plan: &mut Plan, limits: &Limits) {
     };
 }
 
-/// Logs that drop soon what is trimmed, whoever is away.
+/// Makes logs drop trimmed segments quickly, even while a member is down.
 fn shape_long_absence(plan: &mut Plan, rng: &mut Rng) {
     (plan.nodes, plan.library_clients) = (plan.nodes.max(3), 0);
     plan.safety = plan.safety.max(Duration::from_secs(8));
     plan.log.entry_bytes_max = 4 * BLOCK_SIZE;
     plan.log.segment_bytes =
         segment_bytes_min(plan.log.entry_bytes_max) + rng.below(8) * BLOCK_SIZE as u64;
-    // Few appends fill a segment, and its records go together.
+    // Use large records in one log, so that segments fill quickly and each trim frees whole
+    // segments.
     plan.workload = Workload {
         inflight: plan.workload.inflight.min(2),
         logs: 0,
@@ -383,7 +383,7 @@ fn shape_long_absence(plan: &mut Plan, rng: &mut Rng) {
     plan.log.held_segments_max = rng.below(3);
 }
 
-/// A table of sessions that holds hardly more results than the clients have in flight.
+/// May shrink the session table so far that the clients' in-flight appends can fill it.
 fn shape_sessions(plan: &mut Plan, rng: &mut Rng) {
     plan.workload.tight_window = rng.below(2) == 0;
     if plan.workload.session_timeout.is_none() || rng.below(2) == 0 {
@@ -409,7 +409,8 @@ fn shape_links(plan: &mut Plan, has: impl Fn(Fault) -> bool) {
         let latency = (plan.net.latency_max + distance_max).as_nanos();
         plan.net.capacity = plan.net.capacity.max((carried * latency / within) as usize);
         if plan.core.peer_bytes_max == 1 {
-            // One slot a round trip: a session must outlast the slots that queue before its append.
+            // At one slot per round trip, the session timeout must cover the slots queued ahead of
+            // an append.
             let queued = distance_max * 2 * QUEUED_SLOTS;
             plan.workload.session_timeout =
                 plan.workload.session_timeout.map(|own| own.max(queued));

@@ -15,14 +15,14 @@ use loggos_testkit::disk::DiskTiming;
 use super::{CLIENTS_MAX, Limits, Plan, Workload, millis, pick};
 use crate::parts::fault_class::{Fault, FaultSet, named};
 
-/// Many elections fit the safety phase.
+/// Short election timeouts, so that many elections fit in the safety phase.
 const ELECTION_TIMEOUT_MS: (u64, u64) = (100, 200);
 const SAFETY: Duration = Duration::from_secs(14);
-/// More than a client invokes in that time.
+/// More operations than a client can invoke during `SAFETY`.
 const OPERATIONS_MAX: u64 = 10_000;
 
 named! {
-    /// What a plan is about.
+    /// The area on which a plan concentrates its faults.
     Focus {
         // These are drawn apart from the others, and more often.
         Members = "members",
@@ -55,7 +55,7 @@ named! {
 }
 
 impl Focus {
-    /// Draws one. Those whose events happen once or twice in a run come more often.
+    /// Draws a focus, favouring those whose events occur only once or twice per run.
     pub(super) fn draw(rng: &mut Rng) -> Focus {
         use Focus::*;
         let twice = [Transfers, ReadErrors];
@@ -63,7 +63,7 @@ impl Focus {
         pick(rng, &[&Focus::ALL[5..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
     }
 
-    /// Draws one of those whose events are the rarest, or none.
+    /// Draws one of the focuses with the rarest events, or none.
     pub(super) fn draw_rare(rng: &mut Rng) -> Option<Focus> {
         use Focus::*;
         let rare = [WrongDisks, WrongDisks, OldCopies, LyingDisks, DiskErrors, Scans, Stops];
@@ -114,7 +114,7 @@ impl Focus {
         classes.iter().copied().fold(FaultSet::NONE, FaultSet::with)
     }
 
-    /// Draws what strikes beside a change of the members.
+    /// Draws additional fault classes to accompany membership changes.
     pub(super) fn draw_further(self, rng: &mut Rng) -> FaultSet {
         use Fault::*;
         let of_network =
@@ -127,7 +127,7 @@ impl Focus {
             .fold(FaultSet::NONE, FaultSet::with)
     }
 
-    /// Changes the plan so that these classes find something to strike.
+    /// Adjusts the plan so that the focus's faults have an effect.
     pub(super) fn shape(self, plan: &mut Plan, limits: &Limits, rng: &mut Rng) {
         shape_quick_cluster(plan, rng);
         let (timeout, clients) = (plan.core.election_timeout, plan.clients);
@@ -158,7 +158,7 @@ impl Focus {
                 (plan.clients, plan.groups) = (CLIENTS_MAX, 1);
                 (plan.core.lease, plan.workload.append_percent) = (timeout, 50);
                 plan.strike_every = timeout * 3;
-                // So a leader mostly has something to drain.
+                // With slow writes, the leader usually has proposals to drain during a transfer.
                 (plan.disk_timing.write.1, plan.disk_timing.stragglers) = (timeout / 16, 0);
                 plan.environment.limits.node.transfers_max = pick(rng, &[1, 2, 8]);
             }
@@ -167,14 +167,14 @@ impl Focus {
                 shape_small_segments(plan);
             }
             Focus::Stops => {
-                // Of two nodes, the successor is often down or stops too.
+                // With two nodes, the successor is often down or also stopping.
                 (plan.nodes, plan.strike_every) = (pick(rng, &[2, plan.nodes]), timeout);
                 shape_small_segments(plan);
             }
             Focus::FullQueues => shape_full_queues(plan, rng),
             Focus::Snapshots => {
                 plan.strike_every = timeout * 9;
-                // Few logs and sessions make a small state.
+                // The state is small, so tiny chunks are needed to split a snapshot.
                 plan.environment.limits.node.snapshot_chunk_bytes = 32;
             }
             Focus::Damage => {
@@ -226,7 +226,7 @@ impl Focus {
         plan.groups = plan.groups.min(limits.clients_max);
         plan.clients = plan.clients.max(plan.groups).min(limits.clients_max);
         if plan.workload.session_life.is_some() && plan.clients > clients {
-            // The table was drawn to hold the present sessions of fewer clients.
+            // The session limits were drawn for fewer clients, so raise them.
             let more = plan.clients - clients;
             plan.session_limits.sessions_max += more;
             plan.session_limits.results_max +=
@@ -277,24 +277,25 @@ fn shape_tiering(plan: &mut Plan, rng: &mut Rng) {
     plan.tier.raises_level = true;
     // With few cached footers, even these small logs are paged and get record indexes.
     plan.environment.limits.reads.footers_cached_max = pick(rng, &[1, 2, 8]);
-    // It would end the run before the tier must catch up.
+    // An unknown command would end the run before the tier has to catch up.
     plan.faults = plan.faults.without(Fault::NewerCommand);
     plan.drawn = plan.drawn.without(Fault::NewerCommand);
 }
 
-/// The members change among so many nodes.
+/// Adjusts the plan for membership changes among `nodes` nodes.
 fn shape_changes(plan: &mut Plan, nodes: usize) {
-    // A client of the library that rests may know no member that is left.
+    // Use no library clients: an idle one might know only members that have been removed.
     (plan.nodes, plan.library_clients) = (nodes, 0);
     (plan.safety, plan.groups) = (SAFETY / 2, plan.groups.min(2));
-    // A lone voter chooses without a round trip: one slot for each never catches up.
+    // A single voter commits without round trips, so a peer that fetches one slot per round trip
+    // would never catch up.
     plan.core.fetch_slots_max = plan.core.fetch_slots_max.max(16);
-    // Nodes that are no members would not stop at it.
+    // Non-members would not stop at the unknown command.
     plan.faults = plan.faults.without(Fault::NewerCommand);
     plan.drawn = plan.drawn.without(Fault::NewerCommand);
 }
 
-/// A light load soon fills segments, and has checkpoints written.
+/// Uses small segments, so that even a light load fills them and triggers checkpoints.
 fn shape_small_segments(plan: &mut Plan) {
     let log = &mut plan.log;
     log.segment_bytes = segment_bytes_min(log.entry_bytes_max) + 6 * BLOCK_SIZE as u64;
@@ -302,7 +303,7 @@ fn shape_small_segments(plan: &mut Plan) {
     (log.checkpoint_bytes_min, log.checkpoint_factor) = (Some(32 * KIB as u64), 1);
 }
 
-/// Small records leave their blocks nearly empty, so one pass of many rounds follows another.
+/// Uses small records, which leave their blocks nearly empty and keep segment compaction busy.
 fn shape_compaction(plan: &mut Plan) {
     (plan.nodes, plan.groups, plan.log.entry_bytes_max) = (3, 1, 4 * BLOCK_SIZE);
     plan.workload.records_max = plan.workload.records_max.min(4);
@@ -311,7 +312,7 @@ fn shape_compaction(plan: &mut Plan) {
     shape_small_segments(plan);
 }
 
-/// Many requests in flight, and those limits tiny that are otherwise hidden behind another one.
+/// Keeps many requests in flight, and shrinks the limits that another limit normally masks.
 fn shape_full_queues(plan: &mut Plan, rng: &mut Rng) {
     (plan.clients, plan.library_clients, plan.groups) = (3, 0, 1);
     plan.workload = Workload {

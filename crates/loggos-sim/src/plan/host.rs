@@ -11,7 +11,7 @@ use loggos_testkit::disk::DiskTiming;
 use super::{Plan, Stream, pick};
 use crate::parts::fault_class::{Fault, FaultSet};
 
-/// The nodes differ in one plan of so many.
+/// A plan has unequal hosts with a chance of one in this number.
 const UNEQUAL_ONE_IN: u64 = 3;
 
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +19,7 @@ pub(crate) struct HostPlan {
     pub cache_bytes_max: usize,
     pub footers_cached_max: usize,
     pub disk_timing: DiskTiming,
-    /// Its turns are this many times shorter.
+    /// The factor by which this host's turns are shortened.
     pub cpu_speed: u32,
 }
 
@@ -51,7 +51,8 @@ impl Plan {
         let (disk, speed) = (&mut host.disk_timing, pick(rng, &[1, 1, 3, 10]));
         let faster = |(low, high): (Duration, Duration)| (low / speed, high / speed);
         (disk.read, disk.name) = (faster(disk.read), faster(disk.name));
-        // With several groups each must end with its preferred leader, which a slow writer is not.
+        // With several groups, keep write speeds equal. Each group must end up with its preferred
+        // leader, and a slow writer would give up leadership.
         if self.groups == 1 {
             (disk.write, disk.flush) = (faster(disk.write), faster(disk.flush));
         }

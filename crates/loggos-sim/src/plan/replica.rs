@@ -54,7 +54,7 @@ pub struct LogPlan {
     pub held_segments_max: u64,
     /// Within this time each full segment is verified again.
     pub scrub_interval: Option<Duration>,
-    /// How far the log may be over its records before it is compacted.
+    /// The number of segments of wasted space that the log tolerates before segment compaction.
     pub compaction_slack_segments: u64,
     pub compaction_round_bytes: usize,
     /// Dead segments that are kept to be used again.
@@ -63,7 +63,8 @@ pub struct LogPlan {
 }
 
 impl LogPlan {
-    /// The most bytes of records in a Kafka batch. It needs a huge entry if the segments permit.
+    /// The maximum size of a Kafka batch's records. With large enough segments, it exceeds the
+    /// normal entry limit.
     pub(crate) fn batch_bytes_max(&self) -> usize {
         if self.segment_bytes >= 32 * self.entry_bytes_max as u64 {
             3 * self.entry_bytes_max

@@ -13,9 +13,9 @@ use loggos_testkit::disk::DiskTiming;
 use super::{Limits, Plan, Stream, Workload, pick};
 use crate::parts::fault_class::{Fault, FaultSet};
 
-/// One seed in so many is a scenario of each class.
+/// A seed runs each of the common scenarios with a chance of one in this number.
 const SEEDS_PER_SCENARIO: u64 = 8;
-/// Of the other seeds, one in so many has each of the rarer scenarios.
+/// Any other seed runs each of the rare scenarios with a chance of one in this number.
 const SEEDS_PER_RARE_SCENARIO: u64 = 14;
 /// How long unequal disks may take to fill up, and to have room again once trims begin. A member
 /// may have to wait ten seconds for a newer snapshot, more than once.
@@ -25,22 +25,23 @@ pub(crate) const HEALING_MAX: Duration = Duration::from_secs(30);
 const INDEXED_READS_SPAN: Duration = Duration::from_secs(4);
 /// How many times longer the disk of a slow leader takes.
 const SLOW_FACTOR: u32 = 100;
-/// Blocks of a segment beyond the least, so that segments are made faster than they are filled.
+/// Blocks added to the minimum segment size, so that segments are allocated faster than they fill.
 const SEGMENT_BLOCKS_MORE: u64 = 1000;
 const BUSY_SEGMENT_BLOCKS_MORE: u64 = 2000;
 /// Enough slots per fetch for a replica that is behind to gain on the load.
 const FETCH_SLOTS_MIN: u64 = 16;
-/// A scenario lasts for many election timeouts, with many operations.
+/// Caps the election timeout to keep runs short, since a scenario lasts for many of them.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(300);
 
-/// After so many election timeouts, and the time for what they do not measure, a leader with a slow
-/// disk does not lead any more.
+/// A leader with a slow disk must give up leadership within this many election timeouts plus
+/// `TRANSFERRED_BESIDES`.
 const TRANSFERRED_TIMEOUTS: u32 = 5;
 const TRANSFERRED_BESIDES: Duration = Duration::from_millis(500);
-/// With full disks, the leadership is watched for so many times the time after which a leader with
-/// a full disk would transfer it.
+/// How long to watch the leadership on full disks, as a multiple of the time after which a full
+/// leader would transfer it.
 const FULL_TRANSFERS: u32 = 4;
-/// The last disk is full after so many of these times. It is looked at more often.
+/// The number of watch periods allowed for all disks to fill. They are polled `LOOKS_PER_WATCH`
+/// times per period.
 const FULL_AFTER_WATCHES: u32 = 4;
 const LOOKS_PER_WATCH: u32 = 8;
 pub(crate) const FULL_LOOKS_MAX: u32 = FULL_AFTER_WATCHES * LOOKS_PER_WATCH;
@@ -49,16 +50,16 @@ pub(crate) const FULL_LOOKS_MAX: u32 = FULL_AFTER_WATCHES * LOOKS_PER_WATCH;
 /// which it may catch up.
 pub(crate) const AWAY_MAX: Duration = Duration::from_secs(6);
 pub(crate) const CATCH_UP_MAX: Duration = Duration::from_secs(3);
-/// The most slots that the others keep for the replica that is away.
+/// The maximum number of slots that peers retain for the absent replica.
 const RETAINED_SLOTS_MAX: u64 = 64;
-/// The least bytes that a replica keeps for others, and lets wait for its disk.
+/// A lower bound on the bytes that a replica retains for its peers and queues for its disk.
 const RETAINED_BYTES_MIN: usize = 256 * KIB;
-/// With clients that never pause: the bytes that a leader has in flight and a replica lets wait,
-/// and the most clients.
+/// The limits for clients that never pause: the size of the window and of retained values, and the
+/// number of clients.
 const BUSY_BYTES_MAX: usize = 8 * KIB;
 const BUSY_CLIENTS_MAX: usize = 4;
-/// After so many election timeouts, and the time for what they do not measure, an append is
-/// acknowledged again.
+/// Appends must resume within this many election timeouts, plus a leader lease and
+/// `PROGRESS_BESIDES`.
 const PROGRESS_TIMEOUTS: u32 = 6;
 const PROGRESS_BESIDES: Duration = Duration::from_secs(1);
 
@@ -78,7 +79,8 @@ pub(crate) fn class_of(seed: u64, permitted: FaultSet) -> Option<Fault> {
 
 /// When the scenario begins: a leader is elected, and has led for a while.
 pub(crate) fn begins_after(plan: &Plan) -> Duration {
-    // Only a slow leader is compared with the time before. Load without faults is all cost.
+    // Only the slow-leader scenario needs a latency baseline. For the others, a long warm-up wastes
+    // time.
     let timeouts = if plan.faults.has(Fault::LeaderDiskSlow) { 12 } else { 3 };
     plan.core.election_timeout * timeouts + plan.core.lease
 }
@@ -93,7 +95,7 @@ pub(crate) fn full_disks_watch(plan: &Plan) -> Duration {
     (plan.core.disk_stall_timeout + plan.core.election_timeout) * FULL_TRANSFERS
 }
 
-/// The pause between two looks at whether all disks are full.
+/// The interval between checks of whether all disks are full.
 pub(crate) fn full_disks_look(plan: &Plan) -> Duration {
     full_disks_watch(plan) / LOOKS_PER_WATCH
 }
@@ -141,7 +143,8 @@ pub(super) fn shape(plan: &mut Plan, class: Fault, limits: &Limits) {
         plan.core.heartbeat_interval = ELECTION_TIMEOUT_MAX / 5;
         plan.core.resend_timeout = ELECTION_TIMEOUT_MAX;
     }
-    // It was drawn for slower disks. And a slow leader's disk is not to count as stalled.
+    // Replace the stall timeout, which was drawn for slower disks. The slow leader's disk must not
+    // count as stalled.
     plan.core.disk_stall_timeout = match class {
         Fault::LeaderDiskSlow => Duration::from_secs(100),
         _ => plan.core.election_timeout * 2 + Duration::from_millis(500),
@@ -179,7 +182,7 @@ pub(super) fn shape(plan: &mut Plan, class: Fault, limits: &Limits) {
     plan.safety = begins_after(plan) + duration(plan, class) + plan.core.election_timeout;
 }
 
-/// Makes segments larger: where appends wait for the next segment, nothing else can be measured.
+/// Enlarges the segments, so that waiting for a new one does not dominate the measurements.
 fn set_segments(plan: &mut Plan, blocks_more: u64) {
     let more = blocks_more * BLOCK_SIZE as u64;
     plan.log.segment_bytes = segment_bytes_min(plan.log.entry_bytes_max) + more;
@@ -201,7 +204,7 @@ fn shape_second_failure(plan: &mut Plan) {
         think_max: Duration::from_millis(1),
         ..plan.workload.clone()
     };
-    // The first number of this stream has decided how much replicas accept ahead.
+    // Skip the stream's first number, which has already chosen the accept-ahead limit.
     let rng = &mut Stream::AcceptAhead.rng(plan.seed);
     if [rng.below(4), rng.below(4)][1] == 0 {
         let core = &mut plan.core;

@@ -4,7 +4,7 @@
 
 use loggos_base::rng::Rng;
 
-/// A stream, by what it decides.
+/// A random stream, named after the decisions that it drives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
 pub(crate) enum Stream {
@@ -32,12 +32,12 @@ pub(crate) enum Stream {
     Scenario,
     /// How many bytes replicas accept ahead of a missing slot.
     AcceptAhead,
-    /// The clients that are the client library.
+    /// The clients that run the real client library.
     Library,
     Environment = 1 << 40,
     /// Faults that are aimed at a certain moment.
     Targeted = 2 << 40,
-    /// The first client's habits; the others follow.
+    /// The clients' habits, indexed by client.
     Habits = 3 << 40,
     /// Whether the nodes start again before they must come to rest.
     Settling = 4 << 40,
@@ -45,17 +45,17 @@ pub(crate) enum Stream {
     Members = 9 << 40,
     /// Whether and when `loggos recover` is tried on a copy of a disk.
     Drill = 10 << 40,
-    /// The tier's sizes. Its fault classes, its store, its operator and its strikes follow.
+    /// The tier's sizes. Further indexes drive its fault classes, store, operator and strikes.
     Tier = 20 << 40,
-    /// Whether the nodes differ. How each one does follows.
+    /// Whether the hosts differ. Further indexes drive each host's properties.
     Unequal = 31 << 40,
     /// Whether a seed without a scenario runs one of the rarer ones, and its sizes.
     RareScenario = 32 << 40,
-    /// The first client's workload; the others follow.
+    /// The clients' workloads, indexed by client.
     Client = 0x100,
-    /// The first node's disk; the others follow.
+    /// The disks' behaviour, indexed by node.
     Disk = 0x200,
-    /// The first node's own seed; the others follow.
+    /// The nodes' own seeds, indexed by node.
     Node = 0x300,
 }
 

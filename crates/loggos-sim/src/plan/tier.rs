@@ -47,9 +47,9 @@ pub struct TierPlan {
     /// The operator raises the feature level first. Other plans skip that change of epoch, as they
     /// do for keys and producers.
     pub raises_level: bool,
-    /// The longest way to a healthy store, or back.
+    /// The maximum one-way latency to a healthy store.
     pub latency_max: Duration,
-    /// A fault is drawn for one read in so many, and more often for the other requests.
+    /// A read meets a fault with a chance of one in this number. Other requests do so more often.
     pub fault_one_in: u64,
 }
 

@@ -18,8 +18,8 @@ pub struct Workload {
     /// The time-out of sessions. Without sessions, a client repeats an append only if it certainly
     /// had no effect.
     pub session_timeout: Option<Duration>,
-    /// After so many appends a client begins another session. It closes the old one, or forgets it
-    /// as a client that crashes does.
+    /// The number of appends after which a client starts a new session. It either closes the old
+    /// one, or abandons it like a crashed client.
     pub session_life: Option<u64>,
     /// The window of a session has no room beyond the appends in flight.
     pub tight_window: bool,
@@ -34,16 +34,16 @@ pub struct Workload {
     /// Percent of operations that are appends; the others are reads and tails.
     pub append_percent: u64,
     pub record_bytes_max: usize,
-    /// The most records of one append.
+    /// The maximum number of records per append.
     pub records_max: u64,
     /// How long a client waits for an answer.
     pub timeout: Duration,
-    /// A client whose checklist is done goes on slowly. Otherwise the nodes catch up under a load
-    /// that does not end.
+    /// Whether a client slows down once its checklist is done. If not, the nodes must catch up
+    /// under full load.
     pub eases_off: bool,
 }
 
-/// The most bytes of records that a session has in flight.
+/// The limit on the record bytes that a session has in flight.
 const OPEN_BYTES_MAX: usize = 128 * KIB;
 
 impl Workload {
@@ -57,7 +57,8 @@ impl Workload {
         let records_max = pick(rng, &[1, 1, 3, 10]);
         let room = log.entry_bytes_max / 2;
         let inflight = pick(rng, &[1, 2, 8, 8, 24, 60, 200]);
-        // Spread over the safety phase, or all in bursts.
+        // The think time that spreads the operations over the safety phase. Shorter ones produce
+        // bursts.
         let spread = safety * (2 * inflight as u32) / operations as u32;
         let record_bytes_max = record_bytes_max.min(room / records_max as usize - 8);
         let session_timeout = pick(rng, &[1, 2, 5, 20].map(Duration::from_secs));
@@ -90,19 +91,19 @@ impl Workload {
 }
 
 impl Workload {
-    /// The most appends of one session without a result. Appends that the client gave up keep their
-    /// numbers until they are answered.
+    /// The maximum number of unanswered appends per session. Abandoned appends count until they are
+    /// answered.
     pub(crate) fn session_window(&self) -> u32 {
         if self.tight_window { self.inflight as u32 } else { 2 * self.inflight as u32 + 4 }
     }
 
-    /// The most requests that a client has in flight, repetitions included.
+    /// The maximum number of requests that a client has in flight, including retries.
     pub(crate) fn requests_max(&self) -> usize {
         4 * self.inflight + 8
     }
 
-    /// Lets clients leave their sessions, and draws a small table of sessions: the present sessions
-    /// of all clients fit, the abandoned ones perhaps.
+    /// Makes sessions short-lived, and draws a small session table. It always fits the live
+    /// sessions, but not necessarily the abandoned ones.
     pub(super) fn draw_short_lives(&mut self, rng: &mut Rng, clients: u64) -> SessionLimits {
         self.session_life = Some(pick(rng, &[1, 1, 3, 10]));
         self.session_timeout = Some(pick(rng, &[1, 1, 2, 4].map(Duration::from_secs)));

@@ -31,10 +31,10 @@ use world::{CLUSTER, NODES, World, node_id, root_secret, valid};
 const SEEDS: u64 = 8;
 const ROUNDS: usize = 14;
 const CREDIT_BYTES: u32 = 1 << 20;
-/// The quota of the greedy token, which has so many connections.
+/// The request quota of the greedy access token, shared by its `GREEDY_CONNECTIONS` connections.
 const GREEDY_REQUESTS_PER_S: u64 = 100;
 const GREEDY_CONNECTIONS: usize = 4;
-/// Whatever must happen does so within this time.
+/// The timeout for every wait in this test.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -48,14 +48,14 @@ enum Work {
     Ask,
 }
 
-/// One who has a token, and connects again and again.
+/// A client that holds an access token, and keeps reconnecting.
 struct Holder {
     token: usize,
     work: Work,
     link: Option<Link>,
     acts_at: Time,
     requests: u64,
-    /// How often it was welcomed, and answered.
+    /// The number of successful handshakes.
     welcomes: u64,
     answers: u64,
     is_refused: bool,
@@ -63,18 +63,18 @@ struct Holder {
     seen: Option<Position>,
 }
 
-/// A token, by the number in its name and in its holders' records.
+/// An issued access token. Its index appears in its name and in its holders' records.
 struct Issued {
     secret: Secret,
     is_valid: bool,
-    /// Of a record that was proposed right behind its revocation.
+    /// The position of a record that was proposed immediately after the token's revocation.
     revoked_before: Option<Position>,
 }
 
 struct Run {
     world: World,
     anonymous: Certificates,
-    /// In the scope of the tokens, and out of it.
+    /// One log within the tokens' scope, and one outside it.
     logs: [LogId; 2],
     names: [String; 2],
     tokens: Vec<Issued>,
@@ -241,7 +241,7 @@ impl Run {
         }
     }
 
-    /// Appends a record that is like no other. Returns its position.
+    /// Appends a unique marker record, and returns its position.
     fn mark(&mut self, which: usize) -> Position {
         let (log, stem, mut markers) = (self.logs[which], ["marker", "other"][which], self.markers);
         let outcome = self.operate(|protocol| {
@@ -275,7 +275,7 @@ impl Run {
         }));
     }
 
-    /// Makes a token, lets its holders work, and revokes it under their hands.
+    /// Creates an access token, and revokes it while its holders are using it.
     fn create_and_revoke(&mut self) {
         let number = self.tokens.len();
         self.create_token(
@@ -314,7 +314,7 @@ impl Run {
 
     // ---- attacks --------------------------------------------------------------------------------
 
-    /// Somebody says that it is a member, with every certificate but that member's.
+    /// A stranger claims a member's id, using each kind of wrong certificate.
     fn claim_an_id(&mut self) {
         let target = self.world.rng.below(NODES as u64) as usize;
         let [to, claimed, third] = [0, 1, 2].map(|step| node_id((target + step) % NODES));
@@ -354,7 +354,7 @@ impl Run {
             encode_hello(&hello, &mut FrameEncoder::new(), &mut link.unsent);
             self.own = Some(link);
             self.wait_for_own("a refusal", |link| link.hello.is_some());
-            // Any other answer shows that the node has gone on to look at what the hello says.
+            // Any other reply would mean that the node processed the hello despite the certificate.
             let answer = self.hang_up().hello;
             let is_refused = |reason| answer == Some(Err(reason));
             let is_early =
@@ -363,7 +363,7 @@ impl Run {
         }
     }
 
-    /// A member's host shows another member's certificate: nobody talks to it.
+    /// Restarts a member with another member's certificate, and checks that its peers reject it.
     fn swap_certificate(&mut self) {
         let index = self.world.rng.below(NODES as u64) as usize;
         self.world.restart(index, node_id((index + 1) % NODES));
@@ -376,7 +376,7 @@ impl Run {
         self.world.restart(index, node_id(index));
     }
 
-    /// Somebody sends again what the operator has sent: handshake, token and append.
+    /// Replays a recording of the operator's connection: handshake, access token and append.
     fn replay(&mut self) {
         self.markers += 1;
         let (log, record) = (self.logs[0], format!("marker {}", self.markers));
@@ -453,7 +453,7 @@ impl Run {
     }
 }
 
-/// Returns when the run has ended, which tells runs apart.
+/// Runs one seed, and returns its end time as a fingerprint of the run.
 fn run_seed(seed: u64) -> Time {
     let mut run = Run::new(seed);
     run.mark(1);

@@ -76,7 +76,7 @@ fn lasting_jump_deletes_once_it_has_persisted_or_is_confirmed() {
     }
 }
 
-/// The newest record has the wrong time too, so the start cannot find the jump by that.
+/// The newest record also has the wrong time, so startup cannot use it to detect the jump.
 #[test]
 fn restart_does_not_end_the_wait_after_a_jump() {
     let mut lone = with_records();

@@ -25,11 +25,11 @@ loggos_testkit::conformance_tests!(Simulated);
 
 /// Two hosts with a process each, and a third one whose process does not run.
 struct Simulated {
-    /// `None` only lets time pass.
+    /// Scheduled network events. A `None` entry only advances the time.
     queue: Schedule<Option<NetEvent>>,
     net: Network,
     coverage: Coverage,
-    /// By host. Absent only within [`Fixture::restart`].
+    /// Each host's I/O, which is `None` only during [`Fixture::restart`].
     ios: [Option<SimIo>; 2],
     clock: NodeClock,
     rng: Rng,
@@ -50,7 +50,7 @@ impl Simulated {
         self.ios[host].as_mut().expect("it runs")
     }
 
-    /// Carries out what the hosts have asked for.
+    /// Submits the hosts' queued disk and network operations.
     fn carry_out(&mut self) {
         let now = self.queue.now();
         for host in 0..self.ios.len() {
@@ -69,7 +69,7 @@ impl Simulated {
         }
     }
 
-    /// Lets the next thing happen, but nothing after `until`.
+    /// Advances to the next event, but not beyond `until`.
     fn go_on(&mut self, until: Time) {
         let completions =
             self.ios.iter().flatten().filter_map(|io| io.disk.next_completion_at().map(|at| at.0));
@@ -104,7 +104,7 @@ impl Fixture for Simulated {
         let assumed = Assumed { drift_ppm_max: 0, lease: Duration::ZERO };
         let clock = NodeClock::new(Time::default(), rng.below(1 << 40), assumed);
         let io = |host| {
-            // Only the log must not write over acknowledged bytes.
+            // The rule against overwriting acknowledged bytes applies only to the log.
             let options = DiskOptions { check_overwrites: false, ..DiskOptions::default() };
             let disk = SimDisk::new(world, options);
             Some(SimIo::new(disk, Port::new(HostId(host)), clock.read(Time::default())))

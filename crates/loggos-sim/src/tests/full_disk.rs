@@ -14,9 +14,9 @@ use crate::plan::TierPlan;
 
 /// Twelve segments, and what checkpoints need.
 const DISK_BYTES_MORE: u64 = (12 * 64 + 80) * KIB as u64;
-/// A segment takes seven of these.
+/// Seven of these records fill a segment.
 const RECORD: [u8; 6000] = [7; 6000];
-/// More than all segments take.
+/// More appends than the disk can hold.
 const APPENDS_MAX: usize = 200;
 
 /// Appends until the node refuses.
@@ -141,7 +141,8 @@ fn a_few_free_blocks_replace_a_spent_reserve_across_power_cuts() {
         let refused = (0..APPENDS_MAX).find_map(|_| trim(&mut lone, Position(0)).err());
         assert_eq!(refused, Some(ErrorCode::DiskFull), "useless trims have spent the reserve");
 
-        // Less than a segment. The power fails at each step of making use of it.
+        // Free less than one segment. Each seed cuts the power at a different step of using that
+        // space.
         let capacity = lone.io.disk.used_bytes() + 48 * KIB as u64;
         lone.io.disk.set_capacity(capacity);
         lone.run_until(Duration::from_secs(2), is_sparse);
@@ -153,7 +154,7 @@ fn a_few_free_blocks_replace_a_spent_reserve_across_power_cuts() {
             trim(&mut lone, Position(0)).expect("there are blocks for it");
         }
         assert!(is_sparse(&lone), "seed {seed}");
-        // With segments this small, the hole is filled for only one trim at a time.
+        // With segments this small, the sparse segment has space for only one trim at a time.
         lone.run(2);
         trim(&mut lone, Position(tail.0 - 1)).expect("it frees space");
         lone.run(10);

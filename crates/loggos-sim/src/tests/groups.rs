@@ -20,7 +20,7 @@ use crate::machines::single_node::{address, start};
 use crate::parts::time::Time;
 
 const GROUPS: u16 = 2;
-/// After so many turns nothing is in flight.
+/// Enough turns for all I/O to complete.
 const TURNS: u64 = 30;
 
 struct Fixture {
@@ -39,7 +39,7 @@ impl Fixture {
     fn settle(&mut self, conn: ConnId) -> (Vec<u8>, bool) {
         let (mut sent, mut closed) = (Vec::new(), false);
         for _ in 0..TURNS {
-            // Elections of one node included.
+            // Advance quickly enough for the single node to elect itself.
             self.now += 100_000_000;
             self.io.begin_turn(Time(self.now), Instant(self.now));
             for (group, server) in self.servers.iter_mut().enumerate() {
@@ -75,7 +75,7 @@ impl Fixture {
     }
 }
 
-/// What a client of `group` sends at once: the handshake and a request for a log's tail.
+/// Encodes a client's handshake for `group`, followed by a request for a log's tail.
 fn asks(group: GroupId, log: LogId) -> Vec<u8> {
     let (mut encoder, mut bytes) = (FrameEncoder::new(), Vec::new());
     let role = HelloRole::Client;
@@ -87,13 +87,13 @@ fn asks(group: GroupId, log: LogId) -> Vec<u8> {
     bytes
 }
 
-/// Feeds what the node said to a client of the library, whose question has the number 1.
+/// Decodes the node's output with a client connection, and describes each message.
 fn hears(bytes: &[u8], group: GroupId) -> Vec<String> {
     let mut connection: ClientConnection<()> = ClientConnection::of_group(None, group, 8);
     let mut heard = Vec::new();
     let mut rest = bytes;
     while !rest.is_empty() {
-        // The welcome first, so that the question can be asked that has been answered already.
+        // Feed one byte at a time, so that the welcome is decoded before the reply.
         let (first, behind) = rest.split_at(1);
         rest = behind;
         let received = connection.receive(first, |incoming| {
@@ -109,7 +109,8 @@ fn hears(bytes: &[u8], group: GroupId) -> Vec<String> {
                 other => format!("{other:?}"),
             });
         });
-        // The answer names a request that this client has not sent: that it came is all.
+        // This connection never sent the request, so the reply is an error. Only its arrival
+        // matters.
         if received.is_err() {
             heard.push("an answer".to_owned());
             break;
@@ -121,7 +122,8 @@ fn hears(bytes: &[u8], group: GroupId) -> Vec<String> {
 #[test]
 fn migrates_connection_with_received_bytes() {
     let bytes = asks(GroupId(1), LogId::of_group(GroupId(1), LogId(3)));
-    // Whole, byte by byte, and cut within the hello, within the question and between them.
+    // Deliver the bytes whole, one by one, and split at several points in the hello and the
+    // request.
     let hello = bytes.len() / 2;
     let cuts: Vec<Vec<&[u8]>> = vec![
         vec![&bytes],

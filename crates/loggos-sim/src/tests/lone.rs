@@ -14,7 +14,7 @@ use crate::machines::sim_io::SimIo;
 use crate::parts::bucket::StoreRequest;
 
 impl LoneNode {
-    /// The node, once it leads.
+    /// Starts the node, and runs it until it leads.
     pub(super) fn leading((mut servers, io): (Vec<Server>, SimIo)) -> LoneNode {
         let mut lone = LoneNode::new(servers.remove(0), io);
         lone.run(3);

@@ -12,7 +12,7 @@ fn expect_clean(seed: u64) -> Report {
     clean(run(seed, &Limits::default()))
 }
 
-/// The limits under which a seed has equal nodes, and none of the rarer scenarios.
+/// Limits that disable unequal hosts and the rare scenarios.
 fn equal_nodes() -> Limits {
     let classes = [Fault::UnequalHosts, Fault::UnequalDisks, Fault::RecordsIndexed];
     Limits {
@@ -65,8 +65,8 @@ fn fresh_seeds_fill_unequal_disks() {
     assert!(coverage.get(Branch::AnswerDiskFull) > 0, "{coverage:?}");
 }
 
-/// Appends in flight filled the room above a replica's gap, and the scenario required an append all
-/// the same, though the gap could not be filled.
+/// In-flight appends used up the room above a replica's gap. The scenario still demanded progress,
+/// although the gap could not be filled.
 #[test]
 fn no_progress_required_without_room() {
     let coverage = expect_fixed(788).coverage;
@@ -89,7 +89,8 @@ fn reads_are_answered_beside_an_append_that_hangs_on_full_disks() {
     assert!(coverage.get(Check::FullDisksChecked) > 0, "{coverage:?}");
 }
 
-/// An idle node kept eight dead segments for a member to which no checkpoint seemed worth its cost.
+/// An idle node kept eight dead segments for a member that never considered a checkpoint
+/// worthwhile.
 #[test]
 fn idle_members_cover_their_dead_slots() {
     expect_fixed(1014);
@@ -224,7 +225,7 @@ fn nodes_that_were_away_get_snapshots() {
     assert!(coverage.get(Check::SnapshotChecked) > 3, "{coverage:?}");
 }
 
-/// Worlds of the first few seeds, each changed to lead straight to what a bug needed.
+/// Runs these seeds, with `change` adjusting each plan to provoke a particular situation.
 fn scenario(seeds: std::ops::Range<u64>, change: impl Fn(&mut Plan)) -> Coverage {
     let mut coverage = Coverage::default();
     for seed in seeds {
@@ -253,8 +254,8 @@ fn producers_append_each_batch_once() {
     }
 }
 
-/// A read with a byte limit went on from one slot of the log's files to the next, whose first
-/// record did not fit any more, and the node took that for a broken invariant.
+/// A read reached its byte limit exactly between two slots on disk, and the node treated that as a
+/// broken invariant.
 #[test]
 fn read_may_end_between_slots_on_disk() {
     let coverage = scenario(0..3, |plan| {
@@ -284,7 +285,8 @@ fn peer_connects_under_back_pressure() {
     assert!(coverage.get(Branch::BackPressure) > 20, "{coverage:?}");
 }
 
-/// The checkpoint of a clean stop was not simulated, since no node was asked to stop.
+/// Clean stops write checkpoints that the next start uses, are sometimes cut short, and transfer
+/// leadership.
 #[test]
 fn clean_stop_leaves_a_checkpoint() {
     let coverage = scenario(0..12, |plan| {
@@ -299,8 +301,8 @@ fn clean_stop_leaves_a_checkpoint() {
     }
 }
 
-/// A record larger than what was left of a follower's credit took the rest for nothing, and its
-/// client gave credit for all of it: what was on the way to that client grew with each such record.
+/// A record larger than a subscriber's remaining credit was only partly charged, but the client
+/// credited it back in full. The data in flight grew with each such record.
 #[test]
 fn pushes_stay_within_credit() {
     expect_fixed(710_005);

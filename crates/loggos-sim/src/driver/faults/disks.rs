@@ -71,12 +71,12 @@ pub(super) const STRIKES: &[Fault] = &[
     Fault::CheckpointStale,
 ];
 
-/// The least age of a copy that the peers are to refuse.
+/// The minimum age of a disk copy that the peers are expected to reject.
 const OLD_COPY_AGE_MIN: Duration = Duration::from_millis(500);
-/// When an old copy is tried again that cannot be put in yet.
+/// The retry interval when an old disk copy cannot be restored yet.
 const OLD_COPY_RETRY: Duration = Duration::from_millis(100);
 
-/// The regions that corruption strikes, the rare ones more often.
+/// The regions to corrupt. Regions that rarely exist on a disk are listed more often.
 const REGIONS: [Region; 18] = [
     Region::Padding,
     Region::Header,
@@ -114,7 +114,7 @@ fn is_corruption(fault: Fault) -> bool {
     )
 }
 
-/// The failure of a single operation, if that is the class.
+/// The operation and its failure, for classes that fail a single disk operation.
 fn single_failure(fault: Fault, skip: u32) -> Option<(OpKind, OpFault)> {
     match fault {
         Fault::DiskWriteFails => Some((OpKind::Write, OpFault::Error)),
@@ -138,12 +138,12 @@ pub(super) fn strike(cluster: &mut Cluster, strike: &Strike) -> bool {
     let near = cluster.corruptible_near(node).filter(|_| is_corruption(fault));
     let node = near.unwrap_or(node);
     if cluster.node(node).wrong_disk().is_some() {
-        // That disk is replaced soon, so nothing would come of it.
+        // The wrong disk will soon be replaced, so the fault would have no effect.
         return false;
     }
     let disk = cluster.node_mut(node).disk_mut();
     if let Some((kind, failure)) = single_failure(fault, skip) {
-        // The node opens a file again and again, so that may fail several times.
+        // The node retries opening a file, so inject this failure several times.
         let times = if failure == OpFault::NoFile { 1 + rng.below(4) } else { 1 };
         (0..times).for_each(|_| disk.inject(kind, skip, failure));
         return true;
@@ -154,7 +154,7 @@ pub(super) fn strike(cluster: &mut Cluster, strike: &Strike) -> bool {
         Fault::DiskFull => {
             let used = disk.used_bytes();
             let room = rng.below(5).saturating_sub(2) * cluster.plan().log.segment_bytes;
-            // The preallocated segments last for a while.
+            // Extend the fault, since the node first uses up its preallocated segments.
             cluster.begin_fault(FaultTarget::Capacity(node), span * 3, used + room);
         }
         Fault::CheckpointDamaged | Fault::CheckpointLost | Fault::CheckpointStale => {
@@ -181,7 +181,7 @@ fn corrupt(
     let flips = [1, 1, 2, 3, 6][rng.below(5) as usize];
     let skip = [0, 0, 1, 3][rng.below(4) as usize];
     let disk = cluster.node_mut(node).disk_mut();
-    // To write over corrupted blocks is no mistake of the node.
+    // The node is allowed to overwrite corrupted blocks.
     disk.set_check_overwrites(false);
     // The regions with single flipped bits, if nothing worse was done.
     let mut flipped = Vec::new();
@@ -231,13 +231,13 @@ fn corrupt(
     if is_lie || matches!(fault, Fault::DiskWiped | Fault::DamageZeroed) {
         cluster.node_mut(node).disk_health_mut().note_lie();
     }
-    // The node finds corruption when it reads the block, which is often at its next start. A sealed
-    // segment is verified after the next start, or by a scrub that goes round. A lie needs a write
-    // first.
+    // The node detects corruption when it reads the block, often at its next start. Sealed segments
+    // are verified after a restart or by the periodic scrub. A lost or misdirected write takes
+    // effect only once the node writes.
     let (scrub, timeout) =
         (cluster.plan().log.scrub_interval, cluster.plan().core.election_timeout);
     let needs_start = fault == Fault::DamageSealed && scrub.is_none();
-    // A scrub that goes round this fast is mostly left to find it.
+    // If the scrub runs this often, usually let it find the damage without a restart.
     let one_in = if scrub.is_some_and(|interval| interval <= timeout) { 8 } else { 2 };
     let stop = FaultStep::StopNode { node, power_lost: rng.below(2) == 0, span };
     if is_lie || needs_start || rng.below(one_in) == 0 {
@@ -247,9 +247,9 @@ fn corrupt(
     true
 }
 
-/// Strikes a checkpoint. As long as a log is whole, checkpoints only save time, so no node may lose
-/// anything by it: every node is struck, and its disk still counts as sound. A log without its
-/// first segments needs a checkpoint, so there this is corruption.
+/// Damages a checkpoint. For an untrimmed log, checkpoints only speed up startup, so any node may
+/// be struck and its disk still counts as sound. A trimmed log depends on its checkpoint, so there
+/// the fault counts as corruption.
 fn strike_checkpoint(
     cluster: &mut Cluster,
     fault: Fault,
@@ -273,8 +273,8 @@ fn strike_checkpoint(
         if is_needed {
             cluster.node_mut(node).note_damage(&[]);
         }
-        // The node stops at once: it takes its checkpoints for intact, and might drop segments that
-        // only they cover. Where it has dropped some already, a scrub gets the time of a round.
+        // Stop the node at once: it assumes that its checkpoints are intact, and might drop the
+        // segments that they cover. If it has already dropped some, allow time for one scrub.
         let delay = cluster.plan().log.scrub_interval.filter(|_| is_needed).unwrap_or_default();
         let stop = FaultStep::StopNode { node, power_lost: rng.below(2) == 0, span };
         cluster.after(delay, SimEvent::FaultStep(stop));
@@ -282,7 +282,7 @@ fn strike_checkpoint(
     has_struck
 }
 
-/// Whether the disk has a log without its first segments, or without what a snapshot covers.
+/// Whether a log on the disk lacks its first slots, because of a trim or a snapshot.
 fn needs_checkpoints(cluster: &Cluster, node: usize) -> bool {
     if cluster.node(node).disk_health().has_snapshot() {
         return true;
@@ -303,8 +303,8 @@ fn keep_copy(cluster: &mut Cluster, node: usize, span: Duration) {
     cluster.after(age, SimEvent::FaultStep(FaultStep::RestoreOldCopy { node, copy }));
 }
 
-/// Puts an old copy in: for a while if all peers remember more, or for good on a corruptible disk.
-/// Elsewhere it waits until the peers do.
+/// Restores an old copy of the disk: temporarily if all peers can tell that it is stale, or else
+/// permanently if the disk is corruptible. Otherwise retries later.
 pub(super) fn restore_old_copy(cluster: &mut Cluster, node: usize, copy: Box<DiskCopy>) {
     let has_wrong_disk = cluster.node(node).wrong_disk().is_some();
     if !has_wrong_disk && wrong_disks::put_in_older_copy(cluster, node, &copy) {

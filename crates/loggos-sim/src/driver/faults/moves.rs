@@ -10,7 +10,7 @@ use crate::machines::cluster::{Cluster, Injector, SimEvent};
 use crate::parts::fault_class::Fault;
 use crate::plan::{Plan, Stream};
 
-/// The mean time between two moves, in mean times between two strikes of the nemesis.
+/// The mean interval between moves, as a multiple of the nemesis's mean interval.
 const INTERVAL_STRIKES: u32 = 5;
 
 pub(super) struct Moves {

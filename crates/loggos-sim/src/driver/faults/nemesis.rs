@@ -54,10 +54,11 @@ const STRIKES: &[Fault] = &[
     Fault::AwayForLong,
 ];
 
-/// With [`Fault::AwayForLong`], a node is away for so long.
+/// The minimum and maximum duration of [`Fault::AwayForLong`].
 const AWAY: (Duration, Duration) = (Duration::from_millis(1500), Duration::from_millis(5000));
 
-/// How often a reset within a frame looks for bytes in transit, and the pause between two looks.
+/// The number of attempts to find bytes in transit for a mid-frame reset, and the pause between
+/// them.
 const RESET_TRIES_MAX: u32 = 400;
 const RESET_RETRY: Duration = Duration::from_micros(500);
 
@@ -84,7 +85,7 @@ impl Nemesis {
         let node = rng.below(plan.nodes as u64) as usize;
         let other = (node + 1 + rng.below(plan.nodes.max(2) as u64 - 1) as usize) % plan.nodes;
         let client = rng.below(plan.clients as u64) as usize;
-        // Mostly about as long as an election, sometimes much longer or hardly at all.
+        // Usually about as long as an election, but sometimes much longer or shorter.
         let scale = [1, 20, 200, 1000, 5000][rng.below(5) as usize];
         let span = rng.between(Duration::from_millis(1), Duration::from_millis(scale));
         Some(Strike { class: fault, is_aimed, node, other, client, span, more: rng.next_u64() })
@@ -112,7 +113,7 @@ impl Nemesis {
     }
 }
 
-/// Directs the strike at the leader, if it is to be.
+/// Redirects aimed strikes, and half of the other pauses, to the leader.
 fn aim(cluster: &Cluster, mut strike: Strike) -> Strike {
     let is_pause = strike.class == Fault::Pause;
     let is_aimed = strike.is_aimed || is_pause && strike.more & 1 == 0;
@@ -142,7 +143,7 @@ fn inject(cluster: &mut Cluster, strike: &Strike, is_founded: bool) -> Result<bo
             cluster.cut(pairs(hosts, |a, b| side(a) != side(b)), span)
         }
         Fault::PartitionIsolate => {
-            // From the clients as well, or not.
+            // Half of the time, also isolate the node from the clients.
             let reach = if more & 1 == 0 { nodes } else { hosts };
             let is_apart = |a: usize, b: usize| (a == node || b == node) && a < reach && b < reach;
             cluster.cut(pairs(hosts, is_apart), span)
@@ -161,8 +162,8 @@ fn inject(cluster: &mut Cluster, strike: &Strike, is_founded: bool) -> Result<bo
             nodes > 1
         }
         Fault::TransferDelayed => {
-            // When the message arrives, the old leader has gone on and has new leases. The fault is
-            // counted when the message leaves.
+            // By the time the TimeoutNow arrives, the old leader has resumed and renewed its lease.
+            // The fault is counted when the message is sent.
             let delay = cluster.plan().core.election_timeout * (5 + more as u32 % 8) / 4;
             cluster.delay_next_transfer(delay);
             cluster.request_transfer(client, other);
@@ -235,8 +236,8 @@ fn cut_power(cluster: &mut Cluster, first: usize, count: usize, span: Duration) 
     struck.filter(|node| cluster.stop_node(*node, true, span)).count() > 0
 }
 
-/// Slows all links of a node, each by a time of its own. So replies arrive after the request was
-/// repeated, and a leader's leases are older than the grants of its followers.
+/// Adds a random delay to each link of a node. Replies then arrive after their requests were
+/// retried, and a leader's leases begin well before its followers' grants.
 fn move_away(cluster: &mut Cluster, node: usize, span: Duration, more: u64) -> bool {
     let nodes = cluster.plan().nodes;
     let rng = &mut Rng::new(more);
@@ -284,10 +285,10 @@ pub(super) fn isolate_with_follower(
     cluster.after(alone, SimEvent::FaultStep(next));
 }
 
-/// The others elect another leader, and the old one, which clients still reach, cannot know: with a
-/// slow clock it does not notice the silence; after a pause it finds reads that arrived meanwhile;
-/// and nodes that granted it a lease may have restarted. Some clients stay with it, others turn to
-/// its successor.
+/// Cuts the leader off from its peers but not from clients, so that it is deposed without knowing.
+/// Either a slow clock hides the silence, or the leader is paused and wakes up to pending reads.
+/// The nodes that granted its lease may also restart. Some clients stay with it, and the rest move
+/// to another node.
 fn leave_leader_behind(cluster: &mut Cluster, more: u64) -> Result<bool, Violation> {
     let nodes = cluster.plan().nodes;
     let Some(leader) = cluster.leader().filter(|_| nodes > 2) else { return Ok(false) };
@@ -308,7 +309,7 @@ fn leave_leader_behind(cluster: &mut Cluster, more: u64) -> Result<bool, Violati
     Ok(true)
 }
 
-/// A flapping link changes, and then `left` times more.
+/// Toggles a flapping link, and schedules the next toggle while `left` is above zero.
 pub(super) fn flap(cluster: &mut Cluster, (from, to): (HostId, HostId), is_cut: bool, left: u32) {
     if is_cut {
         cluster.heal_cut(from, to);
@@ -324,7 +325,7 @@ pub(super) fn flap(cluster: &mut Cluster, (from, to): (HostId, HostId), is_cut: 
     cluster.after(span, SimEvent::FaultStep(next));
 }
 
-/// Resets a connection within the bytes in transit, or tries again soon.
+/// Resets a connection partway through its bytes in transit, or retries soon if there are none.
 pub(super) fn reset_mid_frame(cluster: &mut Cluster, tries: u32) {
     if cluster.reset_connection(true) {
         cluster.hit(Fault::ConnectionResetMidFrame);

@@ -22,10 +22,10 @@ const NAME: &str = "newer version";
 const UNKNOWN_KIND: u8 = 0xee;
 /// Without a leader, the injector tries again after this time.
 const RETRY: Duration = Duration::from_millis(50);
-/// From the first stop to the end of the run, so that each node stops several times.
+/// The time from the first stop to the end of the run. It lets each node stop several times.
 const END_AFTER: Duration = Duration::from_millis(2 * RESTART_MAX.as_millis() as u64);
 
-/// What has become of the unknown command.
+/// Tracks the proposal of the unknown command, and its effect.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NewerVersion {
     is_proposed: bool,
@@ -79,8 +79,8 @@ impl NewerVersion {
         Ok(())
     }
 
-    /// A node has stopped, or refused to start, because of a slot. It is started again, as by a
-    /// supervisor that ignores exit codes.
+    /// Handles a node that exited or refused to start because of an unknown command in `slot`.
+    /// Restarts it, like a supervisor that ignores exit codes.
     ///
     /// # Errors
     /// When there is no reason to stop, or it is another slot than before.

@@ -21,17 +21,17 @@ use crate::parts::host::HostId;
 use crate::parts::time::Time;
 use crate::plan::{Plan, Stream};
 
-/// The mean time between two strikes, in mean times between two strikes of the nemesis.
+/// The mean interval between strikes, as a multiple of the nemesis's mean interval.
 const INTERVAL_STRIKES: u32 = 3;
-/// How often the dead connections are looked at.
+/// How often dead connections are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A dead connection that the node that dialled it must leave.
+/// A dead connection that the dialling node must abandon.
 struct DeadConnection {
     key: u64,
     from: usize,
     to: usize,
-    /// Since when nothing prevents a new connection.
+    /// The time since which a new connection has been possible.
     clear_since: Option<Time>,
 }
 
@@ -46,7 +46,7 @@ impl SilentFailures {
         SilentFailures { rng, dead: Vec::new() }
     }
 
-    /// Silences one connection, all of a pair of nodes, or all between nodes.
+    /// Silences one connection, all connections between two nodes, or all peer connections.
     pub(crate) fn strike(&mut self, cluster: &mut Cluster) {
         let rng = &mut self.rng;
         let next = draw_interval(rng, cluster.plan().strike_every * INTERVAL_STRIKES);
@@ -69,7 +69,7 @@ impl SilentFailures {
                 0 => Blackhole::Dropped,
                 _ => Blackhole::Acknowledged,
             };
-            // What the dialling node sends, what it is sent, or both.
+            // Silence the dialling node's outgoing direction, its incoming one, or both.
             let towards = [[false, true], [true, false], [true, true]][rng.below(3) as usize];
             if !is_struck(at, (a, b)) {
                 continue;
@@ -87,7 +87,7 @@ impl SilentFailures {
         }
     }
 
-    /// Checks that nodes leave their dead connections.
+    /// Checks that nodes abandon their dead connections in time.
     ///
     /// # Errors
     /// When a node has kept one for too long.
@@ -124,7 +124,7 @@ impl SilentFailures {
 /// Whether nothing prevents a node from connecting to another one.
 fn may_redial(cluster: &Cluster, from: usize, to: usize) -> bool {
     let now = cluster.now();
-    // By a wrong clock a node may wait for longer.
+    // A node with an unreliable clock may wait longer.
     let is_fit = |node: usize| {
         let node = cluster.node(node);
         node.is_running() && !node.turns().is_paused() && !node.clock().is_unreliable(now)

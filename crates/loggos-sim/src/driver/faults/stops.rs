@@ -26,22 +26,22 @@ use crate::parts::coverage::{Branch, Check};
 use crate::parts::fault_class::Fault;
 use crate::plan::{Plan, Stream};
 
-/// The mean time between two stops, in mean times between two strikes of the nemesis.
+/// The mean interval between stops, as a multiple of the nemesis's mean interval.
 const INTERVAL_STRIKES: u32 = 4;
 /// The power fails, or the request is repeated, within about the time that a checkpoint takes.
 const CUT_WITHIN: Duration = Duration::from_millis(20);
-/// A leader that ends earlier has not waited for another node to take over.
+/// A leader that exits sooner than this has not waited for a successor.
 const TRANSFER_WAIT_MIN: Duration = Duration::from_millis(700);
 
 pub(crate) struct CleanStops {
     rng: Rng,
-    /// Only the leader is left: it is stopped next.
+    /// All followers have been stopped, so the next strike stops the leader.
     is_leader_next: bool,
 }
 
 impl CleanStops {
     pub(crate) fn new(plan: &Plan) -> CleanStops {
-        // The first number of the stream has decided whether there are clean stops.
+        // Index 0 of this random stream was used to decide whether the plan has clean stops.
         CleanStops { rng: Rng::new(Stream::Stops.seed(plan.seed, 1)), is_leader_next: false }
     }
 
@@ -82,7 +82,7 @@ impl CleanStops {
             }
             _ => return,
         };
-        // On a fast disk it takes a small part of that.
+        // On a fast disk, a checkpoint takes only a fraction of `CUT_WITHIN`.
         let within = if rng.below(2) == 0 { CUT_WITHIN } else { CUT_WITHIN / 20 };
         let after = rng.between(Duration::ZERO, within);
         cluster.after(after, SimEvent::FaultStep(cut));
@@ -105,7 +105,7 @@ fn request_stop(cluster: &mut Cluster, node: usize, down_for: Duration) -> bool 
     true
 }
 
-/// Asks a node that is stopping once more.
+/// Sends a second stop request to a node that is already stopping.
 pub(crate) fn repeat_stop(cluster: &mut Cluster, node: usize) {
     let process = cluster.node_mut(node).process_mut();
     if process.is_some_and(|process| process.repeat_stop()) {
@@ -113,10 +113,10 @@ pub(crate) fn repeat_stop(cluster: &mut Cluster, node: usize) {
     }
 }
 
-/// Every group of a node has left its loop: the process ends, with what is in flight.
+/// Ends a node's process once all of its groups have stopped, even with I/O in flight.
 ///
 /// # Errors
-/// When a group has left a leadership that it could have transferred.
+/// When a group stopped as leader although it could have transferred leadership.
 pub(crate) fn on_stopped(cluster: &mut Cluster, node: usize) -> Result<(), Violation> {
     (0..cluster.plan().groups).try_for_each(|group| check_transferred(cluster, node, group))?;
     let process = cluster.node(node).process().expect("it has just had its last turn");
@@ -153,7 +153,7 @@ fn check_transferred(cluster: &mut Cluster, node: usize, group: usize) -> Result
     cluster.hit(Branch::StopStillLed);
     let successor = successor_in_touch(cluster, node, group).filter(|_| led.in_touch);
     let is_early = cluster.now().since(led.at) < TRANSFER_WAIT_MIN;
-    // What is left broken for good breaks only when the safety phase ends.
+    // Permanent faults begin only after the safety phase.
     let is_harmless = |fault: Fault| {
         matches!(fault, Fault::StoppedCleanly | Fault::CrashedWhileFounding)
             || fault.is_permanent() && cluster.phase() == Phase::Safety
@@ -197,10 +197,10 @@ fn successor_in_touch(cluster: &Cluster, node: usize, group: usize) -> Option<No
     others.find(|other| follows(other) && is_heard(other)).map(SimNode::id)
 }
 
-/// A node has started: checks that it goes on from the checkpoint of its last clean stop.
+/// Checks that a restarted node resumes from the checkpoint of its last clean stop.
 ///
 /// # Errors
-/// When it goes on from an earlier one.
+/// When the node resumes from an earlier checkpoint.
 pub(crate) fn check_restart(
     cluster: &mut Cluster,
     node: usize,

@@ -21,7 +21,7 @@ use crate::parts::host::HostId;
 use crate::parts::time::Time;
 use crate::plan::{Plan, Stream};
 
-/// The classes that strike at drawn times. A repeated class strikes more often.
+/// The fault classes that strike at random times. A repeated class strikes more often.
 const STRIKES: &[Fault] = &[
     Fault::AllDisksSlow,
     Fault::HostSuspended,
@@ -44,16 +44,16 @@ const STRIKES: &[Fault] = &[
     Fault::LightTraffic,
 ];
 
-/// The longest time for which the disk of a leader is stalled or full, to see it step down.
+/// The longest stall or lack of space that is injected to make a leader step down.
 const LEADER_DISK_MAX: Duration = Duration::from_secs(8);
-/// With light traffic, the way to the far node takes this fraction of an election timeout.
+/// With light traffic, the latency to the far node is the election timeout divided by this.
 const FAR_PART: u32 = 5;
-/// About the time of a few chunks of a snapshot, or of writing it.
+/// Roughly the time to receive a few chunks of a snapshot, or to write it.
 const SNAPSHOT_STEPS: Duration = Duration::from_millis(2);
-/// The most starts in a row that end in a power cut.
+/// The maximum number of consecutive starts that end in a power cut.
 const START_CRASHES_MAX: u64 = 4;
-/// A start makes at most so many blocking calls before its power fails: some starts open one group,
-/// others all.
+/// Alternative bounds on the number of blocking calls before the power fails during startup. Small
+/// bounds hit the first group, and large ones reach all groups.
 const START_CALLS_MAX: [u64; 4] = [4, 30, 100, 400];
 
 /// Whether the plan has any of these classes.
@@ -61,7 +61,7 @@ pub(super) fn has_any(plan: &Plan) -> bool {
     STRIKES.iter().any(|fault| plan.drawn.has(*fault))
 }
 
-/// A leader or its successor is struck once a transfer is at this stage.
+/// A pending fault that hits the leader or its successor when a transfer reaches `stage`.
 #[derive(Clone, Copy, Debug)]
 struct TransferStrike {
     stage: TransferStage,
@@ -70,17 +70,17 @@ struct TransferStrike {
     span: Duration,
 }
 
-/// The faults that wait for their moment.
+/// Injects faults that are triggered by a node's state.
 pub(crate) struct TargetedFaults {
     rng: Rng,
     transfer: Option<TransferStrike>,
-    /// Of each node: how many of its next starts end in a power cut.
+    /// For each node, how many of its next starts end in a power cut.
     start_crashes: Vec<u64>,
-    /// Of each node: whether it was a candidate that fetches values after its last turn.
+    /// For each node, whether it was a candidate fetching accepted values after its last turn.
     recovering: Vec<bool>,
-    /// Of each node that got a snapshot after its last turn: whether all of it had come.
+    /// For each node that was receiving a snapshot after its last turn, whether it had all chunks.
     snapshots: Vec<Option<bool>>,
-    /// Of each node: the power cut that waits for a step of its disk.
+    /// For each node, the power cut to inject when its disk reaches a milestone.
     power_cuts: Vec<Option<(Fault, Duration)>>,
 }
 
@@ -179,7 +179,7 @@ impl TargetedFaults {
         }
     }
 
-    /// A node is about to start: its power may fail during the start.
+    /// Called before a node starts. May arm a power cut during startup.
     pub(crate) fn before_start(&mut self, cluster: &mut Cluster, node: usize) {
         let crashes = &mut self.start_crashes[node];
         if *crashes > 0 && cluster.phase() == Phase::Safety {
@@ -200,7 +200,7 @@ impl TargetedFaults {
         cluster.after(delay, SimEvent::StartNode(node));
     }
 
-    /// A node has had a turn: strikes it if this is the moment that a fault waits for.
+    /// Called after a node's turn. Injects any fault that was waiting for the node's current state.
     pub(crate) fn after_turn(&mut self, cluster: &mut Cluster, node: usize) {
         let is_safety = cluster.phase() == Phase::Safety;
         if let Some((fault, span)) = self.power_cuts[node]
@@ -230,7 +230,7 @@ impl TargetedFaults {
         }
     }
 
-    /// Mostly strikes a node that has just got the first chunk of a snapshot, or the last.
+    /// May crash or partition a node that has just received the first or last chunk of a snapshot.
     fn strike_snapshot(&mut self, cluster: &mut Cluster, node: usize) {
         let mut groups =
             cluster.node(node).process().into_iter().flat_map(|process| process.groups());
@@ -251,12 +251,12 @@ impl TargetedFaults {
         }
     }
 
-    /// Cuts a node that fetches something off from one of the nodes that may have it.
+    /// Cuts a fetching node off from one of the peers that it may be fetching from.
     fn cut_from_a_peer(&mut self, cluster: &mut Cluster, node: usize) -> bool {
         let nodes = cluster.plan().nodes;
         let rng = &mut self.rng;
         let drawn = (node + 1 + rng.below(nodes.max(2) as u64 - 1) as usize) % nodes;
-        // Mostly the one that holds most: it is the one that is asked.
+        // Usually pick the most advanced peer, since the node fetches from that one.
         let holds = |peer: &usize| {
             let group = cluster.node(*peer).process()?.group(cluster.leading_group());
             Some((group.node().watermarks().durable, cluster.leader() == Some(*peer)))
@@ -270,7 +270,7 @@ impl TargetedFaults {
 
     // ---- transfers --------------------------------------------------------------------------
 
-    /// Requests a leadership transfer, to be struck at a drawn stage.
+    /// Requests a leadership transfer, and arms a fault for a random stage of it.
     fn await_transfer(&mut self, cluster: &mut Cluster, span: Duration, rng: &mut Rng) {
         let stages =
             [TransferStage::CatchingUp, TransferStage::Draining, TransferStage::TimeoutNowSent];
@@ -290,7 +290,7 @@ impl TargetedFaults {
         }
     }
 
-    /// Every client asks for this leader, some for another one.
+    /// Makes every client request a leadership transfer, usually to `target`.
     pub(crate) fn request_transfers(&mut self, cluster: &mut Cluster, target: usize) {
         let (rng, nodes) = (&mut self.rng, cluster.plan().nodes as u64);
         cluster.request_transfers(|| {
@@ -299,7 +299,7 @@ impl TargetedFaults {
         });
     }
 
-    /// Strikes the node, or the target, if its transfer is at the stage that a strike waits for.
+    /// Strikes the leader or its successor if the transfer has reached the armed stage.
     fn strike_transfer(&mut self, cluster: &mut Cluster, node: usize) {
         let Some(TransferStrike { stage, kind, span }) = self.transfer else { return };
         let groups = cluster.node(node).process().into_iter().flat_map(|process| process.groups());
@@ -324,8 +324,8 @@ impl TargetedFaults {
         }
     }
 
-    /// The last node is far from all others until it is healed, and the leader changes: it is
-    /// killed, or asked to transfer its leadership, perhaps to the far node.
+    /// Adds latency to all links of the last node until it is healed. Then kills the leader or
+    /// requests a leadership transfer, possibly to that far node.
     fn change_leader(&mut self, cluster: &mut Cluster, span: Duration, rng: &mut Rng) {
         let nodes = cluster.plan().nodes;
         let (far, way) = (nodes - 1, cluster.plan().core.election_timeout / FAR_PART);
@@ -343,7 +343,7 @@ impl TargetedFaults {
 
     // ---- slow hosts -------------------------------------------------------------------------
 
-    /// A node has started: on a slow host that takes a while.
+    /// Keeps a newly started node busy for a while, to model startup on a slow host.
     pub(crate) fn after_start(&mut self, cluster: &mut Cluster, node: usize) {
         let start_max = cluster.plan().environment.start_max;
         if !start_max.is_zero() {
@@ -353,7 +353,7 @@ impl TargetedFaults {
         }
     }
 
-    /// How long the turn takes that a node has just had.
+    /// Draws the duration of the turn that a node has just taken.
     pub(crate) fn draw_turn_time(&mut self, plan: &Plan) -> Duration {
         let turn_max = plan.environment.turn_max;
         if turn_max.is_zero() { turn_max } else { self.rng.between(Duration::ZERO, turn_max) }
@@ -378,8 +378,8 @@ fn suspend(cluster: &mut Cluster, node: usize, span: Duration) {
     }
 }
 
-/// Asks for the leadership of a follower whose disk has stood still for so long that it must
-/// decline.
+/// Stalls a follower's disk, and requests a transfer to it once the stall is long enough that it
+/// must decline.
 fn stall_target(cluster: &mut Cluster, node: usize) {
     let target = (node + usize::from(cluster.leader() == Some(node))) % cluster.plan().nodes;
     let stall = cluster.plan().core.disk_stall_timeout.min(LEADER_DISK_MAX / 3);
@@ -389,7 +389,7 @@ fn stall_target(cluster: &mut Cluster, node: usize) {
     cluster.hit(Fault::TargetStalled);
 }
 
-/// Stalls or fills the disk of the leader, for a little longer than it may lead with it.
+/// Stalls or fills the leader's disk for long enough that the leader should step down.
 fn strike_leaders_disk(cluster: &mut Cluster, fault: Fault) {
     let Some(leader) = cluster.leader() else { return };
     let core = &cluster.plan().core;
@@ -403,7 +403,7 @@ fn strike_leaders_disk(cluster: &mut Cluster, fault: Fault) {
         disk.stand_still(until);
     } else {
         let used = disk.used_bytes();
-        // The preallocated segments last for a while.
+        // Extend the fault, since the node first uses up its preallocated segments.
         cluster.begin_fault(FaultTarget::Capacity(leader), span * 2, used);
     }
     cluster.hit(fault);

@@ -24,7 +24,7 @@ const PAUSE_TIMEOUTS: u32 = 6;
 
 pub(crate) struct TieringFaults {
     rng: Rng,
-    /// The step that is struck next, and from when on.
+    /// The next step to strike, once `armed_at` has passed.
     target: (TierStep, Branch),
     armed_at: Time,
 }
@@ -35,7 +35,7 @@ impl TieringFaults {
         TieringFaults { target: draw_target(&mut rng), rng, armed_at: Time::default() }
     }
 
-    /// A node has taken this step.
+    /// Called after each tiering step of a node. Strikes the node if the step is the target.
     pub(crate) fn after_step(&mut self, cluster: &mut Cluster, node: usize, step: TierStep) {
         let (now, pause) = (cluster.now(), cluster.plan().core.election_timeout * PAUSE_TIMEOUTS);
         let is_drawn = cluster.has_drawn(Fault::TieringStruck);
@@ -68,7 +68,7 @@ impl TieringFaults {
             // The node is deposed, and finishes its work afterwards.
             0..=2 => _ = cluster.pause_node(node, span),
             3 => _ = cluster.cut(pairs(nodes, |from, to| from == node || to == node), span),
-            // Others accept its commit, and it does not hear of that.
+            // The peers accept the node's commit, but their replies do not reach it.
             4 => _ = cluster.cut(pairs(nodes, |_, to| to == node), span),
             _ => {
                 for node in (0..nodes).filter(|other| *other == node || how == 7) {

@@ -40,10 +40,10 @@ pub(crate) const STRIKES: &[Fault] = &[
     Fault::ForeignDisk,
 ];
 
-/// How long wrong disks stay in at least, so that their nodes start and are refused.
+/// The minimum time on a wrong disk, long enough for the node to start and be rejected.
 const STAYS_MIN: Duration = Duration::from_millis(300);
 
-/// Puts wrong disks in. Returns whether there was anything to strike.
+/// Gives nodes wrong disks. Returns whether the fault was injected.
 pub(super) fn strike(cluster: &mut Cluster, strike: &Strike) -> bool {
     let Strike { class: fault, node, other, span, more, .. } = *strike;
     let nodes = cluster.plan().nodes;
@@ -52,7 +52,8 @@ pub(super) fn strike(cluster: &mut Cluster, strike: &Strike) -> bool {
         Fault::MajorityFormattedAgain => {
             (0..=nodes / 2).map(|step| (node + step) % nodes).collect()
         }
-        // With names, peers may find a member where its disk is now: then it is that member.
+        // With host names, peers may find the member on its disk's new host, which is a legitimate
+        // move.
         Fault::DisksSwapped if nodes == 1 || cluster.plan().named => return false,
         // A single node has no peer that could refuse it.
         Fault::ForeignDisk if nodes == 1 => return false,
@@ -104,8 +105,9 @@ fn put_in(cluster: &mut Cluster, node: usize, disk: &DiskCopy, wrong: WrongDisk)
     cluster.after(Duration::from_millis(1), SimEvent::StartNode(node));
 }
 
-/// Starts a running node on an older copy of its own disk, if every other node runs and remembers
-/// it. (What they remember is compared once it has started.) Returns whether it did.
+/// Restarts a running node on an older copy of its disk, provided that all peers are running and
+/// have recorded its durable extent. `on_started` compares the extents. Returns whether the copy
+/// was installed.
 pub(crate) fn put_in_older_copy(cluster: &mut Cluster, node: usize, copy: &DiskCopy) -> bool {
     let id = cluster.node(node).id();
     let remembers = |other: &SimNode| {
@@ -126,8 +128,8 @@ pub(crate) fn put_in_older_copy(cluster: &mut Cluster, node: usize, copy: &DiskC
     true
 }
 
-/// A node starts and remembers nothing of its peers. From now on it would accept an older copy, so
-/// all other nodes on older copies get their own disks back.
+/// Gives all other nodes that run on older copies their own disks back. The starting node has
+/// forgotten its peers' extents, so it could not detect such a copy.
 pub(crate) fn forget_older_copies(cluster: &mut Cluster, starting: usize) {
     let is_older = |node: &usize| {
         let wrong = cluster.node(*node).wrong_disk();
@@ -137,8 +139,8 @@ pub(crate) fn forget_older_copies(cluster: &mut Cluster, starting: usize) {
     restore_own(cluster, &older);
 }
 
-/// Of a running node's groups: whether each running peer remembers more of it than it has started
-/// with.
+/// For each group and running peer, whether the peer remembers more durable state for `node` than
+/// the node started with.
 fn remembered_extents(cluster: &Cluster, node: usize) -> Vec<Vec<bool>> {
     let node = cluster.node(node);
     let process = node.process().expect("only a running node has peers");
@@ -152,8 +154,8 @@ fn remembered_extents(cluster: &Cluster, node: usize) -> Vec<Vec<bool>> {
     process.groups().iter().enumerate().map(is_more).collect()
 }
 
-/// Whether some peer remembers more of a node whose disk has lied. That peer is right to refuse it,
-/// for as long as both run.
+/// Whether the node's disk has silently lost state that a peer remembers. That peer correctly
+/// rejects the node for as long as both run.
 pub(crate) fn is_rightly_refused(cluster: &Cluster, node: usize) -> bool {
     let refused = cluster.node(node);
     refused.is_running()
@@ -182,13 +184,13 @@ fn format_disk(plan: &Plan, node: usize, rng: &mut Rng, is_founded: bool) -> Dis
     disk.save_copy()
 }
 
-/// Gives these nodes their own disks back, if they run on others. Swapped ones change back
-/// together.
+/// Gives these nodes their own disks back. Swapped disks are always restored as a pair.
 pub(crate) fn restore_own(cluster: &mut Cluster, nodes: &[usize]) {
     let wrong = |node: &usize| cluster.node(*node).wrong_disk();
     let mut nodes: Vec<usize> =
         nodes.iter().copied().filter(|node| wrong(node).is_some()).collect();
-    // An earlier strike may ask for one of the two alone, whose own disk would be lost then.
+    // An earlier strike may name only one node of a swapped pair. Restoring it alone would lose a
+    // disk.
     let partners: Vec<usize> = nodes.iter().filter_map(|node| wrong(node)?.partner()).collect();
     nodes.extend(partners);
     nodes.sort_unstable();
@@ -233,7 +235,7 @@ fn count_refusals(cluster: &mut Cluster, node: usize) {
     cluster.count(Branch::OlderCopyRefused, u64::from(is_refused && is_older));
 }
 
-/// A node has started on a wrong disk.
+/// Records the initial state of a node that has started on a wrong disk.
 pub(crate) fn on_started(cluster: &mut Cluster, node: usize) {
     let started = cluster.node_mut(node);
     let process = started.process().expect("it has just started");
@@ -250,7 +252,7 @@ pub(crate) fn on_started(cluster: &mut Cluster, node: usize) {
     if remembered_extents(cluster, node).into_iter().flatten().all(|is_more| is_more) {
         cluster.hit(Branch::OlderCopyStarted);
     } else {
-        // The copy may be as good as the own disk.
+        // Not every peer can tell that the copy is stale, so give up the fault.
         restore_own(cluster, &[node]);
     }
 }
@@ -258,7 +260,7 @@ pub(crate) fn on_started(cluster: &mut Cluster, node: usize) {
 /// Checks that a turn of a node on a wrong disk had no effect.
 ///
 /// # Errors
-/// When it had.
+/// When the node leads, applies new slots or adopts a founding.
 pub(crate) fn check_turn(cluster: &mut Cluster, node: usize) -> Result<(), Violation> {
     let has_peers = cluster.plan().nodes > 1;
     let checked = cluster.node_mut(node);

@@ -27,7 +27,7 @@ use crate::parts::host::HostId;
 use crate::parts::time::Time;
 use crate::plan::Workload;
 
-/// The appends of each checklist.
+/// The number of appends in each client's checklist.
 const PROGRESS_APPENDS: usize = 5;
 /// The most operations that a client has in flight. A link that loses 3% of its chunks of 61 bytes
 /// carries 9 kB/s; if a reply took longer than the client waits, the client would repeat the
@@ -42,15 +42,15 @@ pub(super) struct Liveness {
     quorum: Vec<usize>,
     /// Further healed nodes, which have lost their votes.
     voteless: Vec<usize>,
-    /// The healing, or the power cut.
+    /// The time of the healing, or of the later power cut.
     since: Time,
     /// By group: the slots that every healed node must apply. They are set once the checklists are
     /// done.
     target: Option<Vec<Slot>>,
-    /// The power cut was made.
+    /// Whether the quorum has been through its power cut.
     has_restarted: bool,
     is_store_down: bool,
-    /// The fewest segments that the quorum has had left to verify, and since when.
+    /// The lowest count of unverified segments so far, and when it was reached.
     unverified: (u64, Time),
     progress_after: Option<Duration>,
 }
@@ -118,7 +118,7 @@ impl Liveness {
         let took = cluster.now().since(self.since);
         if self.target.is_none() && cluster.missing().iter().all(Vec::is_empty) {
             self.progress_after = self.progress_after.max(Some(took));
-            // The clients append nothing more, so what is chosen by now can reach every node.
+            // Stop the clients' appends, so that every node can catch up with the chosen slots.
             let workload = cluster.plan().workload.clone();
             let quiet = Workload { session_life: None, transfers: false, ..workload };
             cluster.set_workload(&quiet, 0);
@@ -126,7 +126,8 @@ impl Liveness {
             self.target = Some(chosen.map(|slots| Slot(slots as u64)).collect());
         }
         let is_reached = self.target.as_ref().is_some_and(|target| {
-            // One whose disk had lied may be refused only after it was healed: then it stays out.
+            // A node whose disk lied may be rejected by its peers after healing, and then never
+            // regains its vote.
             let has_regained = |node: &usize| {
                 !cluster.has_lost_vote(*node) || wrong_disks::is_rightly_refused(cluster, *node)
             };
@@ -148,7 +149,7 @@ impl Liveness {
         Ok(false)
     }
 
-    /// Whether the quorum has verified its logs, and with that the phase is done.
+    /// Returns whether the quorum has verified its logs, which completes the phase.
     fn check_verification(&mut self, cluster: &mut Cluster) -> Result<bool, Violation> {
         let left = unverified_segments(self.quorum.iter().map(|node| cluster.node(*node)));
         if left == 0 {
@@ -237,8 +238,8 @@ fn begin_checklists(cluster: &mut Cluster, healed: &[usize]) -> Result<(), Viola
         append_percent: 70,
         session_life: None,
         transfers: false,
-        // A client of the library keeps its own time-out, which may be shorter than an append takes
-        // behind everybody else's.
+        // Library clients keep their own timeouts, which may be too short for an append under full
+        // load.
         eases_off: !is_loaded || cluster.plan().library_clients > 0,
         ..cluster.plan().workload.clone()
     };
@@ -253,7 +254,7 @@ fn leave_broken(cluster: &mut Cluster, node: usize, quorum: &[usize]) {
     let drawn = cluster.rng().below(2 * Fault::PERMANENT.len() as u64 - 1) as usize;
     let drawn = *classes.into_iter().nth(drawn).expect("drawn within both lists");
     let friend = quorum[cluster.rng().below(quorum.len() as u64) as usize];
-    // A node without a process can only be kept from coming back.
+    // For a node that is already down, the only possible fault is to keep it down.
     let is_running = cluster.node(node).is_running();
     let fault = if is_running { drawn } else { Fault::LeftPoweredOff };
     if !cluster.plan().faults.has(fault) {

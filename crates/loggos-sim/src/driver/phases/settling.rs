@@ -34,28 +34,29 @@ use crate::parts::coverage::Check;
 use crate::parts::time::Time;
 use crate::plan::{Plan, Stream};
 
-/// A cluster at rest does not change for so many election timeouts.
+/// The number of election timeouts for which the leaders must stay unchanged.
 const STABLE_TIMEOUTS: u32 = 6;
-/// Election timeouts until the preferred leader leads. The first leader waits for ten. The first
-/// transfer fails while the preferred leader is bound by leases that it may have granted before its
-/// start; then the next one waits twice as long. Each transfer takes up to five.
+/// The election timeouts allowed until the preferred leader leads. The first leader waits ten
+/// before it transfers. That transfer may fail while the target still honours leases from before
+/// its restart, and the retry waits twice as long. Each transfer takes up to five.
 const PREFERRED_TIMEOUTS: u32 = 10 + 5 + 20 + 5;
-/// Packets lost per million. A lost packet arrives a fifth of a second later: see
+/// Packets lost per million. A lost packet is retransmitted after about 200 ms: see
 /// [`tolerates_loss`].
 const LOSS_PPM: u64 = 1_000;
 
 #[derive(Debug)]
 pub(super) struct Settling {
     since: Time,
-    /// The fewest slots that the slowest node has lacked so far.
+    /// The smallest backlog so far: the slowest node's missing slots plus all unverified segments.
     behind_min: u64,
-    /// Of each group: the last slot when this phase began, and how far a compaction has read.
+    /// For each group, the last slot when this phase began, and the highest slot that segment
+    /// compaction has read.
     compacted: Vec<(Slot, Slot)>,
     /// The fewest records that have been on the disks so far, in a plan with a tier.
     local_records_min: u64,
-    /// The leader of each group, and since when these lead.
+    /// The leader of each group, and the time since which none has changed.
     leaders: Option<(Vec<NodeId>, Time)>,
-    /// What was missing at the last check.
+    /// The condition that was not met at the last check.
     missing: String,
 }
 
@@ -70,7 +71,7 @@ fn tolerates_loss(plan: &Plan) -> bool {
     plan.core.election_timeout - plan.core.heartbeat_interval * 2 > Duration::from_millis(250)
 }
 
-/// Whether all nodes start again first.
+/// Whether the settling phase begins by restarting all nodes.
 fn restarts(plan: &Plan) -> bool {
     plan.groups > 1 || Stream::Settling.rng(plan.seed).below(2) == 0
 }
@@ -86,7 +87,7 @@ impl Settling {
         }
         let bound = u64::from(cluster.plan().core.clock_drift_ppm_max);
         for node in 0..cluster.plan().nodes {
-            // A node that was left without power gets it back, one whose disk has lied does not.
+            // Bring back nodes that were left powered off, unless their disks have lied.
             let healed = cluster.node_mut(node);
             if *healed.down() == DownReason::Evicted && !healed.disk_health().has_lied() {
                 healed.set_down(DownReason::Stopped);
@@ -114,7 +115,8 @@ impl Settling {
         }
     }
 
-    /// Returns whether the cluster is at rest. `pending`: what the operator still waits for.
+    /// Returns whether the cluster is at rest. `pending` is the operator's unfinished membership
+    /// change.
     ///
     /// # Errors
     /// When that takes too long.
@@ -124,8 +126,8 @@ impl Settling {
         pending: Option<&MemberChange>,
     ) -> Result<bool, Violation> {
         let now = cluster.now();
-        // With tiny limits, a node that lacks much fetches it slot by slot from a slow disk; and a
-        // long log takes long to verify.
+        // Progress extends the deadline: with tiny limits a lagging node fetches slot by slot from
+        // a slow disk, and a long log is slow to verify.
         let behind = slots_behind(cluster) + unverified_segments(undamaged(cluster));
         if behind < self.behind_min {
             (self.behind_min, self.since) = (behind, now);
@@ -169,7 +171,7 @@ impl Settling {
         Ok(false)
     }
 
-    /// Tiering has its time as long as the number of local records falls.
+    /// Extends the deadline while tiering keeps reducing the number of local records.
     fn note_tiering(&mut self, cluster: &Cluster) {
         let local = cluster.checkers().iter().map(Checker::local_records).sum();
         if cluster.plan().has_tier() && local < self.local_records_min {
@@ -177,8 +179,9 @@ impl Settling {
         }
     }
 
-    /// A compaction reads slot by slot too, and with a tiny cache each may cost dozens of footers.
-    /// It has its time as long as it advances; but only over the old slots, so that this ends.
+    /// Extends the deadline while segment compaction advances. It reads slot by slot, and with a
+    /// tiny cache each slot may cost dozens of footer reads. Only slots from before this phase
+    /// count, so the extension is bounded.
     fn note_compaction(&mut self, cluster: &Cluster) {
         for (_, process) in undamaged_running(cluster) {
             for (group, (last, reached)) in process.groups().iter().zip(&mut self.compacted) {
@@ -245,8 +248,8 @@ fn find_leader(cluster: &Cluster, group: usize) -> Result<NodeId, String> {
     Ok(leader)
 }
 
-/// Whether the logs have dropped the segments that nobody needs, as far as that is worth a
-/// checkpoint. While a node is away for good, the others keep theirs for it.
+/// Checks that the logs have dropped their unneeded segments, unless too few remain to justify a
+/// checkpoint. Skipped while a node is permanently down, because its peers keep segments for it.
 fn check_segments(cluster: &Cluster) -> Result<(), String> {
     let is_away = |node: &SimNode| {
         node.disk_health().is_damaged() || !node.is_running() && cluster.is_member(node)
@@ -259,7 +262,8 @@ fn check_segments(cluster: &Cluster) -> Result<(), String> {
         for group in process.groups() {
             let stats = group.node().log().stats();
             let worth = stats.checkpoint_bytes * log.checkpoint_factor + 2 * log.segment_bytes;
-            // The slots that carry the log's time fill tiny segments, so some are still recycled.
+            // Slots that advance log time keep filling tiny segments, so some are held for
+            // recycling.
             let dead = stats.dead_segments.saturating_sub(log.recycled_segments_max);
             let count = stats.needless_segments + dead;
             if count * log.segment_bytes > worth {
@@ -277,7 +281,7 @@ fn check_space(cluster: &Cluster) -> Result<(), String> {
         let groups = process.groups().iter().zip(cluster.checkers());
         for (group, checker) in groups.filter(|(group, _)| group.node().role() == Role::Leader) {
             let (needed, live) = checker.needed_and_live_bytes(group.node());
-            // A block at most for each entry of copies, and those are half full at least.
+            // Each relocation entry has at most one block of padding, and is at least half full.
             let entry_bytes = log.entry_bytes_max.min(log.compaction_round_bytes) / 2;
             let padding = live * BLOCK_SIZE as u64 / entry_bytes as u64;
             if needed > 2 * live + padding + log.compaction_slack_segments * log.segment_bytes {

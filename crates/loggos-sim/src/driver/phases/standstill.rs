@@ -18,7 +18,7 @@ use crate::parts::time::Time;
 #[derive(Clone, Debug, Default)]
 struct GroupAppends {
     acknowledged: u64,
-    /// Since when an append waits without a reason.
+    /// The time since which an append has waited despite a healthy quorum.
     since: Option<Time>,
 }
 
@@ -33,7 +33,7 @@ impl Standstill {
         self.longest
     }
 
-    /// Looks at all groups, and schedules the next look.
+    /// Checks all groups, and schedules the next check.
     pub(crate) fn check(&mut self, cluster: &mut Cluster) {
         if cluster.phase() == Phase::Over {
             return;
@@ -55,8 +55,8 @@ impl Standstill {
         cluster.after(CHECK_INTERVAL, SimEvent::CheckStandstill);
     }
 
-    /// Of a group: how many appends were acknowledged so far, and whether one waits without a
-    /// reason.
+    /// Records a group's count of acknowledged appends, and whether one is waiting despite a
+    /// healthy quorum.
     fn observe(&mut self, group: usize, now: Time, acknowledged: u64, waits: bool) {
         if self.groups.len() <= group {
             self.groups.resize(group + 1, GroupAppends::default());

@@ -4,11 +4,11 @@
 //!
 //! Properties:
 //!
-//! - *Two of three replicas are a working cluster, though one of them is behind*: an append that is
-//!   made after the failure is acknowledged within a few election timeouts and a second. In one run
-//!   in three the disk reads so slowly that the gap is not filled meanwhile; but not if the replica
-//!   has so little room above its gap that the appends in flight fill it, since then nothing can be
-//!   chosen before the gap is filled.
+//! - *Two of three replicas make progress even if one lags*: an append made after the failure is
+//!   acknowledged within a few election timeouts and a second. In about one run in six, disk reads
+//!   are too slow to fill the gap in that time. That variant is skipped if in-flight appends could
+//!   use up the replica's room above its gap, since nothing could then be chosen until the gap is
+//!   filled.
 //! - *Catching up is faster than production*: a while later, only a fraction of the gap is left.
 
 use std::time::Duration;
@@ -27,30 +27,30 @@ use crate::plan::scenario::{AWAY_MAX, CATCH_UP_MAX, progress_bound};
 
 const NAME: &str = "second failure";
 
-/// The replica stays away until it lacks so many slots more than the others keep for it.
+/// The replica stays down until its lag exceeds its peers' retained slots by this number.
 const BEHIND_SLOTS: u64 = 200;
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// The part of the gap that may be left after the catch-up.
+/// After catching up, at most the gap divided by this may remain.
 const LEFT_DIVISOR: u64 = 4;
-/// How many times longer than a durable write a read takes, at least and at most.
+/// The minimum and maximum duration of a read, as multiples of a durable write.
 const READ_FACTORS: (u32, u32) = (5, 10);
-/// What a batch of one append holds besides the record.
+/// An upper bound on the overhead of a batch with one record.
 const BATCH_BYTES_MORE: usize = KIB;
 /// The dead leader does not return before the liveness phase.
 const FOR_GOOD: Duration = Duration::from_secs(3600);
 
-/// How far the scenario is.
+/// The stage that the scenario has reached.
 #[derive(Debug, Default)]
 pub(crate) enum SecondFailure {
     #[default]
     NotStarted,
-    /// The replica is away. It knew these slots as chosen.
+    /// The replica is down. `knew` is its last chosen watermark.
     Away {
         follower: usize,
         since: Time,
         knew: Slot,
     },
-    /// The replica is back and lacks so many slots, and the leader is dead.
+    /// The replica has returned `lacked` slots behind, and the leader is dead.
     Failed {
         follower: usize,
         at: Time,
@@ -67,7 +67,7 @@ pub(crate) enum SecondFailure {
 }
 
 impl SecondFailure {
-    /// Goes on with the scenario.
+    /// Runs the next step of the scenario.
     ///
     /// # Errors
     /// When a property does not hold.
@@ -98,7 +98,7 @@ impl SecondFailure {
     }
 }
 
-/// What a node knows to be chosen, if it runs.
+/// A node's chosen watermark, or `None` if it is down.
 fn chosen_at(cluster: &Cluster, node: usize) -> Option<Slot> {
     Some(cluster.node(node).process()?.group(0).node().watermarks().chosen)
 }
@@ -128,8 +128,8 @@ fn await_gap(cluster: &mut Cluster, follower: usize, since: Time, knew: Slot) ->
     }
 }
 
-/// From now on a read takes many times as long as a durable write, or longer than a fetch waits.
-/// Returns whether the gap is filled in time all the same.
+/// Makes the node's disk reads several times slower than a durable write, or even slower than the
+/// fetch timeout. Returns whether the gap can still be filled in time.
 fn slow_reads_down(cluster: &mut Cluster, node: usize) -> bool {
     let timing = cluster.plan().disk_timing;
     let (durable, fetch_wait) =
@@ -144,9 +144,8 @@ fn slow_reads_down(cluster: &mut Cluster, node: usize) -> bool {
     fills_gap
 }
 
-/// Whether a replica with a gap always accepts another append. Above the gap it may hold what was
-/// in flight when it left and when the leader died: each time no more than the clients have in
-/// flight.
+/// Whether a replica with a gap always has room to accept another append. Above the gap it may hold
+/// the appends that were in flight when it stopped, and those in flight when the leader died.
 fn has_room_above_gap(plan: &Plan) -> bool {
     let batch = plan.workload.record_bytes_max + BATCH_BYTES_MORE;
     let in_flight = plan.clients * plan.workload.inflight * batch;

@@ -23,7 +23,7 @@ use crate::plan::scenario::{FILLING_MAX, HEALING_MAX};
 
 const NAME: &str = "unequal disks";
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// The appends go on for this many looks after the first disk is full.
+/// Appends continue for this many checks after the first disk is full.
 const LOOKS_WHILE_FULL: u32 = 5;
 
 #[derive(Debug)]
@@ -31,14 +31,14 @@ pub(crate) enum UnequalDisks {
     Filling {
         until: Time,
         looks_while_full: u32,
-        /// The first unchosen proposal at the last look.
+        /// The first unchosen proposal at the previous check.
         waiting: Option<(Ballot, Slot)>,
     },
     Trimming {
         until: Time,
         /// The tail when the trims began.
         tail: Position,
-        /// The nodes that have not yet had room with a later record applied.
+        /// The nodes that have yet to regain space and apply a record beyond `tail`.
         unhealed: Vec<usize>,
     },
 }
@@ -134,7 +134,7 @@ fn trim_all(cluster: &mut Cluster) {
     let node = cluster.node_mut(leader).process_mut().expect("it leads").group_mut(0).node_mut();
     let tail = node.watermarks().tail;
     if node.machine().logs().get(LogId(0)).is_some_and(|log| log.first < tail) {
-        // After a rejection, the next look tries again.
+        // If the trim is rejected, the next check retries it.
         _ = node.submit(
             clock,
             NOBODY,

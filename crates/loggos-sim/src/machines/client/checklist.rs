@@ -13,7 +13,7 @@ use super::logs::log_name;
 
 /// How long the long poll waits for records. Other clients append meanwhile.
 pub(crate) const POLL_WAIT_MS: u32 = 200;
-/// The first number of the logs for checklists. Those of the workload are below.
+/// The lowest index of a checklist's log. The workload's logs have lower indexes.
 const FIRST_LOG: usize = 1000;
 
 /// An entry of the checklist.
@@ -24,7 +24,7 @@ pub(crate) enum Demand {
     Tail,
     /// A read at the tail that waits for records.
     LongPoll,
-    /// A follower that gets all records up to the tail at its begin.
+    /// A subscription that catches up with the tail as of its start.
     Follow,
     CreateLog,
     /// A commit in every partition of the consumer group, which its members fulfil together.
@@ -39,7 +39,7 @@ pub(crate) struct Checklist {
 }
 
 impl Checklist {
-    /// Requires so many appends, and one of everything else.
+    /// Starts a checklist with `appends` appends and one of each other operation.
     pub(crate) fn begin(&mut self, appends: usize) {
         let levels = [ReadLevel::Local, ReadLevel::ReadIndex, ReadLevel::Lease];
         let others = [Demand::Tail, Demand::LongPoll, Demand::Follow, Demand::CreateLog];

@@ -11,27 +11,27 @@ use super::Tag;
 use crate::parts::record::Record;
 use crate::parts::time::Time;
 
-/// The credit of a new follower.
+/// The initial credit of a subscriber.
 const CREDIT_BYTES: u32 = 3000;
-/// The longest time between the receipt of records and the credit for them.
+/// The bounds on how long a slow subscriber delays its credit.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// A follower on the present connection.
+/// A subscriber on the current connection.
 #[derive(Debug)]
 pub(super) struct Follower {
     request: RequestId,
     log: LogId,
     next: Position,
-    /// The position that the checklist requires it to reach.
+    /// The position that the checklist requires the subscriber to reach.
     goal: Option<Position>,
-    /// How many bytes it may still be sent.
+    /// The number of bytes that the server may still push.
     credit_bytes: i64,
-    /// Bytes that were received, for which it gives credit at `credit_at`.
+    /// Received bytes that will be credited back at `credit_at`.
     owed_bytes: u32,
     credit_at: Time,
     is_ending: bool,
-    /// Since when the node could send more.
+    /// The time since which the node has been able to push more records.
     push_due_since: Option<Time>,
 }
 
@@ -68,12 +68,12 @@ impl Follower {
         self.log
     }
 
-    /// The position that it wants next.
+    /// The position of the next expected record.
     pub(super) fn next(&self) -> Position {
         self.next
     }
 
-    /// The position that it is to reach, until it has.
+    /// The goal position, or `None` once it is reached.
     pub(super) fn goal(&self) -> Option<Position> {
         self.goal
     }
@@ -82,10 +82,10 @@ impl Follower {
         self.is_ending
     }
 
-    /// Takes the records that were pushed. Returns whether it has reached its goal with them.
+    /// Handles pushed records, and returns whether they reach the goal.
     ///
     /// # Errors
-    /// When they are not the next ones.
+    /// When the push is empty or out of order.
     pub(super) fn receive(&mut self, first: Position, values: &[Record]) -> Result<bool, String> {
         if first != self.next || values.is_empty() {
             let text = format!("{} records from {first} are pushed", values.len());
@@ -107,8 +107,8 @@ impl Follower {
         self.credit_bytes > 0
     }
 
-    /// Draws when it gives credit for what it has received. Most followers keep up, some let the
-    /// server wait, and some leave. Returns whether this one leaves.
+    /// Decides when to return credit: usually at once, and sometimes after a pause. Occasionally
+    /// unsubscribes instead, and then returns true.
     pub(super) fn plan_credit(
         &mut self,
         protocol: &mut ClientConnection<Tag>,
@@ -136,7 +136,7 @@ impl Follower {
         }
     }
 
-    /// When it next gives credit.
+    /// The time at which credit is next due.
     pub(super) fn credit_at(&self) -> Option<Time> {
         (self.owed_bytes > 0).then_some(self.credit_at)
     }
@@ -146,7 +146,7 @@ impl Follower {
         (self.credit_bytes > 0 && !self.is_ending).then_some((self.log, self.next))
     }
 
-    /// Notes whether the node could send more at `now`. Returns since when it could.
+    /// Records whether a push is due (`due` is then the current time), and returns since when.
     pub(super) fn note_push_due(&mut self, due: Option<Time>) -> Option<Time> {
         self.push_due_since = due.map(|now| self.push_due_since.unwrap_or(now));
         self.push_due_since

@@ -17,10 +17,10 @@ use crate::plan::{Plan, Stream};
 
 /// The longest pause of a slow reader.
 const READ_PAUSE_MAX: Duration = Duration::from_millis(60);
-/// The longest time between two of the other habits.
+/// The longest interval between two `Habit` actions.
 const INTERVAL_MAX: Duration = Duration::from_millis(400);
 
-/// What a client does now by habit.
+/// An occasional action outside a client's main workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Habit {
     /// A process abandons its append, and an append that was answered is repeated.
@@ -35,20 +35,19 @@ pub(super) struct Habits {
     compression: Compression,
     reads_slowly: bool,
     abandons: bool,
-    /// With all disks full, appends may hang but every read must be answered. So the client repeats
-    /// the reads that it cuts off itself by giving up on another request.
+    /// Whether to retry reads that were interrupted when another request timed out. With all disks
+    /// full, appends may hang but every read must be answered.
     repeats_reads: bool,
     manages_logs: bool,
-    /// Not beside clients of the library, which cannot do without their log.
+    /// Disabled if there are library clients, which need their logs to exist.
     deletes_logs: bool,
     trims_logs: bool,
-    /// It trims all logs at once. Segments hold records of several logs, so few are freed
-    /// otherwise.
+    /// Whether to trim all logs together. Logs share segments, so trimming only one frees few.
     trims_all: bool,
-    /// An answered append that it will repeat.
+    /// An answered append that the client will resend.
     answered: Option<(SessionId, Sequence)>,
     next_at: Time,
-    /// When a slow reader reads on.
+    /// When a slow reader resumes reading.
     read_at: Option<Time>,
 }
 
@@ -104,7 +103,7 @@ impl Habits {
         &mut self.rng
     }
 
-    /// When the client must be stepped for them.
+    /// The next time at which a habit needs the client to take a step.
     pub(super) fn next_at(&self) -> Time {
         self.read_at.map_or(self.next_at, |at| at.min(self.next_at))
     }
@@ -150,7 +149,7 @@ impl Habits {
         self.answered.take()
     }
 
-    /// Something was received. Returns whether a slow reader pauses now.
+    /// Called after receiving data. Returns whether the client should pause reading.
     pub(super) fn pause_reading(&mut self, now: Time) -> bool {
         let pauses = self.reads_slowly && self.read_at.is_none();
         if pauses {
@@ -169,7 +168,7 @@ impl Habits {
         resumes
     }
 
-    /// The connection has ended, and with it the pause.
+    /// Clears the read pause when the connection ends.
     pub(super) fn forget_pause(&mut self) {
         self.read_at = None;
     }

@@ -10,7 +10,7 @@ pub(super) struct KnownLog {
     pub id: Option<LogId>,
     /// The highest tail that the client has seen.
     pub tail_seen: u64,
-    /// The highest first position that it was told of.
+    /// The highest first position that a reply has reported.
     pub first_seen: u64,
     /// The last tail on this connection: a node's tail never goes down.
     pub tail_of_connection: Position,
@@ -20,7 +20,7 @@ pub(super) struct KnownLog {
 pub(super) struct KnownLogs {
     group: GroupId,
     group_count: u16,
-    /// By index. The first one is `default` in group 0.
+    /// The logs by index. In group 0, the first one is `default`.
     current: Vec<KnownLog>,
     /// Deleted logs. A reply to an earlier request may still name one.
     deleted: Vec<KnownLog>,
@@ -76,7 +76,7 @@ impl KnownLogs {
         self.current.iter().chain(&self.deleted).any(|known| known.id == Some(log))
     }
 
-    /// What is known of a log that the client has sent a request for.
+    /// The client's state for a log that it has named in a request.
     pub(super) fn requested(&mut self, log: LogId) -> &mut KnownLog {
         let mut all = self.current.iter_mut().chain(&mut self.deleted);
         all.find(|known| known.id == Some(log)).expect("requests name known logs only")

@@ -106,7 +106,7 @@ impl SimClient {
             self.complaint.get_or_insert(format!("the server breaks the protocol: {error}"));
         }
         if is_blank {
-            // As the library does: a node without a founded cluster is of no use.
+            // Like the library, leave a node whose cluster is not founded.
             self.leave(target);
         }
         if refused {
@@ -205,8 +205,8 @@ impl SimClient {
         // promised any progress.
         let stays = code == ErrorCode::Overloaded && !self.checklist.missing().is_empty();
         if !is_append && code.is_retryable() && !stays {
-            // As the library does. The node may be cut off from all others, or its disk may be full
-            // so that it cannot learn what they have chosen.
+            // Switch nodes, as the library does. This node may be partitioned, or unable to learn
+            // chosen slots because its disk is full.
             match leader {
                 Some(_) => self.on_leader_hint(leader, target),
                 None => self.leave(target),
@@ -229,8 +229,9 @@ impl SimClient {
                 if !is_local {
                     self.forget_log(operation.log);
                 } else if self.logs.was_created(operation.log) {
-                    // The node is far behind. If the client left over a log that nobody has, it
-                    // could leave every node before the creation of its first log is answered.
+                    // The log was created, so the node is lagging. Leaving over a log that was
+                    // never created could make the client leave every node before its first
+                    // creation is answered.
                     self.leave(target);
                 }
             }
@@ -374,7 +375,7 @@ impl SimClient {
         call.is_some_and(|call| call.index == queued.operation)
     }
 
-    /// An append has come to its end.
+    /// Records the final result of an append.
     fn appended(
         &mut self,
         queued: Queued,
@@ -408,7 +409,7 @@ impl SimClient {
         self.end_call(slot, context.now, context);
     }
 
-    /// The condition of an append did not hold, since the tail was elsewhere.
+    /// Records the tail that a failed `if_tail` condition has reported.
     fn note_moved(&mut self, index: usize, tail: Position, context: &mut Context<'_>) {
         let operation = &mut context.history.operations[index];
         let Kind::Append { if_tail, moved_to, .. } = &mut operation.kind else { return };
@@ -470,8 +471,8 @@ impl SimClient {
                         self.on_leader_hint(*leader, target);
                     }
                     (_, Some(_)) => {}
-                    // Without a log it asks for nothing else, and would stay with a node that is
-                    // cut off.
+                    // Without a log the client makes no other requests, so it would never leave a
+                    // partitioned node.
                     (_, None) => self.maybe_leave(target),
                 }
                 self.create_at = context.now + self.rng.between(RETRY_PAUSE, RETRY_PAUSE * 10);
@@ -569,7 +570,7 @@ impl SimClient {
             self.complaint.get_or_insert("records are pushed without credit".to_owned());
         }
         context.history.timestamps.push((follower.log(), first, timestamps));
-        // In the history it is a read that was invoked just now.
+        // Record the push in the history as an instantaneous local read.
         let process = u32::from(self.id) * 1000 + 999;
         let (level, records_max) = (ReadLevel::Local, values.len() as u32);
         let kind = Kind::Read { from: first, records_max, level, values, tail };
@@ -580,8 +581,7 @@ impl SimClient {
         }
     }
 
-    /// The server ends the follower: because the client asked for it, or with an error that the
-    /// checker checks.
+    /// Handles the end of a subscription, which must be either requested by the client or an error.
     fn on_follow_ended(&mut self, reply: &Reply, context: &mut Context<'_>) {
         if let (Reply::Failed(ErrorCode::Trimmed, _, first), Some(follower)) =
             (reply, &self.follower)
@@ -602,7 +602,8 @@ impl SimClient {
     }
 }
 
-/// Notes for the checker which logs a node has named: the one of a name, or at most so many.
+/// Records the result of a lookup by name, or of a listing of up to `logs_max` logs, for the
+/// checker.
 fn note_listing(
     LogsQuery { level, invoked }: LogsQuery,
     (name, logs_max): (Option<String>, usize),
@@ -618,9 +619,9 @@ fn note_listing(
     context.history.listings.push(Listing { level, invoked, returned, name, logs_max, logs });
 }
 
-/// What was received at once.
+/// A decoded message from the server.
 enum Received {
-    /// With the leader that the node knows.
+    /// The handshake reply, with the leader that the node knows.
     Welcome(Option<NodeId>),
     Reply(Tag, Reply),
     Pushed(Reply),
@@ -630,18 +631,18 @@ enum Received {
 #[derive(Debug)]
 enum Reply {
     Appended(Position, u32),
-    /// The first position, the records, the tail, and when they arrived. `None`: some are not
-    /// records of a client of this run.
+    /// The first position, the records, the tail and the timestamp runs. The records are `None` if
+    /// any of them is not a valid simulated record.
     Records(Position, Option<Vec<Record>>, Position, Vec<(u32, u64)>),
     Tail(Position),
     Session(SessionId),
     Created(LogId, bool),
-    /// With the first position that is kept.
+    /// The log's first position after the trim.
     Trimmed(Position),
     LeadershipTransferred,
     Logs(Vec<LogStatus>),
     Other,
-    /// With the code's detail.
+    /// The error code, a leader hint and the error's detail.
     Failed(ErrorCode, Option<NodeId>, u64),
 }
 

@@ -24,13 +24,13 @@ use crate::parts::history::{Kind, Outcome};
 use crate::parts::record::ValueId;
 use crate::parts::time::Time;
 
-/// The most records of one read.
+/// The maximum number of records per read.
 const READ_RECORDS_MAX: u64 = 40;
 /// The longest time between two requests for a leadership transfer.
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// How many deadlines an append may miss before the client gives it up.
 const TRIES_MAX: u32 = 4;
-/// A follower for the checklist starts so many records before the tail.
+/// The checklist's subscriber starts this many records before the tail.
 const FOLLOWED_RECORDS: u64 = 5;
 
 impl SimClient {
@@ -55,7 +55,8 @@ impl SimClient {
             }
             if self.slots[slot].call.is_none() {
                 self.operations_left -= 1;
-                // A poll at an outdated tail would not wait: it is a read of old records.
+                // Sometimes refresh the tail first, since a poll at a stale tail would return at
+                // once.
                 let demand = match self.checklist.draw(&mut self.rng) {
                     Some(Demand::LongPoll) if self.rng.below(2) == 0 => Some(Demand::Tail),
                     demand => demand,
@@ -80,7 +81,7 @@ impl SimClient {
     fn invent(&mut self, slot: usize, demand: Option<Demand>, context: &mut Context<'_>) -> usize {
         let index = self.rng.below(self.logs.count() as u64) as usize;
         let id = self.logs.get(index).id;
-        // A log that does not exist yet is left for later.
+        // Fall back to log 0 if the chosen log does not exist yet.
         let log = id.unwrap_or(LogId(0));
         let KnownLog { tail_seen, first_seen, .. } = self.logs.get(id.map_or(0, |_| index));
         let wanted = demand.and_then(|demand| self.kind_for(demand, first_seen, tail_seen));
@@ -96,7 +97,8 @@ impl SimClient {
             if rng.below(100) < self.workload.if_tail_percent {
                 if_tail = Some(Position(tail_seen + rng.below(2)));
             }
-            // The last log is fenced. Its writers show a rising token, and now and then an old one.
+            // The last log is fenced. Its writers present an increasing fencing token, and
+            // occasionally a stale one.
             if self.workload.fenced_log && log != LogId(0) && index + 1 == self.logs.count() {
                 let token = fence_at(context.now);
                 fence = Some(FenceToken(token.0.saturating_sub(rng.below(4) / 3)));
@@ -122,8 +124,8 @@ impl SimClient {
         context.history.invoke(process, context.now, log, kind)
     }
 
-    /// The operation for a demand, on a log with this first position and tail; `None`: any append
-    /// will do.
+    /// Builds the read or tail operation that fulfils `demand`. `None` tells the caller to append
+    /// instead.
     pub(super) fn kind_for(
         &mut self,
         demand: Demand,
@@ -260,14 +262,14 @@ impl SimClient {
                 late = true;
             }
         }
-        // As the library does: not for a late reply, but when nothing at all is received. To repeat
-        // everything while slow replies arrive would make them slower.
+        // Like the library, disconnect only on total silence. Resending everything while slow
+        // replies are still arriving would slow them further.
         if late && self.link.as_ref().is_some_and(|link| now.since(link.heard) >= timeout) {
             self.disconnect(context);
         }
         while let Some(queued) = self.oldest_append() {
             if !self.is_waited_for(queued) {
-                // The process has abandoned it, so nobody gives it up.
+                // An abandoned append has no process left to time it out.
                 break;
             }
             let slot = queued.slot;
@@ -291,11 +293,11 @@ impl SimClient {
 
     // ---- everything else --------------------------------------------------------------------
 
-    /// Creates its logs, before it appends: behind hundreds of slow appends the request would still
-    /// wait when the first of them times out, and would be lost with the connection, every time.
+    /// Creates the client's logs ahead of its appends. Queued behind hundreds of slow appends, the
+    /// request would be lost every time one of them timed out and closed the connection.
     pub(super) fn create_logs(&mut self, now: Time) {
         let is_due = !self.creating && self.create_at <= now;
-        // (Without operations it needs no logs, and each request takes a slot.)
+        // A client with no operations left needs no logs, and each request would use up a slot.
         let Some(link) = self.link.as_mut().filter(|_| is_due && self.operations_left > 0) else {
             return;
         };
@@ -317,7 +319,7 @@ impl SimClient {
         self.creating = link.protocol.create_log(tag, &LogConfig::named(&name)).is_ok();
     }
 
-    /// Leadership transfers, requests for logs of another group, credit and followers.
+    /// Sends leadership transfers, requests for another group's logs, credit and subscriptions.
     pub(super) fn submit_others(&mut self, context: &mut Context<'_>) {
         let now = context.now;
         let Some(link) = self.link.as_mut().filter(|link| link.protocol.can_submit()) else {
@@ -355,7 +357,7 @@ impl SimClient {
         let drawn = self.rng.below(self.logs.count() as u64) as usize;
         let from_start = self.rng.below(4) == 0;
         let (known, next, goal) = if is_demanded {
-            // The longest log, from shortly before its tail on.
+            // Subscribe to the longest log, starting shortly before its tail.
             let (_, log) = self.logs.longest();
             let next = log.tail_seen.saturating_sub(FOLLOWED_RECORDS).max(log.first_seen);
             let is_left =
@@ -409,8 +411,7 @@ impl SimClient {
         }
     }
 
-    /// Repeats an append after its reply, as a message does that was delayed on an older
-    /// connection.
+    /// Resends an answered append, like a message that was delayed on an older connection.
     fn repeat_append(&mut self, context: &mut Context<'_>) {
         let Some(link) = self.link.as_mut().filter(|link| link.protocol.can_submit()) else {
             return;
@@ -429,7 +430,8 @@ impl SimClient {
         }
     }
 
-    /// Trims a log: near its tail, anywhere, or all of it. Or lets the leader do it from now on.
+    /// Trims a log near its tail, at a random position or completely. Sometimes sets a retention
+    /// policy instead.
     fn trim_log(&mut self, index: usize, now: Time) {
         let Some(link) = self.link.as_mut().filter(|link| link.protocol.can_submit()) else {
             return;

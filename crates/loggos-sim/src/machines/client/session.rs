@@ -14,15 +14,15 @@ use crate::parts::record::ValueId;
 use crate::parts::time::Time;
 use crate::plan::Workload;
 
-/// How long the writers of the fenced log show the same token.
+/// How long the writers of the fenced log use the same fencing token.
 const FENCE_TERM: Duration = Duration::from_secs(2);
 
-/// The token that the writers of a fenced log show now.
+/// The fencing token that writers use at `now`.
 pub(crate) fn fence_at(now: Time) -> FenceToken {
     FenceToken(1 + now.0 / FENCE_TERM.as_nanos() as u64)
 }
 
-/// The process that waits for a queued append, as long as it is still at this operation.
+/// Identifies the process that queued an append, and the append's index in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Queued {
     pub slot: usize,
@@ -49,7 +49,7 @@ impl SessionQueue {
 
     /// As [`SessionQueue::new`], with a drawn nonce.
     pub(super) fn draw(workload: &Workload, rng: &mut Rng) -> Option<SessionQueue> {
-        // Without sessions nothing is drawn.
+        // Return before consuming random numbers if sessions are disabled.
         workload.session_timeout?;
         let nonce = u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64());
         SessionQueue::new(workload, nonce.max(1))

@@ -16,7 +16,7 @@ pub(super) const UNTIL_HEALED: Time = Time(u64::MAX);
 
 #[derive(Debug, Default)]
 pub(super) struct ActiveFaults {
-    /// The amounts, by their ends.
+    /// For each target, the amounts of its faults, keyed by end time.
     amounts: BTreeMap<FaultTarget, BTreeMap<Time, u64>>,
     cuts: Vec<(HostId, HostId)>,
     strikes: u64,
@@ -28,7 +28,7 @@ impl ActiveFaults {
         self.amounts.entry(target).or_default().insert(until, amount);
     }
 
-    /// The amount that shows now, if any fault is in force.
+    /// The amount of the active fault that ends first, if there is one.
     pub(super) fn amount(&mut self, target: FaultTarget, now: Time) -> Option<u64> {
         let amounts = self.amounts.get_mut(&target)?;
         amounts.retain(|until, _| *until > now);

@@ -33,7 +33,7 @@ impl Cluster {
         HostId((self.plan.nodes + client) as u16)
     }
 
-    /// Gives all clients a new workload. Each may invoke so many operations.
+    /// Gives all clients a new workload, with up to `operations_max` operations each.
     pub(crate) fn set_workload(&mut self, workload: &Workload, operations_max: u64) {
         for client in &mut self.clients {
             client.set_workload(workload.clone(), operations_max);
@@ -41,7 +41,7 @@ impl Cluster {
         self.library.set_going(operations_max > 0);
     }
 
-    /// Begins new checklists. Library clients that know none of these nodes have none.
+    /// Starts new checklists, except for library clients that cannot find a healed node.
     ///
     /// # Errors
     /// The first violation.
@@ -56,20 +56,19 @@ impl Cluster {
         (0..self.plan.clients).try_for_each(|client| self.finish_client_step(client, now))
     }
 
-    /// What is left of the checklists: those of the simulated clients, then those of library
-    /// clients.
+    /// The remaining checklist entries of each simulated client, followed by each library client.
     pub(crate) fn missing(&self) -> Vec<Vec<Demand>> {
         let own = self.clients.iter().map(|client| client.missing().to_vec());
         own.chain(self.library.missing()).collect()
     }
 
-    /// Every client asks for this leader, so that the present leader is asked too; some ask for
-    /// another one. `draw` returns the choice of each client.
+    /// Makes every client request a leadership transfer, so that a request is likely to reach the
+    /// current leader. `draw` picks each client's target.
     pub(crate) fn request_transfers(&mut self, mut draw: impl FnMut() -> usize) {
         self.clients.iter_mut().for_each(|client| client.request_transfer(draw()));
     }
 
-    /// One client asks for this leader.
+    /// Makes one client request a leadership transfer to `target`.
     pub(crate) fn request_transfer(&mut self, client: usize, target: usize) {
         self.clients[client].request_transfer(target);
     }
@@ -84,7 +83,7 @@ impl Cluster {
         }
     }
 
-    /// A client acts, unless this turn was replaced.
+    /// Runs a client's turn, unless the turn has been rescheduled.
     ///
     /// # Errors
     /// The first violation.
@@ -109,14 +108,14 @@ impl Cluster {
     }
 
     fn step_client(&mut self, client: usize) -> Result<(), Violation> {
-        // The step itself gives up what is late.
+        // Check first, because the step abandons overdue reads.
         self.check_read(client)?;
         let next = self.with_client(client, |client, context| client.step(context));
         self.check_push(client)?;
         self.finish_client_step(client, next)
     }
 
-    /// Carries out what a client has asked of the network, and schedules its next turn.
+    /// Executes a client's network commands, and schedules its next turn.
     fn finish_client_step(&mut self, client: usize, next: Time) -> Result<(), Violation> {
         let host = self.client_host(client);
         let commands = self.clients[client].port_mut().take_commands();
@@ -126,7 +125,7 @@ impl Cluster {
             return Err(Violation::new("client", text));
         }
         let (due, number) = &mut self.client_turns[client];
-        // Only an earlier turn replaces the one that is due, which schedules the later ones.
+        // Only move the pending turn earlier. That turn will schedule any later one.
         if next < *due {
             *due = next;
             *number += 1;
@@ -166,7 +165,7 @@ impl Cluster {
         Ok(was_connected)
     }
 
-    /// Pauses a client. The events for it wait at its host. Of several pauses the latest end holds.
+    /// Pauses a client, and queues its events. Overlapping pauses last until the latest one ends.
     pub(crate) fn pause_client(&mut self, client: usize, span: Duration) {
         let until = self.now() + span;
         if self.clients[client].pause(until) {
@@ -200,7 +199,7 @@ impl Cluster {
 
     // ---- deliveries -------------------------------------------------------------------------
 
-    /// Hands out what the network has delivered.
+    /// Dispatches the network's deliveries to their hosts.
     ///
     /// # Errors
     /// The first violation.
@@ -279,7 +278,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks that the follower of a client does not wait for what its node could send.
+    /// Checks that a subscriber does not wait too long for a record that its node could push.
     fn check_push(&mut self, client: usize) -> Result<(), Violation> {
         let now = self.now();
         let Some(push) = self.clients[client].awaited_push() else { return Ok(()) };
@@ -307,7 +306,8 @@ impl Cluster {
         Err(Violation::new("pushes", text))
     }
 
-    /// Checks that no linearizable read of a client waits too long for a reply that nothing delays.
+    /// Checks that a client's linearizable reads are answered in time, unless a fault excuses the
+    /// delay.
     fn check_read(&mut self, client: usize) -> Result<(), Violation> {
         let now = self.now();
         let group = client % self.plan.groups;
@@ -338,8 +338,8 @@ impl Cluster {
         Err(Violation::new("reads", text))
     }
 
-    /// A node closes a connection. It must not be that of a client that it serves, unless the
-    /// network has corrupted what was sent on it.
+    /// Checks that a node never closes an established client connection, unless the network has
+    /// corrupted it.
     pub(super) fn check_close(&self, id: NodeId, conn: ConnId) -> Result<(), Violation> {
         let Some((host, other)) = self.network.other_end(conn) else { return Ok(()) };
         let Some(client) = usize::from(host.0).checked_sub(self.plan.nodes) else { return Ok(()) };
@@ -353,7 +353,7 @@ impl Cluster {
 
     // ---- library clients --------------------------------------------------------------------
 
-    /// What wakes the run when a library client asks for something; `None` without such clients.
+    /// The notifier with which library clients wake the simulator, or `None` if there are none.
     pub(crate) fn library_wake(&self) -> Option<Arc<Notify>> {
         (!self.library.is_empty()).then(|| self.library.wake())
     }
@@ -362,7 +362,7 @@ impl Cluster {
         self.library.spawn(began);
     }
 
-    /// Takes what library clients have reported, and what they ask of the network.
+    /// Collects the library clients' reports, and executes their network commands.
     ///
     /// # Errors
     /// The first violation.

@@ -18,7 +18,7 @@ pub(crate) enum SimEvent {
         node: usize,
         number: u64,
     },
-    /// What a node has sent in a turn leaves its host, if that process still runs.
+    /// A turn's output leaves the host, provided that the same process is still running.
     NodeOutput {
         node: usize,
         start: u64,
@@ -31,7 +31,7 @@ pub(crate) enum SimEvent {
     },
     /// An operator asks a node to found the cluster.
     InitCluster,
-    /// An operator goes on to change the members.
+    /// The operator takes the next step of a membership change.
     ChangeMembers,
     /// An operator sets the tier, or changes a local retention.
     ChangeTier,
@@ -39,12 +39,12 @@ pub(crate) enum SimEvent {
     /// An injector strikes next.
     Strike(Injector),
     FaultStep(FaultStep),
-    /// Connections that silently failed are looked at.
+    /// Checks that nodes have abandoned silently failed connections.
     CheckSilentFailures,
-    /// The scenario goes on.
+    /// The scenario takes its next step.
     Scenario,
     CheckStandstill,
-    /// The phase ends, or its progress is looked at.
+    /// Ends the current phase, or checks its progress.
     Phase,
 }
 
@@ -65,7 +65,7 @@ pub(crate) enum StoreEvent {
     Response { node: usize, responder: Responder, response: StoreResponse },
 }
 
-/// What injects faults, each with random times of its own.
+/// The fault injectors, each with its own random schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Injector {
     Nemesis,
@@ -79,11 +79,11 @@ pub(crate) enum Injector {
 /// A later step of a fault: most often its end.
 #[derive(Debug)]
 pub(crate) enum FaultStep {
-    /// These directions pass again.
+    /// Heals the cuts in these directions.
     Heal(Vec<(HostId, HostId)>),
     /// One of the overlapping faults on this target ends.
     End(FaultTarget),
-    /// A flapping link changes once more, and then `left` times.
+    /// Toggles a flapping link, with `left` toggles remaining.
     Flap {
         from: HostId,
         to: HostId,
@@ -108,11 +108,10 @@ pub(crate) enum FaultStep {
     },
     /// A node that is stopping is asked to stop once more.
     RepeatStop(usize),
-    /// Clients ask for this leader.
+    /// Clients request a leadership transfer to this node.
     RequestTransfer(usize),
     ResumeNode(usize),
-    /// Resets a connection within a frame. Tries again, so many times, until one has bytes in
-    /// transit.
+    /// Resets a connection mid-frame. Retries up to `tries` times if no bytes are in transit.
     ResetMidFrame {
         tries: u32,
     },
@@ -126,7 +125,7 @@ pub(crate) enum FaultStep {
     },
 }
 
-/// What a fault of limited duration affects. Its amount is a number.
+/// The numeric setting that a temporary fault overrides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FaultTarget {
     /// The extra latency in nanoseconds from one host to another.

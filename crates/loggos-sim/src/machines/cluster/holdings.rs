@@ -52,7 +52,8 @@ fn compare(running: &Node, restarted: &Node) -> Result<(), String> {
     if applied < report.covered {
         return Err(format!("it covers slot {}, but would restart at {applied}", report.covered));
     }
-    // A snapshot that is durable and not installed yet lacks later slots, which nobody has claimed.
+    // Ignore missing slots above the applied watermark. They come from a snapshot that is durable
+    // but not yet installed, and the node has not claimed to hold them.
     let missing = restarted.kept_slots().first_missing_from(running.kept_slots().fetch_from());
     match missing.filter(|slot| *slot <= running.watermarks().applied) {
         Some(slot) if running.kept_slots().holds_all_records() => {

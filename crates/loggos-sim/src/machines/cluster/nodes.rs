@@ -38,7 +38,7 @@ impl Cluster {
         &mut self.nodes[node]
     }
 
-    /// The state of each node, for the text of a violation.
+    /// Describes each node's state, for a violation's message.
     pub(crate) fn describe_nodes(&self) -> String {
         let mut text = String::new();
         for node in &self.nodes {
@@ -148,7 +148,7 @@ impl Cluster {
     /// Starts the process of a node.
     ///
     /// # Errors
-    /// Why it does not run.
+    /// The reason why the node failed to start.
     pub(crate) fn start_process(&mut self, node: usize) -> Result<(), DownReason> {
         let now = self.now();
         let starting = &mut self.nodes[node];
@@ -162,11 +162,11 @@ impl Cluster {
         result
     }
 
-    /// Checks what a node has recovered from its disk. Returns that, or `None` if the disk has lied
-    /// so that the node must not go on.
+    /// Checks and returns the state that a node recovered. Returns `None` if the disk silently lost
+    /// data, in which case the node is evicted.
     ///
     /// # Errors
-    /// When the node lacks something and votes, or the other way round.
+    /// When the node votes despite missing data, or has lost its vote on a sound disk.
     pub(crate) fn check_recovery(
         &mut self,
         node: usize,
@@ -178,8 +178,8 @@ impl Cluster {
         let found: Vec<RecoveredState> =
             process.groups().iter().map(|group| group.node().probe().recovered().clone()).collect();
         let (is_damaged, has_lied) = (health.is_damaged(), health.has_lied());
-        // A disk that fails reads costs the vote as well. And a truncation costs it until the node
-        // has recovered what it lost, also over further starts.
+        // Read errors can also cost a node its vote. After a truncation it stays voteless, across
+        // restarts, until it has recovered the lost slots.
         let is_sound = !health.is_harmed()
             && !self.checkers.iter().any(|checker| checker.is_voteless(id))
             && !started.has_disk_failed();
@@ -189,7 +189,7 @@ impl Cluster {
                 return recovery(format!("node {id} starts without a vote on a sound disk"));
             }
             if !found.votes {
-                // It has truncated what was damaged.
+                // The node has truncated the damaged data.
                 self.nodes[node].disk_health_mut().forget_segment_damage(group);
             }
         }
@@ -226,8 +226,8 @@ impl Cluster {
         Ok(Some(found))
     }
 
-    /// A node without peers that has found damage while it ran opens again only once nothing is
-    /// damaged. With peers, the scrub finds it again.
+    /// Checks that a single node with a corruption flag restarts only if the damage is gone. A node
+    /// with peers may restart, and its scrub finds the damage again.
     fn check_corruption_flags(&mut self, node: usize) -> Result<(), Violation> {
         let started = &self.nodes[node];
         let health = started.disk_health();
@@ -247,15 +247,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// A started node listens and takes its first turn.
+    /// Lets a started node accept connections.
     pub(crate) fn listen(&mut self, node: usize) {
         self.network.set_listening(self.nodes[node].host(), true);
     }
 
-    /// A node refuses what it finds on its disk. It may do so only after a fault.
+    /// Checks that a disk fault justifies a node's refusal to start.
     ///
     /// # Errors
-    /// When it must survive all that has happened to the disk.
+    /// When the node should have tolerated all of its disk's faults.
     pub(crate) fn check_refused_start(&mut self, node: usize, why: &str) -> Result<(), Violation> {
         let refusing = &self.nodes[node];
         let health = refusing.disk_health();
@@ -305,10 +305,10 @@ impl Cluster {
         self.schedule_turn(node, next);
     }
 
-    /// A process has ended itself in a turn. It may do so only after a fault of its disk.
+    /// Checks that a disk fault justifies a process's exit, and schedules a restart.
     ///
     /// # Errors
-    /// When it must survive all that has happened to the disk.
+    /// When the node should have tolerated all of its disk's faults.
     pub(crate) fn check_failure(
         &mut self,
         node: usize,
@@ -323,7 +323,7 @@ impl Cluster {
             return Err(Violation::new("repair", text));
         }
         if is_harmed && is_corrupt {
-            // The scrub has found what a start that verifies everything would have refused.
+            // The scrub has found damage that a fully verifying startup would have rejected.
             failed.set_down(DownReason::Refused(failure.to_string()));
             self.coverage.hit(Branch::ScrubFoundDamage);
             self.coverage.hit(Branch::DamageFound);
@@ -341,7 +341,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Hands what a node has done to the checkers.
+    /// Passes the effects of a node's turn to the checkers.
     ///
     /// # Errors
     /// The first violation.
@@ -441,7 +441,7 @@ impl Cluster {
 
     // ---- output -----------------------------------------------------------------------------
 
-    /// Carries out what a node has asked of the network, and checks what it sends.
+    /// Executes a node's network commands, and checks the messages that it sends.
     ///
     /// # Errors
     /// The first violation.
@@ -494,8 +494,8 @@ impl Cluster {
         checkers.try_for_each(|(checker, promised)| checker.check_promised(id, promised))
     }
 
-    /// Carries out what a node on a wrong disk has asked of the network. The checkers do not hold
-    /// it against the node that it seems to be.
+    /// Executes the network commands of a node on a wrong disk. The checkers are skipped, since
+    /// they would attribute its messages to the real member.
     pub(crate) fn send_unchecked_output(&mut self, node: usize) {
         let host = self.nodes[node].host();
         let Some(process) = self.nodes[node].process_mut() else { return };
@@ -510,14 +510,14 @@ impl Cluster {
         usize::from(group)
     }
 
-    /// A leader asks another node to take over. A strike may have ordered that this message is
-    /// late.
+    /// Records that a leader sends TimeoutNow, and delays the message if a fault has requested
+    /// that.
     fn note_timeout_now(&mut self, node: usize, group: usize, to: HostId) {
         let process = self.nodes[node].process_mut().expect("only a running node sends");
         process.group_mut(group).note_timeout_now();
         let Some(delay) = self.faults.take_transfer_delay() else { return };
         let link = FaultTarget::Link(HostId(node as u16), to);
-        // At once, since the message itself is to be late.
+        // Apply the latency immediately, so that it affects this message.
         self.faults.begin(link, self.schedule.now() + delay * 2, delay.as_nanos() as u64);
         self.network.set_extra_latency(HostId(node as u16), to, delay);
         self.after(delay * 2, SimEvent::FaultStep(FaultStep::End(link)));

@@ -28,27 +28,30 @@ use crate::plan::Plan;
 /// Far more than a disk read and a send take.
 pub(super) const PUSH_MAX: Duration = Duration::from_secs(3);
 
-/// A node gives a linearizable read up after so many election timeouts (`paxos/reads/read_index.rs`).
+/// The number of election timeouts after which a node fails a linearizable read
+/// (`paxos/reads/read_index.rs`).
 const READ_TIMEOUTS: u32 = 5;
-/// Far more than the longest long poll of a client (300 ms) and the ways there and back.
+/// A generous allowance for a client's longest long poll (300 ms) and the round trip.
 const READ_BESIDES: Duration = Duration::from_millis(800);
 
-/// What the check needs to know beside the node.
+/// The state outside the node that is needed to explain an error.
 pub(super) struct RefusalContext {
     pub group: usize,
     /// Whether the log of the request exists, if it names one.
     pub has_log: bool,
     /// Whether the log has ever begun at the position that the error names.
     pub was_first: bool,
-    /// The followers that nodes accept.
+    /// The nodes' limit on subscribers.
     pub followers_max: usize,
     /// For an error that blames the store: when the store last gave the node a bad response.
     pub misread_at: Option<Time>,
-    /// Whether [`had_no_room`] holds for any node. A leader also refuses for its quorum.
+    /// Whether [`had_no_room`] holds for any node. A leader also rejects appends when its quorum is
+    /// full.
     pub had_no_room: bool,
 }
 
-/// Whether the node's disk was ever full. Without another open file the log has no room either.
+/// Whether the node's disk was ever full or out of file descriptors. The log treats both as lack of
+/// space.
 pub(super) fn had_no_room(node: &SimNode) -> bool {
     let (disk, causes) = (node.disk(), [counts::FULL, counts::FULL_RESERVED, counts::NO_FILE]);
     disk.was_limited() || causes.iter().any(|cause| disk.counters().get(cause) > 0)
@@ -93,7 +96,7 @@ pub(super) fn check(
             Request::Read(log, ReadLevel::ReadIndex) if group == 0 || log != LogId(0) => {
                 !context.has_log
             }
-            // Weaker reads may be older than the log.
+            // At weaker levels, the read may see a state from before the log was created.
             _ => true,
         },
         ErrorCode::Unavailable => !is_command,
@@ -119,15 +122,14 @@ pub(super) fn read_max(plan: &Plan) -> Duration {
     plan.core.election_timeout * (READ_TIMEOUTS + 1) + READ_BESIDES
 }
 
-/// Whether hosts and links are as fast as the clients need, all the time.
+/// Whether the plan is free of faults that make hosts or links slow throughout the run.
 pub(super) fn has_fast_hosts(plan: &Plan) -> bool {
     let slow = [Fault::NoMercy, Fault::HostSlow, Fault::LinkNarrow];
     plan.net.loss_ppm == 0 && !slow.iter().any(|fault| plan.faults.has(*fault))
 }
 
-/// Whether the node has run and read its clients since `sent_at`, and neither reads its disk or
-/// the tier for them nor has replies for them. Then it has answered what arrived before, but for
-/// reads that wait.
+/// Whether the node has been running and reading requests since `sent_at`, and has no disk reads,
+/// tier reads or replies pending. If so, it has answered all earlier requests except waiting reads.
 pub(super) fn has_no_replies(node: &SimNode, group: usize, sent_at: Time, now: Time) -> bool {
     let Some(process) = node.process() else { return false };
     let served = process.group(group);
@@ -141,12 +143,12 @@ pub(super) fn has_no_replies(node: &SimNode, group: usize, sent_at: Time, now: T
         && !node.clock().unreliable_spans().any(is_doubted)
 }
 
-/// Whether nothing but the network could delay a push of the group on a connection of `since`.
+/// Whether only the network could delay the group's pushes on a connection opened at `since`.
 pub(super) fn is_prompt(node: &SimNode, group: usize, since: Time, now: Time) -> bool {
     let Some(process) = node.process() else { return false };
     let served = process.group(group);
-    // A node that applies back pressure does not read the credit of clients. And the client of an
-    // earlier process learns of its end much later.
+    // Under backpressure a node does not read its clients' credit. A client that connected to an
+    // earlier process may not have noticed the restart yet.
     let serves = served.tenure().started < since
         && !process.is_stopping()
         && served.server().gauges().backpressured_clients == 0;

@@ -21,7 +21,8 @@ use crate::plan::Plan;
 
 const NAME: &str = "votes";
 
-/// The node sends its first acceptance at this ballot.
+/// Checks that `ballot` is durable in the promise file when the node sends its first acceptance at
+/// it.
 pub(super) fn check_promise_file(
     node: &SimNode,
     group: usize,
@@ -56,14 +57,14 @@ pub(super) fn check_regained_vote(
     }
     let Some(lost) = checker.vote_regained(node.id()) else { return Ok(()) };
     coverage.hit(Branch::VoteRegained);
-    // No single node can know what its disk has acknowledged and does not hold.
+    // A node cannot detect writes that its disk acknowledged and then lost.
     if node.disk_health().has_lied() || node.has_disk_failed() {
         return Ok(());
     }
     check_holds(node, group, checker, &lost, coverage)
 }
 
-/// Checks that a power cut now would leave the chosen ones among these slots.
+/// Checks that the chosen slots in `lost` would survive a power cut now.
 fn check_holds(
     node: &SimNode,
     group: usize,
@@ -79,8 +80,8 @@ fn check_holds(
             held.insert(found.slot, Checksum::of(found.value));
         }
     });
-    // Further damage may hide slots, which is not a matter of this rule. So does an unreadable
-    // sector: an inspection ends there, and sees nothing of what is behind it.
+    // Skip disks with further damage, which may hide slots. For example, inspection stops at an
+    // unreadable sector.
     let Ok(report) = report else { return Ok(()) };
     if !report.is_sound() {
         return Ok(());

@@ -19,10 +19,10 @@ use crate::parts::record::Record;
 
 const ATTEMPTS: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The pause after a run, in which trims can overtake the copy.
+/// The longest pause after copying a run of records. It lets trims overtake the backup.
 const THROTTLE_MAX: Duration = Duration::from_millis(3);
 
-/// Takes points until the checklists begin.
+/// Takes backup points until the checklists begin.
 pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports>) {
     let rng = &mut Rng::new(setup.seed ^ 1 << 50);
     let mut before: Vec<LogStatus> = Vec::new();

@@ -68,7 +68,8 @@ pub(super) async fn consume(client: Client, mut rng: Rng, reports: Arc<Reports>)
     }
 }
 
-/// `first` is known to have been the log's first position before the fetch from `next` began.
+/// Reports the batches of a fetch from `next` as reads. The log was known to be trimmed to `first`
+/// before the fetch began.
 fn report(
     client: &Client,
     mut batches: &[u8],

@@ -32,7 +32,8 @@ const TICK: Duration = Duration::from_millis(20);
 pub(super) struct Brokers {
     leader: Arc<Mutex<Route>>,
     pauses: AtomicU64,
-    /// There is only one, because the checks allow a run to hold the records of only one client.
+    /// Whether the non-idempotent producer has started. There is only one, because the checks
+    /// require all appends in a run to come from one client.
     has_plain_producer: AtomicBool,
 }
 

@@ -23,18 +23,18 @@ use crate::parts::time::Time;
 
 const KEYS: u64 = 4;
 const TTL: Duration = Duration::from_secs(1);
-/// So many calls of a task at most: the model keeps every revision.
+/// The limit on calls per task, needed because the model keeps every revision.
 const CALLS_MAX: u64 = 300;
 
-/// What one task has and knows.
+/// The state of one task that uses the key space.
 struct User {
     space: KeySpace,
     setup: ClientSetup,
     reports: Arc<Reports>,
     rng: Rng,
-    /// Makes values, and numbers of leases, that no other call has.
+    /// A counter for generating unique values and lease ids.
     unique: u64,
-    /// The newest revision, and the last lease, that it knows of.
+    /// The newest revision that the task has seen.
     revision: Revision,
     lease: LeaseId,
 }
@@ -60,7 +60,7 @@ pub(super) async fn start(client: &Client, setup: &ClientSetup, reports: &Arc<Re
 }
 
 impl User {
-    /// Waits for up to so many times the usual pause, and until clients may go on.
+    /// Sleeps for up to `times` times the usual think time, and then until operations are enabled.
     async fn think(&mut self, times: u32) {
         loop {
             sleep(self.rng.between(Duration::ZERO, self.setup.think_max * times)).await;
@@ -101,7 +101,8 @@ impl User {
         }
     }
 
-    /// The results show in later reads, watches and checkpoints, which the model checks.
+    /// Removes the key space and imports a new one. The results are checked indirectly, through
+    /// later reads, watches and checkpoints.
     async fn remove_and_import(&mut self) {
         drop(self.space.remove().await);
         let (key, at, mut import) = (self.key().into(), self.revision, self.space.import());
@@ -124,7 +125,7 @@ impl User {
         if self.rng.below(3) == 0 { KeyRange::prefix("k") } else { KeyRange::key(self.key()) }
     }
 
-    /// A recent revision, or mostly none.
+    /// Usually `Revision::NONE`, and otherwise a recent revision.
     fn old_revision(&mut self) -> Revision {
         let old = Revision(self.revision.0.saturating_sub(self.rng.below(5)));
         if self.rng.below(3) == 0 { old } else { Revision::NONE }
@@ -180,10 +181,11 @@ impl User {
         let (keys, mut through) = (self.keys(), Revision(1));
         let mut watch = self.space.watch(keys.clone(), through.next()).with_previous();
         for _ in 0..CALLS_MAX {
-            // Now and then it falls behind a compaction.
+            // Occasionally sleep long enough to fall behind history compaction.
             let times = [1, 1, 1, 30][self.rng.below(4) as usize];
             self.think(times).await;
-            // Only a running watch gets compacted events.
+            // Sometimes restart the watch: unlike a running one, a new watch cannot get compacted
+            // events.
             if self.rng.below(2) == 0 {
                 watch = self.space.watch(keys.clone(), through.next()).with_previous();
             }
@@ -205,7 +207,8 @@ impl User {
         }
     }
 
-    /// Takes the lock again and again, and writes its token; sometimes long after its lease.
+    /// Repeatedly takes the lock and writes its fencing token, sometimes long after the key lease
+    /// has expired.
     async fn contend(mut self) {
         for _ in 0..CALLS_MAX / 10 {
             self.think(8).await;
@@ -221,7 +224,7 @@ impl User {
                 space.txn(Txn::when(lock.is_held(), put)).await?;
                 lock.release().await
             };
-            // The model has what came of it.
+            // Ignore the result: the model records the effects.
             drop(timeout(TTL * 4, hold).await);
         }
     }

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use crate::machines::network::{Chunk, NetCommand, conn_of};
 use crate::parts::host::HostId;
 
-/// What a socket takes at once.
+/// The maximum number of bytes that one write accepts.
 const WRITE_BYTES_MAX: usize = 64 * 1024;
 
 /// One end of a connection.
@@ -29,7 +29,7 @@ struct End {
     received: VecDeque<Chunk>,
     /// A send is in flight.
     sending: bool,
-    /// Why it has ended; `Ok` if the other side closed it.
+    /// Why the connection ended, if it has. `Ok` means that the peer closed it.
     closed: Option<Result<(), String>>,
     /// The task that waits to read or to be connected.
     reader: Option<Waker>,

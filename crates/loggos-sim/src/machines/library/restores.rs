@@ -29,7 +29,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(600);
 
 struct Restore {
     log: LogId,
-    /// Its number is also its position.
+    /// The next record to restore, whose number equals its position.
     next_value: ValueId,
     timestamp_ms: u64,
 }

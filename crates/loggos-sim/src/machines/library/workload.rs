@@ -27,16 +27,16 @@ use crate::parts::history::{BackupPoint, KeyCall, Kind, Outcome};
 use crate::parts::record::{Record, ValueId};
 use crate::parts::time::Time;
 
-/// A call that takes longer than its time and this has hung.
+/// How far a call may exceed its timeout before it counts as hung.
 const GRACE: Duration = Duration::from_millis(50);
-/// Between two attempts to connect, or to create a log.
+/// The pause between attempts to connect, or to create a log.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The most records asked for in one read.
+/// The maximum number of records requested per read.
 const READ_RECORDS_MAX: u64 = 40;
 
 #[derive(Debug)]
 pub(super) enum Report {
-    /// An operation begins. Its number is the next one of this client.
+    /// An operation begins. Each client numbers its operations consecutively.
     Invoked {
         worker: u32,
         log: LogId,
@@ -46,7 +46,7 @@ pub(super) enum Report {
         operation: usize,
         outcome: Ended,
     },
-    /// A reader or the follower was told that the log begins here.
+    /// A read or subscription has reported that the log is trimmed to `first`.
     Trimmed {
         log: LogId,
         first: Position,
@@ -56,7 +56,7 @@ pub(super) enum Report {
     Backup(BackupPoint),
     /// A request of a restore has succeeded.
     Restored,
-    /// Something that no correct library does.
+    /// A description of incorrect behaviour that a task has observed.
     Complaint(String),
 }
 
@@ -75,9 +75,9 @@ pub(super) enum Ended {
 #[derive(Debug, Default)]
 struct Wanted {
     list: Checklist,
-    /// The follower has received all records below.
+    /// The subscriber has received all records below this position.
     followed: Position,
-    /// Where the follower must get to: behind the first append of the checklist.
+    /// The position that the subscriber must reach: the end of the checklist's first append.
     goal: Option<Position>,
 }
 
@@ -131,21 +131,21 @@ impl Reports {
         operation
     }
 
-    /// Returns whether it has succeeded.
+    /// Reports an operation's outcome, and returns whether it succeeded.
     pub(super) fn end(&self, operation: usize, outcome: Ended) -> bool {
         let succeeded = !matches!(outcome, Ended::NoEffect | Ended::Unknown | Ended::TailMoved(_));
         self.push(Report::Ended { operation, outcome });
         succeeded
     }
 
-    /// A call has failed. `level`: that of a read.
+    /// Checks the error of a failed call. `level` is set if the call was a read.
     fn check_error(&self, error: &ClientError, level: Option<ReadLevel>) {
         if let ClientError::Server { code, text } = error {
             self.check_code(*code, level, text);
         }
     }
 
-    /// The cluster has refused a call with this code.
+    /// Reports a complaint if the cluster had no reason to return `code`.
     fn check_code(&self, code: ErrorCode, level: Option<ReadLevel>, text: &str) {
         if !is_explained(code, level) {
             let text = format!("a call is refused without a cause: {code:?} ({text})");
@@ -153,7 +153,7 @@ impl Reports {
         }
     }
 
-    /// The record `wanted` is said to be trimmed, and the log to begin at `first`.
+    /// Records that a read of `wanted` failed because the log is trimmed to `first`.
     fn note_trimmed(&self, log: LogId, wanted: Position, first: Position) {
         self.push(if first <= wanted {
             Report::Complaint(format!("record {wanted} is said to be trimmed, up to {first}"))
@@ -214,12 +214,12 @@ impl Reports {
     }
 }
 
-/// Whether the cluster may refuse a call with this code. The client keeps to all limits, and nobody
-/// deletes its log. `level`: that of a read.
+/// Whether the cluster may reject a call with this code, given that the client respects all limits
+/// and its log is never deleted. `level` is set for reads.
 fn is_explained(code: ErrorCode, level: Option<ReadLevel>) -> bool {
     match code {
         ErrorCode::BadRequest | ErrorCode::Unsupported | ErrorCode::TooLarge => false,
-        // Weaker reads may be older than the log.
+        // At weaker levels, the read may see a state from before the log was created.
         ErrorCode::NoSuchLog => matches!(level, Some(ReadLevel::Local | ReadLevel::Lease)),
         _ => true,
     }
@@ -241,8 +241,8 @@ pub(super) async fn connect(setup: &mut ClientSetup, reports: &Reports) -> Clien
             // The cluster is not founded yet, or no node replies.
             Err(_) => sleep(RETRY_PAUSE).await,
         }
-        // A real client draws where it begins. With its fixed id this one would spend every try on
-        // the same dead nodes.
+        // A real client starts at a random target. This one has a fixed id, so without rotation it
+        // would keep trying the same dead nodes.
         setup.targets.rotate_left(1);
     };
     reports.connected.store(true, Ordering::Relaxed);
@@ -275,12 +275,12 @@ pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports
     }
 }
 
-/// One operation after the other.
+/// Runs one worker, which performs one operation at a time.
 async fn work(worker: u32, setup: ClientSetup, log: Arc<Log>, reports: Arc<Reports>, mut rng: Rng) {
     let limit = setup.operation_timeout + GRACE;
     loop {
-        // Where a node reads its disk for one client at a time, a client that never rests starves
-        // the others.
+        // Slow down once the checklist is done. If a node allows only one disk read at a time, a
+        // busy client would starve the others.
         let is_at_ease = reports.wanted().list.is_done();
         let think_max = if is_at_ease { EASE_PAUSE_MAX } else { setup.think_max };
         let mut pause = rng.between(Duration::ZERO, think_max);
@@ -322,7 +322,7 @@ async fn work(worker: u32, setup: ClientSetup, log: Arc<Log>, reports: Arc<Repor
     }
 }
 
-// Each of these returns whether it has succeeded.
+// Creates the checklist's log. Like the operations below, returns whether it succeeded.
 
 async fn create_log(setup: &ClientSetup, log: &Log, reports: &Reports) -> bool {
     let number = reports.wanted().list.number();
@@ -437,7 +437,7 @@ fn values_of(batch: &RecordBatch) -> Option<Vec<Record>> {
     batch.iter().map(|record| Record::read(&record.as_record())).collect()
 }
 
-/// Follows the log from its first record on, over what is trimmed.
+/// Subscribes to the log from its start, and skips over trimmed records.
 async fn follow(worker: u32, setup: &ClientSetup, log: &Log, reports: &Reports) {
     let mut follower = log.client.follow(Position(0));
     let mut next = Position(0);
@@ -451,7 +451,7 @@ async fn follow(worker: u32, setup: &ClientSetup, log: &Log, reports: &Reports) 
                 follower = log.client.follow(next);
                 continue;
             }
-            // No node has replied within the operation's time-out. The follower goes on from there.
+            // No node replied within the timeout. The next call resumes at the same position.
             Err(_) => {
                 sleep(setup.think_max + RETRY_PAUSE).await;
                 continue;

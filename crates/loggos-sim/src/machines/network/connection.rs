@@ -21,27 +21,27 @@ pub(super) enum Transmission {
 pub(super) struct End {
     pub(super) host: HostId,
     pub(super) conn: ConnId,
-    /// The application holds it, and knows of no end.
+    /// Whether the application still considers the connection open.
     pub(super) open: bool,
     pub(super) paused: bool,
-    /// Its host has lost power, and nothing tells the other end.
+    /// The host has lost power without notifying the other end.
     pub(super) ghost: bool,
 }
 
-/// One direction: what is sent to the end with the same index.
+/// One direction of a connection. `pipes[i]` carries data to `ends[i]`.
 #[derive(Debug, Default)]
 pub(super) struct Pipe {
     pub(super) unsent: VecDeque<u8>,
-    /// Returned to the sender once all of it was sent.
+    /// The sender's buffers, which are returned once all bytes have been sent.
     pub(super) parts: Option<Vec<SendPart>>,
     pub(super) in_transit: VecDeque<(Time, Transmission)>,
-    /// It has arrived, and the host does not read.
+    /// Data that has arrived while the host is not reading.
     pub(super) waiting: VecDeque<Transmission>,
     /// Bytes sent and not acknowledged.
     pub(super) inflight: usize,
-    /// Of these, received while acknowledgements could not pass.
+    /// The part of `inflight` that was received while the return path was blocked.
     pub(super) unacknowledged: usize,
-    /// Since when nothing gets through.
+    /// The time since which delivery has been blocked.
     pub(super) held_since: Option<Time>,
     /// An arrival is scheduled.
     pub(super) armed: bool,
@@ -55,9 +55,9 @@ pub(super) struct Conn {
     pub(super) ends: [End; 2],
     pub(super) pipes: [Pipe; 2],
     pub(super) connected: bool,
-    /// The dialled address was that of the host.
+    /// Whether the host was still at the dialled address.
     pub(super) is_there: bool,
-    /// Towards each end, what happens to the bytes if nothing is delivered any more.
+    /// For the direction towards each end, its silent failure, if any.
     pub(super) blackholes: [Option<Blackhole>; 2],
 }
 

@@ -11,7 +11,7 @@ use crate::parts::host::HostId;
 use crate::parts::time::Time;
 
 impl Network {
-    /// Cuts one direction. It passes again once every cut is healed.
+    /// Cuts one direction. Traffic resumes once all overlapping cuts are healed.
     pub(crate) fn cut(&mut self, from: HostId, to: HostId) {
         let link = self.link(from, to);
         self.cuts[link] += 1;
@@ -44,13 +44,12 @@ impl Network {
     fn abandon_address(&mut self, queue: &mut dyn NetSchedule, host: HostId) {
         for (key, side) in self.ends_of(host) {
             self.conn_mut(key).blackholes = [Some(Blackhole::Dropped); 2];
-            // Only a keepalive tells the other end.
+            // The other end notices only when its keepalive fails.
             queue.after(KEEPALIVE, NetEvent::Keepalive(key, 1 - side));
         }
     }
 
-    /// From now on the connection delivers nothing towards the ends where `towards` is set, and
-    /// reports nothing.
+    /// Makes the connection silently drop traffic to each end for which `towards` is set.
     pub(crate) fn silence(&mut self, key: u64, blackhole: Blackhole, towards: [bool; 2]) {
         self.conn_mut(key).blackholes = towards.map(|is_set| is_set.then_some(blackhole));
     }
@@ -60,17 +59,17 @@ impl Network {
         self.conns.get(&key).is_some_and(|conn| conn.ends[0].open)
     }
 
-    /// Whether anything was changed on its way over this connection.
+    /// Whether a bit was flipped in transit on this connection.
     pub(crate) fn was_corrupted(&self, conn: ConnId) -> bool {
         self.corrupted.contains(&conn)
     }
 
-    /// Whether a direction passes without extra latency.
+    /// Whether a direction has neither a cut nor extra latency.
     pub(crate) fn is_clear(&self, from: HostId, to: HostId) -> bool {
         !self.is_cut(from, to) && self.extra[self.link(from, to)].is_zero()
     }
 
-    /// Whether a direction has passed since then without a cut, and passes without extra latency.
+    /// Whether a direction has had no cut since `since`, and now has no extra latency.
     pub(crate) fn was_clear_since(&self, from: HostId, to: HostId, since: Time) -> bool {
         self.is_clear(from, to) && self.healed_at[self.link(from, to)] < since
     }

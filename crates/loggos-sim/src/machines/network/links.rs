@@ -16,7 +16,7 @@ pub(super) struct Links {
     flips_ppm: u64,
     /// The extra latency of each direction.
     distances: Vec<Duration>,
-    /// Until when each link transmits earlier bytes.
+    /// The time at which each link finishes transmitting its queued bytes.
     busy_until: Vec<Time>,
 }
 
@@ -35,12 +35,12 @@ impl Links {
         Links { rng, bytes_per_s, flips_ppm, distances, busy_until }
     }
 
-    /// What this way takes longer.
+    /// The latency that distance adds to this link.
     pub(super) fn distance(&self, link: usize) -> Duration {
         self.distances[link]
     }
 
-    /// How long it takes to transmit `size` bytes, behind the earlier ones.
+    /// The time to transmit `size` bytes, including the wait for earlier bytes.
     pub(super) fn transmission(&mut self, link: usize, now: Time, size: usize) -> Duration {
         if self.bytes_per_s == 0 {
             return Duration::ZERO;

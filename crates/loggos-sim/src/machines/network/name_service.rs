@@ -14,7 +14,7 @@ use crate::parts::host::{ANY_SUBNET, HostId, address_at, address_of, host_at, na
 
 /// How long after a move look-ups may still return the old address.
 const PUBLISHED_AFTER_MAX: Duration = Duration::from_millis(2000);
-/// The longest look-up, and the longest one that hangs.
+/// The maximum durations of a normal look-up and of a hanging one.
 const LOOK_UP_MAX: Duration = Duration::from_millis(5);
 const HANG_MAX: Duration = Duration::from_secs(5);
 /// How many addresses a host has before it returns to the first one.
@@ -22,7 +22,7 @@ const SUBNETS: u8 = 200;
 
 pub(super) struct NameService {
     rng: Rng,
-    /// Of each host: its subnet, and the subnet that look-ups return.
+    /// Each host's current subnet. Look-ups return `published`, which may lag behind.
     subnets: Vec<u8>,
     published: Vec<u8>,
     faults: FaultSet,
@@ -57,7 +57,7 @@ impl NameService {
         let Some(host) = host else {
             return (LOOK_UP_MAX, Err(io::Error::other("no such name")));
         };
-        // Drawn in any case, so that leaving a class out does not change the others.
+        // Always draw these, so that disabling one fault class does not change the others.
         let (kind, other) = (self.rng.below(20), self.rng.below(nodes as u64) as u16);
         let (soon, late) = (
             self.rng.between(Duration::ZERO, LOOK_UP_MAX),
@@ -77,7 +77,7 @@ impl NameService {
         match class {
             Fault::LookupFailed => (soon, Err(io::Error::other("the name server fails"))),
             Fault::LookupHangs => (late, Ok(vec![found])),
-            // Alone, or with the right one behind it.
+            // Return the wrong address, either alone or followed by the right one.
             _ if kind == 5 => (soon, Ok(vec![address_of(HostId(other))])),
             _ => (soon, Ok(vec![address_of(HostId(other)), found])),
         }

@@ -11,16 +11,16 @@ use crate::parts::host::HostId;
 /// Received bytes, as the simulated `io` hands them out.
 pub(crate) type Chunk = Vec<u8>;
 
-/// What a host asks of the network.
+/// A host's request to the network.
 #[derive(Debug)]
 pub(crate) enum NetCommand {
     LookUp(LookupId, String),
     Connect(ConnId, SocketAddr),
     /// Send; nothing else is in flight on this connection.
     Send(ConnId, Vec<SendPart>),
-    /// Hold back what arrives.
+    /// Stops delivering received data.
     Pause(ConnId),
-    /// Let it through again.
+    /// Resumes delivering received data.
     Resume(ConnId),
     Close(ConnId),
 }
@@ -28,7 +28,7 @@ pub(crate) enum NetCommand {
 /// What a port knows of a connection that its host holds.
 #[derive(Clone, Copy, Debug, Default)]
 struct OpenConnection {
-    /// Where it comes from, if it was accepted.
+    /// The remote address, for an accepted connection.
     from: Option<SocketAddr>,
     is_connecting: bool,
     is_sending: bool,
@@ -52,7 +52,7 @@ pub(crate) fn conn_of(host: HostId, number: u64) -> ConnId {
     ConnId(u64::from(host.0 + 1) << HOST_SHIFT | number)
 }
 
-/// The number of a look-up begins with the group that asked.
+/// The bits of a look-up id from here up hold the requesting group.
 const GROUP_SHIFT: u32 = 48;
 
 /// The group that asked for this look-up.
@@ -112,7 +112,7 @@ impl Port {
         self.commands.push(NetCommand::Resume(conn));
     }
 
-    /// Follows the connections. Called for each event before the host gets it.
+    /// Updates the state of the connections. Called for each event before the host gets it.
     pub(crate) fn delivered<C>(&mut self, event: &Event<C>) {
         match event {
             Event::Accepted { conn, from } => {
@@ -133,7 +133,7 @@ impl Port {
     /// Where an accepted connection comes from, if it is still open.
     ///
     /// # Panics
-    /// When it was not accepted, or has sent something.
+    /// When the connection was dialled, or has a send in flight.
     pub(crate) fn accepted_from(&self, conn: ConnId) -> Option<SocketAddr> {
         let open = self.open.get(&conn)?;
         assert!(!open.is_sending, "{conn:?} has sent nothing");

@@ -26,7 +26,7 @@ fn take_front(bytes: &mut VecDeque<u8>, count: usize) -> Chunk {
 }
 
 impl Network {
-    /// Sends as much as the path takes.
+    /// Transmits as many unsent bytes as the path's capacity allows.
     pub(super) fn push(&mut self, queue: &mut dyn NetSchedule, key: u64, to: usize) {
         let (chunk_max, capacity) = (self.options.chunk_max, self.options.capacity);
         loop {
@@ -39,7 +39,7 @@ impl Network {
                 break;
             }
             let count = 1 + self.rng.below(most as u64) as usize;
-            // Mostly as much as fits, sometimes any part of it.
+            // Usually send as much as fits, and sometimes a random part of it.
             let count = if self.rng.below(4) > 0 { most } else { count };
             let bytes: Chunk = take_front(&mut pipe.unsent, count);
             pipe.inflight += count;
@@ -190,7 +190,7 @@ impl Network {
         self.push(queue, key, to);
     }
 
-    /// A device on the path takes what is due at this end, and acknowledges it.
+    /// Models a middlebox that acknowledges and discards the data due at this end.
     pub(super) fn acknowledge_unseen(&mut self, queue: &mut dyn NetSchedule, key: u64, to: usize) {
         let now = queue.now();
         let pipe = &mut self.conn_mut(key).pipes[to];
@@ -198,7 +198,7 @@ impl Network {
             let (_, transmission) = pipe.in_transit.pop_front().expect("looked at above");
             pipe.inflight -= transmission.size();
             if !matches!(transmission, Transmission::Bytes(_)) {
-                // Only a keepalive tells the receiver.
+                // The receiver notices the close only through a keepalive.
                 queue.after(KEEPALIVE, NetEvent::Keepalive(key, to));
             }
         }
@@ -236,7 +236,7 @@ impl Network {
             coverage.hit(Fault::SenderTimeout);
             self.break_end(key, 1 - to, io::ErrorKind::TimedOut);
             if self.conns.contains_key(&key) {
-                // Only a keepalive tells the other end.
+                // The other end notices only when its keepalive fails.
                 queue.after(KEEPALIVE, NetEvent::Keepalive(key, to));
             }
         }
@@ -300,7 +300,7 @@ impl Network {
         let cut = self.is_cut(from_host, to_host) || self.powerless.contains(&to_host);
         let forth = !cut && !forth_dies;
         if held && forth {
-            // The sender's timer sends it again.
+            // The held data arrives after the sender's retransmission timer fires.
             let at = queue.now() + self.rng.between(Duration::ZERO, RETRANSMIT);
             let pipe = &mut self.conn_mut(key).pipes[to];
             pipe.held_since = None;

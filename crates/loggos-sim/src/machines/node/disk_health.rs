@@ -19,7 +19,7 @@ use loggos_log::inspect::inspect;
 use loggos_log::{Damage, DataDir};
 use loggos_testkit::disk::{Region, SimDisk, counts};
 
-/// After one of these a running node may stop.
+/// Disk faults that allow a running node to stop.
 const ERRORS: [&str; 6] = [
     counts::READ_ERROR,
     counts::WRITE_ERROR,
@@ -29,10 +29,10 @@ const ERRORS: [&str; 6] = [
     counts::FULL_RESERVED,
 ];
 
-/// After one of these a running node must stop.
+/// Disk faults that require a running node to stop.
 const FATAL: [&str; 2] = [counts::WRITE_ERROR, counts::FLUSH_ERROR];
 
-/// Besides errors, after one of these a start may refuse.
+/// Disk faults that, like `ERRORS`, allow startup to fail.
 const SHORTAGES: [&str; 2] = [counts::FULL, counts::NO_FILE];
 
 fn count(disk: &SimDisk, names: &[&str]) -> u64 {
@@ -44,7 +44,7 @@ pub(crate) fn error_count(disk: &SimDisk) -> u64 {
     count(disk, &ERRORS)
 }
 
-/// How many faults the disk has shown after which a start may refuse.
+/// The number of disk faults so far that allow startup to fail.
 fn fault_count(disk: &SimDisk) -> u64 {
     error_count(disk) + count(disk, &SHORTAGES)
 }
@@ -69,13 +69,13 @@ fn must_survive(region: Region) -> bool {
 pub(crate) struct DiskHealth {
     is_damaged: bool,
     is_harmed: bool,
-    /// There was damage that a running node need not survive either.
+    /// Whether any damage may be impossible for a running node to repair from its peers.
     is_beyond_repair: bool,
     has_lied: bool,
     has_snapshot: bool,
     /// Damaged copies of the promise since the last start, which repairs them.
     promise_copies_damaged: usize,
-    /// The same of the identity and the founding together.
+    /// Likewise for the copies of the identity and the founding, counted together.
     identity_copies_damaged: usize,
     is_promise_damaged_running: bool,
     faults_at_start: u64,
@@ -91,8 +91,8 @@ impl DiskHealth {
         DiskHealth { segment_damage, corruption_flags, ..DiskHealth::default() }
     }
 
-    /// The simulator has damaged the disk: by single flipped bits in these regions, or worse if
-    /// there are none.
+    /// Records injected damage. `flipped` lists the regions with single bit flips, and is empty for
+    /// worse damage.
     pub(super) fn note_damage(&mut self, flipped: &[Region], is_running: bool) {
         self.is_damaged = true;
         let count = |wanted| flipped.iter().filter(|region| **region == wanted).count();
@@ -103,7 +103,7 @@ impl DiskHealth {
         let is_mild = !flipped.is_empty() && flipped.iter().all(|region| must_survive(*region));
         let may_miss_both = self.promise_copies_damaged > 1 || self.identity_copies_damaged > 1;
         self.is_harmed |= !is_mild || may_miss_both;
-        // Without its footer, an entry cannot be passed over.
+        // The damage may have hit a footer, without which a damaged entry cannot be skipped.
         self.is_beyond_repair = true;
     }
 
@@ -112,8 +112,8 @@ impl DiskHealth {
         (self.is_damaged, self.is_harmed) = (true, true);
     }
 
-    /// The disk has acknowledged what it does not hold, or lost it without a trace: its content may
-    /// be consistent and late.
+    /// Records that the disk has silently lost acknowledged data, so that it may be consistent but
+    /// stale.
     pub(crate) fn note_lie(&mut self) {
         self.has_lied = true;
     }
@@ -131,12 +131,12 @@ impl DiskHealth {
         self.is_damaged
     }
 
-    /// Whether there was damage that a node need not survive.
+    /// Whether any damage is severe enough to allow the node to fail.
     pub(crate) fn is_harmed(&self) -> bool {
         self.is_harmed
     }
 
-    /// Whether there was damage that a running node need not survive.
+    /// Whether any damage may be impossible for a running node to repair from its peers.
     pub(crate) fn is_beyond_repair(&self) -> bool {
         self.is_beyond_repair
     }
@@ -175,8 +175,8 @@ impl DiskHealth {
         self.corruption_flags = corruption_flags(disk, groups);
     }
 
-    /// The start has succeeded, and has repaired the promise. So it has the identity, unless the
-    /// disk had no room.
+    /// Records a successful start, which repairs the promise file. It also repairs the identity,
+    /// unless a disk fault prevented that.
     pub(super) fn end_start(&mut self, disk: &SimDisk) {
         if !self.has_failed(disk) {
             self.identity_copies_damaged = 0;
@@ -185,8 +185,8 @@ impl DiskHealth {
         (self.promise_copies_damaged, self.is_promise_damaged_running) = (0, false);
     }
 
-    /// What was damaged in this group's segments at the last start, unless the node has dealt with
-    /// it. Nobody verifies a segment that the log has dropped since, as the `disk` shows.
+    /// The unhandled damage in this group's segments at the last start. Ignores a segment that the
+    /// log has dropped since, which is never verified.
     pub(crate) fn segment_damage(&self, disk: &SimDisk, group: usize) -> Option<&Damage> {
         self.segment_damage[group].as_ref().filter(|damage| {
             promise_file(disk, group).is_none_or(|file| !begins_behind(&file, &damage.file))
@@ -217,7 +217,7 @@ pub(crate) fn corruption_flags(disk: &SimDisk, groups: usize) -> Vec<bool> {
     (0..groups).map(is_flagged).collect()
 }
 
-/// What is durable of a group's promise file.
+/// The durable bytes of a group's promise file.
 fn promise_file(disk: &SimDisk, group: usize) -> Option<Vec<u8>> {
     disk.durable_bytes(&file_of_group(disk, group, FileKind::Promise)?).ok()
 }
@@ -229,8 +229,9 @@ fn damage_in_segments(disk: &SimDisk, groups: usize) -> Vec<Option<Damage>> {
     // A disk that is no data directory any more has no segments.
     let Ok(report) = inspect(&mut scratch, &mut |_| {}) else { return vec![None; groups] };
     let of_group = |group: usize| {
-        // The promise file says where the log begins. Without it trimmed segments look missing,
-        // though after a kill the start may find a copy that is whole and not yet durable.
+        // Skip the group if no promise is durable. The promise file records where the log begins,
+        // so trimmed segments would look missing. After a kill, startup may still find an intact
+        // copy that is not yet durable.
         promise_in(&promise_file(disk, group)?)?;
         let folder = DataDir::group_folder(GroupId(group as u16));
         let in_segment =

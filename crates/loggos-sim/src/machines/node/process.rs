@@ -103,7 +103,7 @@ impl Process {
         self.wake_groups();
     }
 
-    /// Asks a process that is stopping once more. Returns whether it is.
+    /// Sends a second stop request. Returns false if the process is not stopping.
     pub(crate) fn repeat_stop(&mut self) -> bool {
         let Some(stop) = &mut self.stop else { return false };
         stop.is_repeated = true;
@@ -160,7 +160,7 @@ impl Process {
         Ok(())
     }
 
-    /// The thread of the first group tells the others how the cluster was founded.
+    /// Passes the founding from group 0 to the other groups, as its thread does in production.
     fn share_founding(&mut self) {
         if !self.groups.iter().any(|served| served.node().identity().is_blank()) {
             return;
@@ -177,7 +177,7 @@ impl Process {
         }
     }
 
-    /// When the next turn is due although nothing arrives.
+    /// When the next turn is due if no network event arrives first.
     pub(super) fn next_turn_at(&self, now: Time, clock: &NodeClock) -> Time {
         let disk = self.io.disk.next_completion_at().map(|at| Time(at.0));
         let waits = self.schedulers.iter().map(|thread| thread.wait(clock.read(now)));
@@ -191,20 +191,20 @@ impl Process {
     }
 }
 
-/// How far a group is that was asked to stop.
+/// A group's progress through a clean stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopProgress {
-    /// It serves: there was no request, or it has not seen it yet.
+    /// The group has not seen a stop request.
     Serving,
-    /// It transfers its leadership, if it has one.
+    /// The group is transferring leadership, if it leads.
     Transferring,
-    /// It serves until a checkpoint of this slot, or of a later one, is written.
+    /// The group keeps serving until it has written a checkpoint at or after this slot.
     Checkpointing(Slot),
-    /// It has left its loop without a checkpoint.
+    /// The group has stopped without a checkpoint.
     LeftPlain,
-    /// It has left its loop after that checkpoint was written.
+    /// The group has stopped after writing its checkpoint.
     LeftCheckpointed(Slot),
-    /// It has left its loop before the checkpoint was written.
+    /// The group has stopped before finishing its checkpoint.
     LeftCutShort,
 }
 
@@ -212,7 +212,7 @@ pub(crate) enum StopProgress {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LedAtStop {
     pub at: Time,
-    /// Another node followed it and was in touch with it.
+    /// Whether a follower that could take over was in contact with the leader.
     pub in_touch: bool,
 }
 
@@ -221,7 +221,7 @@ pub(crate) struct LedAtStop {
 pub(crate) struct LeaderTenure {
     /// The start of the process.
     pub started: Time,
-    /// It did not belong to a founded cluster at its start.
+    /// Whether the node started without belonging to a founded cluster.
     pub was_blank: bool,
     pub leads_since: Option<Time>,
     pub lost_at: Option<Time>,
@@ -258,18 +258,18 @@ pub(crate) struct GroupServer {
     server: Server,
     tier_worker: TierWorker,
     tenure: LeaderTenure,
-    /// When it last did not read a client.
+    /// The last time at which the server applied backpressure to a client.
     backpressured_at: Option<Time>,
     stop: StopProgress,
     led_at_stop: Option<LedAtStop>,
     /// It has sent a TimeoutNow since the stop request.
     sent_timeout_now: bool,
-    // As last observed:
+    // This field and the following ones hold the last observed values.
     role: Role,
     log_stats: LogStats,
     compared: Slot,
     sessions: SessionsStatus,
-    /// What it reports of its disk, and whether it holds all its records.
+    /// The node's reported holdings, and whether it claims to hold all its records.
     report: (Holdings, bool),
     /// On a witness: the first slot that it kept when it was last observed.
     keep_from: Option<Slot>,
@@ -322,7 +322,7 @@ impl GroupServer {
         self.tenure
     }
 
-    /// Whether it has read from all clients since then.
+    /// Whether no client has been under backpressure since `since`.
     pub(crate) fn has_read_clients_since(&self, since: Time) -> bool {
         self.backpressured_at.is_none_or(|at| at < since)
     }
@@ -343,7 +343,7 @@ impl GroupServer {
         self.sent_timeout_now = true;
     }
 
-    /// Whether it has left its loop after a stop request.
+    /// Whether the group has finished stopping.
     pub(crate) fn has_left(&self) -> bool {
         use StopProgress::{Checkpointing, Serving, Transferring};
         !matches!(self.stop, Serving | Transferring | Checkpointing(_))
@@ -358,7 +358,7 @@ impl GroupServer {
         is_due
     }
 
-    /// Whether what it reports of its disk has changed since the last call.
+    /// Whether the node's reported holdings have changed since the last call.
     pub(crate) fn observe_report(&mut self) -> bool {
         let report =
             (self.node().kept_slots().holdings(), self.node().kept_slots().holds_all_records());
@@ -427,7 +427,7 @@ impl GroupServer {
         LogProgress { durable_entry: stats.durable_entry, scrubbed, is_verified, has_damage }
     }
 
-    /// Follows a stop after a turn, before which the group had applied `applied`.
+    /// Updates the stop progress after a turn. `applied` is the watermark from before that turn.
     fn observe_stop(&mut self, turn: Turn, applied: Slot) {
         let is_unfinished = self.node().log().has_unfinished_checkpoint();
         self.stop = match (turn, self.stop) {

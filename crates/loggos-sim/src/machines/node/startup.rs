@@ -73,7 +73,7 @@ pub(super) fn open(
     groups.map(open).collect()
 }
 
-/// Opens one group for a check, which looks at nothing but the result.
+/// Opens one group without auditing, for checks that need only the recovered state.
 pub(crate) fn open_unaudited(
     io: &mut SimIo,
     plan: &Plan,

@@ -1,4 +1,4 @@
-//! When a node runs: its next turn, and what holds it up.
+//! Schedules a node's turns around its pauses and busy periods.
 
 use crate::parts::time::Time;
 
@@ -10,9 +10,9 @@ pub(crate) struct Turns {
     scheduled: u64,
     /// The process is paused until then.
     paused_until: Option<Time>,
-    /// The latest end that a pause of this process had.
+    /// The latest end time of any pause of this process.
     last_pause_until: Time,
-    /// A start or the last turn takes until then.
+    /// The end of the current startup or turn.
     busy_until: Time,
 }
 
@@ -29,7 +29,7 @@ impl Turns {
         self.next
     }
 
-    /// Whether the turn with this number is the one that is due. It counts as taken.
+    /// Consumes the pending turn if it has this number, and returns whether it did.
     pub(crate) fn begin(&mut self, number: u64) -> bool {
         let is_due = self.next.is_some_and(|(_, due)| due == number);
         if is_due {
@@ -56,7 +56,7 @@ impl Turns {
         self.last_pause_until = self.last_pause_until.max(until);
     }
 
-    /// Whether the process was not paused since then.
+    /// Whether the process has run without a pause since `since`.
     pub(crate) fn was_running_since(&self, since: Time) -> bool {
         !self.is_paused() && self.last_pause_until < since
     }

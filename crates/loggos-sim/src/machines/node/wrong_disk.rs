@@ -6,10 +6,10 @@ use loggos_testkit::disk::DiskCopy;
 
 /// Where the node's own disk is meanwhile.
 pub(crate) enum OwnDisk {
-    /// Unused: this copy is put back.
+    /// Set aside as this copy, which is restored later.
     Kept(DiskCopy),
-    /// In this other node, which writes to it. A copy from before would be older than what the
-    /// peers remember, and they would refuse it.
+    /// In use by this other node, which writes to it. An earlier copy cannot be restored, since the
+    /// peers would reject it as stale.
     In(usize),
 }
 
@@ -17,7 +17,7 @@ pub(crate) enum OwnDisk {
 pub(crate) struct WrongDisk {
     own: OwnDisk,
     is_older_copy: bool,
-    /// What the node found on it at its first start: what each group had applied, and whether the
+    /// The state at the first start on this disk: each group's applied slot, and whether the
     /// cluster was founded.
     found: Option<(Vec<Slot>, bool)>,
 }
@@ -31,7 +31,7 @@ impl WrongDisk {
         &self.own
     }
 
-    /// The other node, if the two have changed disks.
+    /// The other node, if the two have swapped disks.
     pub(crate) fn partner(&self) -> Option<usize> {
         match self.own {
             OwnDisk::In(other) => Some(other),
@@ -44,12 +44,12 @@ impl WrongDisk {
         self.is_older_copy
     }
 
-    /// The node has started on it; only the first start counts.
+    /// Records the state found at the first start on this disk, and ignores later starts.
     pub(crate) fn note_start(&mut self, applied: Vec<Slot>, was_founded: bool) {
         self.found.get_or_insert((applied, was_founded));
     }
 
-    /// What this group had applied at the first start.
+    /// The group's applied slot at the first start.
     pub(crate) fn applied(&self, group: usize) -> Slot {
         self.found.as_ref().map_or(Slot::NONE, |(applied, _)| applied[group])
     }

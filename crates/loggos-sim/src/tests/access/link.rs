@@ -28,20 +28,20 @@ pub(super) enum Outcome {
 
 pub(super) struct Link {
     pub conn: ConnId,
-    /// None: plain text.
+    /// The TLS session, or `None` for plain text.
     session: Option<Session>,
-    /// Its tags are the caller's.
+    /// The client protocol state. The caller chooses the request tags.
     pub protocol: ClientConnection<u64>,
-    /// What goes out next, in plain text.
+    /// Plain-text bytes waiting to be sent.
     pub unsent: Vec<u8>,
-    /// Every byte that has left, as somebody on the way would see it.
+    /// Every byte sent so far, as an eavesdropper would see it.
     pub sent: Vec<u8>,
     is_free: bool,
     pub is_closed: bool,
     /// The answer to the hello.
     pub hello: Option<Result<(), RefuseReason>>,
     pub outcomes: BTreeMap<u64, Outcome>,
-    /// What was pushed to its followers.
+    /// The records pushed to this connection's subscriptions.
     pub records: Vec<(Position, Vec<u8>)>,
 }
 
@@ -74,7 +74,7 @@ impl Link {
         !self.is_closed && self.hello == Some(Ok(()))
     }
 
-    /// Takes the event if it is its own.
+    /// Handles the event if it belongs to this connection.
     pub(super) fn on_event(&mut self, event: &Event<Chunk>) {
         match event {
             Event::Connected { conn } | Event::Sent { conn, .. } if *conn == self.conn => {
@@ -111,11 +111,11 @@ impl Link {
                 self.outcomes.insert(tag, outcome);
             }
         });
-        // One that replays a handshake is sent what it cannot read.
+        // A link that replays a handshake cannot decode the response.
         assert!(received.is_ok() || self.hello != Some(Ok(())), "{received:?}");
     }
 
-    /// Sends what there is, if the socket is free.
+    /// Sends pending output, unless a send is already in flight.
     pub(super) fn flush(&mut self, world: &mut World) {
         if !self.is_free || self.is_closed {
             return;

@@ -27,7 +27,7 @@ pub(super) const CLUSTER: &str = "access";
 pub(super) const NODES: usize = 3;
 const SEGMENT_BYTES: u64 = 256 * KIB as u64;
 const ENTRY_BYTES_MAX: usize = 16 * KIB;
-/// A turn takes so long.
+/// The duration of one turn.
 const TURN: Duration = Duration::from_micros(20);
 
 pub(super) fn root_secret() -> Secret {
@@ -55,7 +55,7 @@ impl Authorities {
         Authorities { trusted, bundle: pems.concat().into_bytes() }
     }
 
-    /// Those of somebody who trusts both, and has this certificate or none.
+    /// Builds certificates that trust both authorities, optionally with an identity of their own.
     pub(super) fn certificates(&self, own: Option<(&Authority, Role, Validity)>) -> Certificates {
         let issued = own.map(|(by, role, validity)| by.issue(role, &[], validity).unwrap());
         let own = issued.map(|issued| (issued.certificate.into_bytes(), issued.key.into_bytes()));
@@ -74,11 +74,11 @@ pub(super) struct World {
     pub rng: Rng,
     pub authorities: Authorities,
     pub group_count: u16,
-    /// `None` only lets time pass.
+    /// Scheduled network events. A `None` entry only advances the time.
     queue: Schedule<Option<NetEvent>>,
     net: Network,
     coverage: Coverage,
-    /// The nodes' hosts, and last that of the callers.
+    /// The nodes' hosts, followed by the callers' host.
     hosts: Vec<SimIo>,
     processes: Vec<Process>,
 }
@@ -201,13 +201,13 @@ impl World {
         self.processes[index].groups[usize::from(self.group().0)].0.node()
     }
 
-    /// The most connections that the TLS layer of any thread keeps something of.
+    /// The largest number of connections for which any TLS layer holds state.
     pub(super) fn tls_connections_max(&self) -> usize {
         let groups = self.processes.iter().flat_map(|process| &process.groups);
         groups.map(|(_, tls)| tls.connection_count()).max().unwrap_or(0)
     }
 
-    /// Whether these bytes stand in any file of any node.
+    /// Whether these bytes occur in any file of any node.
     pub(super) fn is_on_disk(&self, wanted: &[u8]) -> bool {
         self.hosts.iter().any(|SimIo { disk, .. }| {
             let mut files =
@@ -248,7 +248,7 @@ impl World {
         }
     }
 
-    /// Lets the next thing happen, but nothing after `until`. Returns the events of the callers.
+    /// Advances to the next event, but not beyond `until`. Returns the callers' events.
     pub(super) fn step(&mut self, until: Time) -> Vec<Event<Chunk>> {
         (0..NODES).for_each(|index| self.run_node(index));
         for (host, io) in (0..).zip(&mut self.hosts) {

@@ -1,5 +1,5 @@
 //! A member of the simulated consumer group. It follows Kafka's protocol, but loses replies,
-//! stalls, leaves, and restarts while its former self still has a commit under way.
+//! stalls, leaves, and restarts with a commit still in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(80);
 pub(super) struct Consumer {
     world: GroupWorld,
     rng: Rng,
-    /// It vanishes when the checklists begin, so the others must inherit its partitions.
+    /// Whether the consumer disappears when the checklists begin, so that others must take its
+    /// partitions.
     is_mortal: bool,
     coordinator: Option<Arc<Shard>>,
     claim: Claim,
@@ -90,7 +91,8 @@ impl Consumer {
         Ok(())
     }
 
-    /// Repeats a request until a coordinator replies. Also returns the facts before the last try.
+    /// Retries a request until a coordinator replies. Also returns the checker's facts from before
+    /// the last attempt.
     async fn call<T, F: Future<Output = Result<T, Code>>>(
         &mut self,
         send: impl Fn(Arc<Shard>, Claim) -> F,

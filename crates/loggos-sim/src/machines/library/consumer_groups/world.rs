@@ -1,4 +1,4 @@
-//! What the gateways and the consumers of a run share with each other and with the simulator.
+//! The state shared by a run's gateways, its consumers and the simulator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
