@@ -1,4 +1,4 @@
-//! Tests of what the I/O traits promise, the same for any implementation ("backend").
+//! Conformance tests for the I/O traits, shared by all implementations ("backends").
 //!
 //! A backend has a [`Fixture`] beside its own tests and calls `conformance_tests!` with it. What
 //! the documentation of the traits promises is tested here. The exceptions are promises that show
@@ -21,14 +21,14 @@ pub const NODE: usize = 0;
 pub const SECOND: usize = 1;
 /// A thread of another process: the far end of connections.
 pub const PEER: usize = 2;
-/// How many there are.
+/// The number of threads in a fixture.
 pub const THREADS: usize = 3;
 
 /// How long a thread sleeps when nothing happens.
 const STEP: Duration = Duration::from_millis(1);
-/// Rounds within which whatever must happen has happened: at least 30 s when nothing does.
+/// The limit on rounds when waiting for an event. Idle rounds add up to at least 30 s.
 const ROUNDS_MAX: usize = 30_000;
-/// Rounds without an event after which none is expected any more.
+/// The number of eventless rounds that show that no further event is coming.
 const QUIET_ROUNDS: usize = 30;
 
 /// An event of a backend.
@@ -37,9 +37,9 @@ pub(crate) type EventOf<F> = Event<<<F as Fixture>::Io as Net>::Chunk>;
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessEnd {
-    /// It ends with operations in flight; its host runs on.
+    /// The process is killed with operations in flight, while its host keeps running.
     Killed,
-    /// The host loses power with it. Where a test cannot do that, it is as [`ProcessEnd::Killed`].
+    /// The host loses power. Backends that cannot simulate this treat it as [`ProcessEnd::Killed`].
     PowerLost,
 }
 
@@ -48,16 +48,17 @@ pub enum ProcessEnd {
 pub trait Fixture: Sized {
     /// The implementation that is tested.
     type Io: Io;
-    /// Each test runs in so many worlds: other sizes of buffers, or another seed.
+    /// The number of configurations ("worlds") in which each test runs. They vary the buffer sizes
+    /// or the seed.
     const WORLDS: u64;
-    /// A send of so many bytes does not leave while the other end is paused.
+    /// A send of this size cannot complete while the receiver is paused.
     const PATH_BYTES_MAX: usize;
 
-    /// Whether the host permits this backend. If it does not, says why.
+    /// Whether the host supports this backend. Implementations print the reason if it does not.
     fn is_available() -> bool {
         true
     }
-    /// The threads of one world.
+    /// Creates the fixture for configuration `world`.
     fn new(world: u64) -> Self;
     /// The I/O of a thread.
     fn io(&mut self, thread: usize) -> &mut Self::Io;
@@ -67,15 +68,15 @@ pub trait Fixture: Sized {
     fn listen(&mut self, thread: usize) -> SocketAddr;
     /// An address of a host that is up, where nobody listens.
     fn address_of_nobody(&mut self) -> SocketAddr;
-    /// A name that has an address.
+    /// A host name that resolves successfully.
     fn known_name(&self) -> String;
-    /// Asks a thread's loop to look up.
+    /// Wakes a thread's event loop.
     fn wake(&mut self, thread: usize);
     /// The process of [`NODE`] ends, and another one starts in its data directory.
     fn restart(&mut self, end: ProcessEnd);
 }
 
-/// Runs one test in every world of a backend; passes it over where the host forbids the backend.
+/// Runs one test in every world of a backend, or skips it if the backend is unavailable.
 pub fn run<F: Fixture>(test: fn(&mut F)) {
     if !F::is_available() {
         return;
@@ -137,8 +138,8 @@ macro_rules! conformance_tests {
     };
 }
 
-/// One turn of each thread; adds what has happened, with the thread, to `events`. One thread sleeps
-/// for a moment when nothing has: another one each time.
+/// Runs one turn of each thread, and appends its events to `events`. If there are none yet, one
+/// thread sleeps briefly, chosen by `round`.
 fn step<F: Fixture>(f: &mut F, round: usize, events: &mut Vec<(usize, EventOf<F>)>) {
     let (before, mut handed_out) = (events.len(), Vec::new());
     for thread in 0..THREADS {
@@ -149,7 +150,7 @@ fn step<F: Fixture>(f: &mut F, round: usize, events: &mut Vec<(usize, EventOf<F>
     }
 }
 
-/// Turns all threads until `done`; it sees every event once, with its thread.
+/// Runs all threads until `done` returns true. `done` receives each event once, with its thread.
 fn turn_until<F: Fixture>(
     f: &mut F,
     what: &str,
@@ -169,7 +170,7 @@ fn turn_until<F: Fixture>(
     panic!("waited in vain: {what}");
 }
 
-/// Turns all threads for a while, in which nothing may happen.
+/// Runs all threads for a while, and asserts that no event occurs.
 fn expect_quiet<F: Fixture>(f: &mut F) {
     let mut events = Vec::new();
     for round in 0..QUIET_ROUNDS {

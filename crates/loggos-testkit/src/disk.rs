@@ -1,9 +1,10 @@
 //! One node's disk in the simulator: `io::Storage` and `io::Disk` over virtual time, from a seed.
 //!
-//! The simulated `io` of a node contains it, and the log's tests use it alone ([`TestDisk`]). The
-//! same calls with the same seed give the same run. Only what the traits promise is durable: a
-//! completed [`Sync::Durable`] write, what had completed when a flush began, and names when the
-//! sync of their folder began. A power loss may lose, keep or tear everything else.
+//! Each node's simulated `io` contains one, and the log's tests use it alone ([`TestDisk`]). The
+//! same calls with the same seed give the same run. The disk gives only the durability that the
+//! traits promise: for completed [`Sync::Durable`] writes, for writes that completed before a flush
+//! began, and for name changes made before their folder's sync began. A power loss may lose, keep
+//! or tear everything else.
 //!
 //! The disk panics when the log breaks a rule of O_DIRECT or of its own: transfers are aligned; no
 //! two writes are in flight on one block; memory does not change while a write is in flight; and
@@ -46,7 +47,7 @@ use names::{Inode, Names};
 use ops::{InFlight, Op};
 use power::Power;
 
-/// Operations in flight on one disk at most; more is a leak of the caller.
+/// The limit on operations in flight per disk. Exceeding it indicates a leak in the caller.
 pub(crate) const IN_FLIGHT_MAX: usize = 4096;
 
 pub(crate) const SPED_UP_WITHIN: Duration = Duration::from_millis(100);
@@ -59,7 +60,7 @@ struct Handle {
     in_flight: u32,
 }
 
-/// A fault that was ordered for a coming operation.
+/// A fault scheduled for a future operation.
 #[derive(Clone, Copy, Debug)]
 struct Planned {
     kind: OpKind,
@@ -67,7 +68,7 @@ struct Planned {
     failure: OpFault,
 }
 
-/// What a disk durably holds, to be put back later ([`SimDisk::restore_copy`]).
+/// A snapshot of a disk's durable state, for [`SimDisk::restore_copy`].
 #[derive(Clone, Debug)]
 pub struct DiskCopy {
     names: Names,
@@ -82,18 +83,19 @@ pub struct SimDisk {
     next_inode: u64,
     handles: BTreeMap<u32, Handle>,
     next_handle: u32,
-    /// Asked for since the last [`SimDisk::submit`].
+    /// Operations queued since the last [`SimDisk::submit`].
     queued: Vec<(Token, Op)>,
-    /// By time of completion, then by order of start.
+    /// Operations in flight, ordered by completion time and then by start order.
     started: BTreeMap<(Instant, u64), InFlight>,
     next_order: u64,
-    /// Completions so far. A flush covers the writes before its own count.
+    /// Counts completions, as a logical clock. A flush covers the writes that completed before it
+    /// began.
     done: u64,
     slow_until: Instant,
     still_until: Instant,
     planned: Vec<Planned>,
     power: Power,
-    /// Its capacity was changed.
+    /// Whether `set_capacity` has ever been called.
     was_limited: bool,
     counters: Counters,
 }
@@ -122,35 +124,36 @@ impl SimDisk {
         }
     }
 
-    /// How often each thing happened, since the disk was made.
+    /// The counts of operations and faults since the disk was created.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// Changes the room for files. Below what is used, nothing new finds room; what is stored
-    /// stays.
+    /// Sets the disk's capacity. If it is below the current usage, stored data stays but new
+    /// allocations fail.
     pub fn set_capacity(&mut self, bytes: u64) {
         self.options.capacity_bytes = bytes;
         self.was_limited = true;
     }
 
-    /// Whether a node may ever have found too little room: it need not try to write for that.
+    /// Whether the capacity was ever changed. If so, a node may have seen a lack of space even
+    /// without a failed write.
     pub fn was_limited(&self) -> bool {
         self.was_limited
     }
 
-    /// Whether writes over acknowledged bytes are a panic from now on: not on a disk that is
-    /// damaged on purpose.
+    /// Sets whether overwriting acknowledged bytes panics. Turn it off for deliberately damaged
+    /// disks.
     pub fn set_check_overwrites(&mut self, check: bool) {
         self.options.check_overwrites = check;
     }
 
-    /// Takes back the faults that were ordered and have not struck.
+    /// Cancels the injected faults that have not yet occurred.
     pub fn forget_injected(&mut self) {
         self.planned.clear();
     }
 
-    /// Room that files take, in bytes.
+    /// The space used by files, in bytes.
     pub fn used_bytes(&self) -> u64 {
         self.files
             .values()
@@ -158,7 +161,7 @@ impl SimDisk {
             .sum()
     }
 
-    /// Changes how long a read takes, at least and at most.
+    /// Sets the minimum and maximum read latency.
     pub fn set_read_time(&mut self, least: Duration, most: Duration) {
         self.options.timing.read = (least, most);
     }
@@ -169,12 +172,12 @@ impl SimDisk {
         self.slow_until = self.slow_until.max(until);
     }
 
-    /// Whether it completes what it is asked for now in the ordinary time.
+    /// Whether the disk is neither slow nor stalled at `now`.
     pub fn is_prompt(&self, now: Instant) -> bool {
         self.slow_until <= now && self.still_until <= now
     }
 
-    /// Nothing completes until then. (The blocking calls of a start-up do.)
+    /// Stalls all completions until `until`. The blocking calls of startup are not affected.
     pub fn stand_still(&mut self, until: Instant) {
         self.counters.hit(counts::STILL);
         self.still_until = self.still_until.max(until);
@@ -197,19 +200,19 @@ impl SimDisk {
         Some(self.still_until).filter(|until| *until > now)
     }
 
-    /// Whether it is as fast as ever, has room, and fails nothing that is to come.
+    /// Whether the disk has normal speed, unlimited capacity and no pending injected faults.
     pub fn is_well(&self, now: Instant) -> bool {
         let is_fast = self.slow_until.max(self.still_until) <= now;
         is_fast && self.options.capacity_bytes == u64::MAX && self.planned.is_empty()
     }
 
-    /// Orders a fault for one operation of this kind: the one after `skip` others that are started
-    /// (or, during start-up, called) from now on.
+    /// Injects a fault into one operation of this kind, after skipping the next `skip` of them.
+    /// Blocking calls count too.
     pub fn inject(&mut self, kind: OpKind, skip: u32, fault: OpFault) {
         self.planned.push(Planned { kind, skip, failure: fault });
     }
 
-    /// Starts what has been asked for since the last call.
+    /// Starts the operations queued since the last call.
     ///
     /// # Panics
     /// When the log breaks a rule of the disk.
@@ -234,8 +237,8 @@ impl SimDisk {
         Some(self.complete(operation))
     }
 
-    /// The process ends, the power stays on: operations in flight have any outcome, what had
-    /// completed stays as it was, still not durable. Open files are closed.
+    /// Simulates a process crash without power loss. Operations in flight may or may not take
+    /// effect, and unflushed writes stay visible but not durable. Open files are closed.
     pub fn kill(&mut self, rng: &mut Rng) {
         self.counters.hit(counts::KILLED);
         for operation in self.drop_operations() {
@@ -247,7 +250,7 @@ impl SimDisk {
         self.collect_garbage();
     }
 
-    /// The power is lost, and the process with it: what was not durable is lost, kept or torn.
+    /// Simulates a power loss: data that is not durable may be lost, kept or torn.
     pub fn power_loss(&mut self, rng: &mut Rng) {
         self.counters.hit(counts::POWER_LOSS);
         let tear = Tear::draw(rng);
@@ -293,7 +296,7 @@ impl SimDisk {
     /// The disk is replaced by an empty one.
     ///
     /// # Panics
-    /// While a process uses it: [`SimDisk::kill`] first.
+    /// When files are still open. Call [`SimDisk::kill`] first.
     pub fn wipe(&mut self) {
         self.assert_unused();
         self.counters.hit(counts::WIPED);
@@ -301,7 +304,7 @@ impl SimDisk {
         self.files.clear();
     }
 
-    /// A copy of what is durable.
+    /// Returns a snapshot of the disk's durable state.
     pub fn save_copy(&self) -> DiskCopy {
         let mut names = self.names.clone();
         names.power_loss(Some(false), &mut Rng::new(0));
@@ -309,7 +312,7 @@ impl SimDisk {
         DiskCopy { names, files }
     }
 
-    /// A disk of its own with what a power cut right now would leave of this one for sure.
+    /// Returns a new disk with only the data that is guaranteed to survive a power cut now.
     pub fn after_power_cut(&self) -> SimDisk {
         let mut disk = SimDisk::new(0, DiskOptions::default());
         disk.take_copy(self.save_copy());
@@ -319,7 +322,7 @@ impl SimDisk {
     /// Puts a copy back: an old one of this disk, or one of another disk.
     ///
     /// # Panics
-    /// While a process uses it: [`SimDisk::kill`] first.
+    /// When files are still open. Call [`SimDisk::kill`] first.
     pub fn restore_copy(&mut self, copy: &DiskCopy) {
         self.take_copy(copy.clone());
     }
@@ -338,7 +341,7 @@ impl SimDisk {
         self.names.files().map(|(name, _)| name.to_owned()).collect()
     }
 
-    /// The bytes of a file that a power cut right now would leave for sure.
+    /// The bytes of a file that are guaranteed to survive a power cut now.
     ///
     /// # Errors
     /// When there is no such file.
@@ -358,22 +361,22 @@ impl SimDisk {
 
     // ---- aimed power cuts -------------------------------------------------------------------
 
-    /// Orders [`SimDisk::take_reached`] to report this step, after `skip` others of its kind.
+    /// Makes [`SimDisk::take_reached`] report this milestone, after skipping `skip` occurrences.
     pub fn aim_at(&mut self, milestone: Milestone, skip: u32) {
         self.power.aim(milestone, skip);
     }
 
-    /// Whether the ordered step was started since the last call.
+    /// Whether the targeted milestone was reached since the last call.
     pub fn take_reached(&mut self) -> bool {
         self.power.take_reached()
     }
 
-    /// The power fails after so many blocking calls.
+    /// Cuts the power after `calls` more blocking calls.
     pub fn lose_power_in(&mut self, calls: u32) {
         self.power.fail_after(calls);
     }
 
-    /// Whether the power has failed during the blocking calls. It works again.
+    /// Returns whether the power failed during the blocking calls, and restores it.
     pub fn take_power_failure(&mut self) -> bool {
         self.power.take_failure()
     }

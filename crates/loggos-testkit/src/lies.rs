@@ -10,7 +10,7 @@ use loggos_base::limits::BLOCK_SIZE;
 use loggos_io::is_full;
 use loggos_log::format::classify::{FileKind, file_kind};
 
-/// How the names of both copies of a cluster's founding begin.
+/// The file name prefix of both copies of a cluster's founding.
 pub(crate) const FOUNDING: &str = "founding.";
 
 /// Whether a write at `offset` of a running node is acknowledged and stores nothing.
@@ -20,12 +20,12 @@ pub(crate) fn drops_write(name: &str, offset: u64) -> bool {
             || (offset == BLOCK_SIZE as u64 && mutant!(PromiseOneCopyInPlace)))
 }
 
-/// Whether what a write or flush makes durable is so only once the next write is done.
+/// Whether data reported as durable becomes durable only when the next write completes.
 pub(crate) fn flushes_late(name: &str) -> bool {
     matches!(file_kind(name), FileKind::Segment(_)) && mutant!(LogReplyBeforeFlush)
 }
 
-/// Whether a flush of a start does nothing.
+/// Whether a flush during startup is skipped.
 pub(crate) fn skips_flush_at_start(name: &str) -> bool {
     match file_kind(name) {
         FileKind::Segment(_) => mutant!(RecoveredNotFlushed),
@@ -33,7 +33,7 @@ pub(crate) fn skips_flush_at_start(name: &str) -> bool {
     }
 }
 
-/// Whether the name of the founding is not made durable.
+/// Whether the folder sync after writing the founding is skipped.
 pub(crate) fn skips_founding_flush() -> bool {
     mutant!(FoundingNotDurable)
 }
@@ -43,12 +43,12 @@ pub(crate) fn skips_names_flush(folder: &str) -> bool {
     !folder.is_empty() && mutant!(SegmentNameNotDurable)
 }
 
-/// Whether a file is not shown.
+/// Whether a file is omitted from folder listings.
 pub(crate) fn hides(name: &str) -> bool {
     file_kind(name) == FileKind::CorruptionFlag && mutant!(CorruptionFlagIgnored)
 }
 
-/// What the log hears of a write of `length` bytes.
+/// The result reported to the log for a write of `length` bytes.
 pub(crate) fn written(result: io::Result<u32>, length: u32) -> io::Result<u32> {
     match result {
         Ok(done) if done < length && mutant!(ShortWriteTakenAsWhole) => Ok(length),
@@ -57,7 +57,7 @@ pub(crate) fn written(result: io::Result<u32>, length: u32) -> io::Result<u32> {
     }
 }
 
-/// What the log hears of a flush.
+/// The result reported to the log for a flush.
 pub(crate) fn flushed(result: io::Result<u32>) -> io::Result<u32> {
     match result {
         Err(_) if mutant!(FailedFlushRetried) => Ok(0),
@@ -65,7 +65,7 @@ pub(crate) fn flushed(result: io::Result<u32>) -> io::Result<u32> {
     }
 }
 
-/// What the log hears when there is no room for a new file.
+/// The result reported to the log for an operation that needs space for a new file.
 pub(crate) fn made_room(result: io::Result<u32>) -> io::Result<u32> {
     match result {
         Err(error) if is_full(&error) && mutant!(FullDiskStops) => {

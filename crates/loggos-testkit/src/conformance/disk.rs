@@ -13,14 +13,14 @@ use super::{Fixture, NODE, ProcessEnd, expect_quiet, panics, turn_until};
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
 
-/// `count` blocks, all `byte`.
+/// A write part of `count` blocks filled with `byte`.
 fn blocks(count: usize, byte: u8) -> WritePart {
     let mut buffer = BlockPool::new(0).take(count * BLOCK_SIZE);
     buffer.fill(byte);
     WritePart::Buffer(Rc::new(buffer), count * BLOCK_SIZE)
 }
 
-/// Turns until `count` operations have completed; their events, in that order.
+/// Runs until `count` disk operations have completed, and returns their events in completion order.
 fn complete<F: Fixture>(f: &mut F, count: usize) -> Vec<DiskEvent> {
     let mut completed = Vec::new();
     turn_until(f, "operations of the disk", |_, thread, event| {
@@ -47,7 +47,7 @@ fn write<F: Fixture>(f: &mut F, file: FileId, at: u64, part: WritePart, sync: Sy
     assert_eq!(outcome(f, Token(99)), Ok(length));
 }
 
-/// A new file of `count` blocks, all 1: durable, and its name, too.
+/// Creates a file of `count` blocks filled with ones, and makes its contents and name durable.
 fn new_file<F: Fixture>(f: &mut F, name: &str, count: usize) -> FileId {
     let file = f.io(NODE).open(name, FileOptions::CreateNew).expect("the name is free");
     write(f, file, 0, blocks(count, 1), Sync::Durable);
@@ -90,7 +90,7 @@ pub fn operations_complete_once<F: Fixture>(f: &mut F) {
     tokens.sort_unstable();
     assert_eq!(tokens, (0..COUNT).collect::<Vec<_>>(), "each once, none lost");
     expect_quiet(f);
-    // A token may be used again once it has come back.
+    // A token may be reused once its operation has completed.
     f.io(NODE).flush(Token(0), file);
     assert_eq!(outcome(f, Token(0)), Ok(0));
 }
@@ -118,7 +118,7 @@ pub fn tokens_return_in_any_order_with_their_results<F: Fixture>(f: &mut F) {
     let size = BLOCK_SIZE as u32;
     assert_eq!((results[0], results[1], results[2]), (2 * size, 3 * size, 0));
     assert_eq!(results[5..], [0, 0, 0]);
-    // Opens give the numbers of files that can be used.
+    // An open completes with a usable file id.
     let (new, again) = (FileId(results[3]), FileId(results[4]));
     assert_eq!(f.io(NODE).len(new).unwrap(), 0);
     assert_eq!(contents(f, again, 4), [1; 4]);
@@ -138,7 +138,7 @@ pub fn memory_is_kept_until_completion<F: Fixture>(f: &mut F) {
         let parts = vec![WritePart::Buffer(Rc::new(buffer), BLOCK_SIZE)];
         f.io(NODE).write(Token(at as u64), file, at as u64 * BLOCK, parts, Sync::Durable);
     }
-    // The caller has let go of them all; what it takes now is other memory.
+    // The writes still own their buffers, so the pool must return different memory.
     let others: Vec<_> = (0..COUNT).map(|_| pool.take(BLOCK_SIZE)).collect();
     assert_eq!(pool.live_bytes(), 2 * COUNT * BLOCK_SIZE);
     for mut other in others {
@@ -158,7 +158,7 @@ pub fn parts_are_written_in_order<F: Fixture>(f: &mut F) {
         Batch::copy_of(&pool, &[7; BLOCK_SIZE]).write_header(&pool, |header| header.fill(8));
     let entry_blocks = batch.entry().len() / BLOCK_SIZE;
     let mut parts = vec![WritePart::Entry(batch.clone())];
-    // Of a buffer only as much as is said.
+    // Only the given length of a buffer is written.
     let mut larger = pool.take(2 * BLOCK_SIZE);
     larger.fill(9);
     parts.push(WritePart::Buffer(Rc::new(larger), BLOCK_SIZE));
@@ -187,7 +187,7 @@ pub fn durable_writes_survive<F: Fixture>(f: &mut F) {
         let WritePart::Buffer(buffer, length) = blocks(1, 2) else { unreachable!("it is one") };
         f.io(NODE).write_at(file, 3 * BLOCK, &buffer, length).unwrap();
         f.io(NODE).sync(file).unwrap();
-        // These two are promised nothing: one has completed, one is in flight.
+        // These two writes need not survive: one is not flushed, and the other is still in flight.
         write(f, file, 4, blocks(1, 2), Sync::Cached);
         f.io(NODE).write(Token(1), file, 5 * BLOCK, vec![blocks(1, 2)], Sync::Durable);
         f.turn(NODE, Wait::No, &mut Vec::new());
@@ -202,7 +202,7 @@ pub fn durable_writes_survive<F: Fixture>(f: &mut F) {
         let firsts: Vec<u8> = buffer.chunks(BLOCK_SIZE).map(|block| block[0]).collect();
         assert_eq!(firsts[..4], [1, 2, 2, 2], "{end:?}");
         assert!(buffer[4 * BLOCK_SIZE..].iter().all(|byte| [1, 2].contains(byte)), "{end:?}");
-        // The process before has no hand in it any more.
+        // No write of the previous process may land after the restart.
         expect_quiet(f);
         assert!(read(f) == buffer, "writes of the process before go on");
     }
@@ -232,7 +232,7 @@ pub fn files_grow_with_zeros<F: Fixture>(f: &mut F) {
     f.io(NODE).allocate(Token(1), file, 6 * BLOCK);
     assert_eq!(outcome(f, Token(1)), Ok(0));
     assert_eq!(contents(f, file, 8), [1, 0, 0, 5, 0, 0]);
-    // What is there already is neither changed nor cut.
+    // Allocation neither changes nor truncates existing data.
     f.io(NODE).allocate(Token(1), file, 2 * BLOCK);
     assert_eq!(outcome(f, Token(1)), Ok(0));
     assert_eq!(contents(f, file, 8), [1, 0, 0, 5, 0, 0]);
@@ -274,7 +274,7 @@ pub fn file_ids_are_never_reused<F: Fixture>(f: &mut F) {
         assert!(seen.insert(file), "{file:?} in round {round}");
         f.io(NODE).close(file);
     }
-    // Nothing works on a closed file; a read gives its buffer back all the same.
+    // Every operation on a closed file fails, but a read still returns its buffer.
     let closed = *seen.first().expect("some were opened");
     f.io(NODE).len(closed).expect_err("it is closed");
     f.io(NODE).sync(closed).expect_err("it is closed");
@@ -302,7 +302,7 @@ pub fn rename_replaces<F: Fixture>(f: &mut F) {
         assert_eq!(f.io(NODE).list("").unwrap(), ["to"]);
         let opened = f.io(NODE).open("to", FileOptions::Read).unwrap();
         assert_eq!(contents(f, opened, 2), [5]);
-        // Who has the one or the other open keeps it.
+        // Open handles to both files still see their original contents.
         assert_eq!((contents(f, file, 2), contents(f, replaced, 2)), (vec![5], vec![1]));
         f.io(NODE).remove("to").unwrap();
     }
@@ -384,7 +384,7 @@ pub fn names_stay_in_the_data_directory<F: Fixture>(f: &mut F) {
             event.result.expect_err(name);
         }
     }
-    // A file stays in its folder.
+    // A rename cannot move a file to another folder.
     let io = f.io(NODE);
     assert_eq!(kind_of(io.rename("file", "folder/file")), ErrorKind::InvalidInput);
     io.rename_async(Token(1), "file", "folder/file");
@@ -411,7 +411,7 @@ pub fn misuse_panics<F: Fixture>(f: &mut F) {
     assert!(write(0, 0), "no parts");
     assert!(panics(|| drop(io.read_at(file, 512, &mut take(), BLOCK_SIZE))), "offset");
     assert!(panics(|| drop(io.write_at(file, 0, &take(), 512))), "length");
-    // Not even one that has only been asked for.
+    // A file counts as in use even if its operation is only queued.
     io.read(Token(1), file, 0, take(), BLOCK_SIZE);
     assert!(panics(|| io.close(file)), "a file in use is not closed");
     assert_eq!(outcome(f, Token(1)), Ok(BLOCK_SIZE as u32));

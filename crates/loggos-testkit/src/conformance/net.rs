@@ -1,4 +1,4 @@
-//! Connections: how they begin, what they carry, how they end.
+//! Conformance tests for opening connections, transferring data and closing them.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -54,7 +54,7 @@ fn bytes(length: usize, byte: u8) -> Vec<SendPart> {
     vec![SendPart::Bytes(vec![byte; length])]
 }
 
-/// Turns until `end` has received `count` bytes, and `sent` events of other ends have come.
+/// Runs until `end` has received `count` bytes and `sent` sends have completed.
 fn receive<F: Fixture>(f: &mut F, end: End, count: usize, mut sent: usize) -> Vec<u8> {
     let mut received = Vec::new();
     turn_until(f, "bytes", |_, thread, event| {
@@ -73,12 +73,12 @@ fn receive<F: Fixture>(f: &mut F, end: End, count: usize, mut sent: usize) -> Ve
     received
 }
 
-/// The byte at a place of a stream.
+/// The expected byte at offset `place` of a test stream.
 fn byte_at(stream: usize, place: usize) -> u8 {
     (place * 31 + place / 251 + stream * 7) as u8
 }
 
-/// One end that sends a stream and takes in the other's.
+/// A connection end that sends one test stream and verifies its peer's.
 struct Talker {
     end: End,
     stream: usize,
@@ -88,7 +88,7 @@ struct Talker {
     is_paused: bool,
 }
 
-/// What each [`Talker`] sends, in bytes.
+/// The number of bytes that each [`Talker`] sends.
 const STREAM_BYTES: usize = 300_000;
 
 impl Talker {
@@ -96,7 +96,7 @@ impl Talker {
         if self.is_sending || self.sent == STREAM_BYTES {
             return;
         }
-        // The first part has bytes, the others may be empty; the last one is as of a batch.
+        // Only the first part must be non-empty. The last one is sent as a batch value.
         let parts = [1 + rng.below(20_000), rng.below(3) * rng.below(3_000), rng.below(5_000)];
         let mut list = Vec::new();
         for (number, length) in parts.into_iter().enumerate() {
@@ -148,7 +148,7 @@ pub fn bytes_arrive_in_order<F: Fixture>(f: &mut F) {
     for round in 0..ROUNDS_MAX {
         step(f, round, &mut events);
         if events.is_empty() && rng.below(4) == 0 {
-            // Everybody may wait for somebody who is paused.
+            // Resume all ends, in case every sender is blocked on a paused receiver.
             talkers.iter_mut().for_each(|talker| talker.pause(f, false));
         }
         for (thread, event) in events.drain(..) {
@@ -259,7 +259,7 @@ pub fn closed_is_the_last_event<F: Fixture>(f: &mut F) {
 
 pub fn close_ends_all_events<F: Fixture>(f: &mut F) {
     let address = f.listen(NODE);
-    // While it connects.
+    // Close connections while they are still connecting.
     let conn = f.io(PEER).connect(address);
     f.io(PEER).close(conn);
     let nobody = f.address_of_nobody();
@@ -272,7 +272,7 @@ pub fn close_ends_all_events<F: Fixture>(f: &mut F) {
         assert!(!events.iter().any(is_of_peer), "{events:?}");
         events.clear();
     }
-    // While it sends more than the path takes, and the other end sends, too.
+    // Close a connection while its send is blocked and the peer is also sending.
     for is_paused in [false, true] {
         let [near, far] = connect(f, address);
         f.io(far.thread).pause(far.conn);
@@ -318,7 +318,7 @@ pub fn close_delivers_what_was_sent<F: Fixture>(f: &mut F) {
 pub fn paused_connection_receives_nothing<F: Fixture>(f: &mut F) {
     let [near, far] = pair(f);
     f.io(far.thread).pause(far.conn);
-    // What was on its way may still come, and nothing is.
+    // Data in flight may still arrive after a pause, but here there is none.
     expect_quiet(f);
     send(f, near, bytes(100, 1));
     turn_until(f, "the send", |_, _, event| {
@@ -326,12 +326,12 @@ pub fn paused_connection_receives_nothing<F: Fixture>(f: &mut F) {
         true
     });
     expect_quiet(f);
-    // The other direction goes on.
+    // The opposite direction is not paused.
     send(f, far, bytes(50, 2));
     receive(f, near, 50, 1);
     f.io(far.thread).resume(far.conn);
     assert_eq!(receive(f, far, 100, 0), [1; 100]);
-    // Paused before it stands: it begins so.
+    // A connection that is paused while connecting starts out paused.
     let address = f.listen(NODE);
     let dialled = f.io(PEER).connect(address);
     f.io(PEER).pause(dialled);
@@ -359,7 +359,7 @@ pub fn full_path_holds_the_sender_up<F: Fixture>(f: &mut F) {
     f.io(far.thread).pause(far.conn);
     expect_quiet(f);
     send(f, near, bytes(F::PATH_BYTES_MAX, 6));
-    // Nothing of it is handed out, and it has not left.
+    // The receiver gets no data, and the send does not complete.
     expect_quiet(f);
     f.io(far.thread).resume(far.conn);
     let received = receive(f, far, F::PATH_BYTES_MAX, 1);
@@ -375,7 +375,7 @@ pub fn held_chunks_lose_nothing<F: Fixture>(f: &mut F) {
     for round in 0..ROUNDS_MAX {
         step(f, round, &mut events);
         if events.is_empty() {
-            // Whoever holds chunks for long may have all the memory there is.
+            // Release the chunks, since holding them may exhaust the receive buffers.
             held.clear();
         }
         for (thread, event) in events.drain(..) {
@@ -417,7 +417,7 @@ pub fn gone_connections_take_no_harm<F: Fixture>(f: &mut F) {
     let [near, far] = pair(f);
     f.io(near.thread).close(near.conn);
     turn_until(f, "the end", |_, _, event| matches!(event, Event::Closed { .. }));
-    // Closed by this side, and by the other one.
+    // One end was closed locally, and the other by its peer.
     for End { thread, conn } in [near, far] {
         let io = f.io(thread);
         for _ in 0..2 {
@@ -445,7 +445,7 @@ pub fn migrated_connection_keeps_its_bytes<F: Fixture>(f: &mut F) {
             }
             Event::Accepted { from, .. } => seen_from = Some(from),
             Event::Received { conn, chunk } => {
-                // All that this turn has brought goes along, in one or more chunks.
+                // Collect every chunk of this turn, to migrate it with the connection.
                 let (_, received) = wanted.get_or_insert_with(|| (conn, Vec::new()));
                 received.extend_from_slice(&chunk);
             }
@@ -477,7 +477,7 @@ pub fn migrated_connection_keeps_its_bytes<F: Fixture>(f: &mut F) {
     });
     let (conn, received) = theirs.expect("the loop ends with one");
     assert!(received == [vec![1; 500], vec![2; 700]].concat());
-    // Its own from now on.
+    // The second thread now owns the connection.
     f.io(SECOND).send(conn, bytes(10, 3));
     let mut answer = Vec::new();
     turn_until(f, "an answer", |_, _, event| {
@@ -492,7 +492,7 @@ pub fn migrated_connection_keeps_its_bytes<F: Fixture>(f: &mut F) {
         answer.len() == 10 && sent == 3
     });
 
-    // More than may go along.
+    // Migrating with too many received bytes closes the connection.
     let [near, far] = connect(f, address);
     f.io(NODE).migrate(far.conn, GroupId(1), vec![0; MIGRATION_BYTES_MAX + 1]);
     turn_until(f, "its end", |_, thread, event| match event {
@@ -544,7 +544,7 @@ pub fn misuse_panics_too<F: Fixture>(f: &mut F) {
     assert!(panics(|| io.migrate(near.conn, GroupId(1), Vec::new())), "it sends");
 }
 
-/// As [`connect`], where connections that were given up may still be accepted.
+/// Like [`connect`], but first drains the events of abandoned connections.
 fn connect_after<F: Fixture>(f: &mut F, address: SocketAddr) -> [End; 2] {
     let mut events = Vec::new();
     for round in 0..100 {

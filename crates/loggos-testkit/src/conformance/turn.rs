@@ -1,4 +1,4 @@
-//! The turn itself: when it returns, and what time it is then.
+//! Conformance tests for `Io::turn`: when it returns, and how it updates the clock.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -9,9 +9,9 @@ use loggos_io::{Clock, Disk, Event, FileOptions, Storage, Sync, Token, Wait, Wri
 
 use super::{Fixture, NODE, STEP, turn_until};
 
-/// Far longer than whatever is waited for takes.
+/// A timeout far longer than any expected wait.
 const LONG: Duration = Duration::from_secs(60);
-/// How often a wait may end early without an event: a cancelled operation ends it, too.
+/// The number of spurious wake-ups tolerated. A cancelled operation can cause one.
 const EARLY_MAX: usize = 100;
 
 pub fn now_is_read_after_the_wait<F: Fixture>(f: &mut F) {
@@ -24,7 +24,7 @@ pub fn now_is_read_after_the_wait<F: Fixture>(f: &mut F) {
         assert!(events.is_empty(), "{events:?}");
         let now = f.io(NODE).now();
         assert!(now >= before, "the clock goes back");
-        // However long the turn's events are handled.
+        // `now` must stay constant, however long the turn's events take to handle.
         while f.io(NODE).measure() < now {
             std::hint::spin_loop();
         }
@@ -64,7 +64,7 @@ pub fn no_wait_returns_at_once<F: Fixture>(f: &mut F) {
         f.turn(NODE, Wait::No, &mut events);
     }
     assert!(events.is_empty(), "{events:?}");
-    // A thousand sleeps, however short, would take longer, unless the machine stands still.
+    // The bound is generous, so that a stalled test machine does not fail the test.
     assert!(f.io(NODE).measure().since(before) < LONG);
 }
 

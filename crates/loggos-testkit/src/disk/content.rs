@@ -31,11 +31,11 @@ fn bytes_of(block: &Block) -> &[u8; BLOCK_SIZE] {
     block.as_deref().unwrap_or(&ZEROS)
 }
 
-/// Which write brought a version, and when it completed.
+/// Identifies the write that produced a block version, and when it completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WriteOrigin {
     pub write: u64,
-    /// The count of completions when it completed; `u64::MAX`: it has not.
+    /// The disk's completion count when the write completed, or `u64::MAX` if it is in flight.
     pub done: u64,
 }
 
@@ -43,16 +43,16 @@ pub(super) struct WriteOrigin {
 struct Version {
     block: Block,
     origin: WriteOrigin,
-    /// A failed flush has thrown away the chance to make it durable: later flushes pass it by.
+    /// Set by a failed flush. Later flushes do not make this version durable.
     doomed: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 struct BlockState {
     durable: Block,
-    /// Completed and not made durable, in order of completion; the last is what reads see.
+    /// Versions that are not yet durable, in completion order. Reads see the last one.
     versions: Vec<Version>,
-    /// It holds bytes that were acknowledged as durable.
+    /// Whether the block holds bytes that were acknowledged as durable.
     acknowledged: bool,
 }
 
@@ -66,18 +66,18 @@ impl BlockState {
     }
 }
 
-/// How a power loss treats what was not durable.
+/// How a power loss treats unflushed data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tear {
-    /// All of it is lost.
+    /// All unflushed data is lost.
     Lose,
-    /// All of it was on its way and arrives, writes in flight included.
+    /// All data survives, including writes in flight.
     Keep,
     /// Each write arrives whole or not at all.
     ByWrite,
-    /// Each block is that of any of its versions.
+    /// Each block independently ends up as any of its versions.
     ByBlock,
-    /// Each sector is that of any of its block's versions.
+    /// Each sector independently ends up as any of its versions.
     BySector,
 }
 
@@ -89,7 +89,7 @@ impl Tear {
     }
 }
 
-/// What a power loss did to a file, in blocks.
+/// The numbers of unflushed blocks that a power loss has lost, kept and torn.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct TearCount {
     pub lost: u64,
@@ -100,13 +100,14 @@ pub(super) struct TearCount {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
     blocks: BTreeMap<u64, BlockState>,
-    /// Contains every block with versions. Flushes and power losses look at no others.
+    /// Includes every block with unflushed versions, so flushes and power losses can skip the rest.
     pending: BTreeSet<u64>,
     length: u64,
     length_durable: u64,
-    /// Blocks that the file system has given it, in bytes from the start.
+    /// The space allocated to the file, in bytes from its start.
     pub reserved: u64,
-    /// The part of those that takes no space yet, in a file whose first write was at its end.
+    /// The part of `reserved` that is still a sparse hole, because the first write was far into the
+    /// file.
     pub hole: std::ops::Range<u64>,
     /// Blocks that cannot be read until they are written again.
     unreadable: BTreeSet<u64>,
@@ -137,7 +138,7 @@ impl Content {
         length
     }
 
-    /// All of it, as reads see it.
+    /// The whole file, as reads see it.
     pub(super) fn bytes(&self) -> Vec<u8> {
         let mut bytes = vec![0; self.length() as usize];
         self.read(0, &mut bytes);
@@ -191,7 +192,8 @@ impl Content {
     fn put(&mut self, number: u64, block: Block, origin: WriteOrigin) {
         self.unreadable.remove(&number);
         let state = self.blocks.entry(number).or_default();
-        // Zeros over durable zeros are the same whatever a power loss does.
+        // Writing zeros over durable zeros needs no version, since a power loss cannot change the
+        // result.
         if block.is_some() || state.durable.is_some() || !state.versions.is_empty() {
             if state.versions.len() == VERSIONS_MAX {
                 state.versions.remove(0);
@@ -226,7 +228,7 @@ impl Content {
         state.acknowledged |= acknowledge && state.durable.is_some();
     }
 
-    /// The end of a durable write: its blocks survive a power loss, and so does the length.
+    /// Completes a durable write, making its blocks and the file's length durable.
     pub(super) fn make_durable(&mut self, offset: u64, length: usize, acknowledge: bool) {
         let first = offset / BLOCK_SIZE as u64;
         let last = (offset + length as u64).div_ceil(BLOCK_SIZE as u64);
@@ -235,15 +237,15 @@ impl Content {
         self.length_durable = self.length_durable.max(self.length);
     }
 
-    /// The end of a flush that began after `done_before` completions.
+    /// Completes a flush that began when the completion count was `done_before`.
     pub(super) fn flushed(&mut self, done_before: u64, acknowledge: bool) {
         let numbers: Vec<u64> = self.pending.iter().copied().collect();
         self.settle_all(&numbers, done_before, acknowledge);
         self.length_durable = self.length;
     }
 
-    /// A flush has failed: what it should have made durable may be lost although later flushes
-    /// succeed (the kernel marks the pages clean).
+    /// Records a failed flush. The writes that it covered may be lost even if later flushes
+    /// succeed, because the kernel marks their pages clean.
     pub(super) fn flush_failed(&mut self, done_before: u64) {
         for number in &self.pending {
             let versions = self.blocks.get_mut(number).into_iter().flat_map(|b| &mut b.versions);
@@ -251,7 +253,7 @@ impl Content {
         }
     }
 
-    /// Puts the block of a write in flight beside the versions, for [`Content::power_loss`].
+    /// Adds the blocks of an in-flight write as versions, for [`Content::power_loss`] to resolve.
     pub(super) fn in_flight(&mut self, offset: u64, bytes: &[u8], write: u64) {
         let first = offset / BLOCK_SIZE as u64;
         let origin = WriteOrigin { write, done: u64::MAX };
@@ -261,7 +263,7 @@ impl Content {
         self.extend(offset + bytes.len() as u64);
     }
 
-    /// The power is lost: every block becomes what the device holds.
+    /// Simulates a power loss, resolving each unflushed block as `tear` specifies.
     pub(super) fn power_loss(&mut self, tear: Tear, rng: &mut Rng) -> TearCount {
         let mut count = TearCount::default();
         let mut arrived = BTreeMap::new();
@@ -301,8 +303,8 @@ impl Content {
         count
     }
 
-    /// The process is gone: the next one reads, past any cache of the kernel, what the device
-    /// holds of the writes that a failed flush has doomed.
+    /// Called when the process ends. Randomly keeps or drops each version affected by a failed
+    /// flush, since the next process reads directly from the device.
     pub(super) fn resolve_doomed(&mut self, rng: &mut Rng) {
         for state in self.blocks.values_mut() {
             state.versions.retain_mut(|version| {
@@ -313,7 +315,7 @@ impl Content {
         self.blocks.retain(|_, state| !state.is_plain());
     }
 
-    /// Flips one bit, wherever the byte is held.
+    /// Flips one bit in every version of its block, including the durable one.
     pub(super) fn flip(&mut self, offset: u64, bit: u32) {
         assert!(offset < self.length, "a bit of the file is flipped");
         let (number, at) = (offset / BLOCK_SIZE as u64, (offset % BLOCK_SIZE as u64) as usize);
@@ -326,19 +328,19 @@ impl Content {
         }
     }
 
-    /// Turns a block to zeros, wherever it is held.
+    /// Zeroes a block, and discards all of its versions.
     pub(super) fn zero(&mut self, number: u64) {
         self.blocks.remove(&number);
     }
 
-    /// What a power loss would leave at worst.
+    /// A copy of the file with all unflushed data lost.
     pub(super) fn durable_copy(&self) -> Content {
         let mut copy = self.clone();
         copy.power_loss(Tear::Lose, &mut Rng::new(0));
         copy
     }
 
-    /// Blocks that cost memory.
+    /// The number of block versions held in memory.
     pub(super) fn held_blocks(&self) -> usize {
         self.blocks.values().map(|state| 1 + state.versions.len()).sum()
     }

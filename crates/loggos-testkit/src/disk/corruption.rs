@@ -25,7 +25,7 @@ pub enum Region {
     Header,
     /// The value of an entry that is not the last one.
     Payload,
-    /// The zeros behind the value of an entry that is not the last one.
+    /// The zero padding after the value of any entry but the last.
     Padding,
     /// The first block of a segment.
     SegmentHeader,
@@ -33,7 +33,7 @@ pub enum Region {
     Footer,
     /// The last entry of a log.
     Tail,
-    /// Blocks of a segment that were never written, and the table of what they held before.
+    /// The unwritten blocks of a segment, and a recycled segment's table of old sectors.
     Blank,
     /// One copy of a promise.
     Promise,
@@ -76,11 +76,11 @@ impl Region {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flipped {
     pub file: String,
-    /// The byte's offset in it.
+    /// The byte's offset in the file.
     pub offset: u64,
     /// Which bit of the byte.
     pub bit: u32,
-    /// The offset of its structure, which a checksum error reports.
+    /// The offset of the enclosing structure, as a checksum error would report it.
     pub structure: u64,
 }
 
@@ -93,7 +93,7 @@ struct Span {
     start: u64,
     length: u64,
     structure: u64,
-    /// Whether it is a part of an entry, or of the segment's header that comes with the first one.
+    /// Whether the span belongs to an entry. A segment's header counts as part of its first entry.
     of_entry: bool,
 }
 
@@ -151,7 +151,7 @@ impl SimDisk {
         Some(Flipped { file: span.file, offset, bit, structure: span.structure })
     }
 
-    /// Makes one block of such an entry unreadable.
+    /// Makes one block of an entry unreadable, in a segment that has an index footer.
     pub fn make_sealed_unreadable(&mut self, rng: &mut Rng) -> Option<Flipped> {
         let span = self.pick_sealed(rng)?;
         let offset = span.start + rng.below(span.length);
@@ -257,7 +257,7 @@ impl SimDisk {
             }
         }
         for span in last_entries.into_values().flatten() {
-            // To lose the padding of the last entry loses nothing.
+            // Padding is excluded from the tail, since damage to it loses no data.
             if spans[span].region != Region::Padding {
                 spans[span].region = Region::Tail;
             }
@@ -272,7 +272,7 @@ fn segment_bytes(content: &Content) -> u64 {
     last.map_or(0, |last| OldSectors::segment_bytes(content.length(), content.current(last)))
 }
 
-/// Adds the spans of one file to those of others.
+/// Appends one file's spans to a shared list.
 struct Spans<'a> {
     inode: Inode,
     file: &'a str,

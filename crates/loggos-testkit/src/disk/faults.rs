@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Chances are given in a million operations.
+/// The denominator of all fault probabilities.
 pub(crate) const CHANCES: u64 = 1_000_000;
 
-/// How often a disk fails. All chances are per operation, in a million ([`CHANCES`]).
+/// A disk's fault probabilities, per million operations ([`CHANCES`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskFaults {
     /// A read fails with EIO.
@@ -26,9 +26,9 @@ pub struct DiskFaults {
     pub misdirected_write: u32,
     /// A slow period begins.
     pub slow_period: u32,
-    /// How much longer operations take within it.
+    /// The factor by which a slow period multiplies latencies.
     pub slow_factor: u32,
-    /// How long it lasts, at least and at most.
+    /// The minimum and maximum length of a slow period.
     pub slow_for: (Duration, Duration),
 }
 
@@ -51,22 +51,22 @@ impl DiskFaults {
 /// How long operations take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskTiming {
-    /// A read, at least and at most.
+    /// The minimum and maximum read latency.
     pub read: (Duration, Duration),
-    /// A write, at least and at most.
+    /// The minimum and maximum write latency.
     pub write: (Duration, Duration),
-    /// What a durable write or a flush takes on top.
+    /// The latency range of a flush, which is also added to a durable write.
     pub flush: (Duration, Duration),
-    /// Opening, renaming and the like.
+    /// The latency range of opening, renaming, removing and allocating.
     pub name: (Duration, Duration),
-    /// What each byte adds.
+    /// The throughput, which adds latency in proportion to a transfer's size.
     pub bytes_per_s: u64,
-    /// In this many of a million operations the time is ten times as long.
+    /// The number of operations per million that take ten times as long.
     pub stragglers: u32,
 }
 
 impl DiskTiming {
-    /// About what a virtual disk takes.
+    /// Approximate timings of a virtual machine's disk.
     pub const MEASURED: DiskTiming = DiskTiming {
         read: (Duration::from_micros(60), Duration::from_micros(200)),
         write: (Duration::from_micros(60), Duration::from_micros(160)),
@@ -81,15 +81,15 @@ impl DiskTiming {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskOptions {
     pub faults: DiskFaults,
-    /// How long it takes.
+    /// The disk's latencies and throughput.
     pub timing: DiskTiming,
-    /// The room for files, in bytes.
+    /// The disk's capacity, in bytes.
     pub capacity_bytes: u64,
     /// Files open at once; more are refused with EMFILE.
     pub files_max: usize,
-    /// Panic when a write goes to a block that holds bytes that were acknowledged as durable.
-    /// Blocks at the very end of a file (index footers are made again after damage) and the vote's
-    /// file are left out; a renamed file starts anew.
+    /// Whether to panic on a write over bytes that were acknowledged as durable. The promise file
+    /// is exempt, as are writes at the very end of a file, where damaged index footers are
+    /// rewritten. Renaming a file resets its acknowledgements.
     pub check_overwrites: bool,
 }
 
@@ -105,7 +105,7 @@ impl Default for DiskOptions {
     }
 }
 
-/// As a process has them, when nothing else is said.
+/// The usual default limit on a process's open files.
 const FILES_MAX: usize = 1024;
 
 /// A kind of operation, for [`super::SimDisk::inject`].
@@ -118,24 +118,24 @@ pub enum OpKind {
     Name,
 }
 
-/// What happens to one operation.
+/// A fault that affects a single operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpFault {
     /// It fails with EIO.
     Error,
-    /// It fails with ENOSPC: writing, reserving, creating or renaming; nothing else does.
+    /// Fails with ENOSPC. Applies to writing, allocating, creating and renaming.
     Full,
-    /// It fails with EMFILE: opening; nothing else does.
+    /// Fails with EMFILE. Applies to opening a file.
     NoFile,
     /// Only this many bytes are written (whole sectors of 512 bytes).
     Short(u32),
-    /// It is acknowledged and not stored.
+    /// The write is acknowledged but not stored.
     Lost,
-    /// It is acknowledged and stored elsewhere in its file.
+    /// The write is acknowledged but stored elsewhere in its file.
     Misdirected,
 }
 
-/// How often each thing happened, under stable names.
+/// Counts of disk operations and faults, under stable names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     counts: BTreeMap<&'static str, u64>,
@@ -152,19 +152,19 @@ impl Counters {
         self.add(name, 1);
     }
 
-    /// How often; 0 when it never happened.
+    /// The value of a counter, or 0 if it was never hit.
     pub fn get(&self, name: &str) -> u64 {
         self.counts.get(name).copied().unwrap_or(0)
     }
 
-    /// All that happened, by name.
+    /// All non-zero counters, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         self.counts.iter().map(|(name, count)| (*name, *count))
     }
 }
 
-/// The names under which a disk counts what happened. `FAULTS` are the faults; the rest shows that
-/// the disk was used at all.
+/// The names of a disk's counters. `FAULTS` lists those that count faults, and the rest show
+/// general activity.
 pub mod names {
     pub const READS: &str = "disk: reads";
     pub const WRITES: &str = "disk: writes";
@@ -186,9 +186,9 @@ pub mod names {
     /// Writes acknowledged and not stored.
     pub(crate) const LOST_WRITE: &str = "disk: lost write";
     pub(crate) const MISDIRECTED: &str = "disk: misdirected write";
-    /// Operations refused for want of room.
+    /// Operations that failed for lack of space.
     pub const FULL: &str = "disk: full";
-    /// Writes refused for want of room that was reserved for them.
+    /// Writes that failed with ENOSPC although their space was allocated.
     pub const FULL_RESERVED: &str = "disk: full where room was reserved";
     /// Files that could not be opened since too many were open.
     pub const NO_FILE: &str = "disk: too many open files";
@@ -209,7 +209,7 @@ pub mod names {
     pub(crate) const FLIP_HEADER: &str = "disk: bit flip in an entry header";
     /// Bits flipped in a value.
     pub(crate) const FLIP_PAYLOAD: &str = "disk: bit flip in a value";
-    /// Bits flipped in the padding behind a value.
+    /// Bits flipped in the padding after a value.
     pub(crate) const FLIP_PADDING: &str = "disk: bit flip in padding";
     /// Bits flipped in a segment's header.
     pub(crate) const FLIP_SEGMENT: &str = "disk: bit flip in a segment header";
@@ -236,7 +236,7 @@ pub mod names {
     /// Old copies put back.
     pub(crate) const COPY_RESTORED: &str = "disk: old copy put back";
 
-    /// Every fault, for reports of what was never hit.
+    /// Every fault counter, so that coverage reports can list the unused ones.
     pub const FAULTS: [&str; 35] = [
         REORDERED,
         SLOW,

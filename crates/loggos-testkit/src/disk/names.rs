@@ -126,7 +126,7 @@ impl Names {
         Ok(())
     }
 
-    /// The name is gone, now and after any crash.
+    /// Removes a name durably, so that no crash can bring it back.
     pub(super) fn lose(&mut self, name: &str) {
         self.current.remove(name);
         self.durable.remove(name);
@@ -152,7 +152,7 @@ impl Names {
         })
     }
 
-    /// The end of a sync of the folder that began after `done_before` completions.
+    /// Completes a folder sync that began when the completion count was `done_before`.
     pub(super) fn synced(&mut self, folder: &str, done_before: u64) {
         let durable = &mut self.durable;
         self.pending.retain(|(done, change)| {
@@ -178,7 +178,7 @@ impl Names {
                 lost += 1;
             }
         }
-        // What stood in a folder that was lost is lost with it.
+        // Losing a folder also loses its contents.
         let folders = self.durable.clone();
         let stands = |name: &str| {
             let folder = folder_of(name);

@@ -24,7 +24,7 @@ pub(super) struct Write {
     pub parts: Vec<WritePart>,
     pub length: usize,
     pub sync: Sync,
-    /// Of its bytes when it was started.
+    /// The checksum of the data when the write was issued, to detect changes in flight.
     checksum: Checksum,
 }
 
@@ -36,7 +36,7 @@ impl Write {
         bytes
     }
 
-    /// Whether both touch one block of what is taken for one file.
+    /// Whether two writes to the same file overlap.
     fn overlaps(&self, other: &Write) -> bool {
         self.offset < other.offset + other.length as u64
             && other.offset < self.offset + self.length as u64
@@ -44,7 +44,7 @@ impl Write {
 }
 
 pub(super) enum Op {
-    /// The buffer is there until the read has ended.
+    /// `buffer` is `Some` until the read completes.
     Read {
         file: FileId,
         offset: u64,
@@ -104,7 +104,7 @@ pub(super) struct InFlight {
     /// The file it works on; `None`: no file, or one that is not open.
     inode: Option<Inode>,
     failure: Option<OpFault>,
-    /// Completions before it was started.
+    /// The disk's completion count when the operation started.
     done_before: u64,
 }
 
@@ -131,7 +131,8 @@ impl SimDisk {
         chance > 0 && self.rng.below(CHANCES) < u64::from(chance)
     }
 
-    /// The fault of the operation that starts now, ordered or drawn.
+    /// Picks the fault for the next operation: an injected one if it is due, or else possibly a
+    /// random one.
     pub(super) fn draw_fault(&mut self, kind: OpKind) -> Option<OpFault> {
         let mut ordered = None;
         self.planned.retain_mut(|planned| {
@@ -164,7 +165,7 @@ impl SimDisk {
                 } else if self.chance(faults.misdirected_write) {
                     Some(OpFault::Misdirected)
                 } else if self.chance(faults.short_write) {
-                    // How short is drawn when it completes.
+                    // The length of the short write is drawn on completion.
                     Some(OpFault::Short(u32::MAX))
                 } else {
                     None
@@ -204,7 +205,7 @@ impl SimDisk {
         time
     }
 
-    /// Queues an operation, which counts as one on its file from now on.
+    /// Queues an operation, and marks its file as in use.
     fn ask(&mut self, token: Token, op: Op) {
         if let Some(handle) = op.file().and_then(|file| self.handles.get_mut(&file.0)) {
             handle.in_flight += 1;
@@ -358,7 +359,8 @@ impl SimDisk {
         if fault.is_some() || content.is_unreadable(offset, out.len()) {
             self.counters.hit(counts::READ_ERROR);
             if (offset, out.len()) == (0, BLOCK_SIZE) {
-                // No node can tell this from a header that is lost, which the scrub writes again.
+                // A node cannot tell this error from a lost segment header, so allow the scrub to
+                // rewrite it.
                 content.forget_acknowledged_in(0, BLOCK_SIZE);
             }
             return Err(eio());
@@ -366,7 +368,7 @@ impl SimDisk {
         Ok(content.read(offset, out))
     }
 
-    /// Ends a write; the event's count of bytes.
+    /// Completes a write, and returns the byte count for its event.
     fn write_now(
         &mut self,
         inode: Inode,
@@ -575,9 +577,9 @@ impl SimDisk {
         for handle in self.handles.values_mut().filter(|handle| handle.inode == inode) {
             to.clone_into(&mut handle.name);
         }
-        // Under a new name a file starts anew: a segment that is used again.
+        // A renamed file may be overwritten, since that is how segments are recycled.
         self.files.get_mut(&inode).expect("a named file stands").forget_acknowledged();
-        // A file that has lost its name to this one stays until its folder is synced.
+        // A file that this rename replaced is kept until the folder is synced.
         Ok(())
     }
 
@@ -609,7 +611,7 @@ impl SimDisk {
 
     // ---- crashes ----------------------------------------------------------------------------
 
-    /// The process has ended. The operation ends in any way.
+    /// Resolves an operation whose process has ended: it takes effect fully, partly or not at all.
     pub(super) fn end_unseen(&mut self, operation: InFlight, rng: &mut Rng) {
         let InFlight { op, inode, order, done_before, .. } = operation;
         let any = rng.below(4);
@@ -646,7 +648,7 @@ impl SimDisk {
         self.done += 1;
     }
 
-    /// The power is lost: what was in flight may arrive or not.
+    /// Resolves an operation in flight at a power loss, which may or may not reach the device.
     pub(super) fn end_at_power_loss(&mut self, operation: InFlight, rng: &mut Rng) {
         match (&operation.op, operation.inode) {
             (Op::Write(write), Some(inode)) => {

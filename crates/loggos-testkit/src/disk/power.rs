@@ -36,10 +36,10 @@ impl Milestone {
     }
 }
 
-/// The power cuts that wait for their moment.
+/// The state of scheduled power cuts.
 #[derive(Debug, Default)]
 pub(super) struct Power {
-    /// The step, and how many others of its kind come first.
+    /// The targeted milestone, and the number of its occurrences to skip.
     aim: Option<(Milestone, u32)>,
     is_reached: bool,
     /// Blocking calls until the power fails.
@@ -56,7 +56,7 @@ impl Power {
         std::mem::take(&mut self.is_reached)
     }
 
-    /// An operation is started, on a file of this name if it is a write.
+    /// Checks whether a starting operation reaches the targeted milestone.
     pub(super) fn on_started(&mut self, op: &Op, file_name: Option<&str>) {
         let Some((milestone, skip)) = self.aim else { return };
         if milestone.is_reached_by(op, file_name) {

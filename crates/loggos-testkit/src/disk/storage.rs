@@ -1,5 +1,5 @@
-//! [`Storage`]: the blocking calls of start-up, `format` and `inspect`, and what they share with
-//! the completions. They take no virtual time.
+//! Implements [`Storage`], the blocking calls used by startup, `format` and `inspect`. They take no
+//! virtual time.
 
 use std::io;
 
@@ -70,14 +70,14 @@ impl Storage for SimDisk {
         self.counters.hit(counts::WRITES);
         let order = self.next_order;
         self.next_order += 1;
-        // A start may repair acknowledged bytes; a running node may not write over them.
+        // Startup may overwrite acknowledged bytes to repair them, but a running node may not.
         let content = self.files.get_mut(&inode).expect("an open file stands");
         content.forget_acknowledged_in(offset, length);
         let (_, told) = self.store(inode, offset, &buffer[..length], order, fault);
         self.done += 1;
         match told {
             Ok(count) if count == length => Ok(()),
-            // The real one goes on after a short write, and fails when nothing more is taken.
+            // A real backend retries a short write, and fails once it makes no progress.
             Ok(_) => Err(io::ErrorKind::WriteZero.into()),
             Err(error) => Err(error),
         }

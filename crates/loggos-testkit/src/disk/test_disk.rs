@@ -25,24 +25,24 @@ impl TestDisk {
         self.now
     }
 
-    /// Lets time pass. Completions in between are still to be taken.
+    /// Advances the clock. Completions that become due must still be popped.
     pub fn advance(&mut self, to: Instant) {
         self.now = self.now.max(to);
     }
 
-    /// As [`SimDisk::kill`]; what was ordered and has not come to pass is taken back.
+    /// Like [`SimDisk::kill`], but also cancels pending injected faults.
     pub fn kill(&mut self, rng: &mut Rng) {
         self.disk.kill(rng);
         self.disk.forget_injected();
     }
 
-    /// As [`SimDisk::power_loss`]; what was ordered and has not come to pass is taken back.
+    /// Like [`SimDisk::power_loss`], but also cancels pending injected faults.
     pub fn power_loss(&mut self, rng: &mut Rng) {
         self.disk.power_loss(rng);
         self.disk.forget_injected();
     }
 
-    /// The next completion; the clock goes there. `None` when nothing is in flight.
+    /// Advances the clock to the next completion and returns it, or `None` if nothing is in flight.
     pub fn pop_next(&mut self) -> Option<DiskEvent> {
         self.disk.submit(self.now);
         let at = self.disk.next_completion_at()?;

@@ -6,17 +6,17 @@ use super::content::Content;
 use super::{DiskFaults, OpKind, SimDisk};
 
 impl SimDisk {
-    /// Changes what goes wrong from now on.
+    /// Sets the fault probabilities for future operations.
     pub fn set_faults(&mut self, faults: DiskFaults) {
         self.options.faults = faults;
     }
 
-    /// Changes how many files may be open at once. Those that are stay open.
+    /// Sets the limit on open files. Files that are already open stay open.
     pub fn set_files_max(&mut self, count: usize) {
         self.options.files_max = count;
     }
 
-    /// Files that are open.
+    /// The number of open files.
     pub fn open_files(&self) -> usize {
         self.handles.len()
     }
@@ -26,8 +26,7 @@ impl SimDisk {
         self.files.values().map(Content::held_blocks).sum()
     }
 
-    /// Completes this operation at once, whatever it would have taken: for tests that choose the
-    /// order.
+    /// Completes this operation immediately, so that a test can choose the completion order.
     ///
     /// # Panics
     /// When it is not in flight.

@@ -364,8 +364,7 @@ fn with_two_logs() -> TestDisk {
     disk
 }
 
-/// The end of the last group's log alone was taken for one, and those of the others for their
-/// middle.
+/// `Region::Tail` covers the last entry of every group's log, not only the last group's.
 #[test]
 fn each_group_has_a_last_entry() {
     let mut struck = [0; 2];
@@ -385,8 +384,8 @@ fn each_group_has_a_last_entry() {
     assert!(struck.iter().all(|count| *count > 5), "{struck:?}");
 }
 
-/// A bit of an entry flips: the log that it is in finds it, the last entry included, and cuts only
-/// what stands from there on, of a node with peers; and the other log of the disk is whole.
+/// A log detects a flipped bit in any entry, including the last. It truncates from that entry only
+/// if the node has peers. The disk's other log is unaffected.
 #[test]
 fn corruption_is_counted_by_log() {
     let mut seen = [[0; 2]; 2];
@@ -406,7 +405,7 @@ fn corruption_is_counted_by_log() {
                     continue;
                 }
                 match opened {
-                    // What stands beside a value is not lost with it.
+                    // Damage to the padding does not lose the value.
                     Ok((_, found)) if region == Region::Padding && found.truncation.is_none() => {
                         assert_eq!(found.entries, count, "{flipped:?}");
                         continue;
