@@ -16,15 +16,15 @@
 
 macro_rules! mutants {
     ($($(#[doc = $doc:literal])* $name:ident = $family:literal $text:literal,)*) => {
-        /// A mistake that can be planted. Its family is a kind of bug that was found in systems
-        /// like this one; `docs/testing.md` lists them by their numbers.
+        /// A known bug that can be injected. Each belongs to a numbered family of bugs found in
+        /// similar systems, as listed in `docs/testing.md`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Mutant {
             $($(#[doc = $doc])* $name,)*
         }
 
         impl Mutant {
-            /// Every mutant, in this order.
+            /// Every mutant, in declaration order.
             pub const ALL: &'static [Mutant] = &[$(Mutant::$name,)*];
 
             /// The name on the command line.
@@ -42,95 +42,97 @@ macro_rules! mutants {
 
 mutants! {
     // ---- identity ----
-    /// A handshake does not ask which directory the peer runs from: one that was formatted again,
-    /// put back or made for another cluster votes as the member it calls itself.
+    /// The handshake does not check the peer's data directory, so a reformatted, restored or
+    /// foreign one can vote as the member that it claims to be.
     IncarnationIgnored = 3 "incarnation-ignored",
     /// A blank node campaigns though nobody has asked it to found the cluster.
     BlankNodeCampaigns = 5 "blank-node-campaigns",
-    /// A node goes by a founding that a power cut takes away again.
+    /// A node acts on a founding that is not durable, and that a power cut can undo.
     FoundingNotDurable = 1 "founding-not-durable",
-    /// An older copy of a member's own directory is let in, though its peers remember more of it.
+    /// Peers accept a member on an old copy of its directory, although they have seen newer state
+    /// from it.
     OlderCopyAccepted = 3 "older-copy-accepted",
     // ---- paxos: elections and promises ----
-    /// A restarted replica takes the ballot of its last campaign for unused and campaigns with
-    /// it again: two values may be proposed under one (slot, ballot).
+    /// A restarted replica reuses the ballot of its last campaign, so two values may be proposed
+    /// for one (slot, ballot).
     BallotReusedAfterRestart = 7 "ballot-reused-after-restart",
     /// A restart finds only the ballots of its accepted values: promises in the promise file are
     /// forgotten.
     PromiseForgottenAtRestart = 1 "promise-forgotten-at-restart",
-    /// A promise (or a candidate's prepares) leaves before its own write.
+    /// A promise, or a candidate's Prepare, is sent before it is durable.
     PromiseBeforeDurable = 1 "promise-before-durable",
     /// A promise leaves out the first accepted slot above the watermark.
     PromiseOmitsFirstSlot = 7 "promise-omits-first-slot",
-    /// A promise leaves out what is accepted and still on its way to the disk.
+    /// A promise omits accepted values that are not yet durable.
     PromiseOmitsUndurable = 7 "promise-omits-undurable",
-    /// The second promise of one sender counts for its neighbour as well.
+    /// A duplicate promise is counted as coming from another replica.
     PromiseCountedTwice = 7 "promise-counted-twice",
     /// A campaign starts without asking whether a leader is alive: a replica that was cut off
     /// deposes a working leader.
     PreVoteIgnored = 8 "pre-vote-ignored",
-    /// A leader or candidate that promises a higher ballot to another goes on.
+    /// A leader or candidate does not step down after promising a higher ballot to another replica.
     StepDownDropped = 7 "step-down-dropped",
-    /// A follower accepts at a new ballot before its promise of that stands in the promise file.
+    /// A follower accepts at a new ballot before that ballot is durable in its promise file.
     AcceptedBeforePromise = 3 "accepted-before-promise",
-    /// Damage at the end of the log, which nothing behind it proves, is taken for a torn write.
+    /// Damage at the end of the log is treated as a torn write unless later data proves otherwise.
     DamageTakenForTear = 3 "damage-taken-for-tear",
-    /// A replica that has lost acceptances promises and votes as if it had none.
+    /// A replica that has lost acceptances keeps promising and voting as if it had never made them.
     VoteWithoutMemory = 3 "vote-without-memory",
-    /// A replica takes the record of its loss away before what it has learnt again is durable.
+    /// A replica removes its truncation record before the relearnt slots are durable.
     CutForgottenEarly = 3 "cut-forgotten-early",
     // ---- paxos: reads and leases ----
     /// A leader answers reads without making sure that it still leads.
     ReadWithoutRound = 2 "read-without-round",
-    /// Any earlier answer of a peer confirms a read's round.
+    /// A peer's reply to any earlier heartbeat counts towards a read's confirmation round.
     RoundMatchedWithoutId = 2 "round-matched-without-id",
     /// A leader that has just won answers reads before it knows what was chosen before it.
     NewLeaderReadsEarly = 2 "new-leader-reads-early",
-    /// A follower answers a read before it has learnt the slots that the leader named.
+    /// A follower answers a read before it has caught up with the read index.
     FollowerReadsUnapplied = 2 "follower-reads-unapplied",
-    /// A lease runs from when the grants arrive, not from when they were asked for.
+    /// A leader lease is measured from the arrival of its grants, instead of from the request.
     LeaseFromReceipt = 2 "lease-from-receipt",
-    /// A follower that has granted a lease helps another candidate all the same.
+    /// A follower supports another candidate while its lease grant is still in force.
     GrantIgnored = 2 "grant-ignored",
-    /// A replica that starts promises at once, whatever it granted before.
+    /// A restarted replica promises at once, without waiting for its earlier lease grants to
+    /// expire.
     GrantForgottenAtRestart = 2 "grant-forgotten-at-restart",
     /// A read that was confirmed, and waits for slots, is forgotten when the role or the leader
     /// changes.
     ConfirmedReadDropped = 8 "confirmed-read-dropped",
     // ---- paxos: leadership transfer ----
-    /// A leader keeps its lease over a transfer, and goes on answering reads by it.
+    /// A leader keeps its lease during a leadership transfer, and continues to serve lease reads.
     LeaseKeptOverTransfer = 2 "lease-kept-over-transfer",
-    /// The release of a leader's leases is taken for one of those that it asked for later, too.
+    /// A leader's release also cancels the lease grants that it requested afterwards.
     ReleaseOfLaterLeases = 2 "release-of-later-leases",
     /// A leadership is transferred to a replica that does not hold all that was proposed.
     TransferToReplicaBehind = 8 "transfer-to-replica-behind",
-    /// A replica of higher priority never gets the leadership for that.
+    /// Leadership is never transferred to a replica because of its higher priority.
     PriorityNeverActs = 8 "priority-never-acts",
     // ---- paxos: the values of earlier ballots ----
     /// A new leader leads without having learnt the prefix that its quorum knows to be chosen.
     RecoverySkipsPrefix = 7 "recovery-skips-prefix",
-    /// A new leader takes holes for chosen no-ops, without a round.
+    /// A new leader treats holes as chosen no-ops, without proposing them.
     HoleFillDropped = 7 "hole-fill-dropped",
-    /// A new leader proposes the reported values up to the first hole only. What lies behind a
-    /// hole cannot have been acknowledged, so only a check that sees all disks notices.
+    /// A new leader re-proposes reported values only up to the first hole. Values after a hole
+    /// cannot have been acknowledged, so only a check that sees all disks notices.
     RecoveryStopsAtHole = 7 "recovery-stops-at-hole",
-    /// A new leader proposes what it holds, and what others report up to there only.
+    /// A new leader ignores reported values beyond its own last accepted slot.
     RecoveryStopsAtOwnLast = 7 "recovery-stops-at-own-last",
-    /// Where a value was accepted at several ballots, that of the lowest is proposed again.
+    /// A new leader re-proposes the value with the lowest ballot instead of the highest.
     LowestBallotTaken = 7 "lowest-ballot-taken",
     // ---- snapshots ----
     /// A snapshot is installed over newer state.
     OldSnapshotInstalled = 4 "old-snapshot-installed",
-    /// A snapshot takes the acceptances above its slot with it.
+    /// Installing a snapshot discards the acceptances above its slot.
     SnapshotDropsAcceptances = 4 "snapshot-drops-acceptances",
-    /// Whatever was accepted for a slot that a snapshot covers is taken for its chosen value.
+    /// Any accepted value of a slot that a snapshot covers is treated as the chosen one.
     AnyCopyConfirmed = 7 "any-copy-confirmed",
     // ---- paxos: accepting and choosing ----
     /// A late Accept below the promise is accepted.
     AcceptBelowPromise = 7 "accept-below-promise",
     /// Accepting at a ballot does not promise it.
     AcceptDoesNotPromise = 7 "accept-does-not-promise",
-    /// The second acceptance of one sender counts for its neighbour as well.
+    /// A duplicate acceptance is counted as coming from another replica.
     AcceptedCountedTwice = 7 "accepted-counted-twice",
     /// An acceptance of an earlier ballot of the same leader counts.
     AcceptedOfOtherBallot = 7 "accepted-of-other-ballot",
@@ -138,52 +140,53 @@ mutants! {
     OwnVoteBeforeDurable = 1 "own-vote-before-durable",
     /// The watermark passes a slot without a quorum when the next one has a quorum.
     ChosenPassesGap = 7 "chosen-passes-gap",
-    /// A follower takes whatever value it holds below the leader's watermark for the chosen one.
+    /// A follower treats its values below the leader's watermark as chosen, regardless of their
+    /// ballots.
     WatermarkOverOtherBallot = 7 "watermark-over-other-ballot",
     // ---- paxos: catching up, stepping down ----
-    /// A replica that is asked for an accepted value gives it out as chosen.
+    /// A replica that is asked for an accepted value reports it as chosen.
     LearnUnchosen = 7 "learn-unchosen",
-    /// A leader sends an unanswered slot again only when nothing at all is answered, and does not
-    /// hear that a peer has dropped it: while later slots are answered it waits for ever.
+    /// A leader resends a slot only if the peer is completely silent, and ignores reports of
+    /// dropped slots. The slot stalls for as long as later ones are acknowledged.
     ResendOnSilenceOnly = 8 "resend-on-silence-only",
-    /// A replica that is behind accepts nothing that is far above its watermark: with a second
-    /// failure there is no quorum until it has caught up.
+    /// A lagging replica rejects slots far above its watermark, so after a second failure there is
+    /// no quorum until it has caught up.
     AcceptNeedsPrefix = 8 "accept-needs-prefix",
-    /// Whoever catches up is served one read after the other.
+    /// A lagging peer is served with only one disk read at a time.
     ServesReadByRead = 8 "serves-read-by-read",
-    /// What a leader lets go of before a peer has answered it stays among the bytes that the peer
-    /// is still to answer: once they fill the peer's room, it is sent nothing any more.
+    /// Slots that the leader evicts still count towards a peer's unacknowledged bytes. Once they
+    /// fill the peer's window, the leader stops sending to it.
     EvictedStayUnanswered = 8 "evicted-stay-unanswered",
-    /// A leader whose disk completes no writes stays.
+    /// A leader with a stalled disk does not step down.
     StalledLeaderStays = 8 "stalled-leader-stays",
-    /// A leader that is asked to stop ends without a transfer.
+    /// A leader shuts down without transferring leadership.
     StopWithoutTransfer = 8 "stop-without-transfer",
-    /// A leader whose disk is far slower than the accept quorum's stays.
+    /// A leader keeps its role although its disk is far slower than the accept quorum's.
     SlowLeaderStays = 8 "slow-leader-stays",
-    /// A leader that reaches no quorum stays.
+    /// A leader that cannot reach a quorum does not step down.
     IsolatedLeaderStays = 8 "isolated-leader-stays",
-    /// The loss of the connection from a peer is taken for the loss of the connection to it, which
-    /// may stand for ever: no leadership is transferred to that peer any more.
+    /// Losing the incoming connection marks a peer as disconnected, although the outgoing one stays
+    /// up. Leadership is then never transferred to that peer.
     InboundLossDisconnects = 8 "inbound-loss-disconnects",
     // ---- node ----
-    /// A connection that has died in silence is used until the kernel gives it up.
+    /// A silently failed connection stays in use until the kernel times it out.
     SilentFlowNotRedialled = 8 "silent-flow-not-redialled",
     /// An acceptance is sent with its write instead of after it.
     AcceptedBeforeDurable = 1 "accepted-before-durable",
-    /// An append whose outcome is unknown is answered as certainly without effect.
+    /// An append with an unknown outcome is reported as having had no effect.
     UnknownAnsweredAsFailed = 6 "unknown-answered-as-failed",
     // ---- server ----
-    /// A follower for which records were read from the disk is taken for one that still waits for
-    /// them.
+    /// A subscriber is still marked as waiting after its disk read has completed.
     FollowerReadsForEver = 8 "follower-reads-for-ever",
     // ---- server: groups ----
-    /// The group in a log's number is not looked at: a log of another group is taken for the one of
-    /// the same number here.
+    /// The group bits of a log id are ignored, so another group's log is confused with the local
+    /// log of the same number.
     GroupOfLogIgnored = 6 "group-of-log-ignored",
-    /// An append to a log of another group is refused before it has had its turn in its session:
-    /// those behind it are out of order for ever.
+    /// An append to another group's log is rejected without consuming its sequence, so the
+    /// session's later appends stay out of order for ever.
     AppendRefusedOutOfTurn = 6 "append-refused-out-of-turn",
-    /// A client that does not take its answers is read all the same: they queue without a bound.
+    /// The server keeps reading requests from a client that does not read its replies, which queue
+    /// without bound.
     ClientQueueUnbounded = 8 "client-queue-unbounded",
     // ---- server: access ----
     /// Any certificate of the cluster may speak for any member.
@@ -194,31 +197,32 @@ mutants! {
     AppendScopeUnchecked = 6 "append-scope-unchecked",
     /// A token that may read some log reads any.
     ReadScopeUnchecked = 6 "read-scope-unchecked",
-    /// The connections of a revoked token stay open, and its followers are served.
+    /// The connections of a revoked access token stay open, and its subscribers keep receiving
+    /// records.
     RevokedTokenServed = 6 "revoked-token-served",
     /// Each connection of a token has the token's whole quota.
     QuotaPerConnection = 8 "quota-per-connection",
     // ---- machine: sessions, conditions, fences ----
-    /// A command of a session that has been applied is applied again when it comes again.
+    /// A retried session command is applied a second time.
     RepetitionAppended = 6 "repetition-appended",
     /// The parts of a repeated spanning run all get the result of the first one.
     PartResultsMixedUp = 6 "part-results-mixed-up",
     /// A rejected part of a spanning run is not marked in its slot's layout.
     RejectedPartRead = 6 "rejected-part-read",
-    /// A session's window is full when half of it is.
+    /// A session's window counts as full at half its size.
     WindowFullAtHalf = 6 "window-full-at-half",
-    /// A session never ends. Its client learns of it only by an answer that should not come.
+    /// Sessions do not expire, so a client gets a success where it should get an expiry error.
     SessionNeverExpires = 6 "session-never-expires",
-    /// A session ends at a quarter of its time-out.
+    /// A session expires after a quarter of its timeout.
     SessionExpiresEarly = 6 "session-expires-early",
-    /// A full table of sessions ends one that holds results for a new one: a repetition of its
-    /// client is refused that took effect.
+    /// A full session table evicts a session that still holds results. Its client's retry is then
+    /// rejected although the command took effect.
     SessionWithResultsEvicted = 6 "session-with-results-evicted",
-    /// An opening that is sent again opens a second session.
+    /// A retried request to open a session opens a second one.
     SecondSessionOfNonce = 6 "second-session-of-nonce",
-    /// The sessions are not part of the state that a restart builds up again.
+    /// A restart does not restore the sessions.
     SessionsLostAtRestart = 6 "sessions-lost-at-restart",
-    /// One replica counts a record more than there is, once: its state differs from then on.
+    /// One replica applies a few slots as no-ops, so its state diverges.
     AppliesDifferently = 4 "applies-differently",
     /// A command of a kind that this version does not know is applied as a no-op.
     UnknownKindApplied = 4 "unknown-kind-applied",
@@ -235,154 +239,162 @@ mutants! {
     LogWriteNotDurable = 1 "log-write-not-durable",
     /// A write that overtook an older one is acknowledged, and the older one with it.
     LogAcknowledgedBeyondHole = 10 "log-acknowledged-beyond-hole",
-    /// A short write passes for a whole one.
+    /// A short write is treated as complete.
     ShortWriteTakenAsWhole = 10 "short-write-taken-as-whole",
-    /// A failed write passes for one that succeeded.
+    /// A failed write is treated as successful.
     FailedWriteIgnored = 9 "failed-write-ignored",
-    /// A failed flush is tried again, and the second one believed.
+    /// A failed flush is reported as successful, as it would be after a naive retry.
     FailedFlushRetried = 9 "failed-flush-retried",
     /// A new segment is used before its name is durable.
     SegmentNameNotDurable = 10 "segment-name-not-durable",
-    /// The index footer of a segment is written before what it tells of is durable.
+    /// A segment's index footer is written before the entries that it describes are durable.
     FooterBeforeDurable = 10 "footer-before-durable",
-    /// Want of room for a new segment ends the process.
+    /// The process exits when there is no space for a new segment.
     FullDiskStops = 9 "full-disk-stops",
     // ---- log: the promise file ----
-    /// A promise is kept in memory; what is written is the one before.
+    /// A new promise is kept only in memory, and the disk retains the previous one.
     PromiseKeptInMemory = 1 "promise-kept-in-memory",
     /// A promise file with one damaged copy is refused as if both were.
     OneBadPromiseRefused = 3 "one-bad-promise-refused",
-    /// A promise overwrites one copy in its file, always the same, and the other stays old.
+    /// A promise always overwrites the same copy in its file, leaving the other one stale.
     PromiseOneCopyInPlace = 1 "promise-one-copy-in-place",
-    /// A promise file that is damaged in both copies passes for one that promises nothing.
+    /// A promise file with both copies damaged is treated as holding no promise.
     DamagedPromiseTakenForNone = 3 "damaged-promise-taken-for-none",
     // ---- log: recovery and reads ----
     /// Damage in the middle of the log is cut like a torn tail.
     DamageTruncated = 3 "damage-truncated",
-    /// Segments behind the one in which the log ends are not looked at.
+    /// Recovery does not examine the segments after the one in which the log appears to end.
     SparesTakenForBlank = 3 "spares-taken-for-blank",
-    /// What a recycled segment held before counts as damage.
+    /// The old contents of a recycled segment are treated as damage.
     OldSectorTakenForDamage = 3 "old-sector-taken-for-damage",
-    /// In a recycled segment, whatever does not continue the chain counts as the log's end.
+    /// In a recycled segment, any block that breaks the chain of entries is treated as the end of
+    /// the log.
     DamageTakenForOldSector = 3 "damage-taken-for-old-sector",
-    /// An old sector that has the checksum of the new one makes a torn entry whole.
+    /// A torn entry is accepted because a leftover old sector has the same checksum as the new one.
     OldSectorTakenForNew = 3 "old-sector-taken-for-new",
-    /// What a killed process left unflushed is trusted without a flush.
+    /// Recovery trusts a killed process's unflushed writes without flushing them.
     RecoveredNotFlushed = 1 "recovered-not-flushed",
-    /// Entries of an older use of a segment's blocks pass for entries of the log. Without a
-    /// reuse of segments only a test that makes such a block notices.
+    /// Stale entries from a segment's earlier use are accepted as part of the log. A dedicated test
+    /// constructs such a block.
     StaleGenerationAccepted = 10 "stale-generation-accepted",
     /// A read that ends within an append cuts the last byte of its records.
     ReadCutsRecord = 3 "read-cuts-record",
     /// A read that ends within an append leaves out the headers and timestamps of its records.
     ReadDropsEnvelope = 3 "read-drops-envelope",
-    /// A value is not held against its checksum.
+    /// A value is not verified against its checksum.
     ValueNotVerified = 3 "value-not-verified",
-    /// A slot accepted in two segments, of which the first has lost its index footer, is found
-    /// there with its older value after a restart.
+    /// If a slot was accepted in two segments and the first has lost its index footer, a restart
+    /// recovers the older value.
     OlderValueAfterFooterLoss = 3 "older-value-after-footer-loss",
-    /// What an index footer says behind its rows is not read: records in other logs than 0, and
-    /// which commands were refused.
+    /// The slot layouts after an index footer's rows are ignored. They record rejected commands,
+    /// and the records of logs other than 0.
     LayoutsDropped = 3 "layouts-dropped",
-    /// After a restart a sealed segment is known to hold records of log 0 only.
+    /// After a restart, a sealed segment's summary lists only the records of log 0.
     OtherLogsNotSummarised = 3 "other-logs-not-summarised",
     // ---- machine, log: checkpoints, and starts that do not read everything ----
     /// A checkpoint holds everything but the sessions.
     SessionsLeftOutOfCheckpoint = 4 "sessions-left-out-of-checkpoint",
-    /// A log that was deleted is there again after a start from a checkpoint.
+    /// A deleted log reappears after a restart from a checkpoint.
     DeletedLogRestored = 4 "deleted-log-restored",
-    /// Records that were trimmed are served as long as they are there.
+    /// Trimmed records are served for as long as they are still stored.
     TrimmedServed = 4 "trimmed-served",
-    /// After a start from a checkpoint, records that were trimmed are there again.
+    /// Trimmed records reappear after a restart from a checkpoint.
     TrimForgottenAtRestart = 4 "trim-forgotten-at-restart",
-    /// A compaction passes over a slot with kept records, and says that they are in later ones.
+    /// Segment compaction skips a slot with retained records, but claims that they are in later
+    /// slots.
     CompactionDropsRecord = 4 "compaction-drops-record",
-    /// Copies count although the copies before them were not chosen.
+    /// A relocation takes effect although the preceding one was not chosen.
     RelocatedBehindGap = 4 "relocated-behind-gap",
-    /// Copies get the timestamp of the first one of them.
+    /// Relocated records all get the timestamp of the first one.
     RelocatedTimestampLost = 4 "relocated-timestamp-lost",
     /// A leader never compacts its log.
     NeverCompacts = 4 "never-compacts",
-    /// A leader admits appends by its own room, and the others spend their reserves on them.
+    /// A leader admits appends based only on its own free space, so its peers use up their
+    /// reserves.
     AdmittedByOwnRoom = 4 "admitted-by-own-room",
-    /// A full member waits for room to replay its way to the trim that would give it room.
+    /// A member with a full disk takes no snapshot. It waits for space to replay the log up to the
+    /// very trim that would free that space.
     FullMemberTakesNoSnapshot = 4 "full-member-takes-no-snapshot",
     /// A checkpoint has the changes of slots that were applied while it was encoded.
     CheckpointSeesLaterSlots = 4 "checkpoint-sees-later-slots",
-    /// A checkpoint says that it is of the slot after the one that it was taken at.
+    /// A checkpoint is labelled with the slot after the one at which it was taken.
     CheckpointOfAnotherSlot = 4 "checkpoint-of-another-slot",
-    /// The checkpoint before a clean stop says that it is of the last slot that is durable here,
-    /// whether that has been chosen and applied or not.
+    /// A clean stop's checkpoint is labelled with the last durable slot, even if that slot is not
+    /// applied.
     StopCheckpointOfDurable = 4 "stop-checkpoint-of-durable",
     /// A checkpoint is written before the slots that it covers are durable in the log.
     CheckpointBeforeDurable = 4 "checkpoint-before-durable",
-    /// A checkpoint that tells of entries that the log has lost is no reason to refuse the log.
+    /// A log opens although its checkpoint refers to entries that the log has lost.
     CheckpointAheadIgnored = 4 "checkpoint-ahead-ignored",
-    /// One checkpoint is enough for segments to go: when it is damaged, their slots are lost.
+    /// Segments are removed once a single checkpoint covers them, so damage to it loses their
+    /// slots.
     OneCheckpointSuffices = 4 "one-checkpoint-suffices",
-    /// A promise that only entries tell of goes with their segment.
+    /// A promise that is recorded only in log entries is lost when their segment is removed.
     PromiseTrimmedAway = 1 "promise-trimmed-away",
-    /// A segment goes though a member that is down still needs its slots.
+    /// A segment is removed although a member that is down still needs its slots.
     MemberLeftBehind = 4 "member-left-behind",
-    /// A segment's index footer is believed although the next segment does not follow from it.
+    /// A segment's index footer is trusted although the next segment does not chain from it.
     FooterWithoutChain = 3 "footer-without-chain",
-    /// What a start has not read is never verified.
+    /// Entries that startup has skipped are never verified.
     ScrubSkipsEntries = 3 "scrub-skips-entries",
-    /// A start that finds a corruption flag goes on as if there were none.
+    /// Startup ignores the corruption flag.
     CorruptionFlagIgnored = 3 "corruption-flag-ignored",
     /// The room that a segment keeps for its footer is forgotten at a restart.
     RoomForgottenAtRestart = 3 "room-forgotten-at-restart",
     /// A configuration takes effect on the leader when it is proposed.
     ConfiguredWhenProposed = 5 "configured-when-proposed",
-    /// A leader goes on in the next epoch without a phase 1.
+    /// A leader continues in the next epoch without running phase 1.
     NewQuorumNotAsked = 5 "new-quorum-not-asked",
-    /// A leader proposes further values behind a configuration that is not chosen yet.
+    /// A leader proposes further values after a configuration that is not yet chosen.
     ProposesBehindConfiguration = 5 "proposes-behind-configuration",
     /// A leader that has proposed a configuration keeps its lease, and confirms reads.
     ReadsWhileEpochEnds = 5 "reads-while-epoch-ends",
     /// The promises and acceptances of learners count.
     LearnerCounted = 5 "learner-counted",
-    /// After a start the core counts the votes of all members, whatever was chosen.
+    /// After a restart, the core ignores the chosen configuration and treats all members as voters.
     ConfigurationForgotten = 5 "configuration-forgotten",
-    /// The core is not told of the configuration in a snapshot.
+    /// The configuration in a snapshot is not passed to the core.
     SnapshotWithoutEpoch = 5 "snapshot-without-epoch",
-    /// A change is done, and the next one proposed, before the new quorum holds it.
+    /// A membership change is reported as done, and the next one proposed, before the new quorum
+    /// holds it.
     ChangeDoneAtOnce = 5 "change-done-at-once",
-    /// A member reports to hold an epoch of which its disk knows nothing.
+    /// A member reports holding an epoch that is not yet durable on its disk.
     HeldBeforeDurable = 5 "held-before-durable",
-    /// A member reports to hold the slots that it has fetched after a snapshot, although only its
-    /// memory knows where their records are.
+    /// A member reports holding the slots that it fetched after a snapshot, although their record
+    /// locations exist only in memory.
     FetchedSlotsUnrecorded = 5 "fetched-slots-unrecorded",
-    /// A witness drops what it has applied, whatever the voters hold.
+    /// A witness drops applied slots without checking that the voters hold them.
     WitnessDropsEarly = 5 "witness-drops-early",
-    /// The feature level rises while a member does not know it.
+    /// The feature level is raised although a member does not support it.
     FeatureLevelRaisedEarly = 5 "feature-level-raised-early",
     // ---- key spaces ----
-    /// The keys of a lease that ends are deleted in the revision that is there already.
+    /// When a key lease ends, its keys are deleted at the current revision instead of a new one.
     RevisionReused = 11 "revision-reused",
-    /// A watch from below a compaction goes on with what is left.
+    /// A watch from a compacted revision silently skips to the remaining history.
     WatchSkipsCompaction = 11 "watch-skips-compaction",
-    /// A query that has waited goes on behind the revision that has woken it.
+    /// A waiting watch skips the revision that woke it.
     WokenWatchSkips = 11 "woken-watch-skips",
-    /// Each tick counts in full, whatever log time it tells of.
+    /// Each tick advances the key lease clock by a full step, regardless of the elapsed time that
+    /// it reports.
     LeaseEndsWithoutLogTime = 11 "lease-ends-without-log-time",
-    /// The leader tells of the time since its first tick, again and again.
+    /// Each tick reports the time since the leader's first tick, instead of since the previous one.
     TickCountsTimeAgain = 11 "tick-counts-time-again",
-    /// A compare sees the keys as its leader may have when it proposed it: a revision earlier.
+    /// A compare is evaluated one revision too early, as if the leader had checked it at proposal
+    /// time.
     CompareCheckedAtProposal = 11 "compare-checked-at-proposal",
-    /// What a transaction has written before it is rejected stays.
+    /// A rejected transaction's earlier writes are not rolled back.
     RejectedTxnKept = 11 "rejected-txn-kept",
-    /// A change that is sent again is made again.
+    /// A retried key change is applied a second time.
     KeyChangeRepeated = 11 "key-change-repeated",
     /// A linearizable query is answered without its read index.
     KeysReadStale = 11 "keys-read-stale",
     /// A producer's repeated batch is appended again.
     ProducerBatchRepeated = 12 "producer-batch-repeated",
-    /// A producer's batch is appended behind a gap.
+    /// A producer's batch is appended despite a sequence gap.
     ProducerGapAccepted = 12 "producer-gap-accepted",
     /// A repetition that is older than five batches is reported as a gap.
     OldRepetitionTakenForGap = 12 "old-repetition-taken-for-gap",
-    /// A batch of an old epoch is judged by the sequences of the current one.
+    /// A batch from an old producer epoch is checked against the current epoch's sequences.
     StaleProducerAccepted = 12 "stale-producer-accepted",
     /// Sequences are compared without their wrap at 2^31.
     ProducerSequenceUnwrapped = 12 "producer-sequence-unwrapped",
@@ -426,7 +438,7 @@ mutants! {
     UndecidedUploadDeleted = 14 "undecided-upload-deleted",
     /// A deposed leader's upload is committed on top of its successor's version.
     DeposedUploadCounted = 14 "deposed-upload-counted",
-    /// The cache finds a block by its offset, whatever its object.
+    /// The cache looks up a block by its offset alone, ignoring its object.
     WrongObjectServed = 14 "wrong-object-served",
     /// An upload is committed without being read back.
     UploadNotReadBack = 14 "upload-not-read-back",
@@ -459,7 +471,7 @@ impl Mutant {
     }
 }
 
-/// Whether the mutant of this name is planted on this thread. Counts a hit when it is.
+/// Whether the named mutant is enabled on this thread. Counts a hit if it is.
 #[macro_export]
 macro_rules! mutant {
     ($name:ident) => {
@@ -467,7 +479,7 @@ macro_rules! mutant {
     };
 }
 
-/// Whether `mutant` is planted on this thread. Counts a hit when it is.
+/// Always false, because this build does not have the `mutants` feature.
 #[cfg(not(feature = "mutants"))]
 #[inline(always)]
 pub const fn planted(_mutant: Mutant) -> bool {
@@ -483,31 +495,31 @@ mod planting {
 
     use super::Mutant;
 
-    // Of each thread its own: a simulated cluster lives on one thread, and tests run on several.
+    // Thread-local, because each simulated cluster runs on one thread while tests run in parallel.
     thread_local! {
         static PLANTED: Cell<Option<Mutant>> = const { Cell::new(None) };
         static HITS: Cell<u64> = const { Cell::new(0) };
     }
 
-    /// Plants `mutant` in place of the one before, or none; on this thread. Hits start at 0.
+    /// Enables `mutant` on this thread, replacing any previous one, and resets the hit count.
     pub fn plant(mutant: Option<Mutant>) {
         PLANTED.set(mutant);
         HITS.set(0);
     }
 
-    /// How often a decision went wrong on this thread since [`plant`].
+    /// How often the enabled mutant has altered a decision on this thread since [`plant`].
     pub fn hits() -> u64 {
         HITS.get()
     }
 
-    /// Whether `mutant` is planted on this thread. Counts a hit when it is.
+    /// Whether `mutant` is enabled on this thread. Counts a hit if it is.
     pub fn planted(mutant: Mutant) -> bool {
         let is_it = PLANTED.get() == Some(mutant);
         HITS.set(HITS.get() + u64::from(is_it));
         is_it
     }
 
-    /// Whether the test fails by a wrong decision while `mutant` is planted.
+    /// Runs `test` with `mutant` enabled. Returns whether the mutant was hit and the test failed.
     pub fn is_caught(mutant: Mutant, test: impl FnOnce()) -> bool {
         plant(Some(mutant));
         let has_failed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(test)).is_err();
