@@ -53,10 +53,10 @@ use metadata::Metadata;
 /// The version of etcd whose behaviour is offered. Clients choose paths and features by it.
 const VERSION: &str = "3.5.21";
 
-/// Each method: its name in gRPC, its paths for JSON, its shape, and what serves it.
+/// Declares the methods, each with its gRPC name, JSON paths, call shape and handler.
 macro_rules! methods {
     ($($name:literal [$($path:literal),*] $shape:ident $serve:path;)*) => {
-        /// The method of a path, by its name in gRPC.
+        /// Returns the gRPC method name and the encoding for a request path.
         fn method_of(path: &str) -> Option<(&'static str, Format)> {
             let versions = ["/v3/", "/v3beta/", "/v3alpha/"];
             let json = versions.iter().find_map(|version| path.strip_prefix(version));
@@ -126,7 +126,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
         .with_state(app)
 }
 
-/// Learns about the leader and the members early, while they can still be asked.
+/// Tracks the leader and the members from startup, so that they are known before an outage.
 async fn observe_cluster(port: Arc<Port>) {
     let start_probe = async || {
         let space = KeySpace::open(&port.app.client().await.ok()?, DEFAULT_SPACE).await.ok()?;

@@ -36,7 +36,7 @@ use crate::common::error::ApiError;
 use error::S2Error;
 use service::Service;
 
-/// Every path of the API begins so.
+/// The prefix of every path in the S2 API.
 pub(crate) const PATH_PREFIX: &str = "/v1/";
 
 /// The routes. Starts the work in the background, so it must be called on the gateway's runtime.
@@ -62,7 +62,7 @@ pub(crate) fn router<S>(app: Arc<App>) -> Router<S> {
         .with_state(service)
 }
 
-/// An error of the gateway, as the SDKs read it.
+/// Converts a gateway error to the response format of S2's SDKs.
 pub(crate) fn error_response(error: ApiError) -> Response {
     S2Error::from(error).into_response()
 }

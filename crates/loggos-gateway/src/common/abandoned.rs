@@ -46,7 +46,7 @@ impl Drop for Change {
             return;
         };
         let has_begun = self.has_begun.clone();
-        // The first write may yet turn out to have had no effect.
+        // Check on every poll: the flag is cleared again if the first write had no effect.
         runtime.spawn(poll_fn(move |context| {
             if has_begun.load(Ordering::Relaxed) {
                 rest.poll_unpin(context).map(drop)

@@ -18,23 +18,23 @@ use crate::common::connecting::Clients;
 use crate::common::error::ApiError;
 use crate::common::limits::{ACCOUNTS_MAX, NEW_SECRETS_MAX};
 
-/// A secret that is not known is refused after so long. That slows guessing down.
+/// The delay before an unknown secret is rejected, which slows down guessing.
 const REFUSAL_DELAY: Duration = Duration::from_millis(250);
 
-/// When a question was sent, and its answer.
+/// The start time and the result of a token lookup.
 type Checked = Option<(Instant, Result<(), ApiError>)>;
 
-/// A valid token, and what its holders use.
+/// A valid access token and the resources that its clients use.
 #[derive(Debug)]
 pub(crate) struct Account {
     pub(crate) token: Token,
     secret: Secret,
-    /// Connections that show this token to the nodes, which then check it and count its quota.
+    /// Connections that present this token, so the nodes enforce its permissions and quota.
     clients: OnceLock<Clients>,
-    /// The last question that may be answered stale, and the last linearizable one.
+    /// The latest lookup of each kind: possibly stale at index 0, linearizable at index 1.
     checks: [tokio::sync::Mutex<Checked>; 2],
     meters: Meters,
-    /// Each of its requests, and each of its sessions, holds a clone.
+    /// The reference counts of these two fields track the token's open requests and streams.
     pub(crate) requests: Arc<()>,
     pub(crate) followers: Arc<()>,
 }
@@ -97,7 +97,7 @@ impl Account {
         result
     }
 
-    /// Waits until the quota has paid for `amount`. Returns whether it had to.
+    /// Charges `amount` to the quota and waits if it is exceeded. Returns whether it waited.
     pub(crate) async fn charge(&self, usage: Usage, amount: usize) -> bool {
         let Some(paid_at) = self.meters.count(usage, amount) else { return false };
         sleep_until(paid_at).await;
@@ -105,7 +105,7 @@ impl Account {
     }
 }
 
-/// A place among the requests or the followers of a gateway.
+/// A permit that counts against the gateway's limit on requests or streams.
 #[derive(Debug)]
 pub(crate) struct Admission {
     _permit: OwnedSemaphorePermit,
@@ -113,8 +113,8 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// None if there is no room. A `holder` gets no more than three for each place that stays free:
-    /// whatever some tokens hold, the next one finds room.
+    /// Takes a permit, or returns `None` at the limit. A `holder` may have at most three times as
+    /// many permits as are free, so that busy tokens leave some for the others.
     pub(crate) fn take(places: &Arc<Semaphore>, holder: Option<&Arc<()>>) -> Option<Admission> {
         if holder.is_some_and(|held| Arc::strong_count(held) > 3 * places.available_permits()) {
             return None;
@@ -130,9 +130,9 @@ impl Admission {
 #[derive(Debug)]
 pub(crate) struct Accounts {
     by_secret: Mutex<HashMap<Secret, (Arc<Account>, Instant)>>,
-    /// Strangers take no more of the connection to the cluster than this.
+    /// Limits concurrent lookups of unknown secrets, so they cannot flood the cluster connection.
     new_secrets: Semaphore,
-    /// For what a token has no limit of its own.
+    /// The default for each limit that a token does not set.
     quota: Quota,
 }
 
@@ -170,7 +170,7 @@ impl Accounts {
         account.check(client, is_linearizable).await.map(|()| account)
     }
 
-    /// Asks twice: the node may learn of a new token during the delay.
+    /// Looks up a secret, and retries once after a delay in case the node lags behind a new token.
     async fn ask(&self, client: &Client, secret: &Secret) -> Result<Token, ApiError> {
         let ask = async || {
             let _turn = self.new_secrets.acquire().await;
@@ -192,7 +192,8 @@ impl Accounts {
     fn add(&self, token: Token, secret: Secret) -> Arc<Account> {
         let mut known = self.known();
         if known.len() >= ACCOUNTS_MAX {
-            // Those in use go last: their places and their quota would be counted anew.
+            // Evict idle accounts first, because eviction resets an account's permit counts and
+            // quota.
             let all = known.values().map(|(of, used_at)| (Arc::strong_count(of) > 1, *used_at, of));
             let oldest = all.min_by_key(|(is_used, used_at, _)| (*is_used, *used_at));
             if let Some(oldest) = oldest.map(|(.., account)| account.secret.clone()) {

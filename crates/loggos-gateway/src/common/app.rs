@@ -26,13 +26,13 @@ use crate::monitoring::request_metrics::RequestMetrics;
 /// The name and the number of the log that every cluster has.
 const DEFAULT_LOG: (&str, LogId) = ("default", LogId(0));
 
-/// Waits until the gateway is to end.
+/// Waits until the gateway starts to shut down.
 pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
     // The sender lives as long as the gateway; without one there is nothing left to serve.
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-/// The last answers of all members, for those who come soon after.
+/// The cached cluster status and the time when it was fetched.
 type KnownStatus = Option<(Instant, Arc<ClusterStatus>)>;
 
 /// The state of a gateway.
@@ -43,13 +43,13 @@ pub(crate) struct App {
     pub(crate) codec: Compression,
     pub(crate) requests: RequestMetrics,
     pub(crate) history: History,
-    /// Turns true when the gateway is to end.
+    /// Becomes true when the gateway starts to shut down.
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) accounts: Accounts,
     pub(crate) huge_responses: HugeResponses,
-    /// With the gateway's own token.
+    /// The clients that use the gateway's own access token.
     clients: Clients,
-    /// Also takes nodes whose cluster is not founded, which have nothing but a status.
+    /// A client for status requests, which also connects to nodes that still wait for `init`.
     observer: Connecting,
     log_numbers: Mutex<HashMap<String, LogId>>,
     status: tokio::sync::Mutex<KnownStatus>,
@@ -71,7 +71,7 @@ impl App {
     ) -> App {
         options.client.operation_timeout = OPERATION_TIME_MAX;
         let factor = options.api.factor();
-        // Each of them may wait for new records.
+        // Every request and subscriber may have a read in flight that waits for new records.
         options.client.inflight_max = factor * (FOLLOWERS_MAX + REQUESTS_MAX);
         let observer = ClientOptions { allow_blank: true, ..options.client.clone() };
         App {
@@ -96,22 +96,22 @@ impl App {
         }
     }
 
-    /// A client of the cluster, which may do all that the gateway may.
+    /// Returns a cluster client with the gateway's own permissions.
     pub(crate) async fn client(&self) -> Result<Client, ApiError> {
         Ok(self.clients.for_requests().await?)
     }
 
-    /// A client whose connection is for followers alone.
+    /// Returns the client whose connection is reserved for subscribers.
     pub(crate) async fn followers(&self) -> Result<Client, ApiError> {
         Ok(self.clients.for_followers().await?)
     }
 
-    /// A client that is good for the status of nodes, also before the cluster is founded.
+    /// Returns a client for status requests, which works even before the cluster is founded.
     pub(crate) async fn observer(&self) -> Result<Client, ApiError> {
         Ok(self.observer.client().await?)
     }
 
-    /// How the cluster is, or was a moment ago: many who watch it cost no more than one.
+    /// Returns the cluster's status, which is cached briefly so that callers share one query.
     pub(crate) async fn cluster_status(&self) -> Result<Arc<ClusterStatus>, ApiError> {
         let observer = self.observer().await?;
         let mut known = self.status.lock().await;
@@ -121,13 +121,13 @@ impl App {
             return Ok(status.clone());
         }
         let status = Arc::new(observer.cluster_status().await?);
-        // That of a blank cluster is out of date as soon as `init` returns.
+        // Do not cache a blank cluster's status: it is stale as soon as `init` returns.
         let is_founded = status.first.newest().is_none_or(|node| node.cluster_id.is_some());
         *known = is_founded.then(|| (Instant::now(), status.clone()));
         Ok(status)
     }
 
-    /// The status with its dangers, which are looked for once for each new status.
+    /// Returns the status with its health findings, which are computed once per cached status.
     pub(crate) async fn cluster_health(&self) -> Result<Arc<ClusterHealth>, ApiError> {
         let status = self.cluster_status().await?;
         let mut known = self.health.lock().await;
@@ -167,7 +167,7 @@ impl App {
         Ok(known.insert((Instant::now(), groups.into())).1.clone())
     }
 
-    /// A number that tells this cluster from others, as etcd has one.
+    /// The cluster id in etcd's responses: a checksum of the Loggos cluster id.
     pub(crate) async fn cluster_id(&self) -> Result<u64, ApiError> {
         let ask = async || {
             let id = self.client().await?.status().await?.cluster_id.unwrap_or_default();
@@ -180,7 +180,7 @@ impl App {
         self.log_numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number that this name had when it was last looked up.
+    /// Returns the cached id of the log with this name, which may be stale.
     pub(crate) fn remembered(&self, name: &str) -> Option<LogId> {
         let (default, log) = DEFAULT_LOG;
         self.log_numbers().get(name).copied().or((name == default).then_some(log))
@@ -198,7 +198,7 @@ impl App {
         self.log_numbers().remove(name);
     }
 
-    /// Lets one more request in.
+    /// Takes a request permit, or fails if there are too many concurrent requests.
     pub(crate) fn admit_request(&self, account: Option<&Account>) -> Result<Admission, ApiError> {
         let place = Admission::take(&self.request_permits, account.map(|of| &of.requests));
         place.ok_or_else(|| {
@@ -207,7 +207,7 @@ impl App {
         })
     }
 
-    /// Lets one more follower in.
+    /// Takes a subscriber permit, or fails if there are too many subscribers.
     pub(crate) fn admit_follower(&self, account: Option<&Account>) -> Result<Admission, ApiError> {
         let place = Admission::take(&self.follower_permits, account.map(|of| &of.followers));
         place.ok_or_else(|| {
@@ -216,14 +216,14 @@ impl App {
         })
     }
 
-    /// Lets in the body of an append, piece by piece.
+    /// Returns an empty memory reservation for a request body, which grows with each chunk.
     pub(crate) fn admit_body(&self) -> BodyPermit<'_> {
         BodyPermit { budget: &self.body_permits, bytes: 0 }
     }
 }
 
-/// The bytes of one body. They count as they come: a client that only announces them takes nothing
-/// from the others.
+/// The memory reserved for one request body. Bytes are counted as they arrive, so a client cannot
+/// use up the budget just by declaring a large body.
 pub(crate) struct BodyPermit<'a> {
     budget: &'a Semaphore,
     bytes: usize,

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use crate::common::accounts::Admission;
 use crate::common::error::ApiError;
 
-/// The next piece is made once the connection has room for it.
+/// A body that renders its next chunk only when the connection can accept it.
 pub(crate) struct Pieces<I>(pub(crate) I);
 
 impl<I: Iterator<Item = Bytes> + Unpin> HttpBody for Pieces<I> {
@@ -35,10 +35,10 @@ impl<I: Iterator<Item = Bytes> + Unpin> HttpBody for Pieces<I> {
 
 /// The content type of Server-Sent Events.
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
-/// Pieces that are ready before the connection takes them.
+/// The maximum number of rendered chunks queued for a connection.
 const PIECES_MAX: usize = 1;
 
-/// In the extensions of a response: it counts, as a request or as a follower, until it is sent.
+/// A response extension that holds the request's or subscriber's permit until the body is sent.
 pub(crate) type Permit = Arc<Admission>;
 
 /// A response that lasts until its sender is dropped.
@@ -50,14 +50,14 @@ pub(crate) fn session_response(
     let headers = [
         ("content-type", content_type),
         ("cache-control", "no-store"),
-        // nginx would hold the pieces back otherwise.
+        // Without this header, nginx would buffer the stream.
         ("x-accel-buffering", "no"),
     ];
     let body = Body::new(Stream(receiver));
     (pieces, (headers, axum::Extension(Permit::new(permit)), body).into_response())
 }
 
-/// Pieces that another task makes, until it ends.
+/// A body whose chunks come from another task. It ends when the sender is dropped.
 struct Stream(mpsc::Receiver<Bytes>);
 
 impl HttpBody for Stream {

@@ -25,9 +25,9 @@ const CONFIRM_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) app: Arc<App>,
-    /// None: it may do what the gateway may. It has the gateway's token, or none is asked for.
+    /// `None` means full access: the caller has the gateway's own token, or no token is required.
     account: Option<Arc<Account>>,
-    /// The nodes do not see its token, so its checks must know of every revocation.
+    /// Whether token checks must see every revocation, because the nodes never get this token.
     is_linearizable: bool,
 }
 
@@ -52,7 +52,7 @@ impl Caller {
         Caller::of_secret(app, secret, is_linearizable).await
     }
 
-    /// The same, where the secret has come in another way.
+    /// Like `authenticate`, for a secret that has already been extracted.
     pub(crate) async fn of_secret(
         app: &Arc<App>,
         secret: Option<Secret>,
@@ -70,12 +70,12 @@ impl Caller {
         Ok(caller)
     }
 
-    /// None: it may do everything.
+    /// The caller's access token, or `None` if the caller has full access.
     pub(crate) fn token(&self) -> Option<&Token> {
         self.account.as_ref().map(|account| &account.token)
     }
 
-    /// Fails unless it may administer the cluster.
+    /// Fails unless the caller may administer the cluster.
     pub(crate) fn require_admin(&self) -> Result<(), ApiError> {
         let other = self.token().filter(|token| !token.has(Action::Admin));
         other.map_or(Ok(()), |token| {
@@ -86,13 +86,14 @@ impl Caller {
         })
     }
 
-    /// Fails unless its token is still valid. For what lasts: before each piece.
+    /// Fails unless the token is still valid. Streaming responses call this before each chunk.
     pub(crate) async fn check_again(&self) -> Result<(), ApiError> {
         let Some(account) = &self.account else { return Ok(()) };
         account.check(&self.app.client().await?, self.is_linearizable).await
     }
 
-    /// Waits until its quota has paid for `amount`. For what the nodes cannot count for it.
+    /// Charges `amount` to the caller's quota and waits if it is exceeded. This covers usage that
+    /// the nodes cannot attribute to the caller.
     pub(crate) async fn charge(&self, usage: Usage, amount: usize) {
         if let Some(account) = &self.account
             && account.charge(usage, amount).await
@@ -101,7 +102,7 @@ impl Caller {
         }
     }
 
-    /// Writes to the audit log that it asks for this, where there are tokens.
+    /// Records the requested action in the audit log, if access tokens are in use.
     pub(crate) async fn audit(&self, action: &str, subject: &str) -> Result<(), ApiError> {
         let Some(own) = &self.app.options.client.token else { return Ok(()) };
         let client = self.app.client().await?;
@@ -112,7 +113,7 @@ impl Caller {
             };
             client.audit(&by.unwrap_or_default(), action, subject).await
         };
-        // Whatever became of the note, the request itself has had no effect.
+        // Even if the audit record was written, the request itself has had no effect.
         noted.await.map_err(|error| ApiError::unavailable(format!("the audit log failed: {error}")))
     }
 
@@ -124,7 +125,7 @@ impl Caller {
         self.app.admit_follower(self.account.as_deref())
     }
 
-    /// Takes one of these places, within the share of its token's followers.
+    /// Takes a permit from `places`, and counts it against the token's share of subscribers.
     pub(crate) fn admit_to(
         &self,
         places: &Arc<tokio::sync::Semaphore>,
@@ -138,19 +139,19 @@ impl Caller {
         Some(self.account.as_ref()?.clients(&options.targets, &options.client, *codec))
     }
 
-    /// A client of the cluster that shows its token.
+    /// Returns a cluster client that authenticates with the caller's token.
     pub(crate) async fn client(&self) -> Result<Client, ApiError> {
         let Some(clients) = self.clients() else { return self.app.client().await };
         Ok(clients.for_requests().await?)
     }
 
-    /// The same, with a connection for followers alone.
+    /// Like `client`, but on the connection reserved for subscribers.
     pub(crate) async fn followers(&self) -> Result<Client, ApiError> {
         let Some(clients) = self.clients() else { return self.app.followers().await };
         Ok(clients.for_followers().await?)
     }
 
-    /// The log of this name, as it is now.
+    /// Looks up a log by name in the cluster, and caches its id.
     pub(crate) async fn find_log(
         &self,
         name: &str,
@@ -162,9 +163,9 @@ impl Caller {
         Ok(found)
     }
 
-    /// Does `operation` with a client of the log. Numbers of logs are remembered; they are never
-    /// used again, so that an old one leads to no other log, but to none. Then the name is looked
-    /// up again, since a new log may have it.
+    /// Runs `operation` with a client of the named log. Log ids are cached. They are never reused,
+    /// so a stale id fails instead of reaching another log. The name is then looked up again, in
+    /// case the log was recreated.
     pub(crate) fn with_log<T, E, F>(
         &self,
         name: &str,
@@ -177,7 +178,7 @@ impl Caller {
         self.with_log_at(name, ReadLevel::ReadIndex, operation)
     }
 
-    /// The same for a read, which looks the name up at its own `level`: a local read must not wait
+    /// Like `with_log`, but looks up the name at the read's own `level`: a local read must not wait
     /// for a quorum.
     pub(crate) async fn with_log_at<T, E, F>(
         &self,

@@ -10,12 +10,12 @@ use tokio::time::{sleep, timeout};
 use crate::common::compression;
 use crate::common::limits::CONNECT_WAIT_MAX;
 
-/// Between two attempts to reach the cluster for the first time.
+/// The pause between attempts to make the first connection to the cluster.
 const CONNECT_PAUSE: Duration = Duration::from_millis(500);
-/// The same while requests wait for the outcome.
+/// The shorter pause that applies while requests wait for the connection.
 const CONNECT_PAUSE_MIN: Duration = Duration::from_millis(20);
 
-/// A client that is there once the cluster has answered for the first time.
+/// A client that becomes available once the first connection succeeds.
 #[derive(Debug)]
 pub(crate) struct Connecting {
     state: watch::Receiver<Result<Client, ClientError>>,
@@ -60,7 +60,8 @@ impl Connecting {
             return Ok(client.clone());
         }
         let mut state = self.state.clone();
-        // A cluster that is not founded refuses, and does so for longer than a request can wait.
+        // Report a refusal without waiting: a cluster may stay unfounded for longer than a request
+        // can wait.
         let is_known = |state: &Result<Client, ClientError>| {
             matches!(state, Ok(_) | Err(ClientError::Refused { .. }))
         };
@@ -90,7 +91,7 @@ pub(crate) struct Clients {
     targets: Vec<String>,
     options: ClientOptions,
     requests: Connecting,
-    /// Of the followers, whose pushes would hold up the answers to everybody else.
+    /// Subscribers get a separate connection, so that pushed records do not delay other replies.
     followers: OnceLock<Connecting>,
 }
 

@@ -11,7 +11,7 @@ use loggos_client::{AppendError, ClientError, ErrorCode, RefuseReason, SubmitErr
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// When a client that is told to come back should do so.
+/// The value of the `Retry-After` header, in seconds.
 pub(crate) const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 /// The value of `WWW-Authenticate` that asks for an access token.
 pub(crate) const BEARER_CHALLENGE: &str = "Bearer realm=\"loggos\"";
@@ -91,7 +91,7 @@ struct ErrorDetails<'e> {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ApiError {
     pub(crate) status: StatusCode,
-    /// For programs to act on; `docs/http.md` lists them.
+    /// The machine-readable error code. `docs/http.md` lists the codes.
     pub(crate) code: ApiCode,
     pub(crate) message: String,
     /// The current value that failed the request's condition. The code decides its name in JSON.
@@ -156,7 +156,7 @@ impl ApiError {
         ApiError::new(StatusCode::GONE, ApiCode::Compacted, message).with_current(first)
     }
 
-    /// `mod_revision`: that of the key, or 0 if it does not exist.
+    /// A failed key condition. `mod_revision` is the key's current one, or 0 if the key is absent.
     pub(crate) fn compare_failed(mod_revision: u64) -> ApiError {
         let message = "the key does not meet the condition";
         ApiError::new(StatusCode::PRECONDITION_FAILED, ApiCode::CompareFailed, message)
@@ -172,7 +172,7 @@ impl ApiError {
         ApiError { current: Some(value), ..self }
     }
 
-    /// As the body of a response, or of the event that ends a stream.
+    /// Renders the error for a response body, or for the event that ends a stream.
     pub(crate) fn to_json(&self) -> Value {
         let current = |codes: &[ApiCode]| self.current.filter(|_| codes.contains(&self.code));
         let error = ErrorDetails {
@@ -194,8 +194,8 @@ impl ApiError {
             ErrorCode::BadRequest => return ApiError::bad_request(text),
             ErrorCode::Unauthenticated => return ApiError::unauthenticated(text),
             ErrorCode::Denied => return ApiError::denied(text),
-            // A session of the gateway's own that the cluster has let go: the next append opens
-            // another.
+            // These are temporary. If the gateway's session has expired, the next append opens a
+            // new one.
             ErrorCode::NotLeader
             | ErrorCode::Unavailable
             | ErrorCode::SessionExpired
@@ -233,7 +233,7 @@ impl From<ClientError> for ApiError {
             }
             ClientError::Server { code, text } => ApiError::of_server(*code, text),
             ClientError::Trimmed { first } => ApiError::trimmed(first.0),
-            // What was asked for may have been done all the same.
+            // The request may have taken effect despite the error.
             ClientError::OutcomeUnknown { why } | ClientError::BadAnswer { why, .. } => {
                 ApiError::outcome_unknown(why)
             }
@@ -258,7 +258,8 @@ impl From<AppendError> for ApiError {
             AppendError::Rejected { code, text } => ApiError::of_server(code, &text),
             AppendError::TailMoved { tail } => ApiError::tail_moved(tail.0),
             AppendError::Fenced { token } => ApiError::fenced(token.0),
-            // Its own cause may be a lost answer to something else: no effect is certain here.
+            // The append certainly had no effect, even if the cause is another request's unknown
+            // outcome.
             AppendError::Unavailable(why) => ApiError::unavailable(why.to_string()),
             AppendError::OutcomeUnknown { why } => ApiError::outcome_unknown(&why),
         }
@@ -307,7 +308,7 @@ impl IntoResponse for ApiError {
             headers.insert(header::RETRY_AFTER, RETRY_AFTER_S);
         }
         if self.status == StatusCode::UNAUTHORIZED {
-            // A browser then asks for the token, as the password of any user.
+            // `Basic` makes a browser prompt for the token as a password, with any user name.
             let schemes = [BEARER_CHALLENGE, "Basic realm=\"loggos\""];
             for scheme in schemes.map(HeaderValue::from_static) {
                 headers.append(header::WWW_AUTHENTICATE, scheme);

@@ -9,7 +9,7 @@ use axum::http::uri::Authority;
 /// `https://app.example.com`, or from `*` for every origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AllowedOrigin(
-    /// As browsers send it. `None` stands for every origin.
+    /// The origin in the form that browsers send. `None` allows every origin.
     pub(crate) Option<HeaderValue>,
 );
 

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::{BODY_TIME_MAX, DISCARDED_BYTES_MAX, JSON_BYTES_MAX};
 
-/// The parameters of the path, like the name of a log: percent-encoded, so that it may hold `/`.
+/// Extracts path parameters, such as a log's name. They are percent-encoded and may contain `/`.
 pub(crate) struct InPath<T>(pub(crate) T);
 
 impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for InPath<T> {
@@ -37,7 +37,7 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for InPath<
     }
 }
 
-/// The parameters behind the `?`.
+/// Extracts the parameters of the query string.
 pub(crate) struct InQuery<T>(pub(crate) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for InQuery<T> {
@@ -52,7 +52,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for InQuery<T> {
     }
 }
 
-/// Refuses a request that has any parameter behind the `?`.
+/// Rejects a request that has any query parameter.
 pub(crate) struct NoQuery;
 
 impl<S: Send + Sync> FromRequestParts<S> for NoQuery {
@@ -112,7 +112,7 @@ impl From<Level> for ReadLevel {
     }
 }
 
-/// A fencing token; 0 stands for none in the protocol, so nobody can show it.
+/// Deserializes a fencing token. Rejects 0, which means "no token" in the protocol.
 pub(crate) fn fence<'de, D: Deserializer<'de>>(from: D) -> Result<Option<FenceToken>, D::Error> {
     match Option::<u64>::deserialize(from)? {
         Some(0) => Err(serde::de::Error::custom("a fencing token must be at least 1")),
@@ -120,12 +120,12 @@ pub(crate) fn fence<'de, D: Deserializer<'de>>(from: D) -> Result<Option<FenceTo
     }
 }
 
-/// Whether the body is said to be JSON.
+/// Whether `Content-Type` declares the body as JSON.
 pub(crate) fn is_json(headers: &HeaderMap) -> bool {
     media_type(headers).eq_ignore_ascii_case("application/json")
 }
 
-/// Whether the body comes from a form: `curl -d` says so of whatever it sends.
+/// Whether `Content-Type` declares a form, which is the default of `curl -d` for any data.
 pub(crate) fn is_form(headers: &HeaderMap) -> bool {
     let (forms, found) =
         (["application/x-www-form-urlencoded", "multipart/form-data"], media_type(headers));
@@ -148,20 +148,20 @@ fn media_type(headers: &HeaderMap) -> &str {
     name.trim()
 }
 
-/// The bytes that the body is said to have.
+/// The body size that `Content-Length` declares.
 fn content_length(headers: &HeaderMap) -> Option<usize> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-/// Refuses what a page of another site has a browser send: there is no password that such a page
-/// would not know.
+/// Rejects cross-site changes (CSRF). Without this check, any web page could make a visitor's
+/// browser send them.
 pub(crate) fn check_origin(request: &Parts) -> Result<(), ApiError> {
     let text = |name: &str| request.headers.get(name).and_then(|value| value.to_str().ok());
     let (Some(origin), false) = (text("origin"), request.method.is_safe()) else { return Ok(()) };
-    // HTTP/2 names the host in the address.
+    // HTTP/2 carries the host in the URI instead of a header.
     let host = request.uri.authority().map(Authority::as_str).or(text("host"));
     let site = origin.split_once("://").map(|(_, site)| site);
-    // A proxy may change the host, and not what the browser says of the two sites.
+    // A proxy may rewrite the host, but it preserves the browser's `Sec-Fetch-Site`.
     let is_own = text("sec-fetch-site") == Some("same-origin")
         || site.zip(host).is_some_and(|(site, host)| site.eq_ignore_ascii_case(host));
     if is_own {
@@ -172,7 +172,7 @@ pub(crate) fn check_origin(request: &Parts) -> Result<(), ApiError> {
     }
 }
 
-/// Refuses JSON with too many records before any is built: `{},` would take a hundred bytes.
+/// Rejects too many records before allocating any: each `{},` would expand to a hundred bytes.
 pub(crate) fn check_record_count(body: &[u8], count_max: usize) -> Result<(), ApiError> {
     #[derive(Deserialize)]
     struct Counted {
@@ -184,7 +184,7 @@ pub(crate) fn check_record_count(body: &[u8], count_max: usize) -> Result<(), Ap
     Ok(())
 }
 
-/// The whole body, of at most `bytes_max`. `admit` is asked for each piece.
+/// Reads a whole body of at most `bytes_max`, calling `admit` with the size of each chunk.
 pub(crate) async fn read_body(
     headers: &HeaderMap,
     body: Body,
@@ -194,7 +194,7 @@ pub(crate) async fn read_body(
     let too_large = || ApiError::too_large(format!("the body has more than {bytes_max} bytes"));
     let expected = content_length(headers).unwrap_or(0);
     if expected > bytes_max && headers.contains_key(header::EXPECT) {
-        // The client waits for our word before it sends anything.
+        // The client waits for `100 Continue`, so there is no body to drain.
         return Err(too_large());
     }
     let read = async {
@@ -207,8 +207,8 @@ pub(crate) async fn read_body(
             })?;
             let Ok(data) = frame.into_data() else { continue };
             received += data.len();
-            // What is too large is read on, and dropped: many clients look for an answer only once
-            // they have sent everything, and lose it when the connection is closed before.
+            // Drain an oversized body. Many clients read the response only after sending
+            // everything, and would miss it if the connection closed earlier.
             if received > bytes_max + DISCARDED_BYTES_MAX {
                 return Err(too_large());
             }
@@ -225,13 +225,13 @@ pub(crate) async fn read_body(
     })
 }
 
-/// What a body of JSON says.
+/// Parses a JSON body, and reports a failure as a bad request.
 pub(crate) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(body)
         .map_err(|error| ApiError::bad_request(format!("the request body is invalid: {error}")))
 }
 
-/// A small body of JSON, whatever it is said to be.
+/// Reads and parses a small JSON body, ignoring `Content-Type`.
 pub(crate) async fn read_json<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Body,
@@ -239,7 +239,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     parse_json(&read_body(headers, body, JSON_BYTES_MAX, |_| Ok(())).await?)
 }
 
-/// Refuses a body that says anything. Some clients send `{}` or `null` when they have no body.
+/// Rejects a body with content. `{}` and `null` pass, because some clients send them for no body.
 pub(crate) async fn refuse_body(headers: &HeaderMap, body: Body) -> Result<(), ApiError> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]

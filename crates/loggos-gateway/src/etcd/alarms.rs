@@ -21,7 +21,7 @@ fn number(kind: AlarmKind) -> i32 {
     if kind == AlarmKind::NoSpace { 1 } else { 2 }
 }
 
-/// All alarms of a key space. That of the quota is attributed to the leader.
+/// All alarms of a key space. The quota alarm is attributed to the leader.
 pub(super) async fn active(space: &KeySpace) -> Result<Replied<Vec<Alarm>>, KvError> {
     let Replied { header, value: status } = space.status().await?;
     let mut alarms = if status.has_alarm { space.raised_alarms().await? } else { Vec::new() };

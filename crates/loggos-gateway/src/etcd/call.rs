@@ -157,7 +157,7 @@ impl Call {
         self.once(Class::Request, method).await
     }
 
-    /// The same, for one that may wait for as long as its client does.
+    /// Like `unary`, for a method that may block for as long as the client waits.
     pub(super) async fn waiting<
         Q: Message,
         R: Message,
@@ -169,7 +169,7 @@ impl Call {
         self.once(Class::Lasting, method).await
     }
 
-    /// The same, for one that needs no token, and so takes no place while it is read.
+    /// Like `unary`, for a method that needs no token. It holds no permit while reading the body.
     pub(super) async fn open<Q: Message, R: Message, F: Future<Output = Result<R, EtcdError>>>(
         mut self,
         method: fn(Arc<App>, Q) -> F,
@@ -195,7 +195,7 @@ impl Call {
         Ok(self.respond(responses.map_ok(move |response| format.encode(&response)).boxed(), place))
     }
 
-    /// Serves a method with a stream in each direction. As JSON, the requests come first.
+    /// Serves a bidirectional streaming method. With JSON, all requests precede the responses.
     pub(super) async fn stream<Q: Message, R: Message>(
         self,
         method: fn(Context, Messages<Q>) -> Messages<R>,
@@ -203,7 +203,7 @@ impl Call {
         self.stream_as(Class::Lasting, method).await
     }
 
-    /// The same, for the renewals of leases.
+    /// Like `stream`, but counted against the separate limit for key lease renewals.
     pub(super) async fn renewals<Q: Message, R: Message>(
         self,
         method: fn(Context, Messages<Q>) -> Messages<R>,

@@ -42,7 +42,7 @@ fn address_of(urls: &[String]) -> Result<&str, EtcdError> {
     Ok(url.split_once("://").map_or(&**url, |(_, address)| address).trim_end_matches('/'))
 }
 
-/// The node of a member.
+/// Resolves an etcd member id to a node id.
 async fn node_of(at: &Context, id: u64) -> Result<NodeId, EtcdError> {
     let members = at.space.client().status().await?.members;
     let found = members.iter().find(|member| u64::from(member.id) == id);
@@ -107,7 +107,8 @@ pub(super) async fn move_leader(
     Ok(HeaderOnly { header: at.header(at.space.status().await?.header) })
 }
 
-/// The password is the secret of a token, whatever the name is, and comes back as etcd's token.
+/// Treats the password as an access token's secret and returns it as the etcd auth token. The user
+/// name is ignored.
 pub(super) async fn authenticate(
     app: Arc<App>,
     request: AuthenticateRequest,

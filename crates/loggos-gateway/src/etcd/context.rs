@@ -22,7 +22,7 @@ pub(super) struct Port {
     pub leaders: Leaders,
     pub members: Members,
     pub watches: Arc<Semaphore>,
-    /// Streams that renew leases have places of their own, so that nothing else can end a lease.
+    /// Renewal streams have their own permits, so that other load cannot make a key lease expire.
     pub renewal_streams: Arc<Semaphore>,
     /// Streams that need no token must not keep all connections busy.
     pub open_streams: Arc<Semaphore>,
@@ -42,13 +42,13 @@ impl Port {
     }
 }
 
-/// What a method has besides its request.
+/// The context passed to a method's handler along with the request.
 #[derive(Clone, Debug)]
 pub(super) struct Context {
     pub port: Arc<Port>,
     pub caller: Caller,
     pub space: KeySpace,
-    /// The gateway, as the client has named it.
+    /// The host and port at which the client addressed the gateway.
     pub authority: Option<Authority>,
     pub cluster_id: u64,
     /// The node that the gateway is embedded in.
@@ -56,7 +56,7 @@ pub(super) struct Context {
 }
 
 impl Context {
-    /// The header of a response. A gateway that belongs to no node stands for the leader.
+    /// Builds a response header. A standalone gateway reports the leader's member id as its own.
     pub(super) fn header(&self, of: kv::Header) -> Option<Header> {
         Some(Header {
             cluster_id: self.cluster_id,

@@ -16,7 +16,8 @@ const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 pub(super) struct EtcdError(pub(super) Status);
 
 impl EtcdError {
-    /// As the end of a stream. After an overload, too, the client is to begin another one.
+    /// Adapts an error that ends a stream: overload becomes `Unavailable`, so the client
+    /// reconnects.
     pub(super) fn of_stream(self) -> EtcdError {
         match self.0.code() {
             Code::ResourceExhausted => EtcdError(Status::unavailable(self.0.message())),
@@ -93,7 +94,7 @@ impl From<ApiError> for EtcdError {
             }
             // The change may have taken effect.
             StatusCode::GATEWAY_TIMEOUT => (Code::Unavailable, "etcdserver: request timed out"),
-            // Not in etcd's words for a lost leader: at those its client ends all watches.
+            // Avoid etcd's "no leader" message, which makes its client end all watches.
             StatusCode::SERVICE_UNAVAILABLE => (Code::Unavailable, &*error.message),
             StatusCode::NOT_IMPLEMENTED => (Code::FailedPrecondition, &*error.message),
             status if status.is_client_error() => (Code::InvalidArgument, &*error.message),
@@ -118,7 +119,7 @@ impl From<KvError> for EtcdError {
     }
 }
 
-/// The status of HTTP with which etcd's JSON gateway tells a code.
+/// Maps a gRPC code to an HTTP status, as etcd's JSON gateway does.
 pub(super) fn http_status(code: Code) -> StatusCode {
     match code {
         Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => {

@@ -132,7 +132,7 @@ impl Feed {
     }
 }
 
-/// Runs a feed until it fails, or has had no stream for the time of one page.
+/// Runs a feed until it fails, or until no stream uses it when a page has been read.
 async fn run(feed: Arc<Mutex<Feed>>, space: KeySpace, from: Revision) {
     let watch_from = |from| space.watch(KeyRange::prefix(""), from).with_previous().resumed();
     let (mut watch, weak) = (watch_from(from), Arc::downgrade(&feed));

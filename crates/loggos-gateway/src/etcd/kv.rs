@@ -153,7 +153,8 @@ fn compare_of(of: Compare) -> Result<kv::Compare, EtcdError> {
         }
         _ => return Err(unknown()),
     };
-    // Every key's number is above a negative one, and below the largest.
+    // Stored numbers are unsigned, so a comparison with a negative number has a fixed result.
+    // Compare with `u64::MAX` to get that result.
     let (relation, number) = match (u64::try_from(number), relation) {
         (Ok(number), _) => (relation, number),
         (Err(_), Greater | NotEqual) => (Less, u64::MAX),

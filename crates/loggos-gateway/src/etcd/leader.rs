@@ -13,7 +13,7 @@ use crate::common::app::App;
 
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Since when the probe of a group has gone unanswered, if it has.
+/// The time since which a group's leader probe is unanswered, or `None` while the leader responds.
 #[derive(Clone, Debug)]
 pub(super) struct Leader(watch::Receiver<Option<Instant>>);
 
@@ -54,7 +54,7 @@ impl Leaders {
     }
 }
 
-/// Runs until the gateway's runtime ends. While answers are prompt, it wakes nobody.
+/// Probes the leader until the runtime ends. Prompt replies do not wake the receivers of `missing`.
 async fn probe(app: Arc<App>, space: String, missing: watch::Sender<Option<Instant>>) {
     let ask = async || {
         let space = KeySpace::open(&app.client().await.ok()?, &space).await.ok()?;

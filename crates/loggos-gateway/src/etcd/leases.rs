@@ -32,7 +32,7 @@ pub(super) async fn revoke(at: Context, lease: Lease) -> Result<HeaderOnly, Etcd
     Ok(HeaderOnly { header: at.header(at.space.revoke(LeaseId(lease.id as u64)).await?) })
 }
 
-/// The header of a reply, and its lease unless there is none.
+/// Splits a reply into its header and its lease, which is `None` if the lease does not exist.
 async fn unless_ended(
     at: &Context,
     replied: Result<Replied<LeaseStatus>, KvError>,
@@ -67,7 +67,7 @@ pub(super) async fn time_to_live(
     let (header, lease) = unless_ended(&at, at.space.lease(LeaseId(id as u64), keys).await).await?;
     let mut response = LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() };
     if let Some(lease) = lease {
-        // As in etcd, a second that has begun does not count.
+        // Round down to whole seconds, as etcd does.
         response.ttl = (lease.remaining_ms.saturating_sub(1) / 1000) as i64;
         response.granted_ttl = lease.ttl_s as i64;
         response.keys = lease.keys.into_iter().map(Vec::from).collect();

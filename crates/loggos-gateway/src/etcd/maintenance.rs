@@ -8,7 +8,7 @@ use super::error::{EtcdError, NO_LEADER};
 use super::messages::{Empty, StatusResponse};
 use super::{VERSION, alarms};
 
-/// A key space takes no less, as etcd's file has a first page.
+/// The minimum reported database size. Even an empty etcd database has a page.
 const SIZE_MIN: u64 = 4096;
 
 pub(super) async fn status(at: Context, _: Empty) -> Result<StatusResponse, EtcdError> {
@@ -39,7 +39,7 @@ pub(super) async fn status(at: Context, _: Empty) -> Result<StatusResponse, Etcd
     })
 }
 
-/// What a compaction drops is freed at once.
+/// Does nothing, because history compaction frees space immediately.
 pub(super) async fn defragment(_: Context, _: Empty) -> Result<Empty, EtcdError> {
     Ok(Empty {})
 }

@@ -43,7 +43,7 @@ impl Members {
         self.urls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks a member, or else the gateway's own node.
+    /// Fetches the status of `member`, or of the gateway's own node for `None`, and caches its URL.
     async fn status_of(&self, member: Option<u16>) -> Option<NodeStatus> {
         let ask = async {
             let client = self.app.observer().await.ok()?;

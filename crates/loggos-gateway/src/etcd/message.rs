@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::error::EtcdError;
 
-/// Messages as they come, or as they are sent.
+/// A stream of incoming or outgoing messages.
 pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
 
 /// The names of an enum's values, by number; none for a field of another type.
@@ -20,10 +20,10 @@ type Names = &'static [&'static str];
 
 /// A message, or a field of one, as JSON.
 pub(super) trait Json: Sized {
-    /// `None`: it has its default, and is left out.
+    /// Returns `None` for a default value, which is omitted from the JSON.
     fn to_json(&self, names: Names) -> Option<Value>;
 
-    /// `None`: it is of another type.
+    /// Returns `None` if the JSON value has the wrong type.
     fn from_json(value: &Value, names: Names) -> Option<Self>;
 }
 
@@ -72,7 +72,7 @@ scalars! {
     };
 }
 
-/// The value of an enum.
+/// Protobuf enums are represented as `i32`.
 impl Json for i32 {
     fn to_json(&self, names: Names) -> Option<Value> {
         (*self != 0)

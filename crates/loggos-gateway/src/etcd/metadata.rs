@@ -14,7 +14,7 @@ pub(super) struct Metadata {
     pub requires_leader: bool,
 }
 
-/// Up to eight digits and a unit.
+/// Parses a `grpc-timeout` value: up to eight digits and a unit.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let unit = match unit {

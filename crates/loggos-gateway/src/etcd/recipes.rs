@@ -16,7 +16,7 @@ use super::messages::{
     LockResponse, ProclaimRequest, UnlockRequest,
 };
 
-/// Of the lease that is granted for a request without one, as in etcd. Nobody renews it.
+/// The TTL of the lease granted to a request that has none, as in etcd. It is never renewed.
 const DEFAULT_TTL: Duration = Duration::from_secs(60);
 
 pub(super) async fn campaign(

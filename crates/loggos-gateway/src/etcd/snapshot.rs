@@ -42,7 +42,7 @@ impl Pages {
     }
 }
 
-/// Of the keys as they are at a revision. It cannot be compared with one of etcd.
+/// Hashes all keys at a revision. The result is not comparable with etcd's hashes.
 pub(super) async fn hash(at: Context, request: RevisionRequest) -> Result<HashResponse, EtcdError> {
     let Replied { header, value } = at.space.status().await?;
     let revision =
@@ -52,7 +52,7 @@ pub(super) async fn hash(at: Context, request: RevisionRequest) -> Result<HashRe
     while let Some(page) = pages.next().await? {
         page.iter().for_each(|kv| hash.update(&SnapshotLine::encode(kv)));
     }
-    // etcd tells of no compaction by -1.
+    // etcd reports -1 if the history was never compacted.
     let compact_revision =
         if value.compacted == Revision::NONE { -1 } else { value.compacted.0 as i64 };
     let hash_revision = revision.0 as i64;
@@ -79,7 +79,7 @@ impl SnapshotLine {
         format!("{line}\n").into_bytes()
     }
 
-    /// The keys of a whole snapshot, as puts. `None`: it is cut off, damaged, or something else.
+    /// Decodes a snapshot into puts. Returns `None` if it is truncated, corrupt or not a snapshot.
     pub fn decode_all(snapshot: &[u8]) -> Option<Vec<kv::Put>> {
         SnapshotLine::read_all(snapshot).ok().flatten()
     }
@@ -125,7 +125,7 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    /// The next part, and what is left after it.
+    /// Returns the next chunk, and the state to continue with unless this chunk is the last.
     async fn next(mut self) -> Result<(SnapshotResponse, Option<Snapshot>), EtcdError> {
         let (header, mut pages) = match self.pages.take() {
             Some(begun) => begun,
@@ -139,7 +139,7 @@ impl Snapshot {
         let lines = |page: &Vec<KeyValue>| page.iter().flat_map(SnapshotLine::encode).collect();
         let mut blob = page.as_ref().map_or_else(padding, lines);
         if blob.is_empty() {
-            // A page of deleted keys. No part is empty.
+            // The page had only deleted keys. Send a space, so that no chunk is empty.
             blob.push(b' ');
         }
         self.sum.update(&blob);
@@ -150,7 +150,7 @@ impl Snapshot {
             response.blob.extend_from_slice(self.sum.finish().as_ref());
             return Ok((response, None));
         }
-        // At least that much: the size is not known before the end.
+        // This is a lower bound, because the total size is unknown until the end.
         response.remaining_bytes = digest::SHA256_OUTPUT_LEN as u64;
         Ok((response, Some(Snapshot { pages: Some((header, pages)), ..self })))
     }

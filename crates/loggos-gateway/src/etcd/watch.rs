@@ -34,7 +34,7 @@ use watcher::Watcher;
 
 /// The time between two progress notifications to an idle watch that has asked for them.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// In a response: it is about every watch of the stream, or about one that was not created.
+/// The id in a response that applies to all watches of the stream, or to a failed creation.
 const NO_WATCH: WatchId = -1;
 /// Requests that arrive together share one query for the current revision, up to this many.
 const REQUESTS_PER_QUERY_MAX: usize = 128;
@@ -48,7 +48,7 @@ struct Watches {
     requests: Option<BoxStream<'static, Requests>>,
     watchers: HashMap<WatchId, Watcher>,
     next_id: WatchId,
-    /// Counts the stream's places, so that it cannot take all of them.
+    /// Counts the stream's watch permits, so that one stream cannot take them all.
     holder: Arc<()>,
     feed: Subscription,
     /// Taken from the feed, and turned into responses one at a time.

@@ -25,13 +25,13 @@ use crate::common::limits::HISTORY_INTERVAL;
 use crate::common::request::{NoQuery, read_json};
 use crate::monitoring::history::Sample;
 
-/// Who asks whether the gateway is ready does not wait for long.
+/// The timeout of a readiness check, which is short because probes give up quickly.
 const READY_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// A node that is ready has applied all but so many of the slots that its leader had before.
+/// The maximum number of slots by which a ready node may lag behind its leader.
 const READY_LAG_SLOTS_MAX: u64 = 1000;
 
-/// A change that takes longer is answered as unfinished, and goes on when it is repeated.
+/// A membership change that takes longer is reported as unfinished. Repeating it resumes it.
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(20);
 
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
@@ -191,7 +191,7 @@ async fn change(
         .map_err(|error| ApiError::outcome_unknown(&error.to_string()))
 }
 
-/// Takes these steps, for as long as a request may wait.
+/// Applies the steps of a membership change, waiting at most `CHANGE_TIME_MAX`.
 pub(crate) async fn change_members(
     client: &Client,
     steps: &[MemberChange],

@@ -29,7 +29,7 @@ use crate::json::records::{Encoding, write_json};
 use crate::json::subscription::{Start, Subscription, error_event, locate};
 use crate::json::timeline::Timeline;
 
-/// Between two attempts to go on, beside those of the client library.
+/// The pause before resuming a subscription after the client library's own retries have failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Deserialize)]
@@ -55,7 +55,7 @@ pub(crate) struct FollowQuery {
     encoding: Encoding,
 }
 
-/// Where a follower begins.
+/// The position at which a subscriber starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum From {
     Position(u64),
@@ -127,7 +127,7 @@ pub(crate) async fn follow(
     Ok((start.timeline, response).into_response())
 }
 
-/// What turns the records of one follower into events.
+/// The task that renders one subscriber's records as events.
 struct Feed {
     pieces: mpsc::Sender<Bytes>,
     /// The client that the subscriber reads with.
@@ -138,8 +138,8 @@ struct Feed {
 }
 
 impl Feed {
-    /// Ends with the client, with the gateway, or with an event that says why the log cannot be
-    /// followed any further.
+    /// Runs until the client disconnects, the gateway stops, or a permanent error occurs. The error
+    /// is sent as the last event.
     async fn run(mut self, mut follower: Follower) {
         // Sent at once, so that the client knows that it is connected, and where to resume if it
         // is disconnected before the first record.
@@ -148,7 +148,7 @@ impl Feed {
             return;
         }
         while let Some(next) = self.next(&mut follower).await {
-            // Rendered only once there is room: one piece waits for a slow client, not two.
+            // Reserve space before rendering, so that a slow client holds one chunk instead of two.
             let Ok(room) = self.pieces.reserve().await else { return };
             match next {
                 Ok(record) => {
@@ -178,7 +178,7 @@ impl Feed {
 
     /// The next record, with heartbeats while there is none; `None` when the stream is to end.
     async fn next(&mut self, follower: &mut Follower) -> Option<Result<Record, ClientError>> {
-        // Not dropped for a heartbeat: the follower measures the silence of its node.
+        // Keep this future across heartbeats, because it times how long the node has been silent.
         let mut next = pin!(follower.next());
         let mut heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
         loop {
@@ -209,12 +209,12 @@ impl Feed {
     }
 }
 
-/// The next record, if it has come already.
+/// Returns the next record if it is available without waiting.
 fn at_once(follower: &mut Follower) -> Option<Record> {
     let next = pin!(follower.next());
     match next.poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(Ok(record)) => Some(record),
-        // An error comes again when the follower is waited for.
+        // Errors can be ignored here: the next awaited read reports them again.
         Poll::Ready(Err(_)) | Poll::Pending => None,
     }
 }
@@ -228,7 +228,7 @@ fn retry_comment(error: &ClientError) -> String {
     format!(": {why}, trying again\n\n")
 }
 
-/// Whether trying again is of no use.
+/// Whether the error is permanent, so that a retry cannot succeed.
 fn is_final(error: &ClientError) -> bool {
     match error {
         ClientError::Trimmed { .. } => true,

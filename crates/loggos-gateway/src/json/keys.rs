@@ -32,20 +32,20 @@ use crate::json::records::Encoding;
 use crate::json::subscription::{Start, Subscription, error_event, locate};
 use crate::json::timeline::Timeline;
 
-/// The replies to so many sequence numbers of a client are kept, up to its highest one.
+/// The number of most recent sequence numbers per client whose replies are kept.
 const SEQUENCES_KEPT: u64 = 128;
-/// They are kept for so many seconds after its last change, unless it asks for less.
+/// The default and maximum time that replies are kept after a client's last change, in seconds.
 const KEEP_S: u64 = Once::KEEP_S_MAX;
-/// Keys on one page of a range, unless it asks for another number.
+/// The default number of keys on one page of a range.
 const RANGE_KEYS_DEFAULT: u64 = 1000;
-/// Between two attempts of a watch to go on, beside those of the client library.
+/// The pause before resuming a watch after the client library's own retries have failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 async fn open(caller: &Caller, space: Option<&str>) -> Result<KeySpace, ApiError> {
     Ok(KeySpace::open(&caller.client().await?, space.unwrap_or(DEFAULT_SPACE)).await?)
 }
 
-/// The bytes that a request gives as text under `name`, or as `digits` under `name_base64`.
+/// Decodes a value that is given either as text in `name` or as base64 in `name_base64`.
 fn bytes_of(
     name: &str,
     text: Option<String>,
@@ -235,7 +235,7 @@ impl ChangeBody {
         }
     }
 
-    /// Makes the change, on the conditions of the body.
+    /// Runs `txn` with the conditions from the request body added.
     async fn apply(self, space: KeySpace, mut txn: Txn) -> Result<Replied<TxnResult>, ApiError> {
         let revision = self.if_revision.map(|at| Field::ModRevision(Revision(at)));
         let fields = revision.into_iter().chain(self.if_value.map(|of| Field::Value(of.into())));
@@ -492,7 +492,7 @@ pub(crate) async fn range(
     if let Some(to) =
         query.to.filter(|to| keys.contains(to.as_bytes()) || to.as_bytes() < &keys.start[..])
     {
-        // An end that is empty, or one zero byte, would mean something else.
+        // In a `KeyRange`, an empty end means a single key and a zero byte means no upper bound.
         if to.as_bytes() <= &b"\0"[..] {
             return Err(ApiError::bad_request("`to` is before every key"));
         }
@@ -500,7 +500,7 @@ pub(crate) async fn range(
     }
     keys.start =
         keys.start.max(bytes_of("from", query.from, query.from_base64)?.unwrap_or_default());
-    // One key more tells where the next page begins.
+    // Fetch one extra key to learn where the next page begins.
     let limit = query.limit.map_or(RANGE_KEYS_DEFAULT, u64::from);
     let range = Range {
         revision: Revision(query.revision),
@@ -586,7 +586,7 @@ async fn feed(
     start: Start,
     pieces: &mpsc::Sender<Bytes>,
 ) -> Result<(), mpsc::error::SendError<Bytes>> {
-    // With an id: a client that connects again before its first event goes on from here.
+    // Send an id, so that a client that reconnects before its first event resumes from here.
     let opening = format!(": watching\nid: {}\n\n", start.next.saturating_sub(1));
     pieces.send((opening + &start.cursor(start.next)).into()).await?;
     let (mut next, mut sent_at) = (start.next, Instant::now());

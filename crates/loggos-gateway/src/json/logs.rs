@@ -210,7 +210,7 @@ pub(crate) async fn show(
     Ok((Timeline::of_log(&log)?, SortedJson(found)))
 }
 
-/// A limit that a request names, be it to lift it with `null`.
+/// Deserializes a limit so that an explicit `null`, which removes it, differs from an absent field.
 fn named<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<u64>>, D::Error> {
     Option::deserialize(from).map(Some)
 }
@@ -285,7 +285,7 @@ pub(crate) async fn delete(
 ) -> Result<StatusCode, ApiError> {
     refuse_body(&headers, body).await?;
     let found = caller.find_log(&name, ReadLevel::ReadIndex).await?;
-    // False: somebody else was faster, or a lost answer was asked for again.
+    // Ignore `false`: another client, or a retry of this request, has already deleted the log.
     let _ = caller.client().await?.delete_log(LogId(found.log)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -379,7 +379,7 @@ pub(crate) async fn trim(
             });
             Ok(SortedJson(Trimmed { first: first.0, warning }))
         }
-        // The client library does not hand on the token that stood in the way.
+        // The client library's error omits the current fencing token, so look it up.
         Err(error) if error.code == ApiCode::Fenced => {
             let now = caller.find_log(&name, ReadLevel::ReadIndex).await;
             Err(now.map_or(error, |log| ApiError::fenced(log.fence)))

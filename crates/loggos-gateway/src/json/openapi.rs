@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(described, routes);
     }
 
-    /// The methods that a path takes, as the refusal of another one lists them.
+    /// Returns a path's methods, from the `Allow` header of a 405 response.
     async fn methods(router: &mut Router, path: &str) -> BTreeSet<String> {
         let request = Request::builder().method("TRACE").uri(path.replace(['{', '}'], ""));
         let request = request.body(Body::empty()).expect("a request");

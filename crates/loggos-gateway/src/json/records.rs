@@ -40,7 +40,7 @@ pub(crate) const RECORD_BYTES_MAX: usize = 1024 * 1024;
 /// The most records in one append, and in one read.
 pub(crate) const RECORDS_MAX: u32 = 16 * 1024;
 
-/// When the record arrived, beside a record that is the whole body.
+/// Carries the arrival time when the response body is a single raw record.
 pub(crate) const TIMESTAMP_HEADER: HeaderName = HeaderName::from_static("loggos-timestamp-ms");
 /// These repeat the fields of a [`RecordPage`], which NDJSON has no place for.
 pub(crate) const NEXT_HEADER: HeaderName = HeaderName::from_static("loggos-next");
@@ -96,7 +96,7 @@ struct JsonRecord<'r> {
 }
 
 /// Adds `{"position":7,"timestamp_ms":…,"value":"text"}`, or the same with `value_base64`. Headers
-/// and the client's timestamp stand there if the record has any.
+/// and the client's timestamp are included if the record has any.
 pub(crate) fn write_json(record: &Record, encoding: Encoding, out: &mut Vec<u8>) {
     let header = |(name, bytes)| {
         let (value, value_base64) = encoding.encode(bytes);
@@ -167,7 +167,7 @@ struct JsonNewHeader {
     value_base64: Option<String>,
 }
 
-/// The bytes that one of the two fields of `place` gives.
+/// Decodes whichever of `value` and `value_base64` is set. `place` names the item in errors.
 fn decode(
     value: Option<String>,
     value_base64: Option<String>,
@@ -403,7 +403,7 @@ enum Start {
     Oldest,
 }
 
-/// Reads, and waits for the first record until then, or until the gateway ends.
+/// Reads records, waiting for the first one until the deadline `until` or shutdown.
 async fn read_until(
     app: &App,
     log: Client,
@@ -427,7 +427,7 @@ async fn read_until(
         let read = tokio::select! {
             // Reads that waited for the tier's store would take the permits that appends need.
             read = log.try_read(next, ReadOptions { wait, ..options }) => read,
-            // What has come by now is answered yet.
+            // On shutdown, read once more without waiting and return the available records.
             () = stopped(&mut stop), if !wait.is_zero() => continue,
         };
         match read.map_err(ClientError::from) {
@@ -456,7 +456,7 @@ fn render(
         }
         Format::Ndjson => (NDJSON, Vec::new(), "\n", if batch.is_empty() { "" } else { "\n" }),
     };
-    // They share the memory of the batch.
+    // The records share the batch's memory, so their data is not copied.
     let mut records = batch.iter().collect::<Vec<Record>>().into_iter();
     let mut separator = "";
     let mut has_ended = false;

@@ -28,7 +28,7 @@ use dangers::Dangers;
 use nodes::Nodes;
 use tier::TierReports;
 
-/// How long the own node may take to answer a scrape.
+/// How long the gateway's own node may take to answer a scrape.
 const OWN_NODE_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long a scrape waits for Kafka's consumer groups before it omits them.
 const KAFKA_GROUPS_TIME_MAX: Duration = Duration::from_secs(3);
@@ -81,7 +81,7 @@ pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
     Ok((headers, text).into_response())
 }
 
-/// What the nodes that have just answered report about the tier.
+/// Returns the tier reports of the nodes that responded to this scrape.
 async fn tier_reports(
     app: &App,
     nodes: &[(String, Option<NodeStatus>)],
@@ -94,7 +94,7 @@ async fn tier_reports(
     }
 }
 
-/// What each node says of each of its groups; `None` for a node that does not answer.
+/// Returns each node's status for each group, or `None` if the node does not respond.
 async fn statuses(app: &App) -> Vec<(String, Option<NodeStatus>)> {
     let Some(own) = &app.options.own_node else {
         let Ok(status) = app.cluster_status().await else { return Vec::new() };

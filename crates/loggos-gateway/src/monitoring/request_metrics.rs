@@ -14,10 +14,10 @@ use tokio::time::Instant;
 /// Label names with their values.
 type Labels<const COUNT: usize> = [(&'static str, Cow<'static, str>); COUNT];
 
-/// All others count as one: a client may make up methods without end.
+/// The methods with their own label. Others share one, so clients cannot create unbounded series.
 const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
 
-/// Seconds; from a read that a lease answers to an append over a failover.
+/// Bucket bounds in seconds, ranging from a lease read to an append that spans a failover.
 const LATENCY_BUCKETS: [f64; 12] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0];
 
@@ -75,7 +75,7 @@ impl Default for RequestMetrics {
     }
 }
 
-/// Counts a request as going on until it is dropped: a client may leave before the answer.
+/// A guard that counts a request as in flight until dropped, which also covers a disconnect.
 pub(crate) struct Observed<'m> {
     metrics: &'m RequestMetrics,
     labels: Labels<2>,
@@ -123,7 +123,7 @@ mod tests {
         let metrics = RequestMetrics::default();
         metrics.begin("GET", "/a").answered(StatusCode::OK);
         metrics.begin("MADE-UP", "/a").answered(StatusCode::OK);
-        // Its client has left.
+        // A request whose client disconnected before the response.
         drop(metrics.begin("GET", "/a"));
         let _waiting = metrics.begin("GET", "/b");
         let mut text = String::new();

@@ -106,11 +106,11 @@ async fn parse(permit: &mut BodyPermit<'_>, request: Request) -> S2Result<Append
     })
 }
 
-/// Appends all batches that have come in one round, and then those that came meanwhile.
+/// An append session. Each round appends the batches that arrived during the previous round.
 struct Session {
     grant: Grant,
     inputs: Fuse<BoxStream<'static, Result<AppendInput, AppendInputStreamError>>>,
-    /// It has come, and did not fit the last round.
+    /// An input that was received but did not fit in the previous round.
     held: Option<S2Result<Input>>,
     frames: mpsc::Sender<Bytes>,
 }
@@ -156,7 +156,7 @@ impl Session {
         }
     }
 
-    /// May be dropped half way: nothing is lost.
+    /// Returns the next input. This is cancel safe.
     async fn next(&mut self) -> Option<S2Result<Input>> {
         if self.held.is_some() {
             return self.held.take();
@@ -168,7 +168,7 @@ impl Session {
         })
     }
 
-    /// `first`, and as many of those that have come behind it as fit one round.
+    /// Collects `first` and as many already received inputs as fit in one round.
     fn gather(&mut self, first: Input) -> Arc<[Input]> {
         let (mut inputs, mut size, mut next) = (Vec::new(), RoundSize::default(), Some(Ok(first)));
         self.held = loop {
@@ -185,8 +185,8 @@ impl Session {
 fn encode(Outcome { acks, error }: Outcome) -> Bytes {
     let mut frames = Vec::with_capacity(acks.len() * ACK_FRAME_BYTES_ESTIMATE);
     for ack in acks {
-        // `SessionMessage` would allocate twice for each. A frame has three bytes of length, which
-        // count the byte of flags that follows them.
+        // Encode the frame directly, because `SessionMessage` allocates twice per ack. A frame
+        // starts with a three-byte length, which includes the flags byte that follows.
         let ack = proto::AppendAck::from(ack);
         frames.extend_from_slice(&((ack.encoded_len() as u32 + 1) << 8).to_be_bytes());
         ack.encode(&mut frames).expect("a vector grows");

@@ -131,7 +131,7 @@ pub(super) async fn change(
     changed.await
 }
 
-/// The sweeper deletes its streams, and then the basin.
+/// Marks the basin as deleted. The sweeper then removes its streams, and finally the basin.
 pub(super) async fn delete(
     service: Shared,
     grant: Grant,

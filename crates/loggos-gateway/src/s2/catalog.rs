@@ -28,16 +28,16 @@ use crate::common::app::App;
 use crate::common::limits::OPERATION_TIME_MAX;
 
 const LOG_NAME: &str = "s2/catalog";
-/// Shuts out a `loggos append` to the wrong log.
+/// The catalog log's fencing token, which protects it from an accidental `loggos append`.
 const FENCE: FenceToken = FenceToken(1);
-/// The log may have so many records more than twice the map.
+/// How far the log may exceed twice the number of entries before old entries are copied forward.
 const SLACK_RECORDS: u64 = 256;
-/// Old entries that one change carries along. They fit an append: none has more than 5 KiB.
+/// The most old entries that one change copies forward. At up to 5 KiB each, they fit one append.
 const COPIES_MAX: usize = 64;
 /// Every gateway holds all entries in memory.
 const ENTRIES_MAX: usize = 4 << 20;
 
-/// The keys of basins begin so. Those of streams begin with their basin, which has no `/`.
+/// The prefix of basin keys. A stream's key starts with its basin's name, which contains no `/`.
 pub(super) const BASINS: &str = "/";
 
 pub(super) fn basin_key(basin: &str) -> String {
@@ -51,53 +51,53 @@ pub(super) fn stream_key(basin: &str, stream: &str) -> String {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Basin {
     pub created_ms: u64,
-    /// Its streams are being deleted since then.
+    /// When deletion of the basin and its streams began.
     pub deleted_ms: Option<u64>,
-    /// Of the request that created it.
+    /// The idempotency token of the request that created the basin.
     pub request: Option<RequestToken>,
     pub config: BasinConfig,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Stream {
-    /// Tells it from earlier streams of its name, and is in the name of its log.
+    /// Distinguishes the stream from earlier ones with the same name. Part of its log's name.
     pub id: u64,
     pub created_ms: u64,
-    /// Of the request that created it.
+    /// The idempotency token of the request that created the stream.
     pub request: Option<RequestToken>,
-    /// With the defaults of its basin filled in.
+    /// The stream's settings, with its basin's defaults filled in.
     pub config: StreamConfig,
     pub phase: Phase,
-    /// An earlier end of the stream, which outlives the records. It has the newest fencing token,
-    /// unless the last record says otherwise.
+    /// The last saved end of the stream, which survives trimming. Its fencing token is current
+    /// unless the last record sets a newer one.
     pub saved: StreamEnd,
     /// The position up to which the record before `saved.tail` may still have to trim the log.
     /// Older gateways drop this field, and the record must then be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub saved_trim: Option<u64>,
-    /// For delete-on-empty: it was found without records at this tail, and at this time.
+    /// For delete-on-empty: the tail and the time at which the stream was found empty.
     pub empty_since: Option<(u64, u64)>,
 }
 
 impl Stream {
-    /// Whether the entry says all that the record before `tail` would tell a sequencer.
+    /// Whether a sequencer can start at `tail` from this entry, without reading the last record.
     pub(super) fn knows_end(&self, tail: u64) -> bool {
         self.saved.tail == tail && self.saved_trim.is_some()
     }
 }
 
-/// What is still to be done to a stream's log. Any gateway may do it. A nonce tells one visit of a
-/// phase from the next.
+/// The pending work on a stream's log, which any gateway may complete. A nonce distinguishes
+/// repeated entries into the same phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Phase {
     #[default]
     Active,
-    /// The log and its sequencer may still go by the settings before.
+    /// The log and its sequencer may still use the previous settings.
     Reconfiguring {
         nonce: u64,
     },
-    /// It is deleted if it still ends at `tail`, and no writer comes first.
+    /// The stream will be deleted if it still ends at `tail` and no writer reactivates it first.
     Expiring {
         nonce: u64,
         tail: u64,
@@ -107,11 +107,11 @@ pub(super) enum Phase {
     },
 }
 
-/// All that the next append to a stream depends on.
+/// The state of a stream that its next append depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StreamEnd {
     pub tail: u64,
-    /// Of the last record.
+    /// The timestamp of the last record.
     pub timestamp: u64,
     pub token: FencingToken,
 }
@@ -130,12 +130,12 @@ struct Change {
     entry: Option<Entry>,
 }
 
-/// The map, after the records before `next`.
+/// The catalog's state after replaying all records before `next`.
 #[derive(Debug, Default)]
 pub(super) struct View {
     next: Position,
     entries: BTreeMap<Arc<str>, (Position, Box<Entry>)>,
-    /// By the positions of their newest records.
+    /// The keys, indexed by the position of each key's newest record.
     keys: BTreeMap<Position, Arc<str>>,
 }
 
@@ -176,7 +176,7 @@ impl View {
         }
     }
 
-    /// The entries whose keys begin with `prefix` and come behind `after`, in order.
+    /// The entries whose keys begin with `prefix` and sort after `after`, in order.
     pub(super) fn range<'a>(
         &'a self,
         prefix: &'a str,
@@ -205,7 +205,8 @@ impl View {
         self.keys.first_key_value().map_or(self.next, |(position, _)| *position)
     }
 
-    /// The records for a change. Copies come first: one may be of the key that changes.
+    /// Returns the records to append for a change. Copies of old entries come first, so that a copy
+    /// of the same key cannot overwrite the change.
     fn with_copies(&self, change: Change) -> Vec<Change> {
         let length = self.next.0 - self.first_needed().0;
         let is_long = length > 2 * self.entries.len() as u64 + SLACK_RECORDS;
@@ -224,7 +225,7 @@ pub(super) fn basin_of(key: &str) -> &str {
 #[derive(Debug, Default)]
 struct CatalogLog {
     client: Option<Client>,
-    /// This gateway has trimmed it so far.
+    /// The position up to which this gateway has trimmed the log.
     trimmed: Position,
 }
 
@@ -247,15 +248,15 @@ impl Catalog {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at the map with every change that was made before the call.
+    /// Calls `look` on a view that includes every change completed before this call.
     pub(super) async fn read<T>(&self, look: impl FnOnce(&View) -> S2Result<T>) -> S2Result<T> {
         let mut log = self.lock().await?;
         self.catch_up(&mut log).await?;
         look(&self.cached())
     }
 
-    /// Sets the key to what `decide` makes of the present map, or removes it. `decide` is asked
-    /// again if another gateway was faster.
+    /// Sets the key to the entry that `decide` returns, or removes it for `None`. Calls `decide`
+    /// again if another gateway changed the catalog first.
     pub(super) async fn update<T>(
         &self,
         key: &str,
@@ -300,7 +301,8 @@ impl Catalog {
             let read = client.read(next, ReadOptions::default()).await;
             let mut view = self.cached();
             let batch = match read {
-                // What was missed may have removed entries. All others have newer records.
+                // The trimmed records may include removals, so rebuild the view. Every live entry
+                // has a record at or after `first`.
                 Err(ClientError::Trimmed { first }) => {
                     *view = View { next: first, ..View::default() };
                     continue;
@@ -353,7 +355,7 @@ impl Catalog {
             appended => appended?,
         };
         changes.into_iter().for_each(|change| self.cached().apply(change));
-        // A gateway that is a little behind need not read everything again.
+        // Keep some slack, so that a slightly lagging gateway need not rebuild its view.
         let first = Position(self.cached().first_needed().0.saturating_sub(SLACK_RECORDS));
         if first > log.trimmed.plus(SLACK_RECORDS) {
             match client.trim(first, Some(FENCE)).await {

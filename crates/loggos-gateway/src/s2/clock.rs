@@ -51,7 +51,7 @@ impl Reading {
     }
 }
 
-/// Reads the clock. Only regular readings tell a lasting jump from two brief ones.
+/// Reads the clock. Call this regularly, or two brief jumps may look like one lasting jump.
 pub(super) fn read() -> Reading {
     let mut clock = CLOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let host_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);

@@ -28,7 +28,7 @@ pub(super) enum S2Error {
     Coded(ErrorCode, String),
     /// A condition of an append does not hold.
     Condition(AppendConditionFailed),
-    /// A read begins at this tail, or behind it.
+    /// The read starts at or beyond this tail.
     Unwritten(StreamPosition),
 }
 
@@ -54,7 +54,7 @@ impl S2Error {
         matches!(self, S2Error::Coded(ErrorCode::StreamNotFound, _))
     }
 
-    /// The same failure, of a request whose first step has taken effect.
+    /// Converts the error for a request that has already partly taken effect.
     pub(super) fn after_effect(self) -> S2Error {
         S2Error::new(ErrorCode::Unavailable, format!("it is not finished yet: {}", self.json()))
     }
@@ -76,7 +76,7 @@ impl S2Error {
         self.response().to_parts().1
     }
 
-    /// As the frame that ends a session.
+    /// Encodes the error as a session's terminal frame.
     pub(super) fn frame(self) -> Bytes {
         let (status, body) = self.response().to_parts();
         SessionMessage::Terminal(TerminalMessage { status: status.as_u16(), body }).encode()
@@ -141,7 +141,7 @@ impl From<HeaderRejection> for S2Error {
     }
 }
 
-/// Refuses a key or a cipher: records that a client wants encrypted are not stored in plain.
+/// Rejects an encryption key or cipher, rather than silently storing the records as plaintext.
 pub(super) fn refuse_encryption<T>(asked: Option<T>) -> S2Result<()> {
     let refuse = |_| Err(S2Error::new(ErrorCode::NotImplemented, "streams cannot be encrypted"));
     asked.map_or(Ok(()), refuse)

@@ -34,7 +34,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Grant {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> S2Result<Grant> {
         let caller = Caller::from_request_parts(parts, state).await?;
         caller.charge(Usage::Requests, 1).await;
-        // No change has query parameters, and one that can destroy must not drop a condition.
+        // Changes take no query parameters. A destructive one rejects them, because the client may
+        // have meant one as a condition.
         let only_creates = parts.method == Method::POST && !parts.uri.path().ends_with("/records");
         if !parts.method.is_safe() && !only_creates {
             refuse_parameters(&parts.uri, |_| true)
@@ -44,7 +45,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Grant {
     }
 }
 
-/// As S2 spells it: `create-stream`.
+/// The operation's name in S2, such as `create-stream`.
 fn name_of(operation: Operation) -> String {
     serde_json::json!(operation).as_str().unwrap_or_default().to_owned()
 }
@@ -59,8 +60,9 @@ impl Grant {
         Err(S2Error::new(ErrorCode::PermissionDenied, why))
     }
 
-    /// Writes the operation to the audit log, unless the token was revoked since the header
-    /// came: a client that holds back its body could else issue its own successor.
+    /// Rechecks the token, then writes the operation to the audit log. Without the recheck, a
+    /// client could delay its request body until after a revocation and still issue itself a new
+    /// token.
     pub(super) async fn audit(&self, operation: Operation, subject: &str) -> S2Result<()> {
         self.caller.check_again().await?;
         Ok(self.caller.audit(&name_of(operation), subject).await?)
@@ -70,13 +72,13 @@ impl Grant {
         self.require(operation, self.scope.basins.contains(basin))
     }
 
-    /// As [`Grant::basin`], for a change.
+    /// Like [`Grant::basin`], but also writes to the audit log.
     pub(super) async fn change_basin(&self, operation: Operation, basin: &str) -> S2Result<()> {
         self.basin(operation, basin)?;
         self.audit(operation, basin).await
     }
 
-    /// The key of the stream that the client means.
+    /// Authorises the operation and returns the stream's catalog key, with the token's prefix.
     pub(super) fn stream(&self, operation: Operation, path: &StreamPath) -> S2Result<String> {
         let name: StreamName = format!("{}{}", self.scope.stream_prefix, path.stream).parse()?;
         self.basin(operation, &path.basin)?;
@@ -84,7 +86,7 @@ impl Grant {
         Ok(stream_key(&path.basin, &name))
     }
 
-    /// As [`Grant::stream`], for a change.
+    /// Like [`Grant::stream`], but also writes to the audit log.
     pub(super) async fn change_stream(
         &self,
         operation: Operation,
@@ -95,7 +97,7 @@ impl Grant {
         Ok(key)
     }
 
-    /// As [`Grant::stream`], for records of any kind: [`Grant::permit`] checks each.
+    /// Like [`Grant::stream`], for any kind of write. [`Grant::permit`] then checks each record.
     pub(super) fn stream_to_write(&self, path: &StreamPath) -> S2Result<String> {
         let commands = [Operation::Trim, Operation::Fence];
         let command = commands.into_iter().find(|operation| self.scope.has(*operation));
@@ -140,7 +142,7 @@ impl Grant {
                 self.audit(operation, key).await?;
             }
         }
-        // The records may have come long after the header of their request.
+        // Recheck the token, because records may arrive long after the request's headers.
         Ok(self.caller.check_again().await?)
     }
 

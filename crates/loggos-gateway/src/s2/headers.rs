@@ -22,7 +22,7 @@ use s2_common::caps::RECORD_BATCH_MAX;
 use s2_common::record::Header;
 
 const OWN_PREFIX: &str = "s2:";
-/// Before a name in base64: one that is not UTF-8, or looks like the gateway's.
+/// Marks a header name stored in base64 because it is not UTF-8 or looks like a reserved name.
 const ESCAPE_PREFIX: &str = "s2:base64:";
 const PACKED_HEADER: &str = "";
 
@@ -39,7 +39,7 @@ pub(super) fn packed(headers: &[Header]) -> Headers {
     Headers::from_iter([(OVERSIZE_HEADER, Vec::new()), (PACKED_HEADER, fields)])
 }
 
-/// The most bytes that an S2 batch of so many records takes in a log, with packed headers.
+/// The most bytes that an S2 batch of this many records takes in a log, with packed headers.
 pub(super) const fn packed_batch_bytes_max(records: usize) -> usize {
     /// Covers a record's length, its envelope and the two headers.
     const RECORD_OVERHEAD_BYTES: usize = 64;
@@ -80,7 +80,7 @@ fn escape(name: &[u8]) -> Cow<'_, str> {
     }
 }
 
-/// `None`: the header is the gateway's.
+/// Restores a client's header name. Returns `None` for the gateway's own headers.
 fn unescape(name: &str) -> Option<Bytes> {
     if !name.starts_with(OWN_PREFIX) {
         return Some(Bytes::copy_from_slice(name.as_bytes()));

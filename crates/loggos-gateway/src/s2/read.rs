@@ -123,7 +123,7 @@ async fn begin(
     Ok((timeline, Reader::new(&client, opened, (start, end), delivered).await?))
 }
 
-/// Ends with the read, the client or the gateway.
+/// Streams records until the read ends, the client disconnects or the gateway stops.
 async fn feed(
     mut reader: Reader,
     grant: Grant,
@@ -150,7 +150,7 @@ async fn feed(
 
 #[derive(Clone, Copy, Debug)]
 enum Encoding {
-    /// With the timeline of the cursors, if the client gets any.
+    /// Server-Sent Events, with the timeline if the client gets cursors.
     Events(Format, Option<Timeline>),
     Frames(CompressionAlgorithm),
 }

@@ -32,7 +32,7 @@ pub(super) async fn open(
             None => store.live_entry(&stream).await?.saved.timestamp,
         },
     };
-    // The catalog may know of a first record by now.
+    // If the log was empty, ignore the timestamp: it may be from a record appended since.
     Ok((
         log,
         if seq_num == 0 { StreamPosition::MIN } else { StreamPosition { seq_num, timestamp } },
@@ -61,15 +61,16 @@ pub(super) struct Reader {
     is_at_tail: bool,
     is_done: bool,
     end: ReadEnd,
-    /// What counts against the limit so far.
+    /// The records and bytes delivered so far, which count against the read limit.
     delivered: CountOrBytes,
     heartbeat_at: Instant,
-    /// When it began to wait for new records.
+    /// When the reader began to wait for new records.
     idle_since: Option<Instant>,
 }
 
 impl Reader {
-    /// `client` is of the connection to read over. `delivered`: by the session that this resumes.
+    /// Creates a reader on `client`'s connection. For a resumed session, `delivered` is the amount
+    /// that it has already received.
     pub(super) async fn new(
         client: &Client,
         (log, tail): (StreamLog, StreamPosition),
@@ -109,7 +110,7 @@ impl Reader {
         self.delivered
     }
 
-    /// All that a read without a session brings. It waits for the first record only.
+    /// Collects the result of a non-streaming read. Waits only for the first record.
     pub(super) async fn read_all(mut self) -> S2Result<ReadBatch> {
         let mut all = ReadBatch::default();
         while let Some(output) = self.next().await? {
@@ -145,7 +146,8 @@ impl Reader {
                 }
                 wait = left.min(self.heartbeat_at - now).max(Duration::from_millis(1));
             }
-            // Records before a tail that is known must be found. Later ones need not.
+            // A read below the known tail must see those records, so it needs a read index. At the
+            // tail, a lease read is enough.
             let is_known = self.next < self.tail.seq_num;
             let level = if is_known { ReadLevel::ReadIndex } else { ReadLevel::Lease };
             let records_max = allowance.count as u32;
@@ -166,7 +168,8 @@ impl Reader {
         Ok(None)
     }
 
-    /// The records within the limits. They fit a batch: stored, none is smaller than S2 counts it.
+    /// Decodes the records within the read's limits. They fit one S2 batch, because a record's
+    /// stored size is never below its metered size.
     fn take(&mut self, read: &RecordBatch) -> S2Result<ReadBatch> {
         let (mut batch, mut timestamp) = (ReadBatch::default(), self.tail.timestamp);
         for record in read.iter() {

@@ -21,11 +21,11 @@ use super::headers;
 
 /// The header that holds [`Effects`].
 const EFFECTS_HEADER: &str = "s2:effects";
-/// Any record may get that header.
+/// The space reserved for the effects header, which may be added to any record.
 const EFFECTS_BYTES_MAX: usize = 64;
 /// Inputs are merged into one append up to this size.
 pub(super) const ROUND_BYTES_MAX: usize = APPEND_BYTES_MAX - EFFECTS_BYTES_MAX;
-/// The size of an input that is appended alone.
+/// The maximum size of an input that is appended alone.
 const INPUT_BYTES_MAX: usize = LARGE_APPEND_BYTES_MAX - EFFECTS_BYTES_MAX;
 
 const _: () = {
@@ -37,8 +37,8 @@ const _: () = assert!(
     16 + EFFECTS_HEADER.len() + s2_common::record::MAX_FENCING_TOKEN_LENGTH <= EFFECTS_BYTES_MAX
 );
 
-/// What the command records of one append come to. Its last record carries them, so that the next
-/// sequencer finishes the work if this one dies.
+/// The combined effect of the command records in one append. It is stored in the append's last
+/// record, so that the next sequencer can finish the work after a crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Effects {
     pub token: FencingToken,
@@ -61,18 +61,18 @@ impl Effects {
 /// Records that are appended together or not at all.
 #[derive(Debug)]
 pub(super) struct Input {
-    /// With the timestamps that the client has given.
+    /// The records, still with the client's timestamps.
     pub records: Vec<NewRecord>,
-    /// Each with the index of its record.
+    /// The commands, each with the index of its record.
     pub commands: Vec<(u64, CommandRecord)>,
     pub match_seq_num: Option<u64>,
     pub token: Option<FencingToken>,
-    /// What the records take in the log.
+    /// The stored size of the records.
     pub bytes: usize,
 }
 
 impl Input {
-    /// With memory of its own: a small record must not keep a large request.
+    /// Copies the record bodies, so that a small record does not keep a large request buffer alive.
     pub(super) fn detached(mut self) -> Input {
         self.records.iter_mut().for_each(|of| of.bytes = Bytes::copy_from_slice(&of.bytes));
         self
@@ -120,7 +120,7 @@ fn encode(
     record
 }
 
-/// S2's timestamp of a record. What stands for an abandoned record has none of its own.
+/// A record's S2 timestamp. The placeholder for an abandoned record uses its arrival time.
 pub(super) fn timestamp_of(record: &loggos_client::Record) -> u64 {
     record.client_timestamp_ms.unwrap_or(record.timestamp_ms)
 }

@@ -14,7 +14,7 @@ use super::catalog::StreamEnd;
 use super::error::{S2Error, S2Result};
 use super::record::{Effects, Input};
 
-/// What became of a client's inputs: the first ones were appended, and none from a failed one on.
+/// The result of a client's inputs: acks up to the first failure. No later input was appended.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub acks: Vec<AppendAck>,
@@ -80,7 +80,7 @@ impl Round {
             let before = self.trim_before.get_or_insert(0);
             match command {
                 CommandRecord::Fence(token) => self.end.token = token.clone(),
-                // It takes itself at most, and no later record.
+                // A trim can remove its own record, but no later one.
                 CommandRecord::Trim(to) => {
                     *before = (start.seq_num + index + 1).min(*to).max(*before)
                 }
@@ -100,7 +100,7 @@ impl Round {
         timestamp.max(self.end.timestamp)
     }
 
-    /// The records for the log, the end of the stream behind them, and what their commands do.
+    /// Returns the records to append, the stream's new end, and the effects of the commands.
     pub(super) fn finish(self) -> (Vec<NewRecord>, StreamEnd, Option<Effects>) {
         let Round { mut records, end, trim_before, .. } = self;
         let effects =

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Issued {
     pub scope: AccessTokenScope,
     pub auto_prefix_streams: bool,
-    /// What its expiry has beyond whole seconds: SDKs compare the time that they get back.
+    /// The sub-second part of the expiry, kept because SDKs expect the exact time back.
     pub expiry_subsec_ns: u32,
 }
 
@@ -24,14 +24,14 @@ impl Issued {
     }
 }
 
-/// One name, or all that begin so.
+/// Matches one exact name, or all names with a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pattern {
     text: String,
     is_prefix: bool,
 }
 
-/// The names that any of the patterns stands for.
+/// The set of names that match any of the patterns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Names(Vec<Pattern>);
 
@@ -74,13 +74,13 @@ pub(super) struct Scope {
     pub basins: Names,
     pub streams: Names,
     pub tokens: Names,
-    /// It stands before every name of a stream that the client says, and is left out of answers.
+    /// Prepended to stream names in requests, and stripped from them in responses.
     pub stream_prefix: String,
     operations: u32,
 }
 
 impl Scope {
-    /// None: the caller may do everything.
+    /// Returns a token's scope. `None` gives full access.
     pub(super) fn of_token(token: Option<&Token>) -> Scope {
         use Operation::*;
         let Some(token) = token.filter(|token| !token.has(Action::Admin)) else {

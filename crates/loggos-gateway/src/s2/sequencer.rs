@@ -27,13 +27,14 @@ use super::round::{Outcome, Round};
 use super::store::{Store, StreamRef, nonce};
 use crate::common::limits::{OPERATION_TIME_MAX, QUEUED_BYTES_MAX};
 
-/// What a job takes beside its records.
+/// The memory charged for a job in addition to its records.
 const JOB_BYTES: u32 = 1024;
 /// A sequencer without work ends after this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// One that has lost its stream waits for a few times as long as it took to get it.
+/// A fenced sequencer backs off for a multiple, in this range, of the time it took to acquire the
+/// stream.
 const BACKOFF_FACTORS: std::ops::Range<u64> = 2..8;
-/// That time counts for so much at most: it may have included a failover.
+/// Caps the acquisition time used for the backoff, because it may have included a failover.
 const TAKE_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// How full one append to a log is.
@@ -44,7 +45,7 @@ pub(super) struct RoundSize {
 }
 
 impl RoundSize {
-    /// Counts these too, and returns whether everything still fits. The first inputs always do.
+    /// Adds the inputs' size, and returns whether the round still fits. The first inputs always do.
     pub(super) fn add(&mut self, inputs: &[Input]) -> bool {
         let is_first = self.records == 0;
         self.bytes += inputs.iter().map(|input| input.bytes).sum::<usize>();
@@ -59,7 +60,7 @@ struct Job {
     inputs: Arc<[Input]>,
     deadline: Instant,
     reply: oneshot::Sender<S2Result<Outcome>>,
-    /// Bounds all queues together, also where clients have left.
+    /// Counts the job against the queues' memory budget, even after its client disconnects.
     _permit: OwnedSemaphorePermit,
 }
 
@@ -70,7 +71,7 @@ type Queues = HashMap<u64, mpsc::UnboundedSender<Job>>;
 pub(super) struct Sequencers {
     store: Arc<Store>,
     queues: Arc<Mutex<Queues>>,
-    /// In bytes, for all queues.
+    /// The memory budget shared by all queues, in bytes.
     room: Arc<Semaphore>,
 }
 
@@ -134,7 +135,7 @@ impl Sequencers {
     }
 }
 
-/// What a sequencer knows of a stream that it has taken.
+/// A sequencer's state while it holds the stream's fence.
 #[derive(Debug)]
 struct Tenure {
     log: Client,
@@ -151,11 +152,11 @@ struct Sequencer {
 }
 
 impl Sequencer {
-    /// Tries to append the first of the jobs, and answers those that have an outcome.
+    /// Tries to append one round from the front of the queue, and replies to the finished jobs.
     async fn serve_round(&mut self, waiting: &mut VecDeque<Job>) {
         let now = Instant::now();
         let late = waiting.iter().take_while(|job| job.deadline <= now).count();
-        // Here and below: a client that has left takes no answer.
+        // Send errors are ignored here and below: they only mean that the client disconnected.
         for job in waiting.drain(..late) {
             let why = "the append timed out while waiting behind others";
             _ = job.reply.send(Err(S2Error::new(ErrorCode::TransactionConflict, why)));
@@ -181,7 +182,7 @@ impl Sequencer {
         }
     }
 
-    /// `None`: another gateway has the stream, and nothing was appended.
+    /// Appends the jobs. Returns `None`, with nothing appended, if another gateway has the stream.
     async fn append(&mut self, jobs: &[Job]) -> S2Result<Option<Vec<Outcome>>> {
         let is_live = self.store.catalog.cached().live_stream(&self.stream.key).is_ok();
         if self.tenure.is_none() || !is_live {
@@ -189,7 +190,7 @@ impl Sequencer {
             self.tenure = self.take_stream().await?;
             self.take_time = began.elapsed().min(TAKE_TIME_MAX);
         }
-        // It is put back only if the end of the stream is known then.
+        // The tenure is restored below only if the end of the stream is still known.
         let Some(mut tenure) = self.tenure.take() else { return Ok(None) };
         let mut round = Round::new(tenure.end.clone(), tenure.timestamping, now_ms());
         // While the stream was being taken, a client may have left and retried elsewhere.
@@ -197,7 +198,7 @@ impl Sequencer {
         let outcomes = jobs.iter().map(add).collect();
         let (records, end, effects) = round.finish();
         if records.is_empty() {
-            // A refusal is an answer too: it must not rest on an outdated end.
+            // There is nothing to append, but rejections must not be based on a stale end either.
             let log = self.store.find_log(&self.stream).await?.ok_or_else(S2Error::no_stream)?;
             if (log.status.fence, log.status.tail) != (tenure.fence.0, end.tail) {
                 return Ok(None);
@@ -209,22 +210,23 @@ impl Sequencer {
                 appended => appended?,
             };
         }
-        // If this fails, the last record tells the next tenure what is left to do. A fence is not
-        // acknowledged on that alone: the record may expire first.
+        // If this fails, the next tenure finishes the work from the last record. That is not enough
+        // to acknowledge a fence command, because the record may expire first.
         self.carry_out(&end, effects).await.map_err(S2Error::after_effect)?;
         tenure.end = end;
         self.tenure = Some(tenure);
         Ok(Some(outcomes))
     }
 
-    /// Raises the fence, and then learns the end of the stream. `None`: others came between.
+    /// Raises the fence, then reads the stream's end. Returns `None` if another gateway intervened.
     async fn take_stream(&self) -> S2Result<Option<Tenure>> {
         let Sequencer { store, stream, .. } = self;
         let log = store.open_log(stream).await?;
         let Some((fence, tail)) = log.raise_fence().await? else { return Ok(None) };
         // The last record of an idle stream may be in the tier, which appends must not wait for.
         let is_saved = store.peek(stream, |entry| entry.knows_end(tail)) == Some(true);
-        // The record before the catalog: a trim takes it only after the catalog has its effects.
+        // Read the record before reading the catalog. It is trimmed only after its effects are
+        // saved there, so one of the two reads sees them.
         let last = if is_saved { None } else { log.record_before(tail).await? };
         let entry = store.live_entry(stream).await?;
         if let Phase::Expiring { .. } = entry.phase {
@@ -233,7 +235,7 @@ impl Sequencer {
         }
         if entry.saved.tail > tail {
             if entry.saved.tail > log.client.tail(ReadLevel::ReadIndex).await?.0 {
-                // A restore has brought the catalog of a later moment than the log.
+                // After a restore, the catalog may be newer than the log. Reset the saved tail.
                 let reset = store.edit(stream, |now| {
                     now.saved.tail = if now.saved == entry.saved { 0 } else { now.saved.tail };
                 });
@@ -261,7 +263,7 @@ impl Sequencer {
         Ok(Some(Tenure { log: log.client, fence, end, timestamping }))
     }
 
-    /// Saves the fencing token, and then trims. Nothing is appended behind `end` before that.
+    /// Saves the fencing token, then trims. Nothing is appended after `end` until both are done.
     async fn carry_out(&self, end: &StreamEnd, effects: Option<Effects>) -> S2Result<()> {
         let Some(Effects { trim_before, .. }) = effects else { return Ok(()) };
         self.save(end, trim_before).await?;
@@ -277,9 +279,9 @@ impl Sequencer {
         saved.await.map(drop)
     }
 
-    /// Saves the end of the stream for the time when its records have expired or are tiered.
+    /// Saves the stream's end, so that it is known after its records expire or move to the tier.
     async fn retire(self) {
-        // Without a tenure the last round may have left something undone.
+        // Without a tenure, the last round may be unfinished. Taking the stream completes it.
         let finished = match self.tenure {
             Some(ref tenure) => self.save(&tenure.end, 0).await,
             None => match self.take_stream().await {

@@ -34,12 +34,12 @@ impl Service {
     }
 }
 
-/// How a basin or a stream is asked for.
+/// How a request provisions a basin or stream.
 #[derive(Clone, Debug)]
 pub(super) enum Provision {
-    /// It must be new, or made by a request with the same token.
+    /// Creates the resource. If it exists, it must have the same idempotency token and settings.
     Create(Option<RequestToken>),
-    /// It is made or changed.
+    /// Creates the resource, or updates an existing one.
     Ensure,
 }
 
@@ -59,7 +59,7 @@ impl Provision {
         }
     }
 
-    /// What to do with one that exists, and has the wanted settings or not.
+    /// Decides the outcome if the resource exists. `is_same` means that its settings already match.
     pub(super) fn of_existing(
         &self,
         made_by: &Option<RequestToken>,

@@ -20,15 +20,15 @@ use super::clock::now_ms;
 use super::error::{S2Error, S2Result};
 use crate::common::app::App;
 
-/// So much of a stream's name is in the name of its log, for operators.
+/// How many characters of a stream's name appear in its log's name, to help operators.
 const NAME_CHARS_MAX: usize = 128;
 pub(super) const DEFAULT_STORAGE_CLASS: &str = "express";
 /// A storage class is kept and shown, and has no effect.
 const STORAGE_CLASSES: [&str; 2] = [DEFAULT_STORAGE_CLASS, "standard"];
-/// How often work on a log begins again because others have changed its stream meanwhile.
+/// The maximum number of attempts at an operation that conflicts with concurrent changes.
 const ATTEMPTS_MAX: usize = 16;
 
-/// A number that no other gateway draws: the standard library's keys come from the kernel.
+/// Returns a random number. `RandomState` is seeded by the kernel, so gateways do not collide.
 pub(super) fn nonce() -> u64 {
     std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), now_ms())
 }
@@ -56,7 +56,7 @@ fn retention_of(stream: &Stream) -> Retention {
     }
 }
 
-/// Names one stream, and no later one of the same name.
+/// Identifies one incarnation of a stream. A recreated stream has the same key but a new id.
 #[derive(Clone, Debug)]
 pub(super) struct StreamRef {
     pub key: String,
@@ -76,7 +76,7 @@ impl StreamRef {
     }
 }
 
-/// A stream's log, as it was a moment ago.
+/// A client of a stream's log, with the log's status at the time of the lookup.
 #[derive(Debug)]
 pub(super) struct StreamLog {
     pub client: Client,
@@ -84,8 +84,8 @@ pub(super) struct StreamLog {
 }
 
 impl StreamLog {
-    /// Shuts out every sequencer that began before the log was looked up. Returns the new fence
-    /// and the tail there; `None` if another gateway has raised the fence further meanwhile.
+    /// Fences out every sequencer that started before the log was looked up. Returns the new fence
+    /// and the tail at that point, or `None` if another gateway has set a higher fence.
     pub(super) async fn raise_fence(&self) -> S2Result<Option<(FenceToken, u64)>> {
         let fence = FenceToken(self.status.fence.saturating_add(1));
         match self.client.fence(fence).await {
@@ -105,8 +105,8 @@ impl StreamLog {
     }
 }
 
-/// Why a stream is looked up. Its basin may have it created for that, with these settings.
-/// `None` means that the caller's token does not permit the creation.
+/// The purpose of a stream lookup, with the settings to use if the basin creates the stream
+/// automatically. `None` means that the caller's token does not permit the creation.
 #[derive(Clone, Debug)]
 pub(super) enum Access {
     Append(Option<OptionalStreamConfig>),
@@ -117,7 +117,7 @@ pub(super) enum Access {
 pub(super) struct Store {
     pub app: Arc<App>,
     pub catalog: Catalog,
-    /// Starts a sweep before its time.
+    /// Wakes the sweeper early.
     pub sweep: Notify,
 }
 
@@ -126,7 +126,7 @@ impl Store {
         Store { catalog: Catalog::new(app.clone()), app, sweep: Notify::new() }
     }
 
-    /// The stream that has this key now.
+    /// Looks up the current stream with this key, creating it if the basin and `access` allow.
     pub(super) async fn resolve(&self, key: &str, access: &Access) -> S2Result<StreamRef> {
         let id = self.catalog.update(key, |view| {
             let basin = view.live_basin(basin_of(key))?;
@@ -150,8 +150,8 @@ impl Store {
         Ok(StreamRef { key: key.to_owned(), id: id.await? })
     }
 
-    /// Does `operation` with the stream that has this key. It tries the cached one first: if that
-    /// was deleted, so was its log.
+    /// Runs `operation` on the stream with this key. Trying the cached stream first is safe: if it
+    /// was deleted, its log is gone too, and the key is looked up again.
     pub(super) async fn with_stream<T, F: Future<Output = S2Result<T>>>(
         &self,
         key: &str,
@@ -226,8 +226,8 @@ impl Store {
         self.find_log(stream).await?.ok_or_else(S2Error::no_stream)
     }
 
-    /// Gives the log the retention of its stream. A slow gateway may set an outdated one, so each
-    /// looks at the catalog again after it has set one.
+    /// Applies the stream's retention to its log. A slow gateway could write an outdated value, so
+    /// the catalog is checked again after each write.
     pub(super) async fn sync_retention(
         &self,
         stream: &StreamRef,
@@ -246,7 +246,7 @@ impl Store {
         Err(changes_too_often())
     }
 
-    /// Does what a trim record asks for. That holds whichever gateway has the stream by now.
+    /// Carries out a trim command, even if another gateway has taken the stream since.
     pub(super) async fn trim(&self, stream: &StreamRef, before: u64) -> S2Result<()> {
         for _ in 0..ATTEMPTS_MAX {
             let log = self.find_log(stream).await?.filter(|log| log.status.first < before);
@@ -259,7 +259,7 @@ impl Store {
         Err(changes_too_often())
     }
 
-    /// Does to the stream's log what its phase asks for.
+    /// Completes the stream's pending work, until it is active or deleted.
     pub(super) async fn settle(&self, stream: &StreamRef) -> S2Result<()> {
         for _ in 0..ATTEMPTS_MAX {
             match self.settle_phase(stream).await {
@@ -271,10 +271,10 @@ impl Store {
         Err(changes_too_often())
     }
 
-    /// Returns the next phase.
+    /// Does the work of the current phase, and returns the next phase.
     async fn settle_phase(&self, stream: &StreamRef) -> S2Result<Phase> {
         let entry = self.catalog.read(|view| stream.find_in(view).cloned()).await?;
-        // After the catalog: a sequencer that raises the fence later sees this phase by itself.
+        // Look up the log after the catalog, so any sequencer that fences later sees this phase.
         let log = self.find_log(stream).await?;
         let deleting = Phase::Deleting { since_ms: now_ms() };
         let next = match (entry.phase, log) {

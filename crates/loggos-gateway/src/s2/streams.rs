@@ -21,7 +21,7 @@ use super::grant::Grant;
 use super::service::{Provision, Provisioned, Shared, date, page};
 use super::store::{Store, StreamRef, new_stream, nonce};
 
-/// None for a stream that is out of the scope.
+/// Describes a stream, or returns `None` if it is outside the token's scope.
 fn info(grant: &Grant, key: &str, stream: &Stream) -> Option<StreamInfo> {
     let deleted_at = match stream.phase {
         Phase::Deleting { since_ms } => Some(date(since_ms)),
@@ -44,7 +44,7 @@ fn reconfigured(old: &Stream, config: StreamConfig) -> Stream {
     Stream { config, phase, empty_since: None, ..old.clone() }
 }
 
-/// Waits until the stream's log goes by its settings, whichever request has changed them.
+/// Completes any pending reconfiguration of the stream, including one from another request.
 async fn apply(store: &Store, key: &str, stream: &Stream) -> S2Result<()> {
     if let Phase::Reconfiguring { .. } = stream.phase {
         let stream = StreamRef { key: key.to_owned(), id: stream.id };
@@ -146,7 +146,7 @@ pub(super) async fn change(
     let changed = service.store.catalog.update(&key, |view| {
         let old = existing(view, &key)?;
         let config = OptionalStreamConfig::try_from(old.config.clone())?.reconfigure(patch.clone());
-        // What the patch has cleared is the basin's again.
+        // Settings that the patch clears revert to the basin's defaults.
         let stream = reconfigured(old, new_stream(view.basin(basin_of(&key))?, config)?.config);
         Ok((Some(Entry::Stream(stream.clone())), stream))
     });

@@ -14,17 +14,17 @@ use super::error::S2Result;
 use super::store::{Store, StreamRef, nonce};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Entries that one sweep looks at. The next one goes on behind them.
+/// The maximum number of entries per sweep. The next sweep continues after them.
 const ENTRIES_MAX: usize = 1000;
 
-/// Ends with the gateway's runtime.
+/// Sweeps periodically until the gateway's runtime ends.
 pub(super) async fn run(store: Arc<Store>) {
     let mut after = String::new();
     loop {
-        // An idle gateway must notice jumps too.
+        // Read the clock regularly, so that an idle gateway also detects clock jumps.
         clock::read();
         if timeout(INTERVAL, store.sweep.notified()).await.is_ok() {
-            // A basin was deleted, and basins come first.
+            // A basin was deleted. Restart from the beginning, because basin keys sort first.
             after.clear();
         }
         let entries = store.catalog.read(|view| {
@@ -66,12 +66,12 @@ async fn sweep(store: &Store, entries: Vec<(String, Entry)>) {
     }
 }
 
-/// Ends, because no stream is created in such a basin.
+/// Deletes a basin and its streams. This terminates, because the basin accepts no new streams.
 async fn delete_basin(store: &Store, key: &str) -> S2Result<()> {
     let name = key.trim_start_matches(BASINS);
     let streams = stream_key(name, "");
     let next_step = |view: &View| {
-        // Another gateway may have finished it, and a new basin may have the name.
+        // Another gateway may have finished the deletion, and a new basin may reuse the name.
         let is_deleted = view.basin(name).is_ok_and(|basin| basin.deleted_ms.is_some());
         let stream = view.range(&streams, "").next().filter(|_| is_deleted);
         let stream = stream

@@ -21,7 +21,8 @@ use super::grant::Grant;
 use super::scope::{Issued, Scope};
 use super::service::{date, page};
 
-/// A token that nobody would ask for would only seem to guard something.
+/// Returns the client for managing tokens. Fails if the gateway does not check tokens, because
+/// issuing one would give a false sense of security.
 async fn client(grant: &Grant) -> S2Result<Client> {
     if grant.caller.app.options.client.token.is_none() {
         let why = "this gateway does not use access tokens: start it with --token-file";
@@ -38,11 +39,11 @@ fn info(token: &Token) -> Option<AccessTokenInfo> {
     Some(AccessTokenInfo { id, expires_at, auto_prefix_streams, scope })
 }
 
-/// The token that is asked for, if the caller may issue it.
+/// Builds the requested token, if the caller may issue it.
 fn token_for(grant: &Grant, request: IssueAccessTokenRequest) -> S2Result<Token> {
     let IssueAccessTokenRequest { id, expires_at, auto_prefix_streams, scope } = request;
     grant.require(Operation::IssueAccessToken, grant.scope.tokens.contains(&id))?;
-    // Each operation once, and each group in full.
+    // The round trip normalises the scope: it deduplicates operations and fills in each group.
     let scope = s2_common::access::AccessTokenScope::try_from(scope)?.into();
     let issued = Issued {
         scope,

@@ -16,10 +16,11 @@ use tokio::time::{Instant, sleep};
 use crate::common::body::Permit;
 use crate::common::limits::{CHUNK_BYTES, IDLE_TIME_MAX, WRITE_STALL_MAX};
 
-/// Whatever waits for the client holds the period in which it began to wait.
+/// A marker for one stall-check interval. Output that waits for the client holds a clone, so a
+/// clone that outlives the following interval reveals a stall.
 type Period = Arc<()>;
 
-/// In the extensions of a response: its client may leave it unread for as long as it likes.
+/// A response extension that exempts the response from stall detection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MayStall;
 
@@ -44,7 +45,7 @@ impl Activity {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Since when it has had no request.
+    /// When the connection became idle, or `None` while a request is open.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         let state = self.state();
         (state.requests == 0).then_some(state.used_at)
@@ -55,8 +56,7 @@ impl Activity {
         OpenRequest { activity: self.clone(), _permit: None, may_stall: false }
     }
 
-    /// Ends when the connection has been idle for long, or has left a response waiting for a whole
-    /// period.
+    /// Resolves when the idle timeout expires, or a response has gone unread for a whole period.
     pub(crate) async fn stalled(&self) {
         let mut before = Weak::new();
         loop {
@@ -70,7 +70,7 @@ impl Activity {
     }
 }
 
-/// A request, until the last byte of its response has left the HTTP library.
+/// Keeps a request counted as open until the HTTP library has sent its whole response.
 pub(crate) struct OpenRequest {
     activity: Activity,
     _permit: Option<Permit>,
@@ -109,12 +109,12 @@ impl AsRef<[u8]> for Piece {
     }
 }
 
-/// Hands a body over in small pieces, so that a slow client shows its progress.
+/// Yields a body in small chunks, so that a slow client's progress is visible.
 pub(crate) struct WatchedBody {
     body: Body,
     rest: Bytes,
     request: Arc<OpenRequest>,
-    /// `None` while it is the body that has nothing to give.
+    /// Set while waiting for the client, and `None` while waiting for the body to produce data.
     waiting: Option<Period>,
 }
 

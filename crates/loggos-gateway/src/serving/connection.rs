@@ -13,18 +13,18 @@ use crate::common::options::Api;
 use crate::serving::https::Socket;
 use crate::serving::url_authority::FirstRequest;
 
-/// HTTP/2 begins with so many bytes, and no request of HTTP/1.1 that names a host is shorter.
+/// The length of the HTTP/2 preface. No HTTP/1.1 request with a `Host` header is shorter.
 const FIRST_BYTES: usize = 24;
 
 /// A connection that ends by itself when its client stalls.
 pub(crate) struct Watched {
     stream: Box<dyn Socket>,
-    /// Bytes of the first request that are still to come before `deadline`. The time limits of
-    /// the HTTP library begin once it knows which protocol it is.
+    /// How many more bytes must arrive before `deadline`. The HTTP library's own timeouts start
+    /// only after it has detected the protocol.
     first_bytes_left: usize,
-    /// While a client is waited for.
+    /// Set while waiting for the client to send its first bytes or to accept a write.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// On the etcd port, until the first request has been read.
+    /// Repairs the first request's `:authority` on the etcd port. `None` after that request.
     first_request: Option<FirstRequest>,
 }
 
@@ -50,7 +50,7 @@ impl Watched {
         }
     }
 
-    /// Looks after a write that has ended, or waits for the client.
+    /// Clears the stall deadline after a completed write, and enforces it for a pending one.
     fn after_write<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -119,7 +119,7 @@ impl AsyncWrite for Watched {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // TLS holds bytes of its own.
+        // TLS buffers output, so a flush can stall too.
         let result = Pin::new(&mut self.stream).poll_flush(context);
         if result.is_ready() { result } else { self.after_write(context, result) }
     }

@@ -19,16 +19,16 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
-/// What a connection has proved, which applies to each of its requests.
+/// The result of checking a connection against the TLS policy. It applies to all its requests.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    /// The error for its requests, if it has not proved enough.
+    /// The error for its requests if the connection does not meet the policy.
     error: Option<ApiError>,
     certificate: Option<ClientCertificate>,
 }
 
 impl Peer {
-    /// Adds what is known to the extensions of a request.
+    /// Adds the policy error and the client certificate, if any, to a request's extensions.
     pub(crate) fn describe(&self, request: &mut Extensions) {
         if let Some(error) = &self.error {
             request.insert(error.clone());
@@ -55,7 +55,7 @@ pub(crate) fn certificate_secret(head: &Parts) -> Option<Secret> {
     (!has_own && !is_foreign).then(|| secret.clone())
 }
 
-/// The connection, and what it has proved.
+/// Performs the TLS handshake if the client starts one. Returns the socket and the policy result.
 ///
 /// # Errors
 /// Of kind [`io::ErrorKind::InvalidData`] when the handshake fails.

@@ -1,9 +1,10 @@
 //! Handles the end of a request's body.
 //!
 //! A request may have waited in the socket of a paused gateway until its client gave up. The HTTP
-//! library notices the disconnection or reset behind it only while the handler waits. So the end
-//! of a body is reported one poll late, and such a request is dropped before it has any effect.
-//! Just after a pause, the body waits longer, because a full socket may have held the reset back.
+//! library notices the disconnection or reset that follows the request only while the handler
+//! waits. So the end of a body is reported one poll late, and such a request is dropped before it
+//! has any effect. Just after a pause, the body waits longer, because a full socket may have held
+//! the reset back.
 //!
 //! The body of an HTTP/2 request that was answered early is read to its end. Dropping it would
 //! reset the stream. That is legal, but curl 7 then reports a framing error instead of the
@@ -92,7 +93,7 @@ impl Body for RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        // A stream of requests has no length, and is reset at once.
+        // A streaming body has no known length, so it is reset instead of drained.
         let is_short =
             self.size_hint().exact().is_some_and(|left| left <= DISCARDED_BYTES_MAX as u64);
         if self.is_http2

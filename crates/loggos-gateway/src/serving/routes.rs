@@ -23,9 +23,9 @@ use crate::monitoring::metrics;
 use crate::s2;
 use crate::serving::cors;
 
-/// What watches the process must learn of an overload, and not be stopped by it.
+/// This route is exempt from the request limit, so that monitoring works during an overload.
 const ALWAYS_ADMITTED: &str = "/metrics";
-/// They need neither a token nor TLS, and tell nothing of the cluster but whether it is ready.
+/// Routes that need neither a token nor TLS. They reveal nothing about the cluster but readiness.
 const OPEN: [&str; 5] =
     ["/healthz", "/readyz", "/version", "/openapi.json", "/api/v1/openapi.json"];
 /// The routes that an `EventSource` can use.
@@ -90,7 +90,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
         .with_state(app)
 }
 
-/// Counts every request, and lets it in if there is room.
+/// Middleware that records each request's metrics and applies admission control.
 async fn observe(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
     let path = request.extensions().get::<MatchedPath>().cloned();
     let route = path.as_ref().map_or("none", MatchedPath::as_str);
@@ -110,7 +110,7 @@ async fn observe(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     }
 }
 
-/// Who asks, if the connection and the token are good enough.
+/// Identifies the caller. Fails if the connection or the token is not acceptable.
 pub(crate) async fn authenticate(
     app: &Arc<App>,
     route: &str,
@@ -154,7 +154,7 @@ async fn admit(
     let has_steps = matches!(*request.method(), Method::PUT | Method::PATCH | Method::DELETE);
     let answer = async move {
         let mut response = next.run(request).await;
-        // A follower has a permit of its own.
+        // A streaming response already carries a subscriber permit, which is kept instead.
         response.extensions_mut().get_or_insert(Permit::new(permit));
         response
     };

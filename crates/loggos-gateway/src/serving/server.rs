@@ -38,9 +38,9 @@ use crate::serving::{cors, https};
 
 /// A gateway takes a thread for every two cores, up to this many. The node needs the other cores.
 const THREADS_MAX: usize = 2;
-/// How long a gateway that ends waits for the requests that are going on.
+/// How long shutdown waits for requests in progress.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(3);
-/// After a connection could not be taken, for want of files mostly.
+/// The pause after a failed `accept`, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A handle to a running gateway.
@@ -103,7 +103,8 @@ impl Gateway {
             while let Some((runtime, listener)) = next.take() {
                 let kept = runtime.block_on(serve(listener, &options, &extra, stopping.clone()));
                 let kept = kept.map(tokio::net::TcpListener::into_std);
-                // Whatever is left has had its time, or belongs to a cluster that is gone.
+                // Remaining tasks have exceeded the drain timeout or belong to the replaced
+                // cluster.
                 runtime.shutdown_background();
                 match kept.map(|listener| new_runtime(listener?)).transpose() {
                     Ok(restarted) => next = restarted,
@@ -148,8 +149,8 @@ fn new_runtime(listener: TcpListener) -> io::Result<(Runtime, tokio::net::TcpLis
     Ok((runtime, listener))
 }
 
-/// Takes connections until it is to stop, and then waits for those that are there. If the cluster
-/// is replaced, it returns the listener for a fresh start instead.
+/// Accepts connections until shutdown, then drains the open ones. If the cluster is replaced, it
+/// returns the listener for a fresh start instead.
 async fn serve(
     listener: tokio::net::TcpListener,
     options: &GatewayOptions,
@@ -214,15 +215,15 @@ async fn accept(listener: &tokio::net::TcpListener) -> io::Result<TcpStream> {
 /// A connection, and the task that serves it.
 type Served = (Activity, tokio::task::JoinHandle<()>);
 
-/// The connections that a gateway may have.
+/// The gateway's open connections, and the limit on their number.
 struct OpenConnections {
     taken: Vec<Served>,
     count: usize,
 }
 
 impl OpenConnections {
-    /// Whether there is one more. If need be, it closes the connection that was idle for longest:
-    /// those who only connect must not lock the others out.
+    /// Returns whether another connection fits. At the limit, closes the one that has been idle
+    /// longest, so that idle clients cannot lock out others.
     async fn make_room(&mut self) -> bool {
         if self.taken.len() >= self.count {
             self.taken.retain(|(_, task)| !task.is_finished());
@@ -234,13 +235,13 @@ impl OpenConnections {
         let Some((_, oldest)) = idle.min() else { return false };
         let (_, task) = self.taken.swap_remove(oldest);
         task.abort();
-        // Its socket is closed then, however it has ended.
+        // Wait for the task, so that its socket is closed. Its result does not matter.
         drop(task.await);
         true
     }
 }
 
-/// HTTP/1.1, or HTTP/2 for clients that begin with it.
+/// Configures HTTP/1.1, and HTTP/2 for clients that send its preface.
 fn protocols(api: Api) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
@@ -283,7 +284,8 @@ fn serve_connection(
         let service = service_fn(move |mut request: hyper::Request<_>| {
             peer.describe(request.extensions_mut());
             let open = of_requests.begin_request();
-            // Handlers that ignore the body would not wait in `request_body.rs`.
+            // After a process pause, delay changes here too. The delay in `request_body.rs` misses
+            // handlers that ignore the body.
             let settled_at = if request.method().is_safe() { None } else { pauses.settled_at() };
             let response = router.call(RequestBody::wrap(request, pauses.clone()));
             async move {

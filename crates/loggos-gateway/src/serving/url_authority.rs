@@ -32,8 +32,8 @@ pub(crate) struct FirstRequest {
     is_found: bool,
 }
 
-/// Overwrites a URL with as many plain bytes. The entry in the header table only gets smaller, so
-/// the client's later references to the table stay valid.
+/// Overwrites a URL with uncompressed text of the same length. The entry in the header table only
+/// gets smaller, so the client's later references to the table stay valid.
 fn replace_url(mut block: &mut [u8]) -> Option<()> {
     loop {
         block = match block {

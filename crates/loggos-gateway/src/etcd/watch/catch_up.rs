@@ -27,7 +27,7 @@ impl CatchUp {
 
     /// Queues the watch for one page.
     pub(super) fn push(&mut self, id: WatchId, watch: Watch) {
-        // Otherwise all watches of a large revision would hold a copy of it at once.
+        // Finish a partly read revision first, or every watch would hold a copy of it at once.
         if watch.is_within_revision() {
             self.waiting.push_front((id, watch));
         } else {

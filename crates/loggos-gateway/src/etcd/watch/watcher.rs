@@ -14,15 +14,15 @@ const RESPONSE_BYTES: usize = 1024 * 1024;
 
 pub(super) struct Watcher {
     pub keys: KeyRange,
-    /// The first revision that it needs, as of when it was last attached or read a page.
+    /// The next revision that the watch needs, as of its last attachment or page read.
     pub from: Revision,
     pub is_attached: bool,
-    /// Whether puts, and whether deletions, are left out.
+    /// Whether to filter out puts (index 0) and deletions (index 1).
     pub skips: [bool; 2],
     pub takes_previous: bool,
     pub takes_fragments: bool,
     pub takes_progress: bool,
-    /// It has had no event since the last round of progress notifications.
+    /// Whether the watch has had no event since the last round of progress notifications.
     pub is_idle: bool,
     pub _places: Vec<Admission>,
 }

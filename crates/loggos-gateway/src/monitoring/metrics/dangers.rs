@@ -21,8 +21,8 @@ const CLUSTER_TIME_MAX: Duration = Duration::from_secs(3);
 pub(super) struct Dangers(Vec<Danger>);
 
 impl Dangers {
-    /// The dangers of these replicas. With the first group's leader among them, also those that
-    /// no replica can see alone.
+    /// Returns the findings for these replicas. If one of them leads group 0, this includes the
+    /// cluster-wide findings that no replica can detect alone.
     pub(super) async fn find(app: &App, statuses: &[&NodeStatus], tier: &[TierStatus]) -> Dangers {
         let mut found = Danger::in_reports(statuses, tier);
         if statuses.iter().any(|of| of.group == 0 && of.leader == Some(of.node))

@@ -15,10 +15,10 @@ use super::samples::{Labels, Sample, with, write};
 #[derive(Debug)]
 pub(super) struct Nodes(pub(super) Vec<(String, Option<NodeStatus>)>);
 
-/// How a metric is made of the status of one group of a node.
+/// Extracts a metric's value from a node's status for one group.
 type OfGroup = fn(&NodeStatus) -> Option<f64>;
 
-/// Of each group of each node.
+/// The gauges reported per node and group.
 const GAUGES: &[(&str, &str, OfGroup)] = &[
     ("leader", "Node that leads the group, 0 when none is known", |s| {
         Some(s.leader.unwrap_or(0).into())
@@ -73,7 +73,7 @@ const GAUGES: &[(&str, &str, OfGroup)] = &[
     ("tokens", "Access tokens other than the root token", |s| Some(s.security.tokens.into())),
 ];
 
-/// Of each group of each node, since the node started.
+/// The counters reported per node and group. They reset when the node restarts.
 const COUNTERS: &[(&str, &str, OfGroup)] = &[
     ("records", "Records in the slots that were chosen", |s| Some(s.batching.records as f64)),
     ("damaged_entries", "Damaged places found in the log", |s| Some(s.damage.found as f64)),
@@ -122,7 +122,7 @@ const COUNTERS: &[(&str, &str, OfGroup)] = &[
     ("throttles", "Times that a quota slowed a client down", |s| Some(s.security.throttles as f64)),
 ];
 
-/// Of each process: what its groups share.
+/// The gauges reported once per process, for resources that its groups share.
 const PROCESS_GAUGES: &[(&str, &str, OfGroup)] = &[
     ("uptime_seconds", "Time since the node started", |s| Some(s.resources.uptime_ms as f64 / 1e3)),
     ("disk_bytes", "Size of the file system", |s| Some(s.resources.disk_bytes? as f64)),
@@ -166,7 +166,7 @@ impl Nodes {
         self.groups().filter(move |status| seen.insert(status.node))
     }
 
-    /// Whether each node answers, by its address: all that is known of one that does not.
+    /// Whether each node responds. The label is the address, as a silent node reports no id.
     fn up(&self) -> Vec<Sample> {
         let mut seen = BTreeSet::new();
         let nodes = self.0.iter().filter(|(address, _)| seen.insert(address));
@@ -276,7 +276,7 @@ impl Nodes {
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for (stage, labels) in stages() {
             let bounded = stage.buckets.iter().map(|(us, count)| (f64::from(*us) / 1e6, *count));
-            // The encoder sums the buckets up again.
+            // Convert cumulative counts to per-bucket counts, because the encoder accumulates them.
             let mut below = 0;
             let apart =
                 |(le, count): (f64, u64)| (le, count.saturating_sub(replace(&mut below, count)));

@@ -8,7 +8,7 @@ use prometheus_client::metrics::MetricType;
 /// Label names with their values.
 pub(super) type Labels = Vec<(&'static str, String)>;
 
-/// A value and what it is the value of.
+/// A metric's value with its labels.
 pub(super) type Sample = (Labels, f64);
 
 pub(super) fn with(mut labels: Labels, name: &'static str, value: impl ToString) -> Labels {
