@@ -12,17 +12,17 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-/// Between two tries to take a connection while there is no descriptor, memory or thread for one.
+/// The pause between `accept` attempts while file descriptors, memory or threads are exhausted.
 pub(super) const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a failed `accept` means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Failure {
-    /// The connection has ended before it was taken; others may come.
+    /// The peer disconnected before it was accepted. The listener still works.
     Peer,
-    /// There is no descriptor, memory or thread for it; it may stay in the queue.
+    /// Descriptors, memory or threads ran out. The connection may remain in the backlog.
     Exhausted,
-    /// Nobody can be taken here any more.
+    /// The listener has failed permanently.
     Listener,
 }
 
@@ -40,23 +40,23 @@ impl Failure {
     }
 }
 
-/// A listener whose failures are dealt with.
+/// Wraps a listener and handles its recoverable errors.
 pub(super) struct Acceptor<'a, N> {
     listener: &'a TcpListener,
     stop: &'a AtomicBool,
-    /// Told what happens, a line at a time.
+    /// Called with each log message.
     note: N,
-    /// Whether nobody could be taken for want of descriptors since somebody was.
+    /// Whether resources have run out since the last successful `accept`.
     exhausted: bool,
 }
 
 impl<'a, N: Fn(&str)> Acceptor<'a, N> {
-    /// Takes connections from `listener` until `stop` is set and another connection comes.
+    /// Wraps `listener`. The `stop` flag is checked only when `accept` returns.
     pub(super) fn new(listener: &'a TcpListener, stop: &'a AtomicBool, note: N) -> Self {
         Acceptor { listener, stop, note, exhausted: false }
     }
 
-    /// The next connection; none when it is to stop.
+    /// Returns the next connection, or `None` once `stop` is set.
     ///
     /// # Errors
     /// When the listener fails for good.
@@ -78,7 +78,7 @@ impl<'a, N: Fn(&str)> Acceptor<'a, N> {
         }
     }
 
-    /// Deals with `error`, of `accept` or of what it takes to serve a connection.
+    /// Handles an error from `accept` or from setting up an accepted connection.
     ///
     /// # Errors
     /// `error` itself when the listener fails for good.

@@ -42,47 +42,46 @@ use super::stats::{Counts, Snapshot, TallySnapshot};
 use super::workload::Workload;
 use loggos_base::Secret;
 
-/// The version of what is said here; both ends must speak the same.
+/// The version of the agent protocol, which must match on both ends.
 pub(crate) const VERSION: u32 = 2;
 /// The most agents of one run.
 pub(crate) const AGENTS_MAX: usize = 64;
-/// How long a hello may take to be whole, and a connection to be made.
+/// The timeout for connecting, and for receiving each handshake message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an agent may take to connect to the cluster and say so; more than its workers take to
-/// give up.
+/// How long an agent may take to report `Ready`. This exceeds its workers' connect timeout.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long an agent waits for the others to be ready, and the word to start.
+/// How long a ready agent waits for the `Start` message.
 const START_TIMEOUT: Duration = Duration::from_secs(40);
-/// How long an agent may take from one whole message to the next in a run: it speaks every second,
-/// and awaits the last answers for some.
+/// The maximum gap between an agent's messages during a run. It reports every second, but at the
+/// end it waits several seconds for outstanding replies.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// How long the other end may take to take in a message.
+/// The timeout for sending one message.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most of anything that is believed of an agent in a run: a week of 100 GB a second is less,
-/// and what [`AGENTS_MAX`] of them can add up to fits.
+/// The largest counter total accepted from an agent. It exceeds a week at 100 GB/s, and the sum
+/// over [`AGENTS_MAX`] agents cannot overflow.
 const COUNT_MAX: u64 = 1 << 56;
 /// Histograms in a snapshot.
 const PARTS: usize = 5;
 
-/// Why a bench over agents has no result.
+/// Why a distributed benchmark failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// The other end cannot be reached, has gone, or says nothing.
+    /// The agent is unreachable, has disconnected, or has timed out.
     #[error("agent {agent} is lost: {source}; there is no report")]
     Lost {
         /// The address of the agent.
         agent: String,
-        /// The system's own word.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The agent does not take part.
+    /// The agent rejected the run.
     #[error("agent {agent} rejected the request ({reason:?}): {text}")]
     Refused {
         /// The address of the agent.
         agent: String,
-        /// The reason, for programs to act on.
+        /// The machine-readable rejection reason.
         reason: Rejection,
-        /// The reason in words.
+        /// The human-readable rejection reason.
         text: String,
     },
     /// The agent could not do its part.
@@ -90,21 +89,21 @@ pub enum AgentError {
     Failed {
         /// The address of the agent.
         agent: String,
-        /// What went wrong there, in words.
+        /// The agent's error message.
         text: String,
     },
-    /// What came is not what an agent says.
+    /// The peer violated the agent protocol.
     #[error("agent {agent}: {source}; is it a `loggos bench agent`?")]
     Foreign {
         /// The address of the agent.
         agent: String,
-        /// What is wrong with it.
+        /// The problem with the received message.
         source: FrameError,
     },
-    /// The same agent twice, more than [`AGENTS_MAX`], or more than there are connections.
+    /// An agent is listed twice, or the agents outnumber [`AGENTS_MAX`] or the connections.
     #[error("{0}")]
     Count(String),
-    /// The load has no logs to go to.
+    /// The workload's logs could not be set up.
     #[error(transparent)]
     Logs(#[from] LogsError),
     /// A thread of the coordinator has failed.
@@ -112,49 +111,49 @@ pub enum AgentError {
     Thread(#[from] ThreadError),
 }
 
-/// Why an agent does not take part.
+/// Why an agent rejects a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rejection {
-    /// It takes part in another bench.
+    /// The agent is running another benchmark.
     Busy,
-    /// It speaks another version.
+    /// The agent uses a different protocol version.
     Version,
-    /// What it is asked for cannot be done.
+    /// The requested run is invalid.
     Invalid,
-    /// The coordinator does not have its token.
+    /// The coordinator does not have the agent's token.
     Token,
 }
 
-/// What is wrong with bytes that came in.
+/// Why a message could not be sent or received.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The stream ended or failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// It does not begin as a message does.
+    /// The message does not start with the magic number.
     #[error("the data received is not a benchmark message")]
     Magic,
-    /// Something is over its limit.
+    /// Part of the message exceeds its size limit.
     #[error("a message of {size} bytes is over the limit of {limit}")]
     TooLarge {
-        /// As it says of itself.
+        /// The declared size in bytes.
         size: usize,
-        /// What is permitted at most.
+        /// The maximum size in bytes.
         limit: usize,
     },
-    /// Not the JSON that it should be.
+    /// The message's JSON is invalid.
     #[error("a message cannot be read: {0}")]
     Json(#[from] serde_json::Error),
-    /// Not the histogram that it should be.
+    /// A histogram in the payload is invalid.
     #[error(transparent)]
     Histogram(#[from] InterchangeError),
-    /// Another message than the one that is due.
+    /// The message is out of sequence or has implausible content.
     #[error("unexpected message: {0}")]
     Unexpected(&'static str),
 }
 
-/// What is said, either way.
+/// A message between the coordinator and an agent, in either direction.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "say", rename_all = "kebab-case", deny_unknown_fields)]
 enum Message {
@@ -182,13 +181,13 @@ fn proof_key(token: &Secret) -> hmac::Key {
 struct Part {
     /// The load of all agents together.
     workload: Workload,
-    /// The connections of it that are the agent's.
+    /// The workload's connections that are assigned to this agent.
     connections: Range<usize>,
     addresses: Vec<String>,
     logs: Vec<u32>,
 }
 
-/// What an agent says in the end.
+/// An agent's final report.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Done {
@@ -207,7 +206,8 @@ struct Done {
 struct WireSnapshot {
     appends: Counts,
     reads: Counts,
-    /// Bytes of each histogram; 0 = none. Appends, measured and others; reads; the lag.
+    /// The encoded size of each histogram, or 0 if absent. In order: measured appends, other
+    /// appends, measured reads, other reads, and send lag.
     parts: [u32; PARTS],
 }
 

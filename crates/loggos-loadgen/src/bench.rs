@@ -23,22 +23,22 @@ use super::run::{Observer, RunOptions, RunResult, ThreadError};
 use super::stats::Phases;
 use super::worker_pool::{WorkerPool, WorkerPoolError, WorkerPoolPlan};
 
-/// From "all are connected" to the first operation.
+/// The delay between all workers being connected and the first operation.
 const HEAD_START_NS: u64 = 10_000_000;
 
-/// Why there is no result.
+/// Why a benchmark run failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The workers could not start, or have failed.
     #[error(transparent)]
     Workers(#[from] WorkerPoolError),
-    /// The followers could not start.
+    /// The subscribers could not start.
     #[error(transparent)]
     Follow(#[from] FollowError),
-    /// The load has no logs to go to, or their ends are not known.
+    /// The workload's logs could not be set up, or their tails could not be read.
     #[error(transparent)]
     Logs(#[from] LogsError),
-    /// The followers' thread could not be made, or has panicked.
+    /// The subscriber thread failed to start or panicked.
     #[error(transparent)]
     Thread(#[from] ThreadError),
     /// The history could not be written.
@@ -46,12 +46,12 @@ pub enum RunError {
     History {
         /// The file that cannot be written.
         path: PathBuf,
-        /// The system's own word.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
 }
 
-/// Runs `options` to its end. Setting `stop` ends it early; what was counted is returned.
+/// Runs the benchmark. Setting `stop` ends it early and returns the results so far.
 ///
 /// # Errors
 /// [`RunError`]; nothing is left running.
@@ -93,7 +93,7 @@ pub fn run(
     Ok(RunResult { history_operations, follow, ..result })
 }
 
-/// The followers while the load runs.
+/// A handle to the running subscriber thread.
 struct Followers {
     thread: JoinHandle<FollowReport>,
     ends: watch::Sender<Option<Arc<[Position]>>>,
@@ -127,7 +127,7 @@ impl Followers {
         Ok(Some(Followers { thread, ends }))
     }
 
-    /// Tells them where their logs end, and waits until they have got everything.
+    /// Sends the logs' final tails to the subscribers, and waits for them to catch up.
     fn finish(self, options: &RunOptions, logs: &[LogId]) -> Result<FollowReport, RunError> {
         let followed = logs.len().min(options.workload.follow);
         let ends = tails(options, &logs[..followed])?;

@@ -24,13 +24,13 @@ impl Nanos {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// This time and `nanos` more.
+    /// Returns this time advanced by `nanos`, saturating on overflow.
     pub fn plus(self, nanos: u64) -> Nanos {
         Nanos(self.0.saturating_add(nanos))
     }
 }
 
-/// What a CPU clock shows: [`ClockId::ProcessCPUTime`] or [`ClockId::ThreadCPUTime`].
+/// Reads a CPU clock: [`ClockId::ProcessCPUTime`] or [`ClockId::ThreadCPUTime`].
 pub(crate) fn cpu_time(clock: ClockId) -> Duration {
     let time = clock_gettime(clock);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)

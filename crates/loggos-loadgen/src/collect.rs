@@ -18,11 +18,11 @@ use super::stats::{Counts, Phases, Snapshot, TallySnapshot};
 use super::worker::{WorkerInterval, WorkerResult};
 use super::workload::Workload;
 
-/// Intervals on their way from the workers: many seconds of them.
+/// The capacity of the channel that carries the workers' interval statistics.
 pub(super) const INTERVALS_QUEUED_MAX: usize = 1024;
 /// How long an interval is held for workers that have not sent theirs.
 const INTERVAL_LATE_NS: u64 = 500_000_000;
-/// How long the bench sleeps at most before it looks at the clock.
+/// The longest wait between checks for a phase change.
 const LOOK_UP: Duration = Duration::from_millis(50);
 
 /// Totals of one kind of operation.
@@ -41,7 +41,7 @@ impl Total {
         }
     }
 
-    /// As a report has it, of a measured phase of `duration`.
+    /// Builds the report for a measured phase of length `duration`.
     pub(super) fn report(&self, duration: Duration) -> OperationsReport {
         let seconds = duration.as_secs_f64().max(f64::MIN_POSITIVE);
         let Counts { ok, failed, unknown, answered_in_window: answered, .. } = self.counts;
@@ -61,7 +61,7 @@ impl Total {
     }
 }
 
-/// The parts of one interval that have come in.
+/// The worker reports received so far for one interval.
 #[derive(Debug, Default)]
 struct Pending {
     workers: usize,
@@ -72,7 +72,7 @@ struct Pending {
 #[derive(Debug, Default)]
 struct PendingKind {
     counts: Counts,
-    /// Of the whole interval, warm-up included: what the live line shows.
+    /// All latencies, including warm-up operations. The progress line shows these.
     all: Latencies,
     measured: Latencies,
 }
@@ -89,7 +89,7 @@ impl PendingKind {
     }
 }
 
-/// Merges what the workers send.
+/// Merges the workers' statistics.
 pub(super) struct Collector<'a> {
     workload: &'a Workload,
     phases: Phases,
@@ -103,7 +103,7 @@ pub(super) struct Collector<'a> {
 }
 
 impl<'a> Collector<'a> {
-    /// Of a run of `workload` by as many workers, wherever they are.
+    /// Creates a collector for `worker_count` local or remote workers.
     pub(super) fn new(
         workload: &'a Workload,
         phases: Phases,
@@ -122,8 +122,8 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Merges and shows intervals until every worker is done; the CPU time of this process in the
-    /// measured phase.
+    /// Merges and shows intervals until every worker is done. Returns the CPU time of this process
+    /// in the measured phase.
     pub(super) fn collect(
         &mut self,
         intervals: &Receiver<WorkerInterval>,
@@ -160,7 +160,7 @@ impl<'a> Collector<'a> {
         cpu.unwrap_or_default()
     }
 
-    /// Adds what the workers have counted last: the result of the run.
+    /// Merges the workers' final statistics and returns the run's result.
     pub(super) fn finish(
         mut self,
         results: Vec<WorkerResult>,
@@ -179,7 +179,7 @@ impl<'a> Collector<'a> {
             workers_cpu += result.cpu;
             first_error = first_error.or(result.first_error);
         }
-        // Answers that came after the measured phase: a line of their own in the interval log.
+        // Replies that arrived after the measured phase get their own line in the interval log.
         let end = Nanos::now().max(self.last_end.plus(1));
         self.close(end, last);
         let elapsed = Duration::from_nanos(end.since(self.phases.measure_begin));
@@ -220,7 +220,7 @@ impl<'a> Collector<'a> {
         pending.reads.add(&interval.snapshot.reads);
     }
 
-    /// Shows the intervals that are complete, or as complete as they get.
+    /// Shows each interval once all workers have reported it or the wait for them has expired.
     fn show(&mut self, now: Nanos, observer: &mut dyn Observer) {
         while let Some(entry) = self.pending.first_entry() {
             let late = now >= entry.key().plus(INTERVAL_LATE_NS);
@@ -233,7 +233,7 @@ impl<'a> Collector<'a> {
     }
 
     fn close(&mut self, end: Nanos, pending: Pending) -> Live {
-        // An interval that came too late is shown with the length of a whole one.
+        // A late interval has no length of its own, so treat it as one second.
         let length_ns = match end.since(self.last_end) {
             0 => NANOS_PER_S,
             length => length,

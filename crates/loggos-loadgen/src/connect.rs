@@ -19,7 +19,7 @@ use loggos_security::Credentials;
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the leader's own address is waited for before other ways are tried.
 const DIRECT_HEAD_START: Duration = Duration::from_millis(250);
-/// Bytes of a hello's answer read at once.
+/// The read buffer size during the handshake.
 const HELLO_READ_BYTES: usize = 8 * 1024;
 
 /// Why there is no connection.
@@ -30,15 +30,15 @@ pub enum ConnectError {
     Unreachable {
         /// The address that was dialled.
         address: String,
-        /// The system's own word.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Something answers, but not our protocol.
+    /// The peer does not speak the Loggos protocol.
     #[error("{address}: {source}")]
     Foreign {
         /// The address that was dialled.
         address: String,
-        /// What is wrong with it.
+        /// The underlying protocol error.
         source: ConnectionError,
     },
     /// The node refuses us.
@@ -46,7 +46,7 @@ pub enum ConnectError {
     Refused {
         /// The address that was dialled.
         address: String,
-        /// Why the node refuses, in words.
+        /// The node's explanation of the refusal.
         text: String,
     },
     /// The nodes answer, and none knows a leader.
@@ -60,7 +60,7 @@ pub enum ConnectError {
     Stale(NodeId),
 }
 
-/// TLS on a connection, or none.
+/// A connection's optional TLS state.
 #[derive(Debug)]
 pub struct Cipher {
     session: Option<loggos_tls::Session>,
@@ -89,7 +89,7 @@ impl Cipher {
         Ok(Cipher { session: Some(session), spare: Vec::new() })
     }
 
-    /// Replaces plain text by what is to be sent for it.
+    /// Replaces the plaintext in `buffer` with ciphertext. Does nothing without TLS.
     pub(crate) fn encrypt(&mut self, buffer: &mut Vec<u8>) {
         if let Some(session) = &mut self.session {
             self.spare.clear();
@@ -98,21 +98,21 @@ impl Cipher {
         }
     }
 
-    /// Replaces what was received by its plain text, which may be none yet.
+    /// Replaces the received bytes with their plaintext, which is empty for a partial TLS record.
     ///
     /// # Errors
-    /// When the connection must end.
+    /// On a TLS error, after which the connection must be closed.
     pub(crate) fn decrypt(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
         let Some(session) = &mut self.session else { return Ok(()) };
         self.spare.clear();
-        // The caller reads into what it gets.
+        // The caller reuses the swapped-in buffer for reads, so it needs the same capacity.
         self.spare.reserve_exact(buffer.capacity());
         std::mem::swap(buffer, &mut self.spare);
         session.decrypt(&self.spare, buffer)
     }
 }
 
-/// At least one byte.
+/// Reads at least one byte. End of stream is an error.
 fn read_some(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut buffer = [0; HELLO_READ_BYTES];
     match stream.read(&mut buffer)? {
@@ -124,13 +124,13 @@ fn read_some(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 /// A connection with the hellos exchanged.
 #[derive(Debug)]
 pub struct Session {
-    /// The socket, behind the handshake.
+    /// The socket, with its handshake complete.
     pub stream: TcpStream,
-    /// What its bytes go through.
+    /// Encrypts and decrypts the socket's data if TLS is in use.
     pub cipher: Cipher,
-    /// What the node says of itself.
+    /// The node's handshake reply.
     pub welcome: Welcome,
-    /// The protocol's half, ready for requests; their tags are the caller's places.
+    /// The protocol state, ready for requests. Tags index the caller's table of operations.
     pub connection: ClientConnection<u32>,
     /// The address that was dialled.
     address: String,
@@ -182,7 +182,7 @@ impl Session {
 /// and exchanges hellos.
 ///
 /// # Errors
-/// All but [`ConnectError::NoLeader`] and [`ConnectError::Stale`].
+/// Any variant except [`ConnectError::NoLeader`] and [`ConnectError::Stale`].
 pub fn connect(
     address: &str,
     credentials: &Credentials,
@@ -228,7 +228,7 @@ fn connect_through(
     stream.write_all(&hello).map_err(unreachable)?;
 
     let mut reply = None;
-    // Ends: every turn reads at least a byte, and a hello's answer has a largest size.
+    // This terminates: each iteration reads at least one byte, and the reply's size is bounded.
     while reply.is_none() {
         let mut buffer = read_some(&mut stream).map_err(unreachable)?;
         cipher.decrypt(&mut buffer).map_err(unreachable)?;
@@ -278,7 +278,7 @@ fn open_one(address: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// Asks `addresses` in turn until one leads `group` or names its leader, and connects to that one.
-/// Each address is asked once: whoever wants to wait for an election calls again.
+/// Each address is asked once, so the caller must retry to wait for an election.
 ///
 /// # Errors
 /// The last failure, when no address leads to a leader.
@@ -307,7 +307,7 @@ pub(crate) fn connect_to_leader(
             },
             Err(error) => error,
         };
-        // A refusal says more than that some other node is down.
+        // Keep a refusal, which is more informative than another node being down.
         if !matches!(last, ConnectError::Refused { .. }) {
             last = error;
         }

@@ -34,40 +34,40 @@ use super::stats::Phases;
 use super::worker::DRAIN_TIMEOUT;
 use super::workload::{STAMP_BYTES, Workload};
 
-/// Bytes of records that a node may send ahead of what a follower has taken.
+/// The flow-control window: how many bytes a node may push ahead of a subscriber.
 const CREDIT_BYTES: u32 = 1 << 20;
-/// Bytes of one read from a socket.
+/// The buffer size for socket reads.
 const READ_BYTES: usize = 16 * 1024;
-/// Between two attempts to connect.
+/// The pause between connection attempts.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
-/// How long connecting a follower may take before the load.
+/// How long a subscriber may take to connect before the load starts.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// Requests that a follower has in flight: itself, and the question for the tail.
+/// A subscriber has at most two requests in flight: the subscription and a tail query.
 const INFLIGHT: usize = 2;
 
-/// What the followers are started with.
+/// The inputs of the subscriber thread.
 #[derive(Debug)]
 pub struct FollowPlan {
-    /// The load: how many followers, and what their records carry.
+    /// The workload, which sets the number of subscribers and the record layout.
     pub workload: Workload,
-    /// The logs of the load; follower `i` follows the `i`-th, round and round.
+    /// The workload's logs, assigned to subscribers round-robin.
     pub logs: Arc<[LogId]>,
-    /// Where the nodes can be reached; follower `i` starts at the `i`-th, round and round.
+    /// The nodes' addresses, assigned to subscribers round-robin.
     pub addresses: Vec<String>,
-    /// What is shown to them.
+    /// The credentials presented to the nodes.
     pub credentials: Credentials,
-    /// Told once: all of them follow, or why not.
+    /// Reports once that all subscribers are connected, or why they failed.
     pub ready: SyncSender<Result<(), FollowError>>,
-    /// Says when the run starts; dropped when it does not.
+    /// Receives the run's timing. The sender is dropped if the run is cancelled.
     pub phases: watch::Receiver<Option<Phases>>,
-    /// Says, after the load, where each log ends; dropped when the run has failed.
+    /// Receives each log's final tail after the load. The sender is dropped if the run fails.
     pub ends: watch::Receiver<Option<Arc<[Position]>>>,
 }
 
-/// Why followers cannot start.
+/// Why the subscribers could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
-    /// No node takes one.
+    /// No node accepted a subscriber.
     #[error("a subscriber found no node in {seconds} s: {0}", seconds = START_TIMEOUT.as_secs())]
     Connect(String),
     /// The runtime cannot be made.
@@ -75,7 +75,7 @@ pub enum FollowError {
     Runtime(#[from] io::Error),
 }
 
-/// What all followers have counted.
+/// The combined statistics of all subscribers.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     /// Deliveries of records whose append started in the measured phase.
@@ -90,13 +90,13 @@ impl Tally {
         let records = Records::new(block).flatten().filter_map(|record| record.parts().ok());
         for record in records.map(|record| record.body) {
             let stamp = record.get(at..at + STAMP_BYTES).and_then(|stamp| stamp.try_into().ok());
-            // Others may append to the log, too: theirs carry no time of this run.
+            // Records from other writers carry no timestamp from this run.
             let started = stamp.map(|stamp| Nanos(u64::from_le_bytes(stamp)));
             self.add_record(started, record.len(), phases, now);
         }
     }
 
-    /// A record has come, whose append was started then.
+    /// Counts a delivered record whose append began at `started`.
     pub(super) fn add_record(
         &mut self,
         started: Option<Nanos>,
@@ -114,7 +114,7 @@ impl Tally {
     }
 }
 
-/// Starts the followers' thread.
+/// Starts the subscriber thread.
 ///
 /// # Errors
 /// When the thread cannot be made.
@@ -206,24 +206,24 @@ struct Follower {
     addresses: Vec<String>,
     credentials: Credentials,
     address_next: usize,
-    /// The first position that has not come; none before the tail is known.
+    /// The next position to receive, or `None` until the initial tail is known.
     next: Option<Position>,
     stamp_at: usize,
     tally: Arc<Mutex<Tally>>,
 }
 
-/// A node that pushes.
+/// A connection on which a node pushes records.
 struct Stream {
     socket: TcpStream,
     cipher: Cipher,
     connection: ClientConnection<u32>,
     request: RequestId,
-    /// Taken, and not yet given back as credit.
+    /// Bytes consumed but not yet returned to the node as credit.
     owed_bytes: u32,
     spare: Vec<u8>,
 }
 
-/// Why a node is left.
+/// Why a subscriber abandons its connection.
 #[derive(Debug, thiserror::Error)]
 enum Lost {
     #[error(transparent)]
@@ -246,7 +246,7 @@ impl Stream {
         sent
     }
 
-    /// Gives credit for what has been taken, when it is worth a frame.
+    /// Returns credit to the node once a quarter of the window has been consumed.
     async fn give_credit(&mut self) -> io::Result<()> {
         if self.owed_bytes < CREDIT_BYTES / 4 {
             return Ok(());
@@ -267,7 +267,7 @@ impl Stream {
 }
 
 impl Follower {
-    /// Connects to one node after the other until one takes the follower.
+    /// Tries the nodes in turn until one accepts the subscription.
     async fn connect(&mut self) -> Stream {
         loop {
             let address = self.addresses[self.address_next].clone();
@@ -305,7 +305,7 @@ impl Follower {
         Ok(stream)
     }
 
-    /// Takes everything up to the end of the log, from node to node.
+    /// Receives records up to the log's final tail, switching nodes after a failure.
     async fn follow(
         mut self,
         mut stream: Stream,
@@ -315,7 +315,7 @@ impl Follower {
         let mut buffer = Vec::with_capacity(READ_BYTES);
         let mut end = None;
         while end.is_none_or(|end| self.next.is_none_or(|next| next < end)) {
-            // Not below, where it could be dropped half way.
+            // Sending credit is not cancel safe, so it stays outside the `select!`.
             let given = stream.give_credit().await.map_err(Lost::from);
             let moved = tokio::select! {
                 moved = self.pump(&mut stream, &mut buffer, &phases) => moved,
@@ -332,7 +332,7 @@ impl Follower {
         }
     }
 
-    /// Takes what one read brings. May be dropped while it waits for it.
+    /// Reads from the socket once and counts the records. This is cancel safe.
     async fn pump(
         &mut self,
         stream: &mut Stream,
@@ -371,7 +371,7 @@ async fn ask_tail(stream: &mut Stream, log: LogId) -> Result<Position, Lost> {
     stream.send().await?;
     let mut buffer = Vec::with_capacity(READ_BYTES);
     let mut answer = None;
-    // Ends: every turn reads at least a byte, and an answer has a largest size.
+    // This terminates: each iteration reads at least one byte, and the reply's size is bounded.
     while answer.is_none() {
         stream.read(&mut buffer).await?;
         let received = stream.connection.receive(&buffer, |incoming| {
@@ -401,7 +401,7 @@ mod tests {
             record[16..].copy_from_slice(&started.to_le_bytes());
             push_record(&mut block, &record);
         }
-        // Another program's.
+        // Records from another writer.
         push_record(&mut block, b"short");
         push_record(&mut block, &[b'y'; 24]);
         let mut tally = Tally::default();

@@ -41,7 +41,7 @@ pub fn run(
     stop: &Arc<AtomicBool>,
 ) -> Result<RunResult, GatewayError> {
     let RunOptions { workload, addresses, credentials, .. } = options;
-    // The writers of an S2 stream are fastest through one gateway.
+    // Use one gateway per log: S2 appends are fastest if all writers of a stream share it.
     let places =
         (0..workload.logs).map(|index| format!("bench-{index:04}")).zip(addresses.iter().cycle());
     if protocol == Protocol::Kafka {

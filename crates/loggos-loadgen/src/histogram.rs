@@ -1,8 +1,8 @@
 //! Latency recording with HdrHistogram: 3 significant digits, nanoseconds, 1 ns to 10 minutes.
 //!
-//! Workers record into a histogram of their own and hand it over once a second; the bench merges
-//! them, and exports every second as one line of HdrHistogram's interval log (the interchange
-//! format that `HistogramLogProcessor` and the plotters read).
+//! Workers record into a histogram of their own and send it once a second; the bench merges them,
+//! and exports every second as one line of HdrHistogram's interval log (the interchange format that
+//! `HistogramLogProcessor` and the plotters read).
 
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
@@ -16,22 +16,22 @@ use hdrhistogram::serialization::{
 };
 pub use loggos_bench::report::LatencyReport;
 
-/// The largest latency told apart in nanoseconds; a longer one counts as this.
+/// The largest trackable latency in nanoseconds. Longer latencies are clamped to it.
 pub(crate) const LATENCY_NS_MAX: u64 = 600 * 1_000_000_000;
-/// Significant digits: values are told apart to 0.1%.
+/// The histogram's precision: three significant digits, or 0.1%.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// The largest histogram in the interchange format that is read, in bytes: more than one of ours
-/// can take, with each of its 31 thousand counts as long as a number gets.
+/// The maximum accepted size of an encoded histogram. Ours fit even if all of their 31,000 counts
+/// use the longest varint.
 pub(crate) const INTERCHANGE_BYTES_MAX: usize = 512 * 1024;
-/// The most latencies in a histogram from elsewhere: more than anybody measures in a second, and so
-/// few that the sums over all agents of a run cannot overflow.
+/// The maximum sample count of a received histogram. No real one-second histogram reaches it, and
+/// the sums over all agents cannot overflow.
 pub(crate) const INTERCHANGE_COUNT_MAX: u64 = 1 << 40;
 /// The first bytes of a histogram in the interchange format, V2 and not compressed.
 const V2_COOKIE: u32 = 0x1c84_9313;
 /// Bytes before the counts: cookie, length, offset, digits, lowest and highest value, ratio.
 const V2_HEAD_BYTES: usize = 40;
-/// Bytes of the longest number among the counts.
+/// The maximum length of a varint-encoded count.
 const VARINT_BYTES_MAX: usize = 9;
 
 /// A histogram of latencies in nanoseconds.
@@ -65,12 +65,12 @@ impl Latencies {
         self.histogram.len()
     }
 
-    /// Adds all of `other`'s.
+    /// Adds all samples from `other`.
     pub fn merge(&mut self, other: &Latencies) {
         self.histogram.add(&other.histogram).expect("all histograms here have the same bounds");
     }
 
-    /// Returns what was counted and starts anew; none when nothing was.
+    /// Takes the samples and resets the histogram. Returns `None` if it was empty.
     pub fn take(&mut self) -> Option<Box<Latencies>> {
         if self.histogram.is_empty() {
             return None;
@@ -80,22 +80,22 @@ impl Latencies {
         Some(taken)
     }
 
-    /// Adds it to the end of `out` in HdrHistogram's interchange format (V2, not compressed: its
-    /// length can be believed before anything is unpacked).
+    /// Appends the histogram to `out` in HdrHistogram's V2 interchange format. It is uncompressed,
+    /// so that a reader can check its real size before decoding.
     pub(crate) fn put_interchange(&self, out: &mut Vec<u8>) {
         let written = V2Serializer::new().serialize(&self.histogram, out);
         written.expect("a histogram of ours can be written to memory");
     }
 
-    /// Reads what [`Latencies::put_interchange`] wrote. Whatever `bytes` are, it takes no more
-    /// memory than one of ours.
+    /// Decodes the output of [`Latencies::put_interchange`]. No input can make this allocate more
+    /// than a normal histogram.
     ///
     /// # Errors
-    /// When `bytes` are no histogram, more than [`INTERCHANGE_BYTES_MAX`], one of other bounds,
-    /// which could not be merged, or one of more than [`INTERCHANGE_COUNT_MAX`] latencies.
+    /// When the input is malformed, exceeds [`INTERCHANGE_BYTES_MAX`] or [`INTERCHANGE_COUNT_MAX`],
+    /// or has different bounds and so could not be merged.
     pub(crate) fn from_interchange(bytes: &[u8]) -> Result<Latencies, InterchangeError> {
-        // The library believes the head: a stated length of 4 GiB is allocated, and a histogram of
-        // whatever bounds made, before the first count is looked at.
+        // Validate first, because the library trusts the header: it allocates for any declared
+        // length and bounds before reading a single count.
         check_counts(check_head(bytes)?)?;
         let mut rest = bytes;
         let histogram: Histogram<u64> =
@@ -103,7 +103,7 @@ impl Latencies {
         Ok(Latencies { histogram })
     }
 
-    /// The latency in microseconds that `percent` of all do not exceed; 0 when empty.
+    /// The latency at this percentile in microseconds, or 0 if the histogram is empty.
     pub(crate) fn percentile_us(&self, percent: f64) -> f64 {
         us(self.histogram.value_at_percentile(percent))
     }
@@ -122,35 +122,35 @@ impl Latencies {
     }
 }
 
-/// Why bytes are not latencies of ours.
+/// Why an encoded histogram was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum InterchangeError {
-    /// They are no histogram.
+    /// The histogram could not be deserialized.
     #[error("not a histogram: {0}")]
     Damaged(DeserializeError),
-    /// They do not begin as one does.
+    /// The input does not start with an uncompressed V2 header.
     #[error("not a histogram in the V2 interchange format")]
     Foreign,
-    /// It has more than [`INTERCHANGE_BYTES_MAX`] bytes.
+    /// The input has more than [`INTERCHANGE_BYTES_MAX`] bytes.
     #[error("a histogram of {0} bytes is over the limit of {INTERCHANGE_BYTES_MAX}")]
     TooLong(usize),
-    /// It says of itself that its counts have another length than they have.
+    /// The length in the header differs from the actual length of the counts.
     #[error("the histogram declares {stated} bytes of counts but has {found}")]
     Length {
-        /// What its head says.
+        /// The length declared in the header.
         stated: usize,
-        /// How many there are.
+        /// The actual length in bytes.
         found: usize,
     },
-    /// Over [`INTERCHANGE_COUNT_MAX`], or counts that are no numbers.
+    /// The counts are malformed or exceed [`INTERCHANGE_COUNT_MAX`].
     #[error("the histogram has too many samples (over {INTERCHANGE_COUNT_MAX})")]
     Counts,
-    /// They are one of other bounds or digits.
+    /// The histogram has different bounds or precision.
     #[error("the histogram has different bounds")]
     Bounds,
 }
 
-/// The counts of a histogram in the interchange format, after a look at its head.
+/// Validates an encoded histogram's header, and returns the bytes of its counts.
 fn check_head(bytes: &[u8]) -> Result<&[u8], InterchangeError> {
     if bytes.len() > INTERCHANGE_BYTES_MAX {
         return Err(InterchangeError::TooLong(bytes.len()));
@@ -174,8 +174,8 @@ fn check_head(bytes: &[u8]) -> Result<&[u8], InterchangeError> {
     }
 }
 
-/// Sums up `counts`: numbers of up to 9 bytes with 7 bits in each but the ninth. An even one is
-/// twice a count, an odd one tells how many counts are 0.
+/// Checks the sum of the encoded counts. Each is a varint of up to 9 bytes, with 7 bits in every
+/// byte but the ninth. An even value is twice a count, and an odd value encodes a run of zeros.
 fn check_counts(counts: &[u8]) -> Result<(), InterchangeError> {
     let mut rest = counts;
     let mut sum = 0u64;
@@ -193,7 +193,7 @@ fn check_counts(counts: &[u8]) -> Result<(), InterchangeError> {
         if number & 1 == 0 {
             sum = sum.saturating_add(value);
         }
-        // Of zeros, too, there cannot be so many.
+        // The limit also applies to the length of a run of zeros.
         if sum.max(value) > INTERCHANGE_COUNT_MAX {
             return Err(InterchangeError::Counts);
         }
@@ -205,7 +205,7 @@ fn us(nanos: u64) -> f64 {
     nanos as f64 / 1e3
 }
 
-/// Microseconds to a nanosecond: no digits that mean nothing.
+/// Rounds microseconds to nanosecond precision.
 pub(super) fn round_us(us: f64) -> f64 {
     (us * 1e3).round() / 1e3
 }
@@ -215,9 +215,9 @@ pub(super) fn round_us(us: f64) -> f64 {
 pub struct Interval {
     /// Which operation it is: `append` or `read`.
     pub tag: &'static str,
-    /// Since the measured phase began.
+    /// The interval's start, relative to the start of the measured phase.
     pub start: Duration,
-    /// How long it lasted.
+    /// The length of the interval.
     pub length: Duration,
     /// The operations that were acknowledged in it, including any left over from the warm-up.
     pub answered: u64,
@@ -225,10 +225,10 @@ pub struct Interval {
     pub latencies: Box<Latencies>,
 }
 
-/// Writes `intervals` as an HdrHistogram interval log; `began` is when the measured phase did.
+/// Writes `intervals` as an HdrHistogram interval log. `began` is the start of the measured phase.
 ///
 /// # Errors
-/// What `writer` says.
+/// Any error from `writer`.
 pub fn write_interval_log(
     writer: &mut impl Write,
     began: SystemTime,
@@ -313,14 +313,14 @@ mod tests {
         V2Serializer::new().serialize(&other, &mut bytes).unwrap();
         let refused = Latencies::from_interchange(&bytes);
         assert!(matches!(refused, Err(InterchangeError::Bounds)), "{refused:?}");
-        // Nothing is unpacked: what is small here could be large then.
+        // Compressed histograms are rejected, because a small one could expand to a huge size.
         let mut bytes = Vec::new();
         V2DeflateSerializer::new().serialize(&latencies.histogram, &mut bytes).unwrap();
         let refused = Latencies::from_interchange(&bytes);
         assert!(matches!(refused, Err(InterchangeError::Foreign)), "{refused:?}");
     }
 
-    /// A histogram of ours with these counts, as they stand behind its head.
+    /// Returns a valid histogram header followed by these encoded counts.
     fn with_counts(counts: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();
         Latencies::new().put_interchange(&mut bytes);
@@ -344,7 +344,7 @@ mod tests {
         let long = with_counts(&vec![0; INTERCHANGE_BYTES_MAX]);
         let refused = Latencies::from_interchange(&long);
         assert!(matches!(refused, Err(InterchangeError::TooLong(_))), "{refused:?}");
-        // Bounds for which the library would make far more counts than ours has.
+        // With these bounds, the library would allocate far more buckets than we use.
         let mut wide = with_counts(&[2]);
         wide[12..16].copy_from_slice(&5u32.to_be_bytes());
         wide[24..32].copy_from_slice(&u64::MAX.to_be_bytes());
@@ -359,7 +359,7 @@ mod tests {
             let refused = Latencies::from_interchange(&with_counts(counts));
             assert!(matches!(refused, Err(InterchangeError::Counts)), "{counts:?}: {refused:?}");
         }
-        // More counts than there are: within the sum, and still refused.
+        // More counts than buckets: the sum is within the limit, but decoding fails.
         let beyond = with_counts(&[0xff, 0xff, 0xff, 0x7f, 2]);
         let refused = Latencies::from_interchange(&beyond);
         assert!(matches!(refused, Err(InterchangeError::Damaged(_))), "{refused:?}");

@@ -19,7 +19,7 @@ use super::workload::ReadLevel;
 
 /// Operations in one chunk.
 const CHUNK_OPERATIONS_MAX: usize = 4096;
-/// Chunks on their way to the writer.
+/// The capacity of the channel to the writer thread, in chunks.
 const CHUNKS_QUEUED_MAX: usize = 64;
 /// Bytes gathered for one write to the file.
 const FILE_BUFFER_BYTES: usize = 1 << 20;
@@ -37,7 +37,7 @@ impl ValueId {
     /// Writes the value, `w<worker>-<number>` padded with dots, over the whole of `record`.
     ///
     /// # Panics
-    /// When `record` is too short for it: the workload's validation sees to that.
+    /// When `record` is too short for the value, which workload validation prevents.
     pub(crate) fn fill(self, record: &mut [u8]) {
         let length = record.len();
         let mut rest = &mut record[..];
@@ -50,9 +50,9 @@ impl ValueId {
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Acknowledged, the answer read at this time.
+    /// The acknowledgement was read at this time.
     Ok(Nanos),
-    /// Certainly without effect, known since this time.
+    /// The operation had no effect, which became known at this time.
     Failed(Nanos),
     /// It may have taken effect, or may yet.
     Unknown,
@@ -63,11 +63,11 @@ pub(crate) enum Outcome {
 pub(crate) struct Operation {
     /// A logical client: its operations follow one another.
     pub process: u32,
-    /// Noted before the first byte left.
+    /// The invocation time, taken before the first byte was sent.
     pub invoke: Nanos,
     /// How the operation ended.
     pub outcome: Outcome,
-    /// The log, by its number among the load's; none where there is one only.
+    /// The log's index in the workload, or `None` if there is only one log.
     pub log: Option<u32>,
     /// What the operation was.
     pub kind: Kind,
@@ -76,7 +76,7 @@ pub(crate) struct Operation {
 /// What an operation was.
 #[derive(Clone, Debug)]
 pub(crate) enum Kind {
-    /// An append of `records` records, `value` and its successors; `position` of the first.
+    /// An append of `records` records with consecutive values, starting at `value`.
     Append {
         /// The first record's value.
         value: ValueId,
@@ -84,14 +84,14 @@ pub(crate) enum Kind {
         records: u32,
         /// Bytes of each record: the value is padded to it.
         record_bytes: u32,
-        /// Where the first one stands, when acknowledged.
+        /// The first record's position, if the append was acknowledged.
         position: Option<Position>,
     },
     /// A read of `[from, to)`.
     Read {
         /// The first position asked for.
         from: Position,
-        /// The exclusive end asked for; none: as much as one answer holds.
+        /// The requested end (exclusive), or `None` for as many records as fit in one reply.
         to: Option<Position>,
         /// The records that came back.
         values: Vec<String>,
@@ -181,7 +181,7 @@ fn write_line(out: &mut impl Write, line: &Line<'_>) -> io::Result<()> {
     out.write_all(b"\n")
 }
 
-/// A worker's end of the history.
+/// A worker's handle for adding operations to the history.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     chunk: Vec<Operation>,
@@ -200,7 +200,7 @@ impl Recorder {
     fn flush(&mut self) {
         let full = std::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK_OPERATIONS_MAX));
         if !full.is_empty() && self.sender.send(full).is_err() {
-            // The writer has failed and gone; `finish` reports why. What it cannot take is void.
+            // The writer thread has failed, so the chunk is lost. `finish` reports the error.
             tracing::debug!("the history's writer has ended early");
         }
     }
@@ -233,7 +233,7 @@ impl Writer {
         Ok(Writer { sender, thread })
     }
 
-    /// A new end for one worker.
+    /// Creates a recorder for one worker.
     pub(crate) fn recorder(&self) -> Recorder {
         let chunk = Vec::with_capacity(CHUNK_OPERATIONS_MAX);
         Recorder { chunk, sender: self.sender.clone() }

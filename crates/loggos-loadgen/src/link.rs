@@ -41,34 +41,34 @@ use open_run::OpenRun;
 
 pub(crate) use shared::{Shared, group_of};
 
-/// How long an operation may be answered "try again" before it counts as failed, and how long an
-/// answer may take before the connection counts as lost.
+/// How long an operation is retried before it fails. Also how long a reply may take before the
+/// connection is considered lost.
 pub(crate) const OPERATION_TIMEOUT_NS: u64 = 10_000_000_000;
-/// How long after the end of the measured phase an open loop still sends what was due before it.
+/// The grace period after the measured phase in which an open loop still sends overdue operations.
 pub(crate) const GRACE_NS: u64 = 100_000_000;
-/// Output waiting for the socket at which nothing more is encoded.
+/// Encoding pauses once this much output is waiting for the socket.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// The most bytes that one read asks for.
 const READ_BYTES_MAX: u32 = 1 << 20;
-/// The tag of the wish for a session; those of operations are their places.
+/// The tag of the request that opens a session. Operations use their index as the tag.
 const OPEN_TAG: u32 = u32::MAX;
-/// The tag of a session's end.
+/// The tag of the request that closes a session.
 const CLOSE_TAG: u32 = u32::MAX - 1;
-/// The tag of the question whether runs may span logs.
+/// The tag of the probe that checks whether runs may span logs.
 const PROBE_TAG: u32 = u32::MAX - 2;
-/// How often that is asked, once in each tick. The first question may raise the feature level.
+/// The maximum number of probes, sent one per tick. The first may raise the feature level.
 const PROBES_MAX: u32 = 16;
 
 /// Why a connection is given up.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    /// What came is not the protocol.
+    /// The received bytes violate the protocol.
     #[error(transparent)]
     Protocol(#[from] ConnectionError),
-    /// The node takes less than the workload wants.
+    /// The workload exceeds the node's limits.
     #[error("the node cannot accept this workload: {0}")]
     Submit(#[from] SubmitError),
-    /// An answer has been due for too long.
+    /// A reply has timed out.
     #[error("no answer for {} s", OPERATION_TIMEOUT_NS / 1_000_000_000)]
     Timeout,
 }
@@ -79,14 +79,14 @@ enum What {
     Read { from: Position },
 }
 
-/// Where an operation stands. Its index is the request's tag.
+/// The state of an entry in the table of operations. The entry's index is the request's tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Free,
     Sent,
-    /// Answered "no effect, try again".
+    /// Rejected without effect, and waiting to be resent.
     Retry,
-    /// Failed: its place is free again at the next tick, so that failures do not spin.
+    /// Failed. The entry is freed only at the next tick, so that failures cannot cause a busy loop.
     Parked,
 }
 
@@ -100,19 +100,19 @@ struct InFlight {
     session: SessionId,
     /// The next append of its run.
     next: Option<u32>,
-    /// Its place in its run, if that spans logs.
+    /// The append's offset within its run, used if the run spans logs.
     place: RunOffset,
     process: u32,
-    /// The intended time in an open loop: latencies count from here.
+    /// The start time for latency measurement. In an open loop, this is the scheduled time.
     started: Nanos,
-    /// Noted before the first byte left: histories count from here.
+    /// The invocation time for the history, taken before the first byte was sent.
     invoked: Nanos,
-    /// When it was encoded last.
+    /// When the request was last encoded.
     sent: Nanos,
 }
 
 impl InFlight {
-    /// As a history has it.
+    /// Converts the operation to a history entry.
     fn operation(&self, outcome: Outcome, kind: Kind, logs: usize) -> Operation {
         let log = (logs > 1).then_some(self.log);
         Operation { process: self.process, invoke: self.invoked, outcome, log, kind }
@@ -127,32 +127,32 @@ pub(crate) struct Link {
     workload: Workload,
     phases: Phases,
     schedule: Option<Schedule>,
-    /// The protocol's half while a connection stands.
+    /// The protocol state, or `None` while disconnected.
     connection: Option<Box<ClientConnection<u32>>>,
     flights: Vec<InFlight>,
     free: Vec<u32>,
     retry: Vec<u32>,
     parked: Vec<u32>,
     sent_count: usize,
-    /// The bytes of the appends among them.
+    /// The total size of the appends that await a reply.
     sent_bytes: usize,
     window: SendWindow,
-    /// The node does not lead: nothing more is sent to it, what is in flight is awaited.
+    /// The node is not the leader, so the link stops sending and drains its outstanding replies.
     redirected: bool,
     /// Nothing is sent before the next tick (the node is overloaded).
     paused: bool,
     append_credit: u32,
     sequencer: SessionSequencer,
-    /// It is empty outside [`Link::fill`].
+    /// The run being built, which is empty outside [`Link::fill`].
     run: OpenRun,
-    /// The places of the first and the last append of that run.
+    /// The indices in `flights` of the first and last append of the open run.
     run_ends: Option<(u32, u32)>,
     probes_left: u32,
     is_probe_due: bool,
 }
 
 impl Link {
-    /// Connection `index` of the workload's.
+    /// Creates the link for the workload's connection `index`.
     pub(crate) fn new(
         workload: &Workload,
         phases: Phases,
@@ -210,7 +210,7 @@ impl Link {
         }
     }
 
-    /// A new connection to a leader stands.
+    /// Called when a new connection has been established.
     pub(crate) fn connected(&mut self, mut connection: ClientConnection<u32>) {
         connection.set_compression(self.workload.compression);
         self.run.planner.set_limits(connection.limits());
@@ -220,8 +220,8 @@ impl Link {
         self.paused = false;
     }
 
-    /// Whether the connection has done its part and another one, or none, is needed: the node does
-    /// not lead and has answered everything, or the run is over.
+    /// Whether the connection can be closed: no replies are outstanding, and either the node is not
+    /// the leader or the run is over.
     pub(crate) fn is_done_here(&self, now: Nanos) -> bool {
         self.sent_count == 0 && (self.redirected || self.is_finished(now))
     }
@@ -235,7 +235,7 @@ impl Link {
         now >= sending_ends && self.sent_count == 0 && self.retry.is_empty()
     }
 
-    /// When the open loop wants to send next, if it could.
+    /// The open loop's next send time, or `None` if the link cannot send or has nothing scheduled.
     pub(crate) fn next_wake(&self) -> Option<Nanos> {
         let schedule = self.schedule.as_ref()?;
         let end = self.phases.measure_end;
@@ -252,7 +252,7 @@ impl Link {
         self.output_size() > 0
     }
 
-    /// What is to be sent; `spare` is filled next.
+    /// Takes the bytes to send, and uses `spare` as the next output buffer.
     pub(crate) fn take_output(&mut self, spare: Vec<u8>) -> Vec<u8> {
         match &mut self.connection {
             Some(connection) => connection.take_output(spare),
@@ -269,7 +269,7 @@ impl Link {
         takes && !self.redirected && !self.paused && self.output_size() < OUTPUT_BYTES_MAX
     }
 
-    /// Closes the session that was left, if there is one, and asks for another.
+    /// Closes the abandoned session, if any, and requests a new one.
     fn open_session(&mut self, now: Nanos) -> Result<(), LinkError> {
         if self.may_submit()
             && let Some(left) = self.sequencer.take_left()
@@ -323,7 +323,7 @@ impl Link {
         self.close_run(shared)
     }
 
-    /// When the next operation is held to start, if it may be sent at `now`.
+    /// Returns the next operation's nominal start time, if it may be sent at `now`.
     fn next_start(&mut self, now: Nanos) -> Option<Nanos> {
         let end = self.phases.measure_end;
         match &mut self.schedule {
@@ -335,7 +335,7 @@ impl Link {
         }
     }
 
-    /// Appends and reads in turn, in the proportion asked for.
+    /// Chooses the next operation and its log, mixing appends and reads in the configured ratio.
     fn next_what(&mut self, shared: &mut Shared) -> (What, u32) {
         let log = shared.next_log(self.group);
         self.append_credit += u32::from(self.workload.append_percent);
@@ -437,7 +437,7 @@ impl Link {
         match submitted {
             Ok(_) => Ok(()),
             Err((slot, error)) => {
-                // It was not sent: it waits for another connection.
+                // The request was not sent, so retry it on another connection.
                 self.for_each_in_run(slot, |link, slot| link.release(slot, State::Retry));
                 Err(error.into())
             }
@@ -453,10 +453,10 @@ impl Link {
         }
     }
 
-    /// Takes in bytes that were received by `now`.
+    /// Processes bytes that were received at `now`.
     ///
     /// # Errors
-    /// When they are not answers to what was asked: the connection is to be closed.
+    /// When the bytes are not valid replies. The caller must close the connection.
     pub(crate) fn receive(
         &mut self,
         bytes: &[u8],
@@ -468,7 +468,7 @@ impl Link {
             if let Incoming::Reply { tag, response } = incoming {
                 match tag {
                     OPEN_TAG => self.session_answered(&response, shared),
-                    // Whatever became of it, the session ends.
+                    // The result is irrelevant: a session that is not closed expires.
                     CLOSE_TAG => {}
                     PROBE_TAG => {
                         if let Response::Keys { .. } = response {
@@ -499,7 +499,7 @@ impl Link {
         }
     }
 
-    /// An answer has come; the connection has checked that it fits its request.
+    /// Handles a reply. The connection has already checked that it matches its request.
     fn complete(&mut self, slot: u32, response: &Response<'_>, now: Nanos, shared: &mut Shared) {
         let flight = self.flights[slot as usize];
         assert_eq!(flight.state, State::Sent, "only what was sent is answered");
@@ -554,7 +554,7 @@ impl Link {
         }
     }
 
-    /// Ends an append whose records begin at `first`. Returns where they end.
+    /// Completes an append whose records start at `first`. Returns the position after them.
     #[inline(always)]
     fn appended(
         &mut self,
@@ -586,11 +586,11 @@ impl Link {
         let is_append = matches!(flight.what, What::Append { .. });
         let was_left = is_append && self.workload.sessions && is_of_session(error);
         if was_left && in_time {
-            // Never sent in that session again: it goes into the next one.
+            // Retry the append in the next session, never in the abandoned one.
             return self.release(slot, State::Retry);
         }
         if error.is_retryable() {
-            // Overloaded: the same node in a while. Otherwise another node, once all is answered.
+            // After an overload, retry this node later. Otherwise drain replies and switch nodes.
             self.paused |= error == ErrorCode::Overloaded;
             self.redirected |= error != ErrorCode::Overloaded;
             if in_time {
@@ -600,13 +600,13 @@ impl Link {
         if shared.first_error.is_none() {
             shared.first_error = Some(format!("{error:?}: {text}"));
         }
-        // A read has no effect to be unsure of.
+        // A read has no effect, so its outcome is never unknown.
         let loss =
             if is_append && !error.append_had_no_effect() { Loss::Unknown } else { Loss::Failed };
         self.lose(slot, loss, now, shared);
     }
 
-    /// Ends an operation that was sent or waits to be sent again.
+    /// Records a sent or retrying operation as failed or unknown.
     fn lose(&mut self, slot: u32, loss: Loss, now: Nanos, shared: &mut Shared) {
         let flight = self.flights[slot as usize];
         let outcome = match loss {
@@ -623,7 +623,7 @@ impl Link {
             What::Read { from } => self.note_read(&flight, from, outcome, &[], false, shared),
         }
         if loss == Loss::Unknown {
-            // It may still take effect: whoever goes on in this place is another process.
+            // The operation may still take effect, so later ones need a new history process id.
             self.flights[slot as usize].process = shared.new_process();
         }
         self.release(slot, State::Parked);
@@ -685,7 +685,7 @@ impl Link {
         recorder.note(flight.operation(outcome, kind, shared.logs.len()));
     }
 
-    /// Takes stock, a few times a second: failed places are free again, a pause is over.
+    /// Periodic housekeeping: frees failed entries, ends an overload pause and checks timeouts.
     ///
     /// # Errors
     /// [`LinkError::Timeout`] when an answer has been due for too long.
@@ -707,7 +707,7 @@ impl Link {
         }
     }
 
-    /// The connection is gone: what was sent on it is unknown.
+    /// Called when the connection is lost. All unanswered operations get an unknown outcome.
     pub(crate) fn disconnected(&mut self, now: Nanos, shared: &mut Shared) {
         self.connection = None;
         for slot in 0..self.flights.len() as u32 {
@@ -718,8 +718,8 @@ impl Link {
         assert_eq!(self.sent_count, 0, "every operation sent is free, kept or lost");
     }
 
-    /// Ends the run: what waits to be sent again is without effect, what was due in the measured
-    /// phase until `now` and never sent has failed. Returns how many the latter are.
+    /// Ends the run. Pending retries count as failed, as do operations that were due in the
+    /// measured phase but never sent. Returns the number that were never sent.
     pub(crate) fn finish(&mut self, now: Nanos, shared: &mut Shared) -> u64 {
         self.disconnected(now, shared);
         while let Some(slot) = self.retry.pop() {
@@ -737,7 +737,7 @@ impl Link {
     }
 }
 
-/// Whether an answer says that an append was not in turn in its session, which is left then.
+/// Whether the error means that the session is unusable and must be replaced.
 fn is_of_session(error: ErrorCode) -> bool {
     matches!(error, ErrorCode::OutOfOrder | ErrorCode::SessionExpired)
 }

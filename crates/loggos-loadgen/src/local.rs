@@ -34,9 +34,9 @@ pub const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const INIT_TIMEOUT_S: &str = "5";
 /// How long a node may take to end when asked to; then it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two looks at something that another process does.
+/// The pause between polls of a child process.
 const POLL_PAUSE: Duration = Duration::from_millis(10);
-/// Attempts to start, when another process took a port that had just been free.
+/// The maximum number of start attempts. A start is retried if another process takes a chosen port.
 const START_ATTEMPTS_MAX: usize = 3;
 /// Bytes of a node's log shown when it ends too early.
 const LOG_TAIL_BYTES: usize = 600;
@@ -46,15 +46,15 @@ const CLUSTER_NAME: &str = "bench";
 /// How many nodes to start, and how.
 #[derive(Clone, Debug)]
 pub struct LocalOptions {
-    /// The executable: this one.
+    /// The path of the running `loggos` executable.
     pub executable: PathBuf,
-    /// Members, 1 to [`MEMBERS_MAX`].
+    /// The number of nodes, from 1 to [`MEMBERS_MAX`].
     pub nodes: usize,
     /// Groups that each node has.
     pub groups: u16,
     /// `--io` of the nodes.
     pub io: &'static str,
-    /// Bytes of log that each node has filled with zeros ahead, and fills again when it is idle.
+    /// Bytes of log space that each node preallocates with zeros, and replenishes when idle.
     pub preallocate_bytes: u64,
     /// A fresh folder for data and logs is made in this one; it must be on a real disk.
     pub parent: PathBuf,
@@ -64,9 +64,9 @@ pub struct LocalOptions {
     pub http: bool,
     /// Whether each node serves Kafka's protocol.
     pub kafka: bool,
-    /// Whether the nodes take TLS only.
+    /// Whether the nodes require TLS.
     pub tls: bool,
-    /// Whether they ask for a token.
+    /// Whether the nodes require an access token.
     pub tokens: bool,
 }
 
@@ -76,9 +76,9 @@ pub enum LocalError {
     /// A system call failed.
     #[error("{what}: {source}")]
     System {
-        /// What was tried, in words.
+        /// A description of the failed action.
         what: String,
-        /// The system's own word.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// A node cannot be formatted.
@@ -89,7 +89,7 @@ pub enum LocalError {
         /// What the node printed last.
         why: String,
     },
-    /// A node has ended by itself.
+    /// A node exited unexpectedly.
     #[error("node {node} has ended ({status}): {why}")]
     Ended {
         /// The node's number, from 1.
@@ -99,16 +99,16 @@ pub enum LocalError {
         /// The end of its log.
         why: String,
     },
-    /// No leader in time.
+    /// No leader was found before the timeout.
     #[error("the nodes did not elect a leader within {} s: {why}", LEADER_TIMEOUT.as_secs())]
     NoLeader {
-        /// What the last attempt to find one said.
+        /// The error from the last attempt to find a leader.
         why: String,
     },
     /// The cluster was not founded in time.
     #[error("the cluster was not founded within {} s: {why}", LEADER_TIMEOUT.as_secs())]
     NotFounded {
-        /// What the last attempt said.
+        /// The error from the last attempt.
         why: String,
     },
     /// The user wants to stop.
@@ -129,7 +129,7 @@ struct Node {
     child: Child,
 }
 
-/// What the nodes have used.
+/// The nodes' CPU and memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Usage {
     /// CPU time of all nodes since they started, in seconds.
@@ -197,7 +197,7 @@ impl LocalCluster {
             preallocate_bytes: options.preallocate_bytes,
         };
         let data_of = |folder: &Path, number: usize| folder.join(format!("node{number}"));
-        // All of them first: it takes a while where much is preallocated.
+        // Format all nodes before starting any, because preallocation can be slow.
         for number in 1..=addresses.len() {
             format(options, &data_of(cluster.path(), number), number, &members)?;
         }
@@ -253,7 +253,7 @@ impl LocalCluster {
         self.folder.as_ref().map_or(Path::new(""), Scratch::path)
     }
 
-    /// Bytes of log that each node had filled with zeros ahead at the start.
+    /// Bytes of log space that each node preallocated at startup.
     pub fn preallocate_bytes(&self) -> u64 {
         self.preallocate_bytes
     }
@@ -263,7 +263,7 @@ impl LocalCluster {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
-    /// With which everything may be done to it.
+    /// Credentials with full access to the cluster.
     pub fn credentials(&self) -> &Credentials {
         &self.keys.credentials
     }
@@ -276,7 +276,7 @@ impl LocalCluster {
     /// Whether every node still runs.
     ///
     /// # Errors
-    /// [`LocalError::Ended`] with the end of the log of one that does not.
+    /// [`LocalError::Ended`] if a node has exited, with the last part of its log.
     pub fn check(&mut self) -> Result<(), LocalError> {
         for node in &mut self.nodes {
             let number = node.number;
@@ -302,13 +302,13 @@ impl LocalCluster {
                 Err(error) if Instant::now() >= give_up => {
                     return Err(LocalError::NoLeader { why: error.to_string() });
                 }
-                // Another process is at work here: there is nothing to wait on but time.
+                // There is no event to wait for, so poll.
                 Err(_) => std::thread::sleep(POLL_PAUSE),
             }
         }
     }
 
-    /// What the nodes have used up to now; a node that cannot be read counts as zero.
+    /// The nodes' resource usage so far; a node that cannot be read counts as zero.
     pub fn usage(&self) -> Usage {
         let mut usage = Usage::default();
         for node in &self.nodes {
@@ -322,7 +322,7 @@ impl LocalCluster {
         usage
     }
 
-    /// Ends the nodes and removes their data, unless it is to be kept: then says where it is.
+    /// Stops the nodes and removes their data. With `keep_data`, returns the data's path instead.
     ///
     /// # Errors
     /// When the data cannot be removed.
@@ -376,9 +376,9 @@ pub fn stop_children<'a>(children: impl Iterator<Item = &'a mut Child>, timeout:
     }
 }
 
-/// Addresses on loopback that nobody listens on (a moment ago).
+/// Returns loopback addresses whose ports were free at the time of the call.
 fn free_addresses(count: usize) -> io::Result<Vec<String>> {
-    // All are held until the last one is known, so that they differ.
+    // Keep all listeners open until the end, so that the ports are distinct.
     let listeners: io::Result<Vec<_>> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
     listeners?.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
@@ -421,7 +421,8 @@ fn serve(options: &LocalOptions, data: &Path, flags: &[OsString], log: &Path) ->
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)
-        // A group of its own: Ctrl-C is for the parent, which ends the nodes in good order.
+        // Use a new process group, so Ctrl-C reaches only the parent, which stops the nodes
+        // cleanly.
         .process_group(0)
         .spawn()
 }
@@ -434,7 +435,7 @@ fn log_tail(path: &Path) -> String {
 
 /// User and system time in clock ticks from `/proc/PID/stat` (proc_pid_stat(5)).
 fn cpu_ticks(stat: &str) -> Option<u64> {
-    // The name may hold anything, brackets and spaces too: the fields begin behind the last one.
+    // The process name may contain parentheses and spaces, so split at the last `)`.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
@@ -461,7 +462,7 @@ mod tests {
         let status = "Name:\tloggos\nVmHWM:\t   2048 kB\nVmRSS:\t 1 kB\n";
         assert_eq!(rss_bytes_max(status), Some(2 * 1024 * 1024));
         assert_eq!(rss_bytes_max(""), None);
-        // And those of this very process.
+        // The real files of this process parse too.
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         assert!(cpu_ticks(&stat).is_some() && rss_bytes_max(&status).unwrap() > 0);

@@ -11,21 +11,21 @@ use loggos_client::{ClientError, ReadLevel};
 
 use super::run::{RunOptions, ThreadError};
 
-/// Threads that create logs, so that these share the cluster's durable writes.
+/// Logs are created from this many threads, so that the cluster can batch the durable writes.
 const CREATORS: usize = 32;
 
-/// Why a load has no logs to go to.
+/// Why the workload's logs could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LogsError {
-    /// The logs could not be made, or their ends not be learned.
+    /// Creating the logs or reading their tails failed.
     #[error("cannot set up the benchmark's logs: {0}")]
     Client(#[from] ClientError),
-    /// Each connection goes to one group, so some groups would have none.
+    /// There are fewer connections than groups, and each connection serves only one group.
     #[error("{connections} connections are too few for {groups} groups: raise --connections")]
     Connections {
-        /// Connections of the load.
+        /// The number of connections in the workload.
         connections: usize,
-        /// Groups that its logs are in.
+        /// The number of groups that hold the logs.
         groups: usize,
     },
     /// A thread that creates logs has failed.
@@ -33,8 +33,7 @@ pub enum LogsError {
     Thread(#[from] ThreadError),
 }
 
-/// Makes the logs of the load, or finds those of an earlier run; each has a connection to its
-/// group.
+/// Creates the workload's logs or reuses existing ones. Checks that each group gets a connection.
 ///
 /// # Errors
 /// [`LogsError`]; logs that were made stay.
@@ -47,14 +46,14 @@ pub(super) fn create_logs(options: &RunOptions) -> Result<Arc<[LogId]>, LogsErro
 /// Where each of `logs` ends.
 ///
 /// # Errors
-/// [`LogsError::Client`] when the cluster does not say.
+/// [`LogsError::Client`] when the cluster does not return a tail.
 pub(super) fn tails(options: &RunOptions, logs: &[LogId]) -> Result<Vec<Position>, LogsError> {
     let client = Client::connect(options.addresses.clone(), options.credentials.client_options())?;
     let tail = |log: &LogId| Ok(client.of_log(*log).tail(ReadLevel::ReadIndex)?);
     logs.iter().map(tail).collect()
 }
 
-/// Whether as many connections reach all groups of `logs`.
+/// Checks that there is at least one connection for each group of `logs`.
 fn check_reach(logs: &[LogId], connections: usize) -> Result<(), LogsError> {
     let groups = logs.iter().map(|log| log.group()).collect::<BTreeSet<GroupId>>().len();
     if connections < groups { Err(LogsError::Connections { connections, groups }) } else { Ok(()) }
@@ -90,7 +89,7 @@ fn make_logs(options: &RunOptions) -> Result<Arc<[LogId]>, LogsError> {
     })
 }
 
-/// The name of the load's log `index`: of several groups each has its share of them.
+/// Returns a name for log `index`, chosen so that the logs spread evenly over the groups.
 fn log_name(index: usize, group_count: u16) -> String {
     let name = format!("bench-{index:04}");
     let wanted = GroupId((index % usize::from(group_count)) as u16);

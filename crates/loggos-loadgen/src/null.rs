@@ -29,23 +29,23 @@ use loggos_protocol::{
 };
 use loggos_protocol::{NodeStatus, ResourceStatus, RoleStatus};
 
-/// What the null server calls its cluster: no name that `loggos format` would take.
+/// The null server's cluster name, which `loggos format` would reject for a real cluster.
 pub const CLUSTER_NAME: &str = "(null)";
-/// The one node of it.
+/// The null server's node id.
 const NODE: NodeId = NodeId(1);
-/// The most bytes of records in one answer, whatever is asked for (a single record still goes).
+/// The maximum bytes of records in one reply. A single larger record is still returned.
 const READ_BYTES_MAX: usize = MIB;
-/// Bytes of a record that is read before any was appended.
+/// The size of the records that reads return before the first append.
 const READ_RECORD_BYTES: u32 = STAMP_BYTES as u32;
 
-/// What all connections share: counters, and no record.
+/// The counters that all connections share. No records are stored.
 #[derive(Debug)]
 pub(crate) struct NullState {
     /// The next position of each log.
     tails: Vec<AtomicU64>,
     logs_made: AtomicU32,
     session_last: AtomicU64,
-    /// Of the append seen last: what a read brings has records of this size.
+    /// The record size of the latest append. Reads return records of this size.
     record_bytes: AtomicU32,
     started: Instant,
 }
@@ -53,7 +53,7 @@ pub(crate) struct NullState {
 impl Default for NullState {
     fn default() -> NullState {
         NullState {
-            // Log 0, and those that a load makes.
+            // One tail for log 0, and one for each log that a workload may create.
             tails: (0..=LOGS_MAX).map(|_| AtomicU64::new(0)).collect(),
             logs_made: AtomicU32::new(0),
             session_last: AtomicU64::new(0),
@@ -80,8 +80,7 @@ impl NullState {
         }
     }
 
-    /// The answer to `request`; none where none is due. `scratch` is where one that has a payload
-    /// keeps it.
+    /// Returns the response to `request`, if it needs one. Any payload is stored in `scratch`.
     fn answer<'a>(&self, request: &Request<'_>, scratch: &'a mut Vec<u8>) -> Option<Response<'a>> {
         Some(match *request {
             Request::Append { request, log, records, block, .. } => {
@@ -170,7 +169,7 @@ impl NullState {
         })
     }
 
-    /// Writes up to `records` records of zeros to `scratch`, within `bytes_max`; how many.
+    /// Writes up to `records` zeroed records to `scratch`, within `bytes_max`. Returns their count.
     fn put_records(&self, records: u32, bytes_max: u32, scratch: &mut Vec<u8>) -> u32 {
         let bytes = self.record_bytes.load(Ordering::Relaxed) as usize;
         let bytes_max = (bytes_max as usize).min(READ_BYTES_MAX);

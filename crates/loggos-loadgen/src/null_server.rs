@@ -33,7 +33,7 @@ pub(super) struct Behaviour {
     pub close_after: AtomicU64,
     /// The next position to be given out.
     pub tail: AtomicU64,
-    /// Each session's next number; those that were closed are not there.
+    /// The next sequence number of each open session.
     pub sessions: Mutex<BTreeMap<SessionId, Sequence>>,
     /// The last session opened.
     pub session_last: AtomicU64,

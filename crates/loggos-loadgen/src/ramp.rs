@@ -12,31 +12,31 @@ use super::report::PACE_KEPT_MIN;
 
 /// The most steps of one ramp.
 pub(crate) const STEPS_MAX: usize = 40;
-/// The knee is told to this ratio.
+/// The search stops once its upper and lower bounds are within this ratio.
 pub(crate) const RESOLUTION: f64 = 1.05;
-/// Where no limit is given: the p99 may be so many times the lowest one of any step.
+/// The default p99 limit, as a multiple of the lowest p99 of any step.
 pub(crate) const P99_RATIO_MAX: f64 = 10.0;
-/// The part of the operations due that may never be sent: what a stall at the very end leaves
-/// behind. More, and the load has fallen behind by more than all that may be in flight.
+/// The tolerated fraction of scheduled operations that are never sent, which allows for a stall at
+/// the very end. A higher fraction means that the backlog has outgrown the in-flight limit.
 pub const UNSENT_PART_MAX: f64 = 0.001;
-/// From one rate to the next while none was too high.
+/// The factor by which the rate grows until one is too high.
 const GROWTH: f64 = 2.0;
-/// The search is given up when the first rate over this is too high.
+/// The search gives up if even the starting rate divided by this factor is too high.
 const DROP_MAX: f64 = 64.0;
-/// Runs at a rate before it counts as too high.
+/// The number of failed runs after which a rate counts as too high.
 const TRIES: usize = 2;
 
-/// What a run at one rate has found.
+/// The result of a run at one rate.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Found {
     /// Operations acknowledged a second.
     pub answered_per_s: f64,
     /// Operations of the measured phase acknowledged.
     pub ok: u64,
-    /// Operations due in the measured phase, whatever became of them.
+    /// Operations scheduled in the measured phase, regardless of outcome.
     pub due: u64,
-    /// Those of them that were never sent: they are in no latency, and answers to what was due
-    /// before the measured phase can make up for them in `answered_per_s`.
+    /// Scheduled operations that were never sent. The latencies omit them, and replies to warm-up
+    /// operations can mask them in `answered_per_s`.
     pub unsent: u64,
     /// 99th percentile in microseconds.
     pub p99_us: f64,
@@ -46,31 +46,31 @@ pub struct Found {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Limit {
-    /// Under [`PACE_KEPT_MIN`] of it was acknowledged.
+    /// Less than [`PACE_KEPT_MIN`] of the offered rate was acknowledged.
     Rate,
-    /// Over [`UNSENT_PART_MAX`] of it was never sent.
+    /// More than [`UNSENT_PART_MAX`] of the operations were never sent.
     Unsent,
     /// The p99 was over the limit.
     P99,
 }
 
-/// The search for the highest rate that holds.
+/// The search for the highest sustainable rate.
 #[derive(Clone, Debug)]
 pub struct Ramp {
     p99_us_max: Option<f64>,
     start: f64,
     next: f64,
-    /// The highest rate that was kept up with, and the lowest one that was not.
+    /// The highest sustained rate, and (in `missed`) the lowest failed one.
     kept: Option<f64>,
     missed: Option<f64>,
     p99_us_least: f64,
-    /// Runs at `next` that were not kept up with.
+    /// The number of failed runs at the rate `next`.
     tries: usize,
     steps: usize,
 }
 
 impl Ramp {
-    /// From `start_per_s` operations a second on; with a limit of the p99, if given.
+    /// Starts a search at `start_per_s` operations per second, with an optional p99 limit.
     ///
     /// # Panics
     /// When the rate is not above 0.
@@ -88,7 +88,7 @@ impl Ramp {
         }
     }
 
-    /// The rate to offer next in operations a second; none: the search is over.
+    /// The next rate to offer in operations per second, or `None` if the search is over.
     pub fn next_rate(&self) -> Option<f64> {
         let told = matches!((self.kept, self.missed), (Some(kept), Some(missed))
             if missed / kept <= RESOLUTION);
@@ -96,12 +96,12 @@ impl Ramp {
         (self.steps < STEPS_MAX && !told && !hopeless).then_some(self.next)
     }
 
-    /// The p99 that is too long, as of now, in microseconds.
+    /// The current p99 limit in microseconds.
     pub fn p99_us_max(&self) -> f64 {
         self.p99_us_max.unwrap_or(P99_RATIO_MAX * self.p99_us_least)
     }
 
-    /// Takes in what was found at [`Ramp::next_rate`]: why it is too high, if it is.
+    /// Records the result of a run at [`Ramp::next_rate`]. Returns the limit it exceeded, if any.
     pub fn found(&mut self, found: &Found) -> Option<Limit> {
         self.steps += 1;
         if found.ok > 0 {
@@ -133,12 +133,12 @@ impl Ramp {
         limit
     }
 
-    /// The highest rate that was kept up with; none when none was.
+    /// The highest sustained rate, if any.
     pub fn knee_per_s(&self) -> Option<f64> {
         self.kept
     }
 
-    /// Whether a rate above the knee was tried: else the search ended before it found it.
+    /// Whether some rate proved too high. If not, the search ended before reaching the knee.
     pub fn is_bounded(&self) -> bool {
         self.missed.is_some()
     }
@@ -148,7 +148,7 @@ impl Ramp {
 mod tests {
     use super::*;
 
-    /// A cluster that takes `capacity` a second, with a p99 of 1 ms up to there.
+    /// Models a cluster that sustains up to `capacity` operations per second with a p99 of 1 ms.
     fn at(rate: f64, capacity: f64) -> Found {
         let answered_per_s = rate.min(capacity);
         let p99_us = if rate <= capacity { 1_000.0 } else { 500_000.0 };
@@ -172,7 +172,7 @@ mod tests {
                 let steps = search(&mut ramp, capacity);
                 let knee = ramp.knee_per_s().unwrap();
                 assert!(ramp.is_bounded() && steps < STEPS_MAX, "{start} {capacity} {steps}");
-                // What is kept up with may be over the capacity by what may be missing.
+                // The knee may exceed the capacity by the tolerated shortfall.
                 assert!(knee <= capacity / PACE_KEPT_MIN, "{start} {capacity} {knee}");
                 assert!(knee >= capacity / RESOLUTION, "{start} {capacity} {knee}");
             }
@@ -189,7 +189,7 @@ mod tests {
         assert_eq!(ramp.next_rate(), Some(2_000.0), "once more");
         assert_eq!(ramp.found(&slow), Some(Limit::P99));
         assert!((ramp.next_rate().unwrap() - 2_000_000f64.sqrt()).abs() < 1e-6);
-        // Without a limit it is told by the best step's.
+        // The default limit is derived from the best step's p99.
         let mut ramp = Ramp::new(1_000.0, None);
         ramp.found(&kept);
         assert_eq!(ramp.p99_us_max(), 19_990.0);
@@ -200,12 +200,12 @@ mod tests {
     #[test]
     fn what_was_never_sent_is_not_kept_up_with() {
         let mut ramp = Ramp::new(1_000.0, None);
-        // Enough was answered, and in time: the answers are to what the warm-up had left.
+        // Rate and latency look fine, but only because of replies to warm-up operations.
         let behind = Found { due: 3_000, ok: 2_970, unsent: 30, ..at(1_000.0, 1e9) };
         assert_eq!(ramp.found(&behind), Some(Limit::Unsent));
         assert_eq!(ramp.found(&behind), Some(Limit::Unsent));
         assert_eq!((ramp.next_rate(), ramp.knee_per_s()), (Some(500.0), None));
-        // What a stall at the end leaves is within the bound.
+        // The few operations left unsent by a final stall are tolerated.
         let stalled = Found { due: 3_000, ok: 2_997, unsent: 3, ..at(500.0, 1e9) };
         assert_eq!(ramp.found(&stalled), None);
         assert_eq!(ramp.knee_per_s(), Some(500.0));

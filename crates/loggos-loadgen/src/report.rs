@@ -31,23 +31,23 @@ pub struct Report {
     pub cluster: ClusterReport,
     /// The load that it was given.
     pub workload: WorkloadReport,
-    /// What became of the appends.
+    /// The outcomes, throughput and latency of appends.
     pub appends: OperationsReport,
-    /// What became of the reads; null when the load has none.
+    /// The outcomes, throughput and latency of reads; null without reads.
     pub reads: Option<OperationsReport>,
     /// How the leader batched in the measured phase.
     pub batching: Option<BatchingReport>,
-    /// What the host can do at best.
+    /// The host's hardware baseline; null without `--floor`.
     pub floor: Option<BaselineReport>,
     /// What the run cost in CPU and memory.
     pub resources: ResourcesReport,
-    /// How the appended records reached followers; null without `--follow`.
+    /// Delivery statistics for subscribers; null without `--follow`.
     pub follow: Option<FollowReport>,
-    /// Where the time of a slot went at the leader, since it started; null when it does not tell.
+    /// The leader's commit latency by stage, since it started; null if not reported.
     pub stages: Option<Vec<StageStatus>>,
-    /// How an open loop kept to its times; null of a closed loop.
+    /// How well an open loop kept to its schedule; null for a closed loop.
     pub pace: Option<PaceReport>,
-    /// What each agent did; null without `--agents`. All else in the report is of all together.
+    /// Per-agent results; null without `--agents`. The other fields cover all agents together.
     pub agents: Option<Vec<AgentReport>>,
     /// Whether the run was stopped early: then `workload.duration_s` says how long it was measured.
     pub interrupted: bool,
@@ -74,27 +74,27 @@ pub struct HostReport {
     pub memory_bytes: u64,
     /// The filesystem under the embedded cluster's data; null for a cluster elsewhere.
     pub filesystem: Option<String>,
-    /// The disk under it; null when unknown.
+    /// The disk that holds that filesystem; null if unknown.
     pub disk: Option<String>,
-    /// How the load generator works with the network, and the baseline was measured.
+    /// The I/O backend of the load generator and of the baseline measurement.
     pub io: IoBackend,
 }
 
 /// The cluster that was measured.
 #[derive(Clone, Debug, Serialize)]
 pub struct ClusterReport {
-    /// Members; 0: it was a null server.
+    /// The number of members, or 0 for a null server.
     pub nodes: usize,
     /// Paxos groups of each node.
     pub groups: usize,
-    /// Whether it was the embedded one.
+    /// Whether the benchmark used an embedded cluster.
     pub local: bool,
     /// What an acknowledgement means: [`DURABILITY_FSYNC`], unless the run has no cluster.
     pub durability: &'static str,
-    /// Bytes of log that each node was to have filled with zeros before the load, in whole
-    /// segments; null where the bench did not make the nodes, and so does not know.
+    /// Bytes of log space that each node was set to preallocate, in whole segments; null if the
+    /// benchmark did not start the nodes.
     pub preallocate_bytes: Option<u64>,
-    /// How the leader of the first group works with disk and network; null when it does not tell.
+    /// The I/O backend of the first group's leader; null if not reported.
     pub io: Option<IoBackend>,
     /// Whether the load used TLS.
     pub tls: bool,
@@ -108,10 +108,10 @@ pub struct ClusterReport {
 
 /// An acknowledged append is flushed to the disks of a majority.
 pub const DURABILITY_FSYNC: &str = "fsync";
-/// Only gateways were named: the load generator does not see what is behind them.
+/// Durability is unknown, because the load generator sees only gateways and not their cluster.
 pub const DURABILITY_UNKNOWN: &str = "unknown";
 
-/// The load, as it was asked for.
+/// The requested workload parameters.
 #[derive(Clone, Debug, Serialize)]
 pub struct WorkloadReport {
     pub connections: usize,
@@ -167,58 +167,58 @@ impl From<&Workload> for WorkloadReport {
     }
 }
 
-/// What became of one kind of operation.
+/// The outcomes, throughput and latency of one kind of operation.
 ///
-/// An operation belongs to the measured phase when it was (or, in an open loop, was due to be)
-/// started in it; `ok`, `failed`, `unknown` and the latencies count these, whenever their answer
-/// came. The rates count the answers that came within the measured phase, over its length: what
-/// trickles in after a stall does not raise them. Nor does a backlog from the warm-up: they count
-/// no more operations than belong to the phase.
+/// An operation belongs to the measured phase if it started in it or, in an open loop, was
+/// scheduled to. `ok`, `failed`, `unknown` and the latencies count these operations, however late
+/// the reply. The rates count only replies that arrived during the phase, so late replies after a
+/// stall do not raise them. That count is capped at the phase's own operations, so a backlog from
+/// the warm-up does not raise them either.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct OperationsReport {
     /// Operations that were acknowledged.
     pub ok: u64,
-    /// Certainly without effect; in an open loop also what was due and never sent.
+    /// Operations known to have had no effect, including those that an open loop never sent.
     pub failed: u64,
     /// The connection ended, or time ran out, before the answer came.
     pub unknown: u64,
-    /// Answers within the measured phase that the rates leave out. They have still cost CPU time.
+    /// Replies in the measured phase that the rates omit as warm-up backlog. They still cost CPU.
     #[serde(skip)]
     pub backlog: u64,
-    /// Operations acknowledged a second.
+    /// Acknowledged operations per second.
     pub per_s: f64,
-    /// Records of these a second.
+    /// Records per second in the acknowledged operations.
     pub records_per_s: f64,
-    /// Bytes of these records a second.
+    /// Record bytes per second in the acknowledged operations.
     pub bytes_per_s: f64,
-    /// Latencies of the acknowledged.
+    /// The latencies of acknowledged operations.
     pub latency_us: LatencyReport,
 }
 
-/// Delivery to followers: from the start of an append (in an open loop the intended one) until
-/// its records have come to a follower, each record and follower for itself.
+/// Delivery statistics for subscribers. Latency runs from an append's start (its scheduled start in
+/// an open loop) to delivery, with one sample per record and subscriber.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct FollowReport {
-    /// Followers that took the records.
+    /// The number of subscribers.
     pub followers: usize,
     /// Deliveries of records whose append was started in the measured phase.
     pub records: u64,
-    /// Half of these took no longer, in microseconds.
+    /// The median delivery latency in microseconds.
     pub latency_us_p50: f64,
-    /// 99 in 100 took no longer.
+    /// The 99th percentile in microseconds.
     pub latency_us_p99: f64,
-    /// 999 in 1000 took no longer.
+    /// The 99.9th percentile in microseconds.
     pub latency_us_p999: f64,
     /// The longest of all latencies.
     pub latency_us_max: f64,
-    /// Bytes of records that came to followers a second, in the measured phase.
+    /// Record bytes delivered per second in the measured phase.
     pub bytes_per_s: f64,
-    /// Followers that had not got everything some seconds after the load: above 0 the latencies
-    /// lack the longest ones.
+    /// Subscribers that had not caught up a few seconds after the load ended. If this is nonzero,
+    /// the slowest deliveries are missing from the latencies.
     pub late: usize,
 }
 
-/// What one agent did.
+/// The results of one agent.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct AgentReport {
     /// The address of the agent.
@@ -227,40 +227,40 @@ pub struct AgentReport {
     pub version: String,
     /// Processors that it may use.
     pub cpus: usize,
-    /// A message to it and back, in microseconds: all agents start within about half of this.
+    /// The round-trip time to the agent in microseconds. Start times are accurate to about half of
+    /// it.
     pub round_trip_us: f64,
     /// Connections that the agent had.
     pub connections: usize,
     /// CPU time of its process in the measured phase.
     pub cpu_s: f64,
-    /// CPU time for each operation that was acknowledged to it.
+    /// The agent's CPU time per acknowledged operation.
     pub cpu_us_per_op: Option<f64>,
-    /// What became of its appends.
+    /// The agent's append statistics.
     pub appends: OperationsReport,
-    /// What became of its reads; null when there were none.
+    /// The agent's read statistics; null without reads.
     pub reads: Option<OperationsReport>,
 }
 
-/// CPU time for each of `operations`, in microseconds; none of nothing.
+/// CPU time per operation in microseconds, or `None` if there were no operations.
 pub(crate) fn cpu_us_per_operation(cpu_s: f64, operations: f64) -> Option<f64> {
     (operations > 0.0).then(|| round_us(cpu_s * 1e6 / operations))
 }
 
-/// How an open loop kept to its times in the measured phase.
+/// How well an open loop kept to its schedule in the measured phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct PaceReport {
     /// Whether the cluster did not keep up: operations that were due were never sent, or under
     /// [`PACE_KEPT_MIN`] of the rate was acknowledged.
     pub behind: bool,
-    /// Operations due a second.
+    /// Scheduled operations per second.
     pub offered_per_s: f64,
     /// Operations due and never sent; they count as failed.
     pub unsent: u64,
-    /// From when an operation was due until it was sent: half took no longer, in microseconds.
-    /// It is the load generator's own lateness as long as not all of `inflight` are out, and part
-    /// of the latencies always.
+    /// The median delay from scheduled to actual send time, in microseconds. It is always included
+    /// in the latencies. Below the `inflight` limit, the load generator itself causes it.
     pub lag_us_p50: f64,
-    /// 99 in 100 took no longer.
+    /// The 99th percentile of the send delay.
     pub lag_us_p99: f64,
     /// The longest that an operation was late.
     pub lag_us_max: f64,
@@ -270,8 +270,8 @@ pub struct PaceReport {
 pub const PACE_KEPT_MIN: f64 = 0.97;
 
 impl PaceReport {
-    /// Of a run of `workload` that acknowledged `answered_per_s` operations a second and left
-    /// `unsent` ones; none of a closed loop.
+    /// Builds the report from the acknowledged rate and the number of unsent operations. Returns
+    /// `None` for a closed loop.
     pub fn new(
         workload: &Workload,
         answered_per_s: f64,
@@ -291,7 +291,7 @@ impl PaceReport {
         })
     }
 
-    /// What there is to be said when the cluster was behind.
+    /// Returns a warning if the cluster did not keep up.
     pub fn warning(&self, answered_per_s: f64, inflight: usize) -> Option<String> {
         self.behind.then(|| {
             let mut text = format!(
@@ -313,7 +313,7 @@ impl PaceReport {
 /// How the leader batched: differences of its counters over the measured phase.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct BatchingReport {
-    /// Slots that were chosen meanwhile.
+    /// Slots chosen during the measured phase.
     pub slots: u64,
     /// Records in a slot, on average.
     pub records_per_slot_mean: f64,
@@ -323,22 +323,22 @@ pub struct BatchingReport {
     pub log_bytes: u64,
 }
 
-/// What the host can do at best, measured before the load.
+/// The host's hardware baseline, measured before the load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct BaselineReport {
     /// Median of a 4 KiB durable O_DIRECT overwrite at depth 1.
     pub durable_write_us_p50: f64,
     /// Median TCP round trip of 64 bytes between two threads that sleep until woken.
     pub round_trip_us_p50: f64,
-    /// The price of a lone commit: one durable write and two round trips (one with one node).
+    /// The minimum commit latency: one durable write and two round trips (one for a single node).
     pub commit_us: f64,
     /// The best bandwidth of durable 1 MiB overwrites.
     pub durable_bytes_per_s: f64,
-    /// The same to blocks that were reserved and never written, as a growing log's are.
+    /// The best bandwidth to reserved but unwritten blocks, like those of a growing log.
     pub fresh_bytes_per_s: f64,
-    /// Median of the 4 KiB overwrite beside those of two other writers on the same disk.
+    /// The median latency of the 4 KiB overwrite while two other writers use the same disk.
     pub shared_write_us_p50: f64,
-    /// The price of a commit with that write.
+    /// The minimum commit latency when the disk is shared with two other writers.
     pub shared_commit_us: f64,
     /// The bandwidth of durable 1 MiB overwrites of three writers together.
     pub shared_bytes_per_s: f64,
@@ -347,7 +347,7 @@ pub struct BaselineReport {
 }
 
 impl BaselineReport {
-    /// The baseline of a cluster of `nodes`: the price of a lone commit from the parts that it has.
+    /// Computes the minimum commit latencies for a cluster of `nodes` nodes.
     pub fn of_cluster(self, nodes: usize) -> BaselineReport {
         // Client to leader and, with peers, leader to peer.
         let round_trips = if nodes > 1 { 2.0 } else { 1.0 };
@@ -369,8 +369,8 @@ pub struct ResourcesReport {
     pub server_rss_bytes_max: Option<u64>,
     /// CPU time of the load generator in the measured phase.
     pub loadgen_cpu_s: f64,
-    /// CPU time of all servers for each acknowledged append, in microseconds; null when they do not
-    /// tell, and where there were reads too.
+    /// The servers' total CPU time per acknowledged append, in microseconds; null if they do not
+    /// report it or the workload includes reads.
     pub server_cpu_us_per_append: Option<f64>,
     /// CPU time of the load generator for each acknowledged operation, in microseconds; null when
     /// there was none.
@@ -378,8 +378,7 @@ pub struct ResourcesReport {
 }
 
 impl ResourcesReport {
-    /// What a run over `duration_s` seconds cost that acknowledged as much as `appends` and `reads`
-    /// say.
+    /// Builds the report, dividing CPU time by the operations acknowledged in `duration_s` seconds.
     pub fn new(
         server_cpu_s: Option<f64>,
         server_rss_bytes_max: Option<u64>,
@@ -387,7 +386,7 @@ impl ResourcesReport {
         (appends, reads): (&OperationsReport, Option<&OperationsReport>),
         duration_s: f64,
     ) -> ResourcesReport {
-        // What was answered in the measured phase, as the CPU time was spent in it.
+        // Count every reply in the measured phase, because that is when CPU time was measured.
         let operations_per_s = appends.per_s + reads.map_or(0.0, |reads| reads.per_s);
         let operations = operations_per_s * duration_s
             + (appends.backlog + reads.map_or(0, |reads| reads.backlog)) as f64;

@@ -19,13 +19,13 @@ pub struct RunOptions {
     pub workload: Workload,
     /// Where nodes of the cluster can be reached (`host:port`).
     pub addresses: Vec<String>,
-    /// What is shown to the cluster.
+    /// The credentials presented to the cluster.
     pub credentials: Credentials,
     /// Processors that the workers may use.
     pub cpus: usize,
-    /// What the workers' runtimes work with.
+    /// The I/O backend of the workers.
     pub io: IoBackend,
-    /// Where every operation is recorded.
+    /// The history file, which records every operation.
     pub history: Option<PathBuf>,
 }
 
@@ -42,15 +42,15 @@ pub struct Live {
     pub bytes_per_s: f64,
     /// Median latency in microseconds: of appends, or of reads where there are no appends.
     pub p50_us: f64,
-    /// 99 in 100 took no longer.
+    /// The 99th percentile latency in microseconds.
     pub p99_us: f64,
     /// Operations lost so far in the measured phase.
     pub lost: u64,
 }
 
-/// Who is told how the run goes, on the bench's own thread.
+/// Receives a run's progress events, on the thread that started the run.
 pub trait Observer {
-    /// A second of the run is over.
+    /// Called after each second of the run.
     fn live(&mut self, live: &Live);
     /// The measured phase begins.
     fn measure_begins(&mut self);
@@ -58,22 +58,22 @@ pub trait Observer {
     fn measure_ends(&mut self);
 }
 
-/// What a run has found.
+/// The results of a run.
 #[derive(Debug)]
 pub struct RunResult {
-    /// What became of the appends.
+    /// The outcomes, throughput and latency of appends.
     pub appends: OperationsReport,
-    /// What became of the reads, if there were to be any.
+    /// The read statistics, if the workload has reads.
     pub reads: Option<OperationsReport>,
-    /// What came to the followers, if there were to be any.
+    /// The delivery statistics, if the workload has subscribers.
     pub follow: Option<FollowReport>,
-    /// The seconds of the run, for the interval log.
+    /// The per-second statistics, for the interval log.
     pub intervals: Vec<Interval>,
     /// When the measured phase began.
     pub began: SystemTime,
     /// How long the measured phase was: shorter than asked for when the run was stopped.
     pub measured: Duration,
-    /// How an open loop kept to its times; none of a closed loop.
+    /// How well an open loop kept to its schedule. `None` for a closed loop.
     pub pace: Option<PaceReport>,
     /// The first error met.
     pub first_error: Option<String>,
@@ -83,17 +83,17 @@ pub struct RunResult {
     pub workers_cpu: Duration,
     /// Operations in the history.
     pub history_operations: u64,
-    /// What each agent did, where agents made the load; all else is the sum of it.
+    /// Per-agent results of a distributed run. The other fields are totals over all agents.
     pub agents: Option<Vec<AgentReport>>,
 }
 
-/// What goes wrong with the threads of a run.
+/// A failure of one of the run's threads.
 #[derive(Debug, thiserror::Error)]
 pub enum ThreadError {
-    /// The system gives no thread.
+    /// The thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Start(std::io::Error),
-    /// What the thread had counted is lost, so there is no result.
+    /// The thread panicked, so its statistics are lost.
     #[error("a worker of the load generator has panicked; please report this")]
     Panicked,
 }

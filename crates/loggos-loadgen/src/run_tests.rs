@@ -66,8 +66,8 @@ fn a_closed_loop_acknowledges_everything_it_sends() {
     assert_eq!((appends.failed, appends.unknown, result.pace), (0, 0, None));
     assert_eq!(result.first_error, None);
     assert!(result.reads.is_none());
-    // What was started in the measured phase and what was answered in it differ by what is in
-    // flight at its two ends.
+    // The started and the answered counts differ only by the operations in flight at the two ends
+    // of the measured phase.
     let answered = appends.per_s * 1.2;
     assert!((answered - appends.ok as f64).abs() <= 2.0 * 16.0 + 1.0, "{appends:?}");
     assert!(appends.latency_us.p50 > 0.0 && appends.latency_us.p50 <= appends.latency_us.max);
@@ -76,7 +76,7 @@ fn a_closed_loop_acknowledges_everything_it_sends() {
     assert!(watcher.lines[0].elapsed_s.abs() < 1e-6 && watcher.lines[1].appends_per_s > 0.0);
     let counted: u64 = result.intervals.iter().map(|i| i.latencies.count()).sum();
     assert_eq!(counted, appends.ok, "the interval log holds every measured append");
-    // The server has seen no more than was counted and the warm-up.
+    // The server saw every counted append, plus those of the warm-up.
     assert!(server.behaviour.tail.load(Ordering::SeqCst) >= appends.ok);
 }
 
@@ -93,8 +93,8 @@ fn an_open_loop_keeps_its_rate_and_charges_a_stall_to_what_was_due() {
     assert!(!pace.behind && pace.unsent == 0 && pace.offered_per_s == rate_per_s, "{pace:?}");
     assert!(pace.lag_us_p50 <= pace.lag_us_max && pace.lag_us_max > 0.0, "{pace:?}");
 
-    // Each batch takes 10 ms, with 4 in flight on each of 2 connections: at most 800 a second, so
-    // 700 of the 2000 that are due after those of the warm-up.
+    // Each batch takes 10 ms, with 4 in flight on each of 2 connections: at most 800 per second.
+    // After the warm-up's backlog, that leaves room for 700 of the 2000 scheduled appends.
     *server.behaviour.delay.lock().unwrap() = Duration::from_millis(10);
     let (result, _) = run_on(&server, open);
     let appends = &result.appends;
@@ -102,7 +102,7 @@ fn an_open_loop_keeps_its_rate_and_charges_a_stall_to_what_was_due() {
     let pace = result.pace.unwrap();
     assert!(appends.ok > 0 && pace.unsent >= 1000 && pace.behind, "{pace:?} {appends:?}");
     assert!(pace.lag_us_p50 > 100_000.0, "{pace:?}");
-    // A closed loop would see 10 ms; these were due long before.
+    // A closed loop would report 10 ms. An open loop includes the wait since the scheduled time.
     assert!(appends.latency_us.p50 > 150_000.0, "{appends:?}");
 }
 
@@ -110,7 +110,7 @@ fn an_open_loop_keeps_its_rate_and_charges_a_stall_to_what_was_due() {
 #[test]
 fn a_stall_across_the_warm_up_flatters_no_figure() {
     let server = NullServer::start(1);
-    // It lasts from 1 s before the measured phase until 1.5 s into it.
+    // The stall lasts from 1 s before the measured phase until 1.5 s into it.
     *server.behaviour.stall.lock().unwrap() = Some((1, Duration::from_millis(2500)));
     let open = Workload {
         pacing: Pacing::Open { rate_per_s: 2000.0 },
@@ -164,7 +164,7 @@ fn in_sessions_numbers_are_in_turn_and_a_gap_ends_the_session() {
     assert_eq!((result.appends.failed, result.appends.unknown), (0, 0), "{:?}", result.first_error);
     assert_eq!(server.behaviour.session_last.load(Ordering::SeqCst), 2, "one a connection");
 
-    // Of 8 in flight those behind the one that fails are out of order, and are sent again.
+    // When one of the 8 appends in flight fails, the later ones are out of order and are resent.
     server.behaviour.fail_every.store(50, Ordering::SeqCst);
     let (result, _) = run_on(&server, numbered.clone());
     assert!(result.appends.ok > 100);
@@ -174,7 +174,7 @@ fn in_sessions_numbers_are_in_turn_and_a_gap_ends_the_session() {
     let open = server.behaviour.sessions.lock().unwrap().len();
     assert!(open <= 4, "those that were left are closed: {open} of {opened}");
 
-    // Whatever was numbered took its turn once.
+    // Every sequence number that the server consumed corresponds to an append.
     let next: u64 = server.behaviour.sessions.lock().unwrap().values().map(|s| s.0 - 1).sum();
     assert!(next <= server.behaviour.tail.load(Ordering::SeqCst));
 }
@@ -210,8 +210,8 @@ fn a_server_without_room_for_sessions_is_named() {
 #[test]
 fn a_lost_connection_leaves_its_appends_unknown_and_is_made_anew() {
     let server = NullServer::start(1);
-    // Of one connection: closed with some of its 8 appends unanswered, well in the measured phase
-    // only if the warm-up is short; so there is none.
+    // The only connection is closed with some of its 8 appends unanswered. There is no warm-up, so
+    // that this happens in the measured phase.
     let lossy = Workload { connections: 1, warmup: Duration::ZERO, ..workload(500) };
     server.behaviour.close_after.store(500, Ordering::SeqCst);
     let (result, _) = run_on(&server, lossy);
@@ -278,7 +278,7 @@ fn the_history_has_every_append_with_its_own_value() {
     let mut values: Vec<_> = lines.iter().map(|l| l["value"].as_str().unwrap()).collect();
     values.sort_unstable();
     assert!(values.windows(2).all(|pair| pair[0] != pair[1]));
-    // Of one process, no operation begins before the last one has ended.
+    // The operations of one process never overlap.
     let mut last = std::collections::HashMap::new();
     for pair in lines.chunks(2) {
         assert_eq!(pair[0]["offset"].as_u64().unwrap() + 1, pair[1]["offset"].as_u64().unwrap());
@@ -305,8 +305,8 @@ fn nobody_there_is_an_error_after_the_start_timeout_or_a_stop() {
     assert!(error.to_string().contains("no leader found"), "{error}");
 }
 
-/// The generator's own ceiling, run small so that it does not break unnoticed; as a measurement:
-/// `LOGGOS_CEILING_S=5 cargo test --release --lib ceiling -- --nocapture`.
+/// Measures the generator's maximum throughput. It is brief by default, as a smoke test. To
+/// measure: `LOGGOS_CEILING_S=5 cargo test --release --lib ceiling -- --nocapture`.
 #[test]
 fn ceiling() {
     let seconds = std::env::var("LOGGOS_CEILING_S").ok().and_then(|text| text.parse().ok());

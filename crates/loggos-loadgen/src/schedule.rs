@@ -14,8 +14,7 @@
 
 use super::clock::{NANOS_PER_S, Nanos};
 
-/// What is due within this time of each other on one connection is sent together: the most that it
-/// adds to an operation's latency.
+/// Operations due within this window are sent together, which adds at most this much latency.
 pub(crate) const PACE_NS: u64 = 100_000;
 
 /// The intended times of one connection's operations.
@@ -60,7 +59,8 @@ impl Schedule {
     fn time_of(&self, index: u64) -> Nanos {
         let turn = index / self.turn * self.connection_count + self.connection_index;
         let place = turn * self.turn + index % self.turn;
-        // Computed from the place, not summed up: no error accumulates over a long run.
+        // Multiply instead of accumulating, so that rounding errors do not build up over a long
+        // run.
         self.start.plus((place as f64 * self.spacing_ns) as u64)
     }
 
@@ -69,13 +69,13 @@ impl Schedule {
         self.time_of(self.next_index)
     }
 
-    /// When all that is left of this connection's turn is due: the time to send it together.
+    /// When the last operation of the current turn is due, so that the turn can be sent at once.
     pub(crate) fn next_wake(&self) -> Nanos {
         let last_of_turn = self.next_index - self.next_index % self.turn + self.turn - 1;
         self.time_of(last_of_turn)
     }
 
-    /// Takes the next operation if it is due by `now`: its intended time.
+    /// Takes the next operation if it is due by `now`, and returns its scheduled time.
     pub(crate) fn take_due(&mut self, now: Nanos) -> Option<Nanos> {
         let due = self.next_due();
         (due <= now).then(|| {
@@ -87,7 +87,7 @@ impl Schedule {
     /// How many operations are due in `[from, until)` and not taken.
     pub(crate) fn untaken_between(&self, from: Nanos, until: Nanos) -> u64 {
         let own_before = |time: Nanos| {
-            // Operations of the whole load due before `time`; whole rounds of turns; the rest.
+            // Split all operations due before `time` into full rounds of turns and a remainder.
             let all = (time.since(self.start) as f64 / self.spacing_ns).ceil().max(0.0) as u64;
             let round = self.turn * self.connection_count;
             let rest = (all % round).saturating_sub(self.connection_index * self.turn);
@@ -132,10 +132,10 @@ mod tests {
             std::iter::from_fn(|| schedule.take_due(Nanos(180_000))).map(|due| due.0).collect();
         assert_eq!(turn, [100_000, 120_000, 140_000, 160_000, 180_000]);
         assert_eq!((schedule.next_due(), schedule.next_wake()), (Nanos(400_000), Nanos(480_000)));
-        // A turn that an answer's room has broken into still ends when it did.
+        // Sending part of a turn early, as happens after a reply, does not move its wake time.
         assert_eq!(schedule.take_due(Nanos(415_000)), Some(Nanos(400_000)));
         assert_eq!((schedule.next_due(), schedule.next_wake()), (Nanos(420_000), Nanos(480_000)));
-        // Further apart than a pace, each operation is a turn.
+        // If operations are more than `PACE_NS` apart, each has its own turn.
         let slow = Schedule::new(Nanos(0), 1_000.0, 1, 3);
         assert_eq!((slow.next_due(), slow.next_wake()), (Nanos(1_000_000), Nanos(1_000_000)));
     }

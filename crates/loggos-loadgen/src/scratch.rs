@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use tempfile::TempDir;
 
-/// How the folders are called; a random part follows.
+/// The prefix of the folder names. A random suffix follows.
 const PREFIX: &str = "loggos-bench-";
-/// Locked for as long as the owner lives.
+/// The file that the owning process keeps locked while it runs.
 const OWNER: &str = "owner";
 const OWNER_NEW: &str = "owner.new";
 /// How long a janitor tries to remove a folder in which processes are still ending.
@@ -35,8 +35,8 @@ pub(crate) struct Scratch {
 }
 
 impl Scratch {
-    /// Makes a folder in `parent`, and removes those that dead owners left there. `executable` is
-    /// this one: its `bench janitor` is the janitor.
+    /// Creates a folder in `parent`, and removes any left by dead owners. Spawns `bench janitor`
+    /// from `executable` to clean up if this process is killed.
     ///
     /// # Errors
     /// When the folder cannot be made.
@@ -45,7 +45,7 @@ impl Scratch {
         let folder = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent)?;
         let owner = File::create_new(folder.path().join(OWNER_NEW))?;
         flock(&owner, FlockOperation::NonBlockingLockExclusive)?;
-        // Under this name it is locked from the first moment on.
+        // Lock before renaming, so that the owner file is never seen unlocked.
         std::fs::rename(folder.path().join(OWNER_NEW), folder.path().join(OWNER))?;
         let janitor = Command::new(executable)
             .args(["bench", "janitor"])
@@ -53,7 +53,7 @@ impl Scratch {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // What ends the owner's group, as Ctrl-C does, is not for it.
+            // Use a new process group, so that the janitor survives Ctrl-C.
             .process_group(0)
             .spawn();
         if let Err(error) = &janitor {
@@ -68,7 +68,7 @@ impl Scratch {
         self.folder.path()
     }
 
-    /// Removes it.
+    /// Removes the folder and stops the janitor.
     ///
     /// # Errors
     /// When it cannot be removed.
@@ -79,10 +79,10 @@ impl Scratch {
         removed
     }
 
-    /// Leaves it where it is, for good.
+    /// Keeps the folder permanently, and returns its path.
     ///
     /// # Errors
-    /// When it could not be told from one that is to be removed.
+    /// When the owner file, which marks the folder for clean-up, cannot be removed.
     pub(crate) fn keep(self) -> io::Result<PathBuf> {
         let Scratch { folder, janitor, .. } = self;
         std::fs::remove_file(folder.path().join(OWNER))?;
@@ -118,7 +118,7 @@ fn clear_dead(parent: &Path) {
     }
 }
 
-/// Whether `folder` is one of this user's whose owner has ended.
+/// Whether `folder` belongs to this user and its owning process has exited.
 fn is_dead(folder: &Path) -> bool {
     let mine = rustix::process::geteuid().as_raw();
     let metadata = std::fs::symlink_metadata(folder);
@@ -130,8 +130,8 @@ fn is_dead(folder: &Path) -> bool {
     owner.is_ok_and(|owner| flock(owner, FlockOperation::NonBlockingLockExclusive).is_ok())
 }
 
-/// The janitor: waits until `owner_alive` ends, then tries for as long as `try_for` to remove
-/// `folder`, if its owner has not removed or kept it.
+/// Runs the janitor. Waits for end of file on `owner_alive`, then tries for up to `try_for` to
+/// remove `folder`, unless the owner has removed or kept it.
 ///
 /// # Errors
 /// When it cannot be removed.
@@ -146,8 +146,8 @@ pub fn watch(folder: &Path, mut owner_alive: impl Read, try_for: Duration) -> io
         }
     }
     let give_up = Instant::now() + try_for;
-    // Not at once: the owner's lock goes a moment after its end of the pipe, and its nodes, which
-    // die with it, may write until they have.
+    // Retry, because the owner's lock is released slightly after its pipe closes, and its nodes may
+    // keep writing until they exit too.
     while folder.join(OWNER).exists() && Instant::now() < give_up {
         if is_dead(folder) && std::fs::remove_dir_all(folder).is_ok() {
             return Ok(());
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     fn make(parent: &Path) -> Scratch {
-        // Ends at once, as if it had been killed.
+        // This janitor exits immediately, as if it had been killed.
         Scratch::make(parent, Path::new("/bin/true")).unwrap()
     }
 
@@ -175,7 +175,7 @@ mod tests {
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
     }
 
-    /// What a killed owner leaves: the lock goes, the folder stays.
+    /// Simulates a killed owner: releases the lock and leaves the folder.
     fn abandon(scratch: Scratch) -> PathBuf {
         let Scratch { folder, _owner, janitor } = scratch;
         // Closing is not enough while another test's child holds a copy, between fork and exec.

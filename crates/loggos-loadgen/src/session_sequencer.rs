@@ -11,13 +11,13 @@ use loggos_base::{AppendConditions, Sequence, SessionConfig, SessionId};
 use super::clock::Nanos;
 use super::workload::Workload;
 
-/// How long a session lives without an append, in milliseconds: much longer than any pause of a
-/// load, and short enough that those left behind do not fill a cluster's table.
+/// The idle timeout of a session. It is much longer than any pause in a load, but short enough that
+/// abandoned sessions do not fill the cluster's session table.
 const TIMEOUT_MS: u32 = 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// The load uses none.
+    /// The workload does not use sessions.
     Off,
     Wanted,
     Opening {
@@ -26,24 +26,24 @@ enum State {
     Open(SessionId),
 }
 
-/// See the head of this file.
+/// Tracks a connection's session and its next sequence number.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionSequencer {
     state: State,
     /// The number of the next append.
     next: Sequence,
-    /// The most appends in flight, and so unanswered.
+    /// The maximum number of unanswered appends.
     inflight: u64,
     window: u32,
-    /// The session that was left last, and not yet closed.
+    /// The most recently abandoned session, until it is closed.
     left: Option<SessionId>,
 }
 
 impl SessionSequencer {
-    /// For one connection of `workload`.
+    /// Creates the sequencer for one connection of `workload`.
     pub(crate) fn new(workload: &Workload) -> SessionSequencer {
         let window = (2 * workload.inflight).min(SESSION_WINDOW_MAX);
-        // The server keeps what is unanswered, and the window has room for one more.
+        // The session window must hold all unanswered appends plus the next one.
         let inflight = workload.inflight.min(window - 1).max(1);
         SessionSequencer {
             state: if workload.sessions { State::Wanted } else { State::Off },
@@ -64,7 +64,7 @@ impl SessionSequencer {
         self.state == State::Wanted
     }
 
-    /// When the session was asked for that has not come yet.
+    /// When the pending request to open a session was sent, if there is one.
     pub(crate) fn opening_since(&self) -> Option<Nanos> {
         match self.state {
             State::Opening { since } => Some(since),
@@ -72,19 +72,19 @@ impl SessionSequencer {
         }
     }
 
-    /// What to ask for.
+    /// The configuration for a new session.
     pub(crate) fn session_config(&self) -> SessionConfig {
-        // A link that asks again after it lost an answer asks for another session: it leaves the
-        // one before to its time-out, which a bench of some minutes does not see.
+        // Without a nonce, a retry after a lost reply opens a second session. The first simply
+        // expires, which does not affect a benchmark.
         SessionConfig { timeout_ms: TIMEOUT_MS, window: self.window, nonce: 0 }
     }
 
-    /// The session that was left, to be closed; told once.
+    /// Takes the abandoned session, which the caller should close.
     pub(crate) fn take_left(&mut self) -> Option<SessionId> {
         self.left.take()
     }
 
-    /// A session has been asked for.
+    /// Records that a request to open a session was sent.
     pub(crate) fn asked(&mut self, now: Nanos) {
         self.state = State::Opening { since: now };
     }
@@ -95,7 +95,7 @@ impl SessionSequencer {
         self.next = Sequence(1);
     }
 
-    /// It will not come.
+    /// Records that opening a session failed, so that it is tried again.
     pub(crate) fn refused(&mut self) {
         self.state = State::Wanted;
     }
@@ -116,14 +116,14 @@ impl SessionSequencer {
         AppendConditions { session, sequence, unanswered, ..AppendConditions::default() }
     }
 
-    /// An append of `session` has ended without a position: its number is missing there.
+    /// Abandons `session`, because a failed append has left a gap in its sequence numbers.
     pub(crate) fn has_gap(&mut self, session: SessionId) {
         if self.state == State::Open(session) {
             self.leave();
         }
     }
 
-    /// The connection is another one: the session may have a gap, or it never came.
+    /// Starts over after a reconnect, because the session may have a gap or may never have opened.
     pub(crate) fn reconnected(&mut self) {
         if self.state != State::Off {
             self.leave();

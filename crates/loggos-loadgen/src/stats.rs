@@ -18,7 +18,7 @@ pub struct Phases {
 }
 
 impl Phases {
-    /// Of a run of `workload` that starts at `start`.
+    /// Computes the phases of a run that begins at `start`.
     pub fn of(workload: &Workload, start: Nanos) -> Phases {
         let measure_begin = start.plus(workload.warmup.as_nanos() as u64);
         let measure_end = measure_begin.plus(workload.duration.as_nanos() as u64);
@@ -30,8 +30,9 @@ impl Phases {
         self.measure_begin <= time && time < self.measure_end
     }
 
-    /// When the interval ends that `now` lies in: whole seconds before and after the measured
-    /// phase's begin, and its end. `None` after that.
+    /// The end of the reporting interval that contains `now`, or `None` after the measured phase.
+    /// Intervals are whole seconds aligned to the start of that phase, and the last is cut at its
+    /// end.
     pub(crate) fn interval_end(&self, now: Nanos) -> Option<Nanos> {
         if now >= self.measure_end {
             return None;
@@ -51,24 +52,24 @@ impl Phases {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Counts {
-    /// Acknowledged, of those that started in the measured phase.
+    /// Operations that started in the measured phase and were acknowledged.
     pub ok: u64,
-    /// Certainly without effect, of those that started in the measured phase.
+    /// Operations that started in the measured phase and certainly had no effect.
     pub failed: u64,
-    /// Without a known outcome, of those that started in the measured phase.
+    /// Operations that started in the measured phase and have an unknown outcome.
     pub unknown: u64,
     /// All acknowledgements, whenever the operation started.
     pub answered: u64,
     /// Acknowledgements that came within the measured phase.
     pub answered_in_window: u64,
-    /// Records of the operations in the window.
+    /// Records acknowledged during the measured phase.
     pub records_in_window: u64,
     /// Bytes of these records.
     pub bytes_in_window: u64,
 }
 
 impl Counts {
-    /// Adds all of `other`'s.
+    /// Adds each counter of `other`.
     pub(crate) fn merge(&mut self, other: &Counts) {
         for (sum, more) in self.all_mut().into_iter().zip(other.all()) {
             *sum = sum.saturating_add(more);
@@ -82,7 +83,7 @@ impl Counts {
         [ok, failed, unknown, answered, answered_in_window, records_in_window, bytes_in_window]
     }
 
-    /// Each of them, in the order of [`Counts::all`].
+    /// Mutable references to all counters, in the order of [`Counts::all`].
     fn all_mut(&mut self) -> [&mut u64; 7] {
         [
             &mut self.ok,
@@ -110,18 +111,18 @@ pub(crate) enum Loss {
 pub(crate) struct Tally {
     counts: Counts,
     measured: Latencies,
-    /// Of operations that started in the warm-up: for the live line only.
+    /// The latencies of warm-up operations, used only for the progress line.
     other: Latencies,
 }
 
-/// What a [`Tally`] has counted since the last one was taken.
+/// The statistics of a [`Tally`] since its previous snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct TallySnapshot {
-    /// How many operations ended how.
+    /// The number of operations with each outcome.
     pub counts: Counts,
-    /// Latencies that the report counts; none when there were none.
+    /// The latencies that count for the report, if any.
     pub measured: Option<Box<Latencies>>,
-    /// Latencies that only the live line shows.
+    /// The latencies that only the progress line shows.
     pub other: Option<Box<Latencies>>,
 }
 
@@ -162,7 +163,7 @@ impl Tally {
         }
     }
 
-    /// Returns what was counted and starts anew.
+    /// Takes a snapshot and resets the tally.
     pub(crate) fn take(&mut self) -> TallySnapshot {
         TallySnapshot {
             counts: std::mem::take(&mut self.counts),
@@ -175,23 +176,23 @@ impl Tally {
 /// One worker's counts of one interval.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
-    /// What became of its appends.
+    /// The interval's append statistics.
     pub appends: TallySnapshot,
-    /// What became of its reads.
+    /// The interval's read statistics.
     pub reads: TallySnapshot,
-    /// How long after they were due the operations of an open loop were sent; none when none were.
+    /// The delays from scheduled to actual send time in an open loop, if any.
     pub lag: Option<Box<Latencies>>,
 }
 
 impl Snapshot {
-    /// Adds all of `other`'s.
+    /// Adds the counts and latencies of `other`.
     pub(crate) fn merge(&mut self, other: Snapshot) {
         self.appends.merge(other.appends);
         self.reads.merge(other.reads);
         merge_latencies(&mut self.lag, other.lag);
     }
 
-    /// Latencies in all of its histograms.
+    /// The total number of samples in all histograms.
     pub(crate) fn latency_count(&self) -> u64 {
         let Snapshot { appends, reads, lag } = self;
         let parts = [&appends.measured, &appends.other, &reads.measured, &reads.other, lag];

@@ -12,7 +12,7 @@ use rustix::net::Shutdown;
 
 use super::connect::Cipher;
 
-/// Entries of the ring: two operations for each connection, and some.
+/// The io_uring queue size: two operations per connection, plus headroom.
 const RING_ENTRIES: u32 = 4096;
 
 /// Runs `worker` to its end on a runtime of this thread.
@@ -21,7 +21,7 @@ const RING_ENTRIES: u32 = 4096;
 /// When the runtime cannot be made.
 pub(crate) fn run_on<T>(io: IoBackend, worker: impl Future<Output = T>) -> io::Result<T> {
     if io == IoBackend::Uring {
-        // A plain ring: `tokio-uring` hangs with deferred task run.
+        // Use the default ring flags, because `tokio-uring` hangs with `DEFER_TASKRUN`.
         let mut builder = tokio_uring::builder();
         builder.entries(RING_ENTRIES);
         return Ok(tokio_uring::Runtime::new(&builder)?.block_on(worker));
@@ -46,7 +46,7 @@ pub(crate) struct Stream {
 }
 
 enum Socket {
-    /// On the worker's ring.
+    /// A socket driven by the worker's io_uring.
     Uring(tokio_uring::net::TcpStream),
     /// Non-blocking, watched by the worker's epoll.
     Epoll(tokio::net::TcpStream),
@@ -59,7 +59,7 @@ impl Stream {
     /// When epoll cannot watch it.
     pub(crate) fn new(io: IoBackend, stream: TcpStream, cipher: Cipher) -> io::Result<Stream> {
         let socket = if io == IoBackend::Uring {
-            // It stays blocking: the ring then waits for it instead of failing at once.
+            // Keep the socket blocking, so that io_uring waits instead of returning `EAGAIN`.
             Socket::Uring(tokio_uring::net::TcpStream::from_std(stream))
         } else {
             stream.set_nonblocking(true)?;
@@ -68,13 +68,12 @@ impl Stream {
         Ok(Stream { socket, cipher: RefCell::new(cipher) })
     }
 
-    /// As [`Cipher::decrypt`], for what [`Stream::read`] has given.
+    /// Applies [`Cipher::decrypt`] to the bytes from [`Stream::read`].
     pub(crate) fn decrypt(&self, buffer: &mut Vec<u8>) -> io::Result<()> {
         self.cipher.borrow_mut().decrypt(buffer)
     }
 
-    /// Reads what there is into the buffer, from its beginning, and gives it back. 0 bytes: the
-    /// other side has ended.
+    /// Clears the buffer, reads into it and returns it. A count of 0 means that the peer closed.
     pub(crate) async fn read(&self, mut buffer: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         buffer.clear();
         let stream = match &self.socket {
@@ -116,7 +115,7 @@ impl Stream {
         (Ok(()), buffer)
     }
 
-    /// Ends both directions, and with them the operations in flight.
+    /// Shuts down both directions, which also ends the pending reads and writes.
     ///
     /// # Errors
     /// When the connection has ended already.

@@ -38,9 +38,9 @@ use super::stats::{Phases, Snapshot};
 use super::stream::{Stream, run_on};
 use super::workload::Workload;
 
-/// Bytes of one read from a socket.
+/// The buffer size for socket reads.
 const READ_BYTES: usize = 256 * 1024;
-/// Bytes that an output buffer starts with.
+/// The initial capacity of an output buffer.
 const OUTPUT_BYTES: usize = 64 * 1024;
 /// How often timeouts, snapshots and the end of the run are looked at.
 const HOUSEKEEPING_NS: u64 = 20_000_000;
@@ -51,35 +51,35 @@ const WAKE_NS_MIN: u64 = PACE_NS / 5;
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the answers to the last operations are awaited.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two attempts to find a leader.
+/// The pause between attempts to find a leader.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 
-/// What a worker is started with.
+/// The inputs of a worker thread.
 #[derive(Debug)]
 pub(crate) struct WorkerPlan {
-    /// Its number, from 0: no other worker of the load has it.
+    /// The worker's number, which is unique across the whole load.
     pub worker: u32,
-    /// More than any worker's number.
+    /// An exclusive upper bound on worker numbers.
     pub worker_count: u32,
-    /// Its connections among the workload's.
+    /// The workload's connections that this worker drives.
     pub connections: Range<usize>,
-    /// The load of all of them.
+    /// The workload of all workers together.
     pub workload: Workload,
-    /// The logs that it goes to.
+    /// The logs that the workload uses.
     pub logs: Arc<[LogId]>,
     /// Where nodes of the cluster can be reached.
     pub addresses: Vec<String>,
-    /// What is shown to them.
+    /// The credentials presented to the nodes.
     pub credentials: Credentials,
-    /// What its runtime works with.
+    /// The I/O backend of the worker's runtime.
     pub io: IoBackend,
-    /// Where it notes what it sees.
+    /// Records the worker's operations, if a history was requested.
     pub recorder: Option<Recorder>,
-    /// Told once: connected to the leader, or why not.
+    /// Reports once that the worker is connected, or why it failed.
     pub ready: SyncSender<Result<(), StartError>>,
-    /// Says when the run starts; dropped when it does not.
+    /// Receives the run's timing. The sender is dropped if the run is cancelled.
     pub phases: watch::Receiver<Option<Phases>>,
-    /// What was counted, once a second.
+    /// The channel for the worker's per-second statistics.
     pub intervals: SyncSender<WorkerInterval>,
     /// Ends the run early.
     pub stop: Arc<AtomicBool>,
@@ -121,7 +121,7 @@ pub(crate) struct WorkerResult {
 
 /// How many workers drive `connections` connections on `cpus` processors.
 pub(crate) fn worker_count(connections: usize, cpus: usize) -> usize {
-    // On two cores or fewer the second one is the cluster's.
+    // With at most two cores, use one worker and leave the rest to the cluster.
     if cpus <= 2 { 1 } else { connections.min(cpus) }
 }
 
@@ -217,8 +217,7 @@ async fn start(plan: &WorkerPlan) -> Result<(Timer, Vec<Session>), StartError> {
     Ok((timer, sessions))
 }
 
-/// Connects to the leader or, for a connection that only reads, to the address whose turn it is;
-/// on a thread of its own.
+/// Connects on a blocking thread: to the leader, or round-robin for a read-only connection.
 async fn find_node(
     plan: &WorkerPlan,
     addresses: Vec<String>,
@@ -235,7 +234,7 @@ async fn find_node(
     tokio::task::spawn_blocking(find).await.expect("connecting does not panic")
 }
 
-/// What a connection's task has to look at.
+/// An event that wakes a connection's task.
 enum Event {
     Read(std::io::Result<usize>, Vec<u8>),
     Written(std::io::Result<()>, Vec<u8>),
@@ -250,7 +249,7 @@ enum Leave {
     Lost(String),
 }
 
-/// A connection's place in its worker.
+/// A worker's state for one connection.
 struct ConnectionSlot {
     group: GroupId,
     link: RefCell<Link>,
@@ -261,7 +260,7 @@ struct ConnectionSlot {
     over_at: Cell<Option<Nanos>>,
     /// The task has ended.
     ended: Cell<bool>,
-    /// Of a connection that only reads: whose turn it is among the nodes.
+    /// For a read-only connection, its round-robin index into the nodes' addresses.
     reader: Cell<Option<usize>>,
 }
 
@@ -281,7 +280,7 @@ struct Worker {
     shared: RefCell<Shared>,
     slots: Vec<ConnectionSlot>,
     timer: Timer,
-    /// What the timer is set to.
+    /// The timer's current deadline.
     armed: Cell<Nanos>,
     last_pace: Cell<Nanos>,
     interval_end: Cell<Option<Nanos>>,
@@ -328,7 +327,7 @@ impl Worker {
         stopped || now >= self.give_up || slot.link.borrow().is_finished(now)
     }
 
-    /// A connection's task: from session to session until the run is over.
+    /// Drives one connection, reconnecting as needed until the run is over.
     async fn drive(self: Rc<Self>, index: usize, first: Session) {
         let slot = &self.slots[index];
         let mut session = Some(first);
@@ -367,7 +366,7 @@ impl Worker {
 
     async fn pump_to_end(&self, slot: &ConnectionSlot, stream: &Stream) -> Leave {
         let leave = self.pump(slot, stream).await;
-        // Ends the read in flight, which on a ring holds the socket and a buffer.
+        // End the pending read, which keeps the socket and a buffer alive on io_uring.
         if let Err(error) = stream.shutdown() {
             tracing::debug!(%error, "the connection was closed already");
         }
@@ -395,10 +394,10 @@ impl Worker {
         }
     }
 
-    /// Keeps the addresses that were given and the cluster's own, the leader's first.
+    /// Merges the members' advertised addresses with the configured ones, with the leader first.
     fn learn_addresses(&self, session: &Session) {
         if session.is_relayed {
-            // From here, the members' own addresses may lead nowhere, or into another cluster.
+            // Behind a relay, advertised addresses may be unreachable or lead to another cluster.
             return;
         }
         let leader = session.welcome.node;
@@ -414,7 +413,7 @@ impl Worker {
         *self.addresses.borrow_mut() = addresses;
     }
 
-    /// Moves bytes between the link and the socket until one of them has had enough.
+    /// Moves bytes between the link and the socket until the link is done or the connection fails.
     async fn pump(&self, slot: &ConnectionSlot, stream: &Stream) -> Leave {
         let mut spare = Some(Vec::with_capacity(OUTPUT_BYTES));
         let mut read = pin!(stream.read(Vec::with_capacity(READ_BYTES)));
@@ -492,7 +491,7 @@ impl Worker {
     fn fill(&self, slot: &ConnectionSlot, now: Nanos) -> Result<(), LinkError> {
         let mut link = slot.link.borrow_mut();
         link.fill(now, &mut self.shared.borrow_mut())?;
-        // The connection was full, or gone, when the timer was set: it may want it earlier.
+        // The timer may have been set while this link could not send, so move it up if needed.
         if let Some(due) = link.next_wake() {
             let due = due.max(self.last_pace.get().plus(WAKE_NS_MIN));
             if due < self.armed.get() {
@@ -534,10 +533,10 @@ impl Worker {
                 };
                 self.slots.iter().filter(due).for_each(ConnectionSlot::wake);
             }
-            // What was woken sends now, and wants the timer for what is due then.
+            // Let the woken tasks send before computing the next deadline.
             tokio::task::yield_now().await;
         }
-        // Every connection may end before the housekeeper looks again.
+        // Report the last interval, in case all connections ended before the next housekeeping.
         self.send_interval(Nanos::now());
     }
 
@@ -547,7 +546,7 @@ impl Worker {
             let mut guard = self.timer.readable().await.expect("the runtime outlives its tasks");
             let read = rustix::io::read(self.timer.get_ref(), &mut expirations);
             guard.clear_ready();
-            // An error: it was set anew between the wake and the read.
+            // The read fails if the timer was rearmed after the wakeup. Keep waiting then.
             if read.is_ok() {
                 return;
             }
@@ -560,7 +559,7 @@ impl Worker {
         self.interval_end.set(self.phases.interval_end(now));
         let interval = WorkerInterval { end, snapshot: self.take_snapshot() };
         if self.plan.intervals.send(interval).is_err() {
-            // The bench has given up: so do we.
+            // The collector is gone, so stop the run.
             self.plan.stop.store(true, Ordering::Relaxed);
         }
     }
@@ -572,7 +571,7 @@ impl Worker {
     }
 
     fn result(&self) -> WorkerResult {
-        // The history's end is reached when every recorder is gone.
+        // The history writer finishes only after every recorder is dropped.
         drop(self.shared.borrow_mut().recorder.take());
         WorkerResult {
             snapshot: self.take_snapshot(),

@@ -20,7 +20,7 @@ use super::stats::Phases;
 use super::worker::{self, StartError, WorkerInterval, WorkerPlan, WorkerResult};
 use super::workload::Workload;
 
-/// Why there are no workers, or no numbers of theirs.
+/// Why the workers failed to start or to return results.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerPoolError {
     /// A worker could not start.
@@ -31,21 +31,21 @@ pub enum WorkerPoolError {
     Thread(#[from] ThreadError),
 }
 
-/// What a pool is started with.
+/// The inputs of a worker pool.
 pub(super) struct WorkerPoolPlan<'a> {
     /// The load of all workers together.
     pub workload: &'a Workload,
-    /// The logs that it goes to.
+    /// The logs that the workload uses.
     pub logs: Arc<[LogId]>,
     /// Where nodes of the cluster can be reached.
     pub addresses: &'a [String],
-    /// What is shown to them.
+    /// The credentials presented to the nodes.
     pub credentials: &'a Credentials,
     /// Processors that the workers may use.
     pub cpus: usize,
-    /// What the workers' runtimes work with.
+    /// The I/O backend of the workers.
     pub io: IoBackend,
-    /// The connections of the load that are this pool's.
+    /// The workload's connections that this pool drives.
     pub connections: Range<usize>,
     /// Where every operation is recorded.
     pub history: Option<&'a history::Writer>,
@@ -53,11 +53,11 @@ pub(super) struct WorkerPoolPlan<'a> {
     pub stop: &'a Arc<AtomicBool>,
 }
 
-/// Workers that are connected and wait for the word to begin. Dropping it lets them end.
+/// Connected workers that wait for the start signal. Dropping the pool lets them exit.
 pub(super) struct WorkerPool {
     /// The threads, each with its result.
     pub threads: Vec<JoinHandle<WorkerResult>>,
-    /// What they count; ends with the last of them.
+    /// The workers' per-second statistics. The channel closes when the last worker exits.
     pub intervals: Receiver<WorkerInterval>,
     phases: watch::Sender<Option<Phases>>,
 }
@@ -66,10 +66,10 @@ impl WorkerPool {
     /// Starts the workers and waits until all of them are connected.
     ///
     /// # Errors
-    /// [`WorkerPoolError`] when one is not; the others end then.
+    /// [`WorkerPoolError`] if any worker fails to connect. The others then exit.
     ///
     /// # Panics
-    /// When it has no connection, or one that is not the load's.
+    /// When the range of connections is empty or exceeds the workload's.
     pub(super) fn start(plan: WorkerPoolPlan<'_>) -> Result<WorkerPool, WorkerPoolError> {
         let WorkerPoolPlan { workload, connections, .. } = &plan;
         assert!(!connections.is_empty(), "a pool has something to do");
@@ -77,7 +77,7 @@ impl WorkerPool {
         let count = if workload.compression.is_none() {
             worker::worker_count(connections.len(), plan.cpus)
         } else {
-            // Compressing takes more time than the cluster does, so no core is left to it alone.
+            // Compression needs more CPU than the cluster does, so use every core.
             connections.len().min(plan.cpus.max(1))
         };
         let (ready_sender, ready) = sync_channel(count);
@@ -88,9 +88,9 @@ impl WorkerPool {
             let share = worker::share(plan.connections.len(), index, count);
             let first = plan.connections.start;
             let plan = WorkerPlan {
-                // The first of the connections and a number within the pool, which has no more
-                // workers than connections: unique over all crews, and below the connections of the
-                // load, by which a worker divides to find the log that it begins with.
+                // A pool has no more workers than connections, so this number is unique across
+                // pools. It is also below `worker_count`, which the choice of a worker's first log
+                // requires.
                 worker: (plan.connections.start + index) as u32,
                 worker_count: plan.workload.connections as u32,
                 connections: first + share.start..first + share.end,
@@ -117,15 +117,15 @@ impl WorkerPool {
         Ok(WorkerPool { threads, intervals, phases })
     }
 
-    /// Says when the run begins and ends.
+    /// Starts the run by sending its timing to the workers.
     ///
     /// # Errors
-    /// [`ThreadError::Panicked`] when no worker is there to hear it.
+    /// [`ThreadError::Panicked`] if all workers have already exited.
     pub(super) fn begin(&self, phases: Phases) -> Result<(), ThreadError> {
         self.phases.send(Some(phases)).map_err(|_| ThreadError::Panicked)
     }
 
-    /// Hears when the run begins and ends.
+    /// Returns a receiver for the run's timing.
     pub(super) fn phases(&self) -> watch::Receiver<Option<Phases>> {
         self.phases.subscribe()
     }
@@ -133,7 +133,7 @@ impl WorkerPool {
     /// Waits for the workers.
     ///
     /// # Errors
-    /// [`ThreadError::Panicked`] when one has.
+    /// [`ThreadError::Panicked`] if a worker panicked.
     pub(super) fn join(self) -> Result<Vec<WorkerResult>, ThreadError> {
         let joined = self.threads.into_iter().map(|thread| thread.join());
         joined.map(|result| result.map_err(|_| ThreadError::Panicked)).collect()

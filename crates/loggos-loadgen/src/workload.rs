@@ -23,17 +23,17 @@ pub(crate) const HISTORY_RECORD_BYTES_MIN: usize = 16;
 
 /// The most logs that a load is spread over.
 pub(crate) const LOGS_MAX: usize = 10_000;
-/// The most followers of one run.
+/// The maximum number of subscribers in one run.
 pub(crate) const FOLLOWERS_MAX: usize = 4096;
-/// Bytes of the time that a record carries for the followers.
+/// The size of the timestamp that a record carries for subscribers.
 pub const STAMP_BYTES: usize = 8;
 
 /// When an operation is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Pacing {
-    /// As soon as an earlier one was answered: always `inflight` of them are out.
+    /// Each reply triggers the next operation, so `inflight` operations are always outstanding.
     Closed,
-    /// At times fixed in advance, whether the cluster keeps up or not; latency counts from these.
+    /// On a fixed schedule, even if the cluster lags. Latency is measured from the scheduled time.
     Open {
         /// Records a second, over all connections.
         rate_per_s: f64,
@@ -53,7 +53,7 @@ pub enum ReadLevel {
 }
 
 impl ReadLevel {
-    /// As flags, reports and histories spell it.
+    /// The name used in flags, reports and histories.
     pub fn as_str(self) -> &'static str {
         match self {
             ReadLevel::Lease => "lease",
@@ -83,7 +83,7 @@ pub enum ReadFrom {
     Any,
 }
 
-/// A load. Public fields, checked by [`Workload::validate`].
+/// The parameters of a load. Check them with [`Workload::validate`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Workload {
@@ -101,11 +101,11 @@ pub struct Workload {
     pub warmup: Duration,
     /// When operations are sent.
     pub pacing: Pacing,
-    /// Appends among 100 operations; the rest are reads.
+    /// The percentage of operations that are appends. The rest are reads.
     pub append_percent: u8,
     /// How fresh reads must be.
     pub level: ReadLevel,
-    /// Who is asked for reads.
+    /// Which nodes serve the reads.
     pub read_from: ReadFrom,
     /// Whether every operation is recorded, with unique values.
     pub history: bool,
@@ -121,12 +121,12 @@ pub struct Workload {
     /// How each append or run is compressed.
     #[serde(default, skip_serializing_if = "Compression::is_none")]
     pub compression: Compression,
-    /// Logs that operations go to, in turn; 1: the log `default`.
+    /// The number of logs, which are used round-robin. With 1, the log is `default`.
     pub logs: usize,
-    /// Replaces `default`. Agents get only the log's number.
+    /// The name of a log to use instead of `default`. Agents receive only its id.
     #[serde(skip)]
     pub log: Option<String>,
-    /// Followers, each over a connection of its own.
+    /// The number of subscribers, each with its own connection.
     pub follow: usize,
 }
 
@@ -165,9 +165,9 @@ pub enum WorkloadError {
         flag: &'static str,
         /// The value that was given.
         value: f64,
-        /// The least that works.
+        /// The minimum allowed value.
         low: f64,
-        /// The most that works.
+        /// The maximum allowed value.
         high: f64,
     },
     /// The records of one append are over the limit of a request.
@@ -202,18 +202,17 @@ impl Workload {
         self.records_per_append * (self.record_bytes + RECORD_PREFIX_SIZE)
     }
 
-    /// Which one of the connections that only read connection `index` is; none when it appends, or
-    /// does both.
+    /// The index of this connection among the read-only ones, or `None` if it is not one of them.
     pub fn reader(&self, index: usize) -> Option<usize> {
         if self.read_from == ReadFrom::Leader || self.append_percent == 100 {
             return None;
         }
-        // Where there is to be any append, one connection does it.
+        // Round up, so that any share of appends gets at least one connection.
         let appenders = (self.connections * usize::from(self.append_percent)).div_ceil(100);
         index.checked_sub(appenders)
     }
 
-    /// What connection `index` does of the load.
+    /// Returns the workload adjusted for the role of connection `index`.
     pub(crate) fn of_connection(&self, index: usize) -> Workload {
         let append_percent = match self.reader(index) {
             Some(_) => 0,
@@ -225,8 +224,8 @@ impl Workload {
         Workload { append_percent, sessions, ..self.clone() }
     }
 
-    /// Where in each record the time stands that its append was started at, for the followers:
-    /// behind what a history needs.
+    /// The offset of the timestamp in each record, if there are subscribers. It follows the history
+    /// value, if any.
     pub(crate) fn stamp_at(&self) -> Option<usize> {
         let front = if self.history { HISTORY_RECORD_BYTES_MIN } else { 0 };
         (self.follow > 0).then_some(front)

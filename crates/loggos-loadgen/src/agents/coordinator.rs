@@ -25,11 +25,10 @@ use crate::run::{Observer, RunOptions, RunResult, ThreadError};
 use crate::stats::{Counts, Phases, Snapshot};
 use crate::worker::{WorkerInterval, WorkerResult, share};
 
-/// From "all are ready" to the first operation, beside a round trip.
+/// The delay between all agents being ready and the first operation, in addition to a round trip.
 const HEAD_START: Duration = Duration::from_millis(100);
 
-/// Intervals of a run besides its whole seconds: the warm-up and the measured phase need not end
-/// with one.
+/// Allows for two partial intervals: the warm-up and the measured phase need not be whole seconds.
 const ENDS: u64 = 2;
 
 /// An agent that takes part.
@@ -43,17 +42,17 @@ struct Agent {
     workers: usize,
 }
 
-/// What one has done.
+/// The result of one agent's part of the run.
 struct PartResult {
     result: WorkerResult,
     cpu: Duration,
     report: AgentReport,
 }
 
-/// Runs `options` on `agents` (`host:port`); as `bench::run`.
+/// Like `bench::run`, but generates the load on `agents` (`host:port`).
 ///
 /// # Errors
-/// [`AgentError`]; no agent goes on then.
+/// Returns an [`AgentError`] and stops the run on all agents.
 pub fn run(
     options: &RunOptions,
     agents: &[String],
@@ -95,7 +94,7 @@ pub fn run(
         threads.push(thread.spawn(listen).map_err(ThreadError::Start)?);
     }
     drop(sender);
-    // The coordinator's own CPU time: it has no part in the load.
+    // Discard the returned CPU time: the coordinator generates no load.
     collector.collect(&intervals, observer);
     let mut parts = Vec::with_capacity(threads.len());
     for thread in threads {
@@ -115,7 +114,7 @@ pub fn run(
     Ok(RunResult { agents: Some(reports), ..result })
 }
 
-/// One agent's backlog from the warm-up must not make up for another's late answers.
+/// Sums per-agent rates, so that one agent's warm-up backlog cannot hide another's late replies.
 fn sum_rates<'a>(
     whole: &mut OperationsReport,
     parts: impl Iterator<Item = &'a OperationsReport> + Clone,
@@ -143,7 +142,7 @@ fn check_count(agents: &[String], connections: usize) -> Result<(), AgentError> 
 }
 
 impl FrameError {
-    /// As something that has to do with `agent`.
+    /// Attributes this error to `agent`.
     fn of(self, agent: &str) -> AgentError {
         let agent = agent.to_owned();
         match self {
@@ -153,8 +152,7 @@ impl FrameError {
     }
 }
 
-/// Reads what `agent` says next, which has to be whole within `timeout`; a refusal and a failure
-/// are errors.
+/// Reads the agent's next message within `timeout`. `Refused` and `Failed` become errors.
 fn read(
     agent: &str,
     stream: &TcpStream,
@@ -203,7 +201,7 @@ fn connect(address: &str, token: Option<&Secret>) -> Result<Agent, AgentError> {
     }
 }
 
-/// Gives each agent its connections and waits until all of them stand.
+/// Assigns connections to each agent, and waits until all agents are ready.
 fn hand_out(options: &RunOptions, logs: &[LogId], agents: &mut [Agent]) -> Result<(), AgentError> {
     let count = agents.len();
     for (index, agent) in agents.iter_mut().enumerate() {
@@ -229,14 +227,14 @@ fn hand_out(options: &RunOptions, logs: &[LogId], agents: &mut [Agent]) -> Resul
     Ok(())
 }
 
-/// Tells every agent to start at the same moment, as well as their round trips tell it.
+/// Schedules a simultaneous start on all agents, compensating for their round-trip times.
 fn start(options: &RunOptions, agents: &[Agent]) -> Result<Phases, AgentError> {
     let slowest = agents.iter().map(|agent| agent.round_trip).max().unwrap_or_default();
     let lead = HEAD_START + slowest;
     let now = Instant::now();
     let start = Nanos::now().plus(lead.as_nanos() as u64);
     for agent in agents {
-        // The word is half a round trip on its way.
+        // The message takes half a round trip to arrive.
         let delay = lead.saturating_sub(now.elapsed() + agent.round_trip / 2);
         let message = Message::Start { delay_us: delay.as_micros() as u64 };
         write_within(&agent.stream, &message, &[], SEND_TIMEOUT)
@@ -254,7 +252,7 @@ struct Common {
 }
 
 impl Common {
-    /// Ends the run: whatever goes wrong at the other agents from here on follows from this.
+    /// Aborts the run. Only the first error is kept, because the abort causes the later ones.
     fn give_up(&self, error: AgentError) {
         self.first.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
         for stream in &self.streams {
@@ -276,7 +274,7 @@ impl Sums {
     /// Adds a snapshot.
     ///
     /// # Errors
-    /// When the sums are over [`COUNT_MAX`]: whatever is added up later need not ask.
+    /// When a sum exceeds [`COUNT_MAX`]. Later additions therefore need no overflow checks.
     fn add(&mut self, snapshot: &Snapshot) -> Result<(), FrameError> {
         self.counts.merge(&snapshot.appends.counts);
         self.counts.merge(&snapshot.reads.counts);
@@ -289,7 +287,7 @@ impl Sums {
     }
 }
 
-/// Takes in what `agent` says until it is done.
+/// Receives an agent's statistics until it sends `Done`.
 fn listen(
     agent: &Agent,
     phases: Phases,
@@ -306,7 +304,7 @@ fn listen(
         totals.1.add(&snapshot.reads);
         Ok::<_, AgentError>(())
     };
-    // A worker counts once a second, and at both ends of the measured phase.
+    // A worker reports once a second, and at both ends of the measured phase.
     let seconds = phases.measure_end.since(phases.start) / NANOS_PER_S + ENDS;
     let mut left = agent.workers as u64 * seconds;
     let done = loop {
@@ -363,7 +361,7 @@ fn listen(
     Ok(PartResult { result, cpu, report })
 }
 
-/// When an agent's interval ended, by this host's clock; none when it cannot be one of the run's.
+/// Converts an interval's end to this host's clock. Returns `None` if it is outside the run.
 fn interval_end(phases: Phases, end_ns: i64) -> Option<Nanos> {
     let length = phases.measure_end.since(phases.measure_begin) as i64;
     let warmup = phases.measure_begin.since(phases.start) as i64;

@@ -20,14 +20,14 @@ pub(super) struct Bounds {
     pub blob: usize,
 }
 
-/// Of a handshake, which anybody can send.
+/// The bounds for handshake messages, which are small because the sender is unauthenticated.
 pub(super) const HANDSHAKE: Bounds = Bounds { json: 4 * 1024, blob: 0 };
-/// Of a part of a run: up to ten thousand logs, and some addresses.
+/// The bounds for a `Run` message, which holds up to 10,000 log ids and a few addresses.
 pub(super) const PART: Bounds = Bounds { json: 1024 * 1024, blob: 0 };
-/// Of what an agent counted: five histograms.
+/// The bounds for an agent's statistics, which include five histograms.
 pub(super) const COUNTS: Bounds = Bounds { json: 64 * 1024, blob: PARTS * INTERCHANGE_BYTES_MAX };
 
-/// A stream that is given up at a point in time, whatever has come or gone until then.
+/// A stream with one overall deadline, which partial progress does not extend.
 struct Timed<'a> {
     stream: &'a TcpStream,
     until: Instant,
@@ -38,7 +38,7 @@ impl Timed<'_> {
         Timed { stream, until: Instant::now() + timeout }
     }
 
-    /// The time that is left; an error when none is, which a socket would take for no limit.
+    /// Returns the remaining time. Zero is an error, because to a socket it would mean no timeout.
     fn left(&self) -> io::Result<Option<Duration>> {
         let left = self.until.saturating_duration_since(Instant::now());
         if left.is_zero() { Err(late()) } else { Ok(Some(left)) }
@@ -49,7 +49,7 @@ fn late() -> io::Error {
     io::Error::new(ErrorKind::TimedOut, "timed out in the middle of a message")
 }
 
-/// A socket says that it would block when its time is over.
+/// Converts `WouldBlock`, which is how a socket reports its timeout, to a timeout error.
 fn in_time(result: io::Result<usize>) -> io::Result<usize> {
     result.map_err(|error| if error.kind() == ErrorKind::WouldBlock { late() } else { error })
 }
@@ -72,7 +72,7 @@ impl Write for Timed<'_> {
     }
 }
 
-/// Writes `message`, with `blob` behind it, within `timeout`.
+/// Writes `message` followed by `blob`, within `timeout`.
 pub(super) fn write_within(
     stream: &TcpStream,
     message: &Message,
@@ -82,7 +82,7 @@ pub(super) fn write_within(
     write_message(Timed::new(stream, timeout), message, blob)
 }
 
-/// Reads a message and the bytes that belong to it, within `bounds` and `timeout`.
+/// Reads a message and its binary payload, within `bounds` and `timeout`.
 pub(super) fn read_within(
     stream: &TcpStream,
     bounds: Bounds,
@@ -91,7 +91,7 @@ pub(super) fn read_within(
     read_message(Timed::new(stream, timeout), bounds)
 }
 
-/// Writes `message`, with `blob` behind it, at once.
+/// Writes `message` followed by `blob` from a single buffer.
 pub(super) fn write_message(
     mut stream: impl Write,
     message: &Message,
@@ -107,7 +107,7 @@ pub(super) fn write_message(
     Ok(stream.write_all(&bytes)?)
 }
 
-/// Reads a message and the bytes that belong to it, within `bounds`.
+/// Reads a message and its binary payload, within `bounds`.
 pub(super) fn read_message(
     mut stream: impl Read,
     bounds: Bounds,
@@ -153,11 +153,11 @@ mod tests {
         let (timeout, spacing) = (Duration::from_millis(500), Duration::from_millis(20));
         let (sender, ended) = std::sync::mpsc::sync_channel::<()>(0);
         let trickle = std::thread::spawn(move || {
-            // A head that announces more than comes, for as long as somebody listens.
+            // Announce a long message, then trickle it one byte at a time.
             let head = [b"LGB1".as_slice(), &4096u32.to_le_bytes(), &0u32.to_le_bytes()].concat();
             for byte in head.into_iter().chain(std::iter::repeat(b' ')) {
                 (&writer).write_all(&[byte]).unwrap();
-                // The pace of the trickle; it ends with the reader.
+                // Pause between bytes, and stop once the reader is done.
                 if ended.recv_timeout(spacing)
                     == Err(std::sync::mpsc::RecvTimeoutError::Disconnected)
                 {
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn a_reader_that_takes_nothing_makes_the_writer_late() {
         let (writer, reader) = pair();
-        // More than both sockets hold.
+        // Larger than the send and receive buffers together.
         let blob = vec![0; 64 * 1024 * 1024];
         let hello = Message::Hello { version: VERSION };
         let written = write_within(&writer, &hello, &blob, Duration::from_millis(100));

@@ -27,15 +27,15 @@ use crate::worker::WorkerInterval;
 use crate::worker_pool::{WorkerPool, WorkerPoolPlan};
 use crate::workload::LOGS_MAX;
 
-/// Connections that are looked at at a time: a coordinator's, and some that are told to go.
+/// The limit on concurrent connections: one coordinator, plus others that are being rejected.
 const GUESTS_MAX: usize = 16;
-/// How often the clock is looked at during a run.
+/// How often to check for a phase change during a run.
 const LOOK_UP: Duration = Duration::from_millis(50);
-/// The longest time until a start that is believed.
+/// The longest start delay that an agent accepts.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// Serves coordinators that connect to `listener`, with `cpus` processors and on `io`, until `stop`
-/// is set and another connection comes; `note` is told what happens, a line at a time.
+/// Serves coordinators on `listener`, using `cpus` processors and the `io` backend. Returns at the
+/// first connection after `stop` is set. `note` receives the log messages.
 ///
 /// # Errors
 /// When `listener` fails for good.
@@ -78,7 +78,7 @@ pub fn serve(
     Ok(())
 }
 
-/// Counts a guest until it has gone, also one for whom no thread could be made.
+/// Counts a connection until dropped, which also covers a failure to spawn its thread.
 struct Guest(Arc<Agent>);
 
 impl Drop for Guest {
@@ -96,7 +96,7 @@ struct Agent {
     note: Box<dyn Fn(&str) + Send + Sync>,
 }
 
-/// Makes the agent free again on every way out of a run.
+/// A guard that clears the agent's busy flag however the run ends.
 struct Busy<'a>(&'a AtomicBool);
 
 impl Drop for Busy<'_> {
@@ -138,7 +138,7 @@ impl Agent {
             Err(text) => return refuse(stream, Rejection::Invalid, text),
         };
         let result = self.take_part(stream, &part);
-        // Free before the coordinator can know that this bench is over, and begin another.
+        // Clear the busy flag before replying: the coordinator may start the next run at once.
         drop(busy);
         let (message, blob) = match result? {
             Ok((done, blob)) => (Message::Done(Box::new(done)), blob),
@@ -158,7 +158,7 @@ impl Agent {
         Ok(ring::hmac::verify(&super::proof_key(token), nonce.as_bytes(), &tag).is_ok())
     }
 
-    /// A part of a run: what is to be said in the end; or what the coordinator has done wrong.
+    /// Runs this agent's part and returns the outcome to report. Fails on a protocol error.
     fn take_part(&self, stream: &TcpStream, part: &Part) -> Result<Outcome, FrameError> {
         let stop = Arc::new(AtomicBool::new(false));
         let plan = WorkerPoolPlan {
@@ -195,13 +195,13 @@ impl Agent {
         let watched = stream.try_clone()?;
         watched.set_read_timeout(None)?;
         let gone = Arc::clone(&stop);
-        // The coordinator has nothing more to say: whatever comes, or its end, is the end here.
+        // The coordinator sends nothing more, so any message or a disconnect stops the run.
         let watcher = std::thread::spawn(move || {
             drop(read_message(&watched, HANDSHAKE));
             gone.store(true, Ordering::SeqCst);
         });
         let result = forward(stream, pool, phases, &stop);
-        // Ends the watcher; what is to be written can still be.
+        // Unblock the watcher thread, but keep the write side open for the final report.
         let shut = stream.shutdown(Shutdown::Read);
         if watcher.join().is_err() || shut.is_err() {
             tracing::debug!("the coordinator has gone");
@@ -224,7 +224,7 @@ fn refuse(stream: &TcpStream, reason: Rejection, text: String) -> Result<(), Fra
     write_within(stream, &Message::Refused { reason, text }, &[], SEND_TIMEOUT)
 }
 
-/// Hands every second of every worker on, and gathers what is left in the end.
+/// Forwards the workers' per-second statistics to the coordinator, and returns the final report.
 fn forward(
     stream: &TcpStream,
     pool: WorkerPool,
@@ -286,7 +286,7 @@ fn hand_on(
 }
 
 impl Part {
-    /// The part itself, if it can be done.
+    /// Validates the part and returns it.
     fn checked(self: Box<Part>) -> Result<Box<Part>, String> {
         self.workload.clone().validate().map_err(|error| error.to_string())?;
         let Part { workload, connections, addresses, logs } = &*self;

@@ -158,7 +158,7 @@ fn the_report_of_two_agents_is_the_sum_of_theirs() {
     assert_eq!((logged("append"), logged("read")), (result.appends.ok, reads.ok));
     assert_eq!((result.appends.failed, result.appends.unknown), (0, 0));
     assert!(result.cpu > Duration::ZERO && agents.iter().all(|agent| agent.cpu_s > 0.0));
-    // And they are free again.
+    // The agents are available for another run.
     run_on(&[&b.address], &server, workload()).unwrap();
 }
 
@@ -196,7 +196,7 @@ fn a_snapshot_arrives_as_it_was_sent_or_not_at_all() {
     assert!(again().into_snapshot(&vec![7; blob.len()]).is_err());
 }
 
-/// A coordinator that has said hello, and been welcomed.
+/// Connects as a coordinator and completes the handshake.
 fn shake_hands(agent: &Agent) -> TcpStream {
     let stream = agent.connect();
     write_message(&stream, &Message::Hello { version: VERSION }, &[]).unwrap();
@@ -222,7 +222,7 @@ fn an_agent_serves_one_bench_at_a_time_and_says_so() {
         _ => panic!("{error}, not {busy}"),
     }
     drop(first);
-    // Once it has noticed, the next may come.
+    // Once the agent has noticed the disconnect, it accepts another coordinator.
     agent.noted("127.0.0.1");
     run_on(
         &[&agent.address],
@@ -275,13 +275,13 @@ fn an_agent_refuses_what_it_does_not_understand() {
         write_message(&stream, &Message::Run(Box::new(bad)), &[]).unwrap();
         let (said, _) = read_message(&stream, HANDSHAKE).unwrap();
         assert!(matches!(said, Message::Refused { reason: Rejection::Invalid, .. }), "{said:?}");
-        // Free again before it says more to anybody.
+        // The agent is available again by the time it closes the connection.
         let mut rest = Vec::new();
         assert_eq!((&stream).read_to_end(&mut rest).unwrap(), 0);
     }
 }
 
-/// An agent that does as `act` says with each coordinator's first connection.
+/// Starts a fake agent that runs `act` on its first connection.
 fn fake(act: impl FnOnce(TcpStream) + Send + 'static) -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -307,7 +307,7 @@ fn an_agent_that_dies_in_the_run_ends_it_without_a_report() {
         let (said, _) = read_message(&stream, HANDSHAKE).unwrap();
         assert!(matches!(said, Message::Start { .. }), "{said:?}");
     });
-    // Far longer than the test may take: it has to end by itself.
+    // The run is far longer than the test, so only the agent's failure can end it.
     let long = Workload { duration: Duration::from_secs(3600), ..workload() };
     let error = run_on(&[&good.address, &address], &server, long).unwrap_err();
     dying.join().unwrap();
@@ -346,7 +346,7 @@ fn whoever_is_no_agent_is_named() {
     }
 }
 
-/// What a run says of an agent that is ready with `workers` and then says `messages`.
+/// Returns the run's error text when a fake agent reports `workers` and then sends `messages`.
 fn said_of(workers: usize, messages: Vec<(Message, Vec<u8>)>) -> String {
     let server = null_server();
     let (address, thread) = fake(move |stream| {
@@ -355,7 +355,7 @@ fn said_of(workers: usize, messages: Vec<(Message, Vec<u8>)>) -> String {
         write_message(&stream, &Message::Ready { workers }, &[]).unwrap();
         drop(read_message(&stream, HANDSHAKE));
         for (message, blob) in messages {
-            // The coordinator may have had enough already.
+            // The coordinator may already have disconnected.
             if write_message(&stream, &message, &blob).is_err() {
                 return;
             }

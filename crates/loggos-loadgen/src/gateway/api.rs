@@ -1,4 +1,4 @@
-//! What a load needs from each API of a gateway, and how failures are counted.
+//! The interface that each gateway protocol implements, and how its failures are counted.
 
 use std::io;
 
@@ -17,12 +17,12 @@ use crate::clock::Nanos;
 use crate::stats::Loss;
 use crate::workload::Workload;
 
-/// For followers a record begins with this byte, and then the time of its append in hexadecimal.
+/// With subscribers, each record starts with this byte and its append time in hexadecimal.
 pub(super) const STAMP_MARK: u8 = b'@';
-/// The mark and the time.
+/// The length of a timestamp: the marker byte and 16 hexadecimal digits.
 pub const STAMP_BYTES: usize = 17;
 
-/// When an append was started, and how it has ended.
+/// An append's start time and result.
 pub(super) type Reply = (Nanos, Result<(), GatewayError>);
 /// Bytes that contain the values of a log's new records.
 pub(super) type Events = BoxStream<'static, Bytes>;
@@ -44,7 +44,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// As flags and reports spell it.
+    /// The name used in flags and reports.
     pub fn name(self) -> &'static str {
         match self {
             Protocol::Native => "native",
@@ -107,7 +107,7 @@ impl GatewayError {
 pub(super) trait Endpoint: Clone + Send + Sync + 'static {
     type Link: Link;
 
-    /// Creates it, or finds that of an earlier run.
+    /// Creates the log, stream or topic, unless an earlier run has done so.
     async fn create(&self) -> Result<(), GatewayError>;
     fn open(
         &self,
@@ -122,7 +122,7 @@ pub(super) trait Link: Send + 'static {
     fn in_flight(&self) -> usize;
     /// Starts an append for each of these times.
     fn send(&mut self, due: &[Nanos]);
-    /// `None`: nothing is in flight. May be dropped half way.
+    /// Returns the next reply, or `None` if nothing is in flight. This is cancel safe.
     fn next(&mut self) -> impl Future<Output = Option<Reply>> + Send;
 }
 

@@ -19,7 +19,7 @@ use crate::stats::{Loss, Phases, Snapshot, Tally};
 use crate::worker::{DRAIN_TIMEOUT, WorkerInterval, WorkerResult};
 use crate::workload::{Pacing, Workload};
 
-/// How long it waits at most before it looks at the clock, or connects again.
+/// The longest wait between clock checks, and the pause before reconnecting.
 const PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) struct Appender<E> {
@@ -60,7 +60,7 @@ impl<E: Endpoint> Appender<E> {
         }
     }
 
-    /// Also returns how many records were acknowledged, those of the warm-up included.
+    /// Runs the load. Returns the result and the count of acknowledged records, including warm-up.
     pub(super) async fn run(
         mut self,
         mut link: E::Link,
@@ -100,7 +100,7 @@ impl<E: Endpoint> Appender<E> {
         }
     }
 
-    /// Returns when the next append is due, if there is room for it.
+    /// Sends the due appends. Returns when the next is due, unless the in-flight limit is reached.
     fn send_due(&mut self, link: &mut E::Link) -> Option<Nanos> {
         let now = Nanos::now().min(Nanos(self.phases.measure_end.0 - 1));
         let room = if self.has_failed { 0 } else { self.workload.inflight - link.in_flight() };

@@ -20,12 +20,12 @@ use crate::workload::Workload;
 
 pub(super) struct Followers {
     tally: Arc<Mutex<Tally>>,
-    /// How many records each has got.
+    /// The number of records that each subscriber has received.
     received: Vec<watch::Receiver<u64>>,
 }
 
 impl Followers {
-    /// They end with the runtime.
+    /// Spawns a task for each subscriber. The tasks end with the runtime.
     pub(super) fn start(
         runtime: &Runtime,
         streams: Vec<Events>,
@@ -49,7 +49,7 @@ impl Followers {
         Followers { received: streams.into_iter().map(start).collect(), tally }
     }
 
-    /// Waits until each has as many records as `appended` gives for its index.
+    /// Waits until each subscriber has received `appended(index)` records, or the timeout expires.
     pub(super) async fn finish(
         self,
         workload: &Workload,
@@ -65,7 +65,7 @@ impl Followers {
     }
 }
 
-/// Leaves the end of `text`, where a stamp may have begun.
+/// Drains the timestamps from `text`, keeping its last bytes in case they start another one.
 fn take_stamps(text: &mut Vec<u8>) -> Vec<Nanos> {
     let parse = |stamp: &[u8]| u64::from_str_radix(str::from_utf8(&stamp[1..]).ok()?, 16).ok();
     let marked = text.windows(STAMP_BYTES).filter(|stamp| stamp[0] == STAMP_MARK);

@@ -61,12 +61,12 @@ impl Log {
     async fn connect(&self) -> Result<SendRequest<Body>, GatewayError> {
         let socket = connect(&self.address, &self.credentials, vec![b"h2".to_vec()]).await?;
         let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(socket)).await?;
-        // Its requests report how it ends.
+        // Connection errors surface through the requests, so the task's result is ignored.
         tokio::spawn(connection);
         Ok(sender)
     }
 
-    /// An append, or a session of them.
+    /// Builds the request for one append or for an append session.
     fn append(&self, body: Body) -> Request<Body> {
         let media_type = match self.protocol {
             Protocol::S2 => "s2s/proto",
@@ -113,7 +113,7 @@ impl Endpoint for Log {
         Ok(())
     }
 
-    /// Its new records as Server-Sent Events.
+    /// Subscribes to new records with Server-Sent Events.
     async fn follow(&self) -> Result<Events, GatewayError> {
         let path = match self.protocol {
             Protocol::Http => format!("api/v1/logs/{}/follow?from=tail", self.name),
@@ -134,7 +134,7 @@ fn uri(address: &str, path: &str) -> io::Result<Uri> {
     format!("http://{address}/{path}").parse().map_err(io::Error::other)
 }
 
-/// Sends the request now. The future gives the body of a success.
+/// Sends the request immediately. The future yields the response body if the status is 2xx.
 fn send(
     sender: &mut SendRequest<Body>,
     request: Request<Body>,
@@ -150,11 +150,11 @@ fn send(
     }
 }
 
-/// The bytes of an append. They are encoded once: the load measures the server.
+/// An append that is encoded only once, so that the benchmark measures the server, not the encoder.
 #[derive(Debug)]
 struct Template {
     bytes: Bytes,
-    /// Where the time of each record goes.
+    /// The byte offset of each record's timestamp.
     stamps: Vec<usize>,
 }
 
@@ -176,7 +176,7 @@ impl Template {
         Template { bytes, stamps }
     }
 
-    /// An append that was started then.
+    /// Returns the encoded append with its timestamps set to `started`.
     fn at(&self, started: Nanos) -> Bytes {
         if self.stamps.is_empty() {
             return self.bytes.clone();

@@ -50,7 +50,7 @@ pub(super) fn fill_stamps(block: &mut [u8], workload: &Workload, at: usize, star
     }
 }
 
-/// Writes the values from `value` on over the records of `block`.
+/// Fills the records of `block` with consecutive values, starting at `value`.
 pub(super) fn fill_values(block: &mut [u8], workload: &Workload, worker: u32, value: u64) {
     let stride = RECORD_PREFIX_SIZE + workload.record_bytes;
     for (index, entry) in block.chunks_mut(stride).enumerate() {

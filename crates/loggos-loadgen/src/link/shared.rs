@@ -18,13 +18,13 @@ const READ_SPAN_RECORDS: u64 = 64 * 1024;
 /// What the connections of one worker share.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// Which of the workers it is.
+    /// The number of this worker.
     pub worker: u32,
-    /// What became of its appends.
+    /// The worker's append statistics.
     pub appends: Tally,
-    /// What became of its reads.
+    /// The worker's read statistics.
     pub reads: Tally,
-    /// Of the measured phase of an open loop: from when an operation was due until it was sent.
+    /// The delay from scheduled to actual send time, in the measured phase of an open loop.
     pub lag: Latencies,
     /// The history, when it is recorded.
     pub recorder: Option<Recorder>,
@@ -37,17 +37,16 @@ pub(crate) struct Shared {
     pub(super) logs: Arc<[LogId]>,
     /// The tail that is known of each log.
     tails: Vec<u64>,
-    /// Of each group, in order: its logs by their index, and which of them is next.
+    /// For each group, in order: its id, the indices of its logs, and a round-robin cursor.
     groups: Vec<(GroupId, Vec<u32>, usize)>,
     rng: Rng,
 }
 
 impl Shared {
-    /// The state of worker `worker`, where all numbers of workers are below `worker_count`, over
-    /// `logs`.
+    /// Creates the state of one worker. Worker numbers are below `worker_count`.
     ///
     /// # Panics
-    /// When its number is not.
+    /// When `worker` is not below `worker_count`, or `logs` is empty.
     pub(crate) fn new(
         workload: &Workload,
         worker: u32,
@@ -74,7 +73,7 @@ impl Shared {
         }
     }
 
-    /// A process number that nobody else has.
+    /// Returns a history process id that is unique across workers.
     pub(super) fn new_process(&mut self) -> u32 {
         let process = self.process_next;
         self.process_next = process.wrapping_add(self.process_stride);
@@ -90,7 +89,7 @@ impl Shared {
         log
     }
 
-    /// The position of the next read: among the last records known.
+    /// Picks a random read position near the log's known tail.
     pub(super) fn read_from(&mut self, log: u32) -> Position {
         let tail = self.tails[log as usize];
         let span = tail.clamp(1, READ_SPAN_RECORDS);
@@ -103,7 +102,7 @@ impl Shared {
     }
 }
 
-/// The group that connection `index` goes to: those of the logs in turn.
+/// The group of connection `index`. The logs' groups are assigned round-robin.
 pub(crate) fn group_of(logs: &[LogId], index: usize) -> GroupId {
     let mut groups: Vec<GroupId> = logs.iter().map(|log| log.group()).collect();
     groups.sort_unstable();
@@ -111,9 +110,9 @@ pub(crate) fn group_of(logs: &[LogId], index: usize) -> GroupId {
     groups[index % groups.len()]
 }
 
-/// The logs by group; workers go through them at different places.
+/// Partitions the logs by group, and staggers the workers' starting points within each group.
 fn by_group(logs: &[LogId], worker: usize, worker_count: usize) -> Vec<(GroupId, Vec<u32>, usize)> {
-    // Else the place to begin at could be behind the last log.
+    // Otherwise the starting index could be past the last log.
     assert!(worker < worker_count, "worker {worker} of {worker_count}");
     let mut groups = BTreeMap::<GroupId, Vec<u32>>::new();
     for (index, log) in logs.iter().enumerate() {

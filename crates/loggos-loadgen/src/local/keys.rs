@@ -9,10 +9,10 @@ use loggos_base::NodeId;
 use loggos_security::{Authority, Credentials, KeyKind, Validity, random_secret, write_file};
 use loggos_tls::{Certificates, Role, TlsFiles};
 
-/// Nobody is to be warned of their expiry.
+/// Long enough that the certificates trigger no expiry warning.
 const VALID_DAYS: u16 = 365;
 
-/// What one embedded cluster was given.
+/// The certificates and root token of one embedded cluster.
 #[derive(Debug)]
 pub(super) struct Keys {
     folder: PathBuf,
@@ -20,7 +20,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// Writes certificates for so many nodes, if any, and a root token if one is wanted.
+    /// Writes certificates if a node count is given, and a root token if `has_token` is set.
     pub(super) fn make(
         folder: &Path,
         cluster: &str,

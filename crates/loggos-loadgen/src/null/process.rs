@@ -18,7 +18,7 @@ pub enum NullProcessError {
     /// A system call failed.
     #[error("the null server cannot be started: {0}")]
     System(#[from] io::Error),
-    /// It ended, or said something else than where it listens.
+    /// The process exited or printed something other than its address.
     #[error("the null server is not listening; it printed `{said}` ({status})")]
     Silent {
         /// The first line that it printed.
@@ -46,7 +46,7 @@ impl NullProcess {
             .args(["--exit-with-parent", &std::process::id().to_string()])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            // A group of its own: Ctrl-C is for the parent, which ends it.
+            // Use a new process group, so Ctrl-C reaches only the parent, which stops the child.
             .process_group(0)
             .spawn()?;
         let mut said = String::new();
@@ -74,7 +74,7 @@ impl NullProcess {
 }
 
 fn end(child: &mut Child) -> io::Result<ExitStatus> {
-    // No error when it has ended by itself.
+    // `kill` succeeds even if the child has already exited.
     child.kill()?;
     child.wait()
 }

@@ -25,17 +25,16 @@ use rustix::event::{EventfdFlags, eventfd};
 use super::NullState;
 use crate::accept::Acceptor;
 
-/// Bytes of one read from a socket.
+/// The buffer size for socket reads.
 const READ_BYTES: usize = 256 * 1024;
-/// Once so many bytes of answers wait to be sent on a connection, nothing more is answered before
-/// these have gone: a read of many requests for records would make gigabytes. Far above what a read
-/// of appends makes.
+/// A connection stops processing requests once this much output is pending. Otherwise one buffer of
+/// read requests could produce gigabytes. Append replies stay far below this limit.
 const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
 /// Events taken from the kernel at a time.
 const EVENTS_MAX: usize = 256;
-/// Connections at a time: several agents' worth.
+/// The limit on concurrent connections, which is enough for several agents.
 const CONNECTIONS_MAX: usize = 16 * 1024;
-/// What the wake of a thread is known by among its connections' numbers.
+/// The epoll token of a thread's wakeup event. All other tokens are connection numbers.
 const WAKE: u64 = u64::MAX;
 
 /// A running null server; dropping it ends it.
@@ -48,7 +47,7 @@ pub struct NullServer {
 }
 
 impl NullServer {
-    /// Serves whoever connects to `listener`, with `threads` threads and one that accepts.
+    /// Serves `listener` with `threads` reactor threads and one accepting thread.
     ///
     /// # Errors
     /// When a thread cannot be made.
@@ -86,7 +85,7 @@ impl NullServer {
         self.address
     }
 
-    /// Waits for its end, which does not come by itself.
+    /// Blocks until the server's threads exit, which happens only after a failure.
     pub fn wait(mut self) {
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
@@ -110,7 +109,7 @@ impl Drop for NullServer {
     }
 }
 
-/// Connections on their way to a thread.
+/// Accepted connections that a reactor thread has yet to pick up.
 #[derive(Debug)]
 struct Inbox {
     arrived: Mutex<Vec<TcpStream>>,
@@ -146,7 +145,7 @@ impl Inbox {
     }
 }
 
-/// Hands whoever connects to the thread with the fewest connections.
+/// Accepts connections, and assigns each to the thread that has the fewest.
 fn accept(listener: &TcpListener, inboxes: &[Arc<Inbox>], stopping: &AtomicBool) {
     let mut acceptor = Acceptor::new(listener, stopping, |line: &str| tracing::warn!("{line}"));
     let held = |inbox: &Arc<Inbox>| inbox.held.load(Ordering::Relaxed);
@@ -156,7 +155,7 @@ fn accept(listener: &TcpListener, inboxes: &[Arc<Inbox>], stopping: &AtomicBool)
             Ok(None) => return,
             Err(error) => {
                 tracing::error!(%error, "the null server can no longer accept connections");
-                // Whoever waits for its end is to hear of it.
+                // Stop the other threads too, so that `wait` returns.
                 stopping.store(true, Ordering::SeqCst);
                 return inboxes.iter().for_each(|inbox| inbox.wake());
             }
@@ -191,12 +190,12 @@ struct Guest {
     stream: TcpStream,
     encoder: FrameEncoder,
     decoder: FrameDecoder<Vec<u8>>,
-    /// Bytes of a read that were not looked at, since enough answers waited.
+    /// Received bytes left unprocessed because the output limit was reached.
     input: Vec<u8>,
-    /// Answers that the socket has not taken, from `sent` on.
+    /// Encoded responses. The bytes from `sent` onwards are not written yet.
     output: Vec<u8>,
     sent: usize,
-    /// Whether room in the socket is awaited instead of requests.
+    /// Whether epoll watches the socket for writability instead of readability.
     blocked: bool,
 }
 
@@ -218,7 +217,7 @@ impl Guest {
         !self.output.is_empty() || !self.input.is_empty()
     }
 
-    /// Sends what is left to send, and then goes on with the last read or reads once; answers.
+    /// Flushes pending output, then answers the requests in the leftover input or in one new read.
     fn turn(
         &mut self,
         state: &NullState,
@@ -247,8 +246,7 @@ impl Guest {
         self.send()
     }
 
-    /// Answers the requests in `bytes` until they end or enough answers wait: how many bytes that
-    /// were.
+    /// Answers the requests in `bytes`, up to the output limit. Returns the bytes consumed.
     fn answer(
         &mut self,
         state: &NullState,
@@ -400,7 +398,7 @@ mod tests {
         stranger.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
         let mut answer = Vec::new();
-        // Closed without a word; with a reset, since not all was read.
+        // The server closes without a reply. Unread input may turn the close into a reset.
         match stranger.read_to_end(&mut answer) {
             Ok(_) => assert!(answer.is_empty()),
             Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset),
@@ -421,7 +419,7 @@ mod tests {
             let count = stream.read(&mut buffer).unwrap();
             connection.receive(&buffer[..count], |_| {}).unwrap();
         }
-        // More answers than the sockets hold (44 bytes and more each), before the first is read.
+        // The replies, of at least 44 bytes each, fill the socket buffers before any is read.
         const REQUESTS: u32 = 60_000;
         for tag in 0..REQUESTS {
             let log = loggos_base::LogId(0);
@@ -448,7 +446,7 @@ mod tests {
         assert!(tags.iter().enumerate().all(|(index, tag)| index as u32 == *tag));
     }
 
-    /// So many requests for as much as one brings, as bytes.
+    /// Encodes `count` read requests, each for the largest possible reply.
     fn read_requests(count: u64) -> Vec<u8> {
         let (mut encoder, mut bytes) = (FrameEncoder::new(), Vec::new());
         for request in (0..count).map(RequestId) {
@@ -461,7 +459,7 @@ mod tests {
         bytes
     }
 
-    /// The requests that the answers on `stream` are to, until there are `count`.
+    /// Reads `count` responses from `stream`, and returns their request ids.
     fn answered(mut stream: &TcpStream, count: usize) -> Vec<u64> {
         let (mut decoder, mut buffer) = (FrameDecoder::plain(), vec![0; READ_BYTES]);
         let mut found = Vec::new();
@@ -486,11 +484,11 @@ mod tests {
         state.tails[0].store(1 << 40, Ordering::Relaxed);
         state.record_bytes.store(64 * 1024, Ordering::Relaxed);
         let mut guest = Guest::new(stream);
-        // Some 60 MB of answers, to a few kilobytes.
+        // A few kilobytes of requests produce about 60 MB of responses.
         const REQUESTS: u64 = 64;
         client.write_all(&read_requests(REQUESTS)).unwrap();
         let bound = OUTPUT_BYTES_MAX + READ_BYTES_MAX + 4096;
-        // Nobody reads, however often there is a turn.
+        // While the client does not read, the output stays bounded over any number of turns.
         while !guest.is_busy() {
             guest.turn(&state, &mut buffer, &mut scratch).unwrap();
         }
@@ -499,7 +497,7 @@ mod tests {
             assert!(guest.output.len() <= bound, "{}", guest.output.len());
         }
         assert!(!guest.output.is_empty() && !guest.input.is_empty(), "the sockets hold less");
-        // Then somebody does, and gets everything, in its order.
+        // Once the client reads, it gets every response in order.
         guest.stream.set_nonblocking(false).unwrap();
         let reader = std::thread::spawn(move || answered(&client, REQUESTS as usize));
         while guest.is_busy() {

@@ -66,7 +66,7 @@ fn report() -> Report {
     }
 }
 
-/// The contract's object, key for key and in its order.
+/// The stable JSON format, with every key in order.
 const GOLDEN: &str = concat!(
     r#"{"version":"0.1.0","commit":"abc","host":{"kernel":"6.18","cpus":2,"cpu_model":"cpu","#,
     r#""memory_bytes":8000000000,"filesystem":"ext4","disk":"vda","io":"uring"},"#,
@@ -163,7 +163,7 @@ fn a_null_server_is_called_so() {
     let text = report.to_text();
     assert!(text.contains("stores nothing") && !text.contains("durability fsync"), "{text}");
     assert!(text.contains("servers 1.50 us of cpu an append"), "{text}");
-    // The host's baseline is shown, and not compared with what was not written.
+    // The baseline is shown without a comparison, because a null server writes nothing.
     assert!(text.contains("lone commit 200.0 us") && !text.contains("p50 is"), "{text}");
 }
 

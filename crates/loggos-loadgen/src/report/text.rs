@@ -15,7 +15,7 @@ impl Report {
         text
     }
 
-    /// Where and on what it ran: the lines that the runs of a sweep have in common.
+    /// Formats the header lines about the host and cluster, which all runs of a sweep share.
     pub fn head_to_text(&self) -> String {
         let mut text = String::new();
         self.write_head(&mut text).expect("writing to a string does not fail");

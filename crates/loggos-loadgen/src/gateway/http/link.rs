@@ -93,7 +93,7 @@ impl Link for HttpLink {
             Mode::Session { session, pending } => {
                 let frames: Vec<Bytes> = due.iter().map(|started| template.at(*started)).collect();
                 pending.extend(due);
-                // Where the session has ended, its acknowledgements say why.
+                // If the session has ended, the acknowledgement stream reports the error.
                 _ = session.frames.send(frames.concat().into());
             }
         }

@@ -18,7 +18,7 @@ const SASL_HANDSHAKE: Api = Api { key: 17, version: 1 };
 const SASL_AUTHENTICATE: Api = Api { key: 36, version: 0 };
 const CLIENT_ID: &str = "loggos-bench";
 
-/// A request, in a version without tagged fields that Kafka has supported since 2.4.
+/// A request type, in a version without tagged fields that Kafka has supported since 2.4.
 #[derive(Clone, Copy)]
 pub(super) struct Api {
     pub key: i16,
@@ -63,7 +63,7 @@ impl Connection {
         _ = self.requests.send(out.into_chunks());
     }
 
-    /// The body of the next response. May be dropped half way.
+    /// Returns the body of the next response. This is cancel safe.
     pub(super) async fn receive(&mut self) -> Result<Reader, GatewayError> {
         let closed = || {
             io::Error::other("disconnected: is it a Kafka port, and does it need TLS or a token?")
@@ -109,7 +109,7 @@ pub(super) fn write_partition(out: &mut Writer, topic: &str, mut fields: impl Fn
     });
 }
 
-/// Reads the answer to such a list as far as its error code, and returns that.
+/// Reads a response for a single partition up to its error code, and returns the code.
 pub(super) fn read_partition(response: &mut Reader) -> Decoded<i16> {
     let (_topics, _name) = (response.i32()?, response.string()?);
     let (_partitions, _index) = (response.i32()?, response.i32()?);

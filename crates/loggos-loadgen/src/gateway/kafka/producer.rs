@@ -24,7 +24,7 @@ pub(in crate::gateway) struct Producer {
     topic: String,
     workload: Workload,
     next: ProducerBatch,
-    /// The size of the last batch, and so of the next.
+    /// The size of the last batch, which is also the expected size of the next.
     batch_bytes: usize,
     pending: VecDeque<Nanos>,
 }
