@@ -40,7 +40,7 @@ pub struct EmbeddedOptions {
     pub groups: u16,
     /// Where to listen. The default is this member's own address.
     pub listen: Option<SocketAddr>,
-    /// The budget for caches and key spaces. The default is what the process may use.
+    /// The budget for caches and key spaces. The default is the memory available to the process.
     pub memory_bytes: Option<u64>,
     /// How much log to preallocate while idle. The default is up to 1 GiB.
     pub preallocate_bytes: Option<u64>,

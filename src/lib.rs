@@ -6,8 +6,8 @@
 //! `docs/architecture.md` is the map of the code, and `docs/formats.md` describes the formats on
 //! disk and on the wire. Programs that use a cluster need only the crate `loggos-client`.
 
-// They panic when the stream is closed or full, and block when nobody reads it: `cli/stderr.rs` and
-// `cli/output.rs` do not.
+// The print macros panic if the stream is closed or full, and block if nobody reads it. Use
+// `cli/stderr.rs` and `cli/output.rs` instead.
 #![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
 
 pub mod cli;
@@ -36,7 +36,7 @@ pub mod base {
         };
     }
 
-    /// What a record block is made of.
+    /// The encoding of record blocks.
     pub mod records {
         pub use loggos_base::records::push_record;
     }
@@ -81,7 +81,7 @@ pub mod paxos {
     };
 }
 
-/// What clients may ask of a node, and the loop of a group's thread.
+/// Client request handling, and the event loop of a group's thread.
 pub mod server {
     pub use loggos_node::server::{Server, run};
 }
@@ -98,7 +98,7 @@ pub mod sim {
     }
 }
 
-/// The meaning of chosen batches.
+/// The state machine that applies chosen batches.
 pub mod state_machine {
     pub use loggos_state::{
         BATCH_HEADER_SIZE, BatchBuilder, BatchView, Command, CommandKind, StateEncoding,
@@ -119,7 +119,7 @@ pub mod wire {
         decode_message, encode_message,
     };
 
-    /// What clients ask, and what they get.
+    /// The encoding of client requests and responses.
     pub mod client {
         pub use loggos_node::wire::client::{decode_request, encode_request, encode_response};
     }

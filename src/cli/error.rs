@@ -17,21 +17,21 @@ pub(crate) enum Exit {
     Usage = 2,
     /// The operation failed, certainly without effect.
     Failed = 3,
-    /// The outcome is unknown: the operation may have taken effect or not; or a part of it has; or
-    /// it has, and what came of it could not be printed.
+    /// The operation may have taken effect, took effect only in part, or succeeded but its result
+    /// could not be printed.
     Unknown = 4,
     /// The node stopped because a write or flush of its log failed.
     Disk = 5,
     /// The node found its data corrupted at start and did not join.
     Corrupt = 6,
-    /// The node was asked to stop, and ended without what hung in the kernel. What it had
-    /// acknowledged is durable.
+    /// The node was asked to stop, and exited with I/O still stuck in the kernel. All acknowledged
+    /// writes are durable.
     Hung = 7,
     /// The node was removed from its cluster: it stopped.
     Removed = 8,
     /// The node's replica differs from a majority of its peers: it stopped.
     Diverged = 9,
-    /// The node met what only a newer version understands, and stopped before it was applied.
+    /// The node found data that needs a newer version, and stopped before applying it.
     NewerVersion = 10,
 }
 
@@ -71,9 +71,9 @@ pub(crate) struct CliError {
 }
 
 impl CliError {
-    /// An error with an exit code of its own.
+    /// Creates an error with the given exit code.
     pub(crate) fn new(exit: Exit, message: impl fmt::Display) -> CliError {
-        // One line, whatever the sources say.
+        // Keep the message on one line, even if its source has several.
         let message = message.to_string().replace('\n', "; ");
         CliError { exit, message }
     }

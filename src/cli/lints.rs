@@ -14,7 +14,7 @@ use crate::cli::client::logs::utc;
 use crate::cli::node::settings::variable_of;
 
 const CREDENTIALS: [&str; 4] = ["tls_ca", "tls_cert", "tls_key", "token_file"];
-/// Variables that have a meaning of their own.
+/// Environment variables that are read independently of a command's flags.
 const VARIABLES: [&str; 4] = ["LOGGOS_LOG", "LOGGOS_PROFILE", "LOGGOS_TARGET", "LOGGOS_TOKEN"];
 /// From 1973 to 5138. A present time in seconds or microseconds is outside this range.
 const PLAUSIBLE_MS: Range<u64> = 100_000_000_000..100_000_000_000_000;

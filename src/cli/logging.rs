@@ -13,7 +13,7 @@ use super::stderr::LogWriter;
 
 const VARIABLE: &str = "LOGGOS_LOG";
 
-/// The beginnings of the names of the crates that log.
+/// The name prefixes of the crates that write log messages.
 const CRATES: [&str; 8] =
     ["loggos", "axum", "h2", "hyper", "object_store", "reqwest", "tokio", "tower"];
 
@@ -83,8 +83,8 @@ pub(super) fn init(default: &str) -> Result<(), CliError> {
     subscriber.with_target(false).try_init().map_err(CliError::failed)
 }
 
-/// Returns the filter to use, and its first unknown word. `tracing` takes any word for a module and
-/// silences all others, so such a filter gets the `default` level unless it has one.
+/// Returns the filter to use and its first unknown word. `tracing` treats an unknown word as a
+/// module name and silences all other modules, so the `default` level is added if none is given.
 fn complete<'a>(text: &'a str, default: &'a str) -> (String, Option<&'a str>) {
     let mut directives = Vec::from_iter(text.split(',').map(str::trim).filter(|of| !of.is_empty()));
     let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();

@@ -65,7 +65,7 @@ fn run_command_line() -> ExitCode {
     }
     let default = match command {
         Command::Serve(_) | Command::Gateway(_) => "info",
-        // What simulated nodes warn of is what they are put through.
+        // Simulated nodes would only warn about the injected faults.
         #[cfg(feature = "sim")]
         Command::Sim(_) => "off",
         _ => "warn",
@@ -85,7 +85,7 @@ fn exit_code(result: Result<ExitCode, CliError>) -> ExitCode {
     }
 }
 
-/// Help and version go to standard output; anything else is wrong flags.
+/// Prints help and version to standard output, and any other clap error as a usage error.
 fn refuse(error: &clap::Error) -> ExitCode {
     let asked_for = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
     if !asked_for {
@@ -161,7 +161,7 @@ fn run_serve(args: ServeArgs, settings: &str) -> Result<(), CliError> {
     node::serve::run(&args.options()?, &security)
 }
 
-/// A node, or a gateway, outlives the terminal that it was started from, also while it starts.
+/// Ignores SIGHUP, so that a node or gateway survives losing its terminal, even during startup.
 fn ignore_hangups() -> Result<(), CliError> {
     let flag = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(SIGHUP, flag)

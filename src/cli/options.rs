@@ -49,8 +49,8 @@ pub(crate) const SEGMENT_BYTES_MAX: u64 = 2048 * MIB as u64;
 
 const _: () = assert!(SEGMENT_BYTES_MIN >= segment_bytes_min(BUFFER_BYTES_MAX));
 
-/// What one of `nodes` nodes on the same file system preallocates by default: all of them together
-/// take at most an eighth of the free space.
+/// The default preallocation for each of `nodes` nodes that share a file system. Together they take
+/// at most an eighth of the free space.
 pub(crate) fn preallocate_bytes_default(free_bytes: u64, nodes: u64) -> u64 {
     PREALLOCATE_BYTES_DEFAULT.min(free_bytes / 8 / nodes)
 }
@@ -63,7 +63,7 @@ pub(crate) fn segment_bytes_default(groups: u16) -> u64 {
 /// Longest name of a cluster in bytes.
 pub(crate) const CLUSTER_NAME_BYTES_MAX: usize = 64;
 
-/// Whether a cluster may have this name. It fits a file's name and a URI.
+/// Whether this is a valid cluster name, which must be safe in file names and URIs.
 pub(crate) fn is_plain_name(name: &str) -> bool {
     let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     (1..=CLUSTER_NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(good)
@@ -76,7 +76,7 @@ pub(crate) struct ServeOptions {
     pub data: PathBuf,
     /// Where to listen; none: the node's own member address.
     pub listen: Option<HostPort>,
-    /// Members that are reached at another address than the data directory says.
+    /// Overrides for the member addresses stored in the data directory.
     pub addresses: Vec<Member>,
     /// Where to serve HTTP, and etcd's clients.
     pub gateways: GatewayAddresses,
@@ -84,11 +84,11 @@ pub(crate) struct ServeOptions {
     pub kafka: KafkaPortArgs,
     /// Where clients reach the etcd API, if the node serves it.
     pub etcd_advertised: Option<HostPort>,
-    /// How they compress their appends.
+    /// How the gateways compress their appends.
     pub gateway_compression: Compression,
     /// The other web sites whose pages may use the HTTP gateway.
     pub allowed_origins: Vec<AllowedOrigin>,
-    /// How the node asks to be added to its cluster; none: it does not.
+    /// If set, the node asks its cluster to add it.
     pub join: Option<JoinOptions>,
     /// How to format the directory if it is empty.
     pub format: Option<FormatOptions>,
@@ -98,42 +98,42 @@ pub(crate) struct ServeOptions {
     pub io: Option<IoFlag>,
     /// How a batch becomes durable.
     pub log_sync: LogSync,
-    /// As `Config::election_timeout` has it.
+    /// The value for `Config::election_timeout`.
     pub election_timeout: Duration,
-    /// As `Config::heartbeat_interval` has it.
+    /// The value for `Config::heartbeat_interval`.
     pub heartbeat_interval: Duration,
-    /// As `Config::clock_drift_ppm_max` has it.
+    /// The value for `Config::clock_drift_ppm_max`.
     pub clock_drift_ppm: u32,
-    /// As `NodeOptions::clock_jump_hold` has it.
+    /// The value for `NodeOptions::clock_jump_hold`.
     pub clock_jump_hold: Duration,
     /// `Config::priority` of every group; none: each group prefers one of the members.
     pub priority: Option<u8>,
-    /// As `LogOptions::verify_at_start` has it.
+    /// The value for `LogOptions::verify_at_start`.
     pub verify_at_start: bool,
-    /// As `LogOptions::scrub_interval` has it.
+    /// The value for `LogOptions::scrub_interval`.
     pub scrub_interval: Option<Duration>,
-    /// What the logs of all groups preallocate together while they are idle; none: the default of
+    /// The total bytes that all groups preallocate while idle. `None` means
     /// [`preallocate_bytes_default`].
     pub preallocate_bytes: Option<u64>,
-    /// The most that the logs of all groups keep together for members that are away.
+    /// The maximum total log bytes that all groups retain for unreachable members.
     pub held_bytes: u64,
-    /// The memory budget; none: what the process may use.
+    /// The memory budget. `None` means the memory available to the process.
     pub memory_bytes: Option<u64>,
-    /// How fast old records are read while their group's log is written.
+    /// The rate limit for reading old records while their group's log is being written.
     pub scan_bytes_per_s: u64,
-    /// How far the logs of all groups together may be over 1.5 times their kept records.
+    /// The total bytes by which all groups' logs may exceed 1.5 times their retained records.
     pub compaction_slack_bytes: u64,
-    /// The cores that the groups' threads are pinned to, in turn; none: any.
+    /// The cores to pin the groups' threads to, round-robin. Empty means no pinning.
     pub pin: Vec<usize>,
-    /// How long a group's thread looks for news before it sleeps, at most.
+    /// The maximum time that a group's thread polls for events before it sleeps.
     pub busy_poll: Duration,
     pub network_card: NetworkCardOptions,
-    /// The bug that is planted in every group's thread.
+    /// The mutant to enable in every group's thread.
     #[cfg(feature = "mutants")]
     pub mutant: Option<loggos_mutants::Mutant>,
 }
 
-/// What a node asks to become.
+/// The membership that a joining node requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct JoinOptions {
     pub role: MemberRole,
@@ -156,14 +156,14 @@ pub(crate) struct FormatOptions {
     pub groups: u16,
     /// Size of a segment in bytes, a multiple of the block.
     pub segment_bytes: u64,
-    /// Bytes of log to fill with zeros ahead.
+    /// Bytes of log space to preallocate with zeros.
     pub preallocate_bytes: u64,
 }
 
 /// Options that do not fit together.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OptionsError {
-    /// `--node` is none of `--members`.
+    /// `--node` is not listed in `--members`.
     #[error("node {0} is not among the members {1}; list it in --members")]
     NotMember(NodeId, MemberList),
     /// A segment size out of range.

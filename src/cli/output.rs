@@ -38,8 +38,8 @@ impl Output {
         Output::stdout()
     }
 
-    /// From now on something has been done, in the words of `effect`: a whole sentence without its
-    /// end.
+    /// Records that the command has changed something. `effect` is a sentence without its final
+    /// full stop, for use in the error if output fails.
     pub(super) fn set_effect(&mut self, effect: String) {
         self.effect = Some(effect);
     }
@@ -54,15 +54,15 @@ impl Output {
         let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
         let broken = PollFlags::ERR | PollFlags::HUP | PollFlags::NVAL;
         let asked = rustix::event::poll(&mut polled, Some(&Timespec::default()));
-        // Whoever cannot be asked is written to: that fails, or it does not.
+        // If the poll fails, assume that the output is open and let the next write find out.
         asked.is_ok() && polled[0].revents().intersects(broken)
     }
 
     /// Writes bytes as they are.
     ///
     /// # Errors
-    /// When standard output cannot be written; a closed pipe is the quiet end of a command that has
-    /// changed nothing.
+    /// When standard output cannot be written. A closed pipe is a silent, successful exit if the
+    /// command has changed nothing.
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         let written = self.out.write_all(bytes);
         self.check(written)
@@ -87,7 +87,7 @@ impl Output {
         self.write(b"\n")
     }
 
-    /// Shows what was written.
+    /// Flushes the buffer to standard output.
     ///
     /// # Errors
     /// As [`Output::write`].
@@ -102,7 +102,7 @@ fn output_error(error: &io::Error, effect: Option<&str>) -> CliError {
         (_, Some(effect)) => {
             CliError::unknown(format!("{effect}, and standard output cannot be written: {error}"))
         }
-        // Whoever reads has seen enough. No message: there is nothing wrong.
+        // The reader closed the pipe, as `head` does. That is not an error.
         (io::ErrorKind::BrokenPipe, None) => CliError::new(Exit::Ok, ""),
         (_, None) => CliError::failed(format!("standard output: {error}")),
     }

@@ -9,13 +9,14 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use super::error::CliError;
 
-/// Returns a flag that the first signal to stop sets. A second signal ends the process at once.
+/// Returns a flag that is set by the first stop signal. A second signal exits immediately.
 pub(crate) fn watch_signals() -> Result<Arc<AtomicBool>, CliError> {
     let stop = Arc::new(AtomicBool::new(false));
     let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         let code = 128 + signal;
-        // In this order: the first signal only sets the flag. The kernel ends the nodes then.
+        // Register in this order, so that only a second signal exits. The kernel then kills the
+        // nodes.
         signal_hook::flag::register_conditional_shutdown(signal, code, Arc::clone(&stop))
             .map_err(cannot)?;
         signal_hook::flag::register(signal, Arc::clone(&stop)).map_err(cannot)?;
@@ -32,7 +33,7 @@ pub(crate) fn own_executable() -> Result<PathBuf, CliError> {
 pub(crate) fn follow_parent(parent: u32, signal: Signal) -> Result<(), CliError> {
     let cannot = |error| CliError::failed(format!("cannot monitor the parent process: {error}"));
     set_parent_process_death_signal(Some(signal)).map_err(cannot)?;
-    // The parent may have ended before the line above: then somebody else is the parent now.
+    // The parent may have exited before the call above, so check for reparenting.
     let now = getppid().map(Pid::as_raw_nonzero).map_or(0, |pid| pid.get());
     match u32::try_from(now) {
         Ok(now) if now == parent => Ok(()),

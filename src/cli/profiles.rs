@@ -18,7 +18,7 @@ use super::text_file;
 const FLAGS: [&str; 5] = ["target", "tls-ca", "tls-cert", "tls-key", "token-file"];
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// The values by the names of their flags.
+/// Maps flag names to their values.
 type Profile = BTreeMap<String, String>;
 
 fn folder() -> Result<PathBuf, CliError> {

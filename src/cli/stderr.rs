@@ -24,8 +24,7 @@ use tracing_subscriber::fmt::MakeWriter;
 /// Bytes of text that wait to be written, at most.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
-/// How long a process that ends waits for its last lines to be written, and a command for room in
-/// the queue.
+/// The maximum wait for the queue to drain at exit, or for space when it is full.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How often a progress bar is drawn, at most, per second.
@@ -45,15 +44,15 @@ macro_rules! warning {
     ($($argument:tt)*) => { note!("loggos: warning: {}", format_args!($($argument)*)) };
 }
 
-/// Writes `text` and a line break. Waits for room in the queue, for a bounded time: a command that
-/// prints much is not to lose lines only because the reader is slow.
+/// Queues `text` and a newline. Waits a bounded time for space, so that a merely slow reader does
+/// not cause lost lines.
 pub(super) fn note(mut text: String) {
     text.push('\n');
     QUEUE.wait_for_room(text.len(), WAIT_MAX);
     QUEUE.push_from_here(text.into_bytes());
 }
 
-/// Waits until everything is written, or for as long as the process may wait at its end.
+/// Waits until all queued lines are written, for at most `WAIT_MAX`.
 pub(super) fn flush() {
     QUEUE.flush(WAIT_MAX);
 }
@@ -86,8 +85,8 @@ impl Write for LogWriter {
     }
 }
 
-/// Has panics say what they say through the queue. The default hook writes by itself, and blocks
-/// for ever where nobody reads: a node with one dead thread would go on half alive.
+/// Routes panic messages through the queue. The default hook writes directly and blocks forever if
+/// nobody reads, which would leave a node running with one dead thread.
 pub(super) fn report_panics() {
     std::panic::set_hook(Box::new(|info| {
         let thread = std::thread::current();
@@ -99,7 +98,7 @@ pub(super) fn report_panics() {
             _ => text.push_str("note: RUST_BACKTRACE=1 shows the call stack\n"),
         }
         QUEUE.push_from_here(text.into_bytes());
-        // Where panics abort, nothing runs after this hook.
+        // With `panic = "abort"`, nothing runs after this hook.
         flush();
     }));
 }
@@ -167,23 +166,23 @@ impl TermLike for Terminal {
     }
 }
 
-/// What waits to be written.
+/// The bounded queue of text for standard error.
 struct Queue {
     state: Mutex<State>,
-    /// There is something to write.
+    /// Signalled when an item is queued.
     filled: Condvar,
-    /// Something was written, or dropped.
+    /// Signalled when an item has been written or dropped.
     drained: Condvar,
 }
 
 struct State {
     items: VecDeque<Item>,
-    /// In `items`, and in the one that is being written.
+    /// The total size of `items`, plus the item being written.
     bytes: usize,
     /// The thread holds an item that it has not written yet.
     is_writing: bool,
     has_thread: bool,
-    /// Lines that did not fit, and that no line in the queue tells of.
+    /// Lines dropped because the queue was full, for which no notice is queued yet.
     overflowed: u64,
     dropped_total: u64,
 }
@@ -191,9 +190,9 @@ struct State {
 /// Text that is written at once.
 struct Item {
     text: Vec<u8>,
-    /// What is lost when it cannot be written: its lines, or those that it tells of.
+    /// The lines lost if this write fails: the item's own or, for a notice, those that it reports.
     lines: u64,
-    /// It tells of dropped lines, which were counted when they were dropped.
+    /// Whether this is a notice about dropped lines, which are already in the total.
     is_notice: bool,
 }
 
@@ -240,7 +239,7 @@ impl Queue {
         };
         if start {
             let thread = std::thread::Builder::new().name("loggos-stderr".to_owned());
-            // A host without a thread to spare: lines wait in the queue for a later one.
+            // If the spawn fails, lines stay queued and the next call tries again.
             if thread.spawn(|| self.drain(&mut write_stderr)).is_err() {
                 self.lock().has_thread = false;
             }
@@ -294,8 +293,8 @@ impl Queue {
         }
     }
 
-    /// Writes what is queued, for ever. Each item is tried once: what fails is counted, and told
-    /// after the next one that does not.
+    /// Writes queued items forever, trying each once. Failed lines are counted, and reported after
+    /// the next successful write.
     fn drain(&self, write: &mut dyn FnMut(&[u8]) -> io::Result<()>) {
         let mut failed = 0;
         loop {
@@ -337,7 +336,7 @@ impl Queue {
 }
 
 impl Queue {
-    /// Lines that did not fit behind the last item: no later one tells of them.
+    /// Takes the overflow count if the queue is empty, since no later item may come to report it.
     fn take_overflowed_if_last(&self) -> u64 {
         let mut state = self.lock();
         if state.items.is_empty() { std::mem::take(&mut state.overflowed) } else { 0 }
@@ -377,7 +376,7 @@ fn write_stderr(mut bytes: &[u8]) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// Writes what is queued now with `write`; returns what it took.
+    /// Drains the queue through `write`, and returns the texts written successfully.
     fn drain(
         queue: &Queue,
         failed: &mut u64,
@@ -423,7 +422,7 @@ mod tests {
         }
         assert_eq!(queue.lock().bytes, QUEUE_BYTES_MAX);
         assert_eq!(queue.lock().dropped_total, 5);
-        // One is written: what was dropped is told in its place, before what comes later.
+        // Once there is space, a notice takes the place of the dropped lines, before later ones.
         let item = queue.next();
         queue.write(&item, &mut failed, &mut |_| Ok(()));
         queue.push(b"later\n".to_vec());

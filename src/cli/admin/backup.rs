@@ -25,10 +25,10 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::node::format::make_folder;
 use crate::cli::output::Output;
 
-/// Between two lines that say how far it is.
+/// The interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Counts bytes, tells of them, and waits while they come faster than `bytes_per_s`.
+/// Returns a callback that counts bytes, prints progress, and throttles to `bytes_per_s`.
 fn progress(done: &'static str, bytes_per_s: u64) -> impl FnMut(u64) {
     let (mut began, mut total, mut due) = (None, 0, PROGRESS_INTERVAL);
     move |bytes| {
@@ -50,7 +50,7 @@ fn warn_of(omissions: &[String]) {
     }
 }
 
-/// For a failure that has changed nothing.
+/// Converts an error that occurred before anything was changed.
 fn failed(error: BackupError) -> CliError {
     let exit = match error {
         BackupError::Damaged { .. } | BackupError::MissingRecord(..) => Exit::Found,
@@ -61,11 +61,11 @@ fn failed(error: BackupError) -> CliError {
     CliError::new(exit, error)
 }
 
-/// What is told of a point.
+/// The printed summary of a backup point.
 #[derive(Debug, Serialize)]
 struct PointReport {
     point: usize,
-    /// Of each group that has logs.
+    /// The backup's slot in each group that has logs.
     slots: BTreeMap<u16, u64>,
     ended_ms: u64,
     logs: usize,
@@ -102,7 +102,7 @@ impl PointReport {
     }
 }
 
-/// Adds a point to a set.
+/// Adds a backup point to a backup set.
 pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
     let store = Store::at(&args.to).map_err(CliError::usage)?;
     let client = connect(&args.target)?;
@@ -140,7 +140,7 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
     output.flush()
 }
 
-/// Verifies a set, and restores it unless that is all that was asked for.
+/// Verifies a backup set, then restores it unless `--check` is given.
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     if let Some(url) = &args.from_tier {
         return from_tier::restore(url, args);

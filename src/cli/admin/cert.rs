@@ -14,10 +14,10 @@ use crate::cli::error::CliError;
 use crate::cli::options::{OptionsError, is_plain_name};
 use crate::cli::output::Output;
 
-/// X.509 has four digits for the year: this is the beginning of 9000.
+/// The start of the year 9000, which keeps dates within X.509's four-digit years.
 const VALID_FROM_MS_MAX: u64 = 221_845_392_000_000;
 
-/// Makes the files, and prints their paths.
+/// Creates the certificate and key files, and prints their paths.
 pub(crate) fn run(command: &CertCommand) -> Result<(), CliError> {
     match command {
         CertCommand::Ca { cluster, dir, days } => {

@@ -8,8 +8,8 @@ use crate::cli::client::targets::connect_to_blank;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
-/// Runs the command: the first target that answers founds the cluster. Repeating it is safe, so the
-/// next one is asked only when nothing answered at the one before.
+/// Asks the first reachable target to found the cluster. Founding is idempotent, so it is safe to
+/// try the next target when one does not respond.
 pub(crate) fn run(args: &InitArgs) -> Result<(), CliError> {
     let client = connect_to_blank(&args.target)?;
     let mut result = Err(ClientError::Unavailable { why: "no target was given".to_owned() });

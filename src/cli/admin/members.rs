@@ -19,16 +19,16 @@ pub(crate) enum AddressError {
     /// Not of the form `N=HOST:PORT`.
     #[error("`{0}` is not N=HOST:PORT with N from 1 to 65535")]
     Member(String),
-    /// A node's number twice.
+    /// The same node id appears twice.
     #[error("node {0} is listed twice; every member needs a unique number")]
     NodeTwice(NodeId),
     /// Two members have the same address.
     #[error("{0} is listed twice; every member needs a unique address")]
     AddressTwice(HostPort),
-    /// An address that every host has: peers could not dial it.
+    /// A wildcard address such as `0.0.0.0`, which peers cannot connect to.
     #[error("{0} is no host's address: use an address that the other members can reach")]
     Unspecified(HostPort),
-    /// None, or more than [`MEMBERS_MAX`].
+    /// The list is empty or has more than [`MEMBERS_MAX`] members.
     #[error("{0} members; a cluster must have 1 to {MEMBERS_MAX}")]
     Count(usize),
     /// The host's name has no address.
@@ -44,12 +44,12 @@ pub(crate) struct HostPort {
 }
 
 impl HostPort {
-    /// The address, if the host is one and no name.
+    /// The IP address, if the host is an address rather than a name.
     fn ip(&self) -> Option<IpAddr> {
         self.host().parse().ok()
     }
 
-    /// The same for every way to write one address: case, brackets, zeros, IPv4 within IPv6.
+    /// A normal form for comparisons, ignoring case, brackets, zeros and IPv4-mapped notation.
     fn canonical(&self) -> (String, u16) {
         let host = match self.ip() {
             Some(ip) => ip.to_canonical().to_string(),
@@ -59,11 +59,10 @@ impl HostPort {
         (host, self.port)
     }
 
-    /// All addresses that the name resolves to: at least one. Blocks, for as long as the system's
-    /// resolver likes.
+    /// Resolves the host to at least one address. Blocks with no timeout of its own.
     ///
     /// # Errors
-    /// [`AddressError::Unresolved`], with the resolver's word.
+    /// [`AddressError::Unresolved`], with the resolver's error message.
     pub(crate) fn resolve_all(&self) -> Result<Vec<SocketAddr>, AddressError> {
         let unresolved = |why: String| AddressError::Unresolved(self.clone(), why);
         let found = (self.host(), self.port).to_socket_addrs();
@@ -96,7 +95,7 @@ impl HostPort {
         HostPort { host: self.host.clone(), port }
     }
 
-    /// The port behind the colon.
+    /// The TCP port number.
     pub(crate) fn port(&self) -> u16 {
         self.port
     }

@@ -23,18 +23,18 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::options::JoinOptions;
 use crate::cli::output::Output;
 
-/// Between two lines that say what a change waits for.
+/// The interval between progress lines while a change is pending.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A member that is further behind catches up. The members answer one after the other, so some
-/// slots are chosen between their answers.
+/// A member that lags by more slots is shown as catching up. Some lag is normal, because the
+/// members report their status at different times.
 const LAG_SLOTS_MAX: u64 = 1024;
 
-/// How often a node asks to join, and the pause after each failure.
+/// The maximum number of join attempts, and the pause after each failure.
 const JOIN_ATTEMPTS_MAX: u32 = 600;
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Made once the node has joined. Else each start would undo a later `member demote`.
+/// A marker file created after joining. Without it, a restart would undo a later `member demote`.
 const JOINED: &str = "JOINED";
 
 /// Runs a command of `loggos member`.
@@ -152,7 +152,7 @@ struct Listing {
     epoch: u32,
     accept_quorum: usize,
     prepare_quorum: usize,
-    /// The lowest of any group.
+    /// The lowest feature level of any group.
     feature_level: u16,
     lease_ms: Option<u8>,
     members: Vec<ListedMember>,
@@ -160,7 +160,8 @@ struct Listing {
     groups_differing: Vec<u16>,
     #[serde(skip)]
     highest_feature_level: u16,
-    /// Groups raise their levels by themselves, so this is no sign of an interrupted change.
+    /// Whether the groups differ only in feature level. Groups raise their levels independently, so
+    /// this does not indicate an interrupted change.
     #[serde(skip)]
     only_levels_differ: bool,
 }
@@ -171,7 +172,7 @@ struct ListedMember {
     address: String,
     role: MemberRole,
     state: &'static str,
-    /// In the group where it is furthest behind.
+    /// The member's largest lag in any group.
     lag: Option<u64>,
     version: Option<String>,
     feature_level_max: Option<u16>,
@@ -194,7 +195,7 @@ impl Listing {
             let members = newest.members.iter().map(|of| (of.id, of.role, of.address.clone()));
             Some((
                 newest.accept_quorum,
-                // A large group goes from level 0 to this one by itself.
+                // Treat this level as 0, because a large group moves to it automatically.
                 if newest.feature_level == SUMMARY_FEATURE_LEVEL {
                     0
                 } else {
@@ -312,7 +313,7 @@ fn list(client: &Client, mut output: Output, json: bool) -> Result<(), CliError>
     output.flush()
 }
 
-/// Has the cluster add this node, on a thread that ends when that is done.
+/// Asks the cluster to add this node, retrying on a background thread.
 pub(crate) fn join_in_background(
     identity: &Identity,
     data: &Path,

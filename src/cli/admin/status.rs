@@ -19,7 +19,7 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::node::backend::POSIX_COST;
 use crate::cli::output::Output;
 
-/// Asks every member and prints how the cluster is.
+/// Queries every member and prints the cluster's status.
 pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
     let client = connect_to_blank(&args.target)?;
     let status = client.cluster_status().map_err(CliError::usage)?;
@@ -145,7 +145,7 @@ fn table(cluster: &ClusterStatus) -> String {
     write_snapshots(groups, &mut text);
     write_damage(groups, &mut text);
     groups.iter().for_each(|group| write_lost(group, &mut text));
-    // A node that is away is away for all of its groups.
+    // Report an unreachable node once, not once per group.
     let mut told = BTreeSet::new();
     for node in groups.iter().flat_map(|group| &group.nodes) {
         if let Some(error) = node.error.as_ref().filter(|_| told.insert(node.node)) {
@@ -158,12 +158,12 @@ fn table(cluster: &ClusterStatus) -> String {
     text
 }
 
-/// What tells a group from others in a text, where there are several: `, group 2`.
+/// A suffix such as `, group 2`, or an empty string if there is only one group.
 pub(super) fn of_group(group: &GroupStatus) -> String {
     group.group.map_or(String::new(), |group| format!(", group {group}"))
 }
 
-/// The nodes that answer, for each group: how to call each, and its status.
+/// The label and status of each responding node in each group.
 fn answers(groups: &[GroupStatus]) -> impl Iterator<Item = (String, &NodeStatus)> {
     groups.iter().flat_map(|group| {
         group.nodes.iter().filter_map(move |node| {
@@ -173,11 +173,11 @@ fn answers(groups: &[GroupStatus]) -> impl Iterator<Item = (String, &NodeStatus)
     })
 }
 
-/// How many members have a vote, and what to do when some have none. Groups of which the same is
-/// true share a line.
+/// Reports how many members can vote, and how to restore the others. Groups with the same report
+/// share a line.
 fn write_quorums(groups: &[GroupStatus], text: &mut String) {
     let mut lines: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    // That nodes are blank is said elsewhere.
+    // `write_standing` reports blank nodes.
     for group in groups.iter().filter(|group| group.quorum.state != QuorumState::Blank) {
         let number = group.group.unwrap_or(0).to_string();
         lines.entry(describe_quorum(group)).or_default().push(number);
@@ -207,7 +207,7 @@ fn describe_quorum(group: &GroupStatus) -> String {
     line
 }
 
-/// Whether the leader's disk is full, or so many are that the other voters are no accept quorum.
+/// Whether full disks block writes: the leader's is full, or too few voters remain for a quorum.
 fn lacks_room(group: &GroupStatus) -> bool {
     let answers = group.nodes.iter().filter_map(|node| node.status.as_ref());
     let is_learner = |of: &NodeStatus| {
@@ -218,7 +218,7 @@ fn lacks_room(group: &GroupStatus) -> bool {
     full.iter().any(|of| Some(of.node) == group.leader || free.len() < of.accept_quorum)
 }
 
-/// Which nodes to start, and what gives the others their votes back.
+/// The recovery steps for the operator: which nodes to start, and how to restore lost votes.
 fn quorum_steps(group: &GroupStatus) -> Vec<String> {
     let QuorumStatus { state, voting, majority, to_start, to_repair, .. } = &group.quorum;
     let list = |nodes: &[u16]| nodes.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
@@ -247,7 +247,7 @@ fn quorum_steps(group: &GroupStatus) -> Vec<String> {
     steps
 }
 
-/// The nodes that receive a snapshot.
+/// Reports the nodes that are receiving a snapshot.
 fn write_snapshots(groups: &[GroupStatus], text: &mut String) {
     for (node, status) in answers(groups) {
         let Some(snapshot) = status.snapshot else { continue };
@@ -275,7 +275,7 @@ fn write_damage(groups: &[GroupStatus], text: &mut String) {
     }
 }
 
-/// The records that no member that answers can read.
+/// Reports the records that no reachable member can read.
 fn write_lost(group: &GroupStatus, text: &mut String) {
     let lost = lost_records(group);
     if lost.is_empty() {
@@ -307,7 +307,7 @@ fn cluster_id(status: &GroupStatus) -> Option<&String> {
     known.filter_map(|status| status.cluster_id.as_ref()).next()
 }
 
-/// Who is not yet part of the cluster, and who refuses whom.
+/// Reports nodes that have not joined yet, and nodes that reject each other's connections.
 fn write_standing(groups: &[GroupStatus], text: &mut String) {
     let Some(group) = groups.first() else { return };
     let known = || group.nodes.iter().filter_map(|node| node.status.as_ref());
@@ -334,7 +334,7 @@ fn write_standing(groups: &[GroupStatus], text: &mut String) {
     }
 }
 
-/// Whose state differs from that of others, in each group.
+/// Reports the replicas of each group whose states have diverged.
 fn write_differences(groups: &[GroupStatus], text: &mut String) {
     for group in groups {
         let known = group.nodes.iter().filter_map(|node| node.status.as_ref());
@@ -356,7 +356,7 @@ fn write_differences(groups: &[GroupStatus], text: &mut String) {
     }
 }
 
-/// Where the time goes on each node that answers.
+/// Formats the latency of each commit stage for every responding node.
 fn stages(status: &GroupStatus) -> String {
     let mut text = String::new();
     let us = |us: f64| format!("{us:.1}");
@@ -429,7 +429,7 @@ fn contact(node: u16, cluster: &GroupStatus) -> Option<String> {
     asked.filter_map(heard).min().map(|(_, ago_ms)| format!("{ago_ms} ms"))
 }
 
-/// What the node is, and whether it has no vote.
+/// The node's role, with a note if it has lost its vote.
 fn role_of(status: &NodeStatus) -> String {
     let role = format!("{:?}", status.role).to_lowercase();
     let own = status.members.iter().find(|member| member.id == status.node).map(|own| own.role);
@@ -479,7 +479,7 @@ mod tests {
         let cells = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(cells(lines[2]), COLUMNS);
         assert_eq!(cells(lines[3])[2..6], ["follower", "3.2", "0", "90"]);
-        // The leader's word on when it last heard from nodes 1 and 3.
+        // The last-contact times of nodes 1 and 3 come from the leader.
         assert!(lines[3].ends_with("21 ms") && lines[5].ends_with("23 ms"), "{text}");
         assert!(text.contains("node 3 does not answer: refused"), "{text}");
         let quorum = "\nquorum degraded: 2 of 3 votes, no other member may fail; start node 3\n";

@@ -113,12 +113,12 @@ fn table(tokens: &[Token]) -> String {
     text
 }
 
-/// What is left to print of the audit log of one group.
+/// A cursor over the audit log of one group.
 struct AuditReader {
     client: Client,
     next: Position,
     tail: Position,
-    /// Each with its time.
+    /// The buffered entries, each with its timestamp.
     entries: VecDeque<(u64, Value)>,
 }
 
@@ -134,7 +134,7 @@ impl AuditReader {
         Ok(Some(AuditReader { client, next, tail: Position(log.tail), entries: VecDeque::new() }))
     }
 
-    /// Reads on, unless an entry is at hand or none is left.
+    /// Reads the next batch if the buffer is empty and records remain.
     fn fill(&mut self) -> Result<(), ClientError> {
         while self.entries.is_empty() && self.next < self.tail {
             let batch = match self.client.read(self.next, ReadOptions::default()) {
@@ -180,7 +180,7 @@ pub(crate) fn audit(args: &AuditArgs) -> Result<(), CliError> {
     }
 }
 
-/// One line, whatever a client has put into a name.
+/// Formats an entry as one line, escaping any control characters in client-supplied names.
 fn describe(time_ms: u64, entry: &Value) -> String {
     let [by, from, action, subject] = ["by", "from", "action", "subject"]
         .map(|field| entry[field].as_str().unwrap_or("-").escape_debug());

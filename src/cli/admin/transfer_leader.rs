@@ -13,7 +13,7 @@ use crate::cli::client::targets::connect;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
-/// Between two questions whether the node leads by now.
+/// The interval between checks of whether the node has become the leader.
 const ASK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Transfers the leadership and waits until it is done.
@@ -76,7 +76,7 @@ pub(crate) fn run(args: &TransferLeaderArgs) -> Result<(), CliError> {
     output.flush()
 }
 
-/// It has begun to take over: what is left are a few round trips.
+/// Polls until the node leads. The transfer has begun, so this needs only a few round trips.
 fn wait_until_it_leads(
     client: &Client,
     node: NodeId,

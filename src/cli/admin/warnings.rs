@@ -5,13 +5,13 @@ use std::time::Duration;
 use humantime::format_duration;
 use loggos_client::{ClockStatus, GroupStatus, LimitStatus, NodeStatus};
 
-/// The leader's answer, or else that of the member that knows the most.
+/// The leader's status, or else that of the most up-to-date member.
 fn answer_of(group: &GroupStatus) -> Option<&NodeStatus> {
     let leader = group.nodes.iter().find(|node| Some(node.node) == group.leader);
     leader.and_then(|leader| leader.status.as_ref()).or(group.newest())
 }
 
-/// A length of time, to the unit that matters.
+/// Formats a duration, rounded to seconds, minutes or days depending on its length.
 fn about(ms: u64) -> String {
     const DAY_S: u64 = 24 * 3600;
     match ms.div_ceil(1000) {
@@ -23,7 +23,7 @@ fn about(ms: u64) -> String {
     }
 }
 
-/// Jumps of the clocks. All groups of a node share its clock, so the largest is reported once.
+/// Reports clock jumps. A node's groups share one clock, so only the largest jump is shown.
 pub(super) fn write_clocks(groups: &[GroupStatus], text: &mut String) {
     let clocks = || groups.iter().filter_map(answer_of).map(|status| status.clock);
     if let Some(ClockStatus { jump_ms: jump_ms @ 1.., accepted_in_ms, jump_at_start, .. }) =
@@ -50,7 +50,7 @@ pub(super) fn write_clocks(groups: &[GroupStatus], text: &mut String) {
     }
 }
 
-/// The limits of which at least 80% is in use.
+/// Reports the limits that are at least 80% used.
 pub(super) fn write_limits(groups: &[GroupStatus], text: &mut String) {
     for group in groups {
         let limits = answer_of(group).into_iter().flat_map(|status| &status.limits);

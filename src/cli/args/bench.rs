@@ -22,9 +22,9 @@ use crate::cli::node::backend::IoFlag;
 
 /// The most runs of one sweep.
 const SWEEP_RUNS_MAX: usize = 256;
-/// Operations in flight on a connection, where nothing else is said.
+/// The default number of operations in flight per connection.
 const INFLIGHT: usize = 64;
-/// What a step of a ramp has, where nothing else is said.
+/// The defaults for each step of a ramp.
 const RAMP_INFLIGHT: usize = 1024;
 const RAMP_DURATION: Duration = Duration::from_secs(3);
 const RAMP_WARMUP: Duration = Duration::from_secs(1);
@@ -314,7 +314,8 @@ impl BenchArgs {
         self.local.len() > 1 || self.repeat > 1
     }
 
-    /// Whether to add runs for the page. A running cluster gets only the load that was asked for.
+    /// Whether to add runs for the report's latency curve. An existing cluster never gets extra
+    /// load.
     pub(crate) fn measures_curve(&self) -> bool {
         let records_one_run = self.history.is_some() || self.histogram.is_some();
         self.report.is_some() && self.target.is_empty() && self.rate.is_empty() && !records_one_run
@@ -323,7 +324,7 @@ impl BenchArgs {
     /// The loads that the flags describe: one, or in a sweep each combination in turn.
     ///
     /// # Errors
-    /// Exit 2 when one cannot be generated.
+    /// Exit 2 if any workload is invalid.
     pub(crate) fn workloads(&self) -> Result<Vec<Workload>, CliError> {
         self.check_protocol()?;
         if matches!(self.payload, Payload::File(_)) && !self.hosts.hosts.is_empty() {
@@ -337,7 +338,7 @@ impl BenchArgs {
             rates => rates.iter().map(|&rate_per_s| Pacing::Open { rate_per_s }).collect(),
         };
         let inflight = match &self.inflight[..] {
-            // Steps are to be bounded by the cluster, not by what may be in flight.
+            // The cluster should limit a ramp's throughput, not the number in flight.
             [] if self.ramp => &[RAMP_INFLIGHT],
             [] => &[INFLIGHT],
             given => given,
@@ -391,13 +392,13 @@ impl BenchArgs {
         Ok(workloads)
     }
 
-    /// A connection belongs to one agent, and reaches one group, or through a gateway one log.
+    /// Enough connections for at least one per agent, per group and, with a gateway, per log.
     fn connections_default(&self) -> usize {
         let logs = if self.protocol == Protocol::Native { 1 } else { self.logs };
         Workload::default().connections.max(self.groups.into()).max(self.agents.len()).max(logs)
     }
 
-    /// Refuses what only the native protocol can do.
+    /// Rejects flags that need the native protocol when another protocol is selected.
     fn check_protocol(&self) -> Result<(), CliError> {
         let is_short = self.record_bytes.iter().any(|bytes| *bytes < STAMP_BYTES);
         let native_only = [

@@ -39,7 +39,7 @@ pub(crate) struct TargetArgs {
     pub credentials: CredentialArgs,
 }
 
-/// Above the flags of TLS and tokens, in the help.
+/// The help heading for the TLS and token flags.
 pub(super) const TLS_HEADING: &str = "TLS and tokens";
 
 /// What a command shows to the cluster.
@@ -143,7 +143,7 @@ pub(crate) struct AppendArgs {
 }
 
 impl AppendArgs {
-    /// What every record begins as: without a body, with the headers and the timestamp.
+    /// The template for every record: the headers and the timestamp, without a body.
     pub(crate) fn record(&self) -> NewRecord {
         let key = self.key.iter().map(|key| (KEY_HEADER, key.as_str()));
         let headers = self.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -215,7 +215,7 @@ impl ReadArgs {
     /// The range `[from, to)`.
     ///
     /// # Errors
-    /// Exit 2 when it ends before it begins.
+    /// Exit 2 if `--to` is before `--from`.
     pub(crate) fn range(&self) -> Result<(Position, Option<Position>), CliError> {
         let from = self.from.unwrap_or(0);
         match self.to {
@@ -247,7 +247,7 @@ impl RetentionArgs {
         self.retention_age.or(self.retention_bytes).or(self.retention_records).is_none()
     }
 
-    /// `present` with what the flags change.
+    /// Returns `present` with the limits from the flags applied.
     pub(crate) fn apply(&self, present: Retention) -> Retention {
         Retention {
             age_s: self.retention_age.map_or(present.age_s, |limit| limit.0),

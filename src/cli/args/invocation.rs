@@ -68,7 +68,7 @@ impl Invocation {
         self.given().any(|arg| arg.get_id() == id)
     }
 
-    /// The values of an argument that are text.
+    /// An argument's raw values, skipping any that are not UTF-8.
     pub(crate) fn values(&self, id: &str) -> impl Iterator<Item = &str> {
         self.matches.get_raw(id).into_iter().flatten().filter_map(|value| value.to_str())
     }

@@ -215,7 +215,7 @@ fn member(text: &str) -> Result<Member, String> {
     <[Member; 1]>::try_from(members).map(|[one]| one).map_err(|_| "expected one member".to_owned())
 }
 
-/// A majority is 0.
+/// Parses a quorum size. `majority` is encoded as 0.
 pub(super) fn quorum(text: &str) -> Result<u8, String> {
     match text.parse() {
         Ok(size @ 2..) => Ok(size),

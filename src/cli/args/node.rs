@@ -109,10 +109,10 @@ impl FormatArgs {
 }
 
 const BUSY_POLL_US_DEFAULT: u32 = UringOptions::BUSY_POLL_DEFAULT.as_micros() as u32;
-/// Polling longer than this is spinning.
+/// The upper limit for busy polling, beyond which a thread would effectively spin.
 const BUSY_POLL_US_MAX: u64 = 10_000;
 const SCRUB_DAYS_DEFAULT: f64 = 30.0;
-/// Ten years: longer ones mean never, which 0 says.
+/// Ten years. To disable scrubbing, users give 0 instead of a longer interval.
 const SCRUB_DAYS_MAX: f64 = 3650.0;
 /// About a second: with shorter rounds an idle node would never rest.
 const SCRUB_DAYS_MIN: f64 = 0.00001;

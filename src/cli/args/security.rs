@@ -299,7 +299,7 @@ pub(crate) struct IssueArgs {
     pub valid_from: Option<TimeOfDay>,
 }
 
-/// A certificate names no ports. `lints.rs` warns of one, and of other text that is not a host.
+/// Strips any port, because certificates name only hosts. `lints.rs` warns about invalid hosts.
 fn host(text: &str) -> Result<String, std::convert::Infallible> {
     let host = loggos_protocol::split_address(text.trim()).map_or(text.trim(), |(host, _)| host);
     Ok(host.trim_start_matches('[').trim_end_matches(']').to_owned())

@@ -86,7 +86,7 @@ pub(crate) struct TierSettingsArgs {
 }
 
 impl TierSettingsArgs {
-    /// The ids of its flags.
+    /// The clap ids of these flags.
     pub(super) const IDS: [&str; 5] = [
         "tier",
         "local_retention_age",

@@ -5,21 +5,21 @@ use std::str::FromStr;
 use loggos_flags::duration;
 use toml::value::{Date, Datetime, Offset, Time};
 
-/// What is said of any other text.
+/// The error message for text in none of the supported forms.
 const FORMS: &str = "expected an age (90s, 30m, 2h, 7d), a date, a time like \
                      2026-01-31T12:00:00Z, or milliseconds since 1970";
 
 /// A time of day that a user has given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeOfDay {
-    /// So many milliseconds before now.
+    /// This many milliseconds before now.
     Ago(u64),
     /// In milliseconds since 1970.
     At(u64),
 }
 
 impl TimeOfDay {
-    /// In milliseconds since 1970, as `now_ms` is.
+    /// Converts to milliseconds since 1970, given the current time in the same unit.
     pub(crate) fn to_ms(self, now_ms: u64) -> u64 {
         match self {
             TimeOfDay::Ago(ago_ms) => now_ms.saturating_sub(ago_ms),
@@ -76,7 +76,7 @@ mod tests {
         let at = |text: &str| text.parse::<TimeOfDay>().map(|time| time.to_ms(10_000_000));
         assert_eq!(at("1700000000000"), Ok(1_700_000_000_000));
         assert_eq!([at("90s"), at("2h"), at("7d")], [Ok(9_910_000), Ok(2_800_000), Ok(0)]);
-        // As `date --date=TEXT +%s` has them.
+        // The expected values come from `date --date=TEXT +%s`.
         for (text, seconds) in [
             ("1970-01-01T00:00:00Z", 0),
             ("2000-02-29T23:59:59Z", 951_868_799),

@@ -22,7 +22,7 @@ pub(super) fn seconds(text: &str) -> Result<Duration, String> {
     .ok_or_else(|| "expected a number of seconds, or a time such as 500ms or 5m".to_owned())
 }
 
-/// As [`seconds`], above 0.
+/// Like [`seconds`], but rejects zero.
 pub(super) fn timeout(text: &str) -> Result<Duration, String> {
     Some(seconds(text)?).filter(|time| !time.is_zero()).ok_or("expected a time above 0".to_owned())
 }
@@ -37,7 +37,7 @@ pub(super) fn milliseconds(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// `none`, or the `number` that the text was read as, which must be above 0.
+/// Accepts `none`, or else `number`, the parsed value of `text`, which must be positive.
 fn limit(text: &str, number: Option<u64>, forms: &str) -> Result<Limit, String> {
     match number {
         _ if text.trim().eq_ignore_ascii_case("none") => Ok(Limit(None)),

@@ -17,7 +17,7 @@ use crate::cli::args::AbandonArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
-/// Between two questions how far the leader is.
+/// The interval between polls of the leader's progress.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The records that the leader cannot read, and that no other member that answers has.
@@ -31,12 +31,12 @@ pub(crate) fn lost_records(group: &GroupStatus) -> Vec<&LostRecords> {
     of_leader.filter(|lost| answers().all(|status| lacks(status, lost.slot))).collect()
 }
 
-/// One line for people.
+/// Describes the lost records in one human-readable line.
 pub(crate) fn describe(LostRecords { slot, log, first, last }: &LostRecords) -> String {
     format!("slot {slot}: positions {first} to {last} of the log {log:?}")
 }
 
-/// The command that gives these records up.
+/// The command line that abandons these records.
 pub(crate) fn command_for(group: &GroupStatus, lost: &[&LostRecords]) -> String {
     let slots: BTreeSet<u64> = lost.iter().map(|lost| lost.slot).collect();
     let slots: Vec<String> = slots.iter().map(u64::to_string).collect();
@@ -47,7 +47,7 @@ fn leader(group: &GroupStatus) -> Option<&NodeStatus> {
     group.nodes.iter().find(|node| Some(node.node) == group.leader)?.status.as_ref()
 }
 
-/// Gives the slots up, waits until that is done, and prints their records.
+/// Abandons the slots, waits for completion, and lists the affected records.
 pub(crate) fn run(output: &mut Output, args: &AbandonArgs) -> Result<(), CliError> {
     let client = connect(&args.target)?;
     let group = group_status(&client, args.group)?;
@@ -70,7 +70,7 @@ fn group_status(client: &Client, group: u16) -> Result<GroupStatus, CliError> {
     found.ok_or_else(|| CliError::usage(format!("there is no group {group}")))
 }
 
-/// The records that would be given up, or why none may be.
+/// Returns the records that would be abandoned, or the reason why that is not allowed.
 fn check<'a>(group: &'a GroupStatus, args: &AbandonArgs) -> Result<Vec<&'a LostRecords>, String> {
     let first_needed = leader(group).ok_or("the group has no leader")?.first_needed;
     let mut silent = group.nodes.iter().filter(|node| node.status.is_none()).map(|node| node.node);
@@ -92,8 +92,8 @@ fn check<'a>(group: &'a GroupStatus, args: &AbandonArgs) -> Result<Vec<&'a LostR
     }
 }
 
-/// The leader copies what is kept up to the slot `last`. A new leader knows nothing of the request,
-/// so it is repeated.
+/// Waits until the leader has relocated the retained records up to slot `last`. The request is
+/// repeated, because a new leader would not know about it.
 fn wait_until_passed(client: &Client, args: &AbandonArgs, last: u64) -> Result<(), CliError> {
     let (mut progress, mut deadline) = (None, Instant::now() + args.target.timeout);
     while Instant::now() < deadline {

@@ -23,18 +23,18 @@ use crate::cli::args::AppendArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
 
-/// Appends what the flags or standard input give.
+/// Appends the records given by the flags or on standard input.
 pub(crate) fn run(args: &AppendArgs) -> Result<(), CliError> {
     require_ordinary(args.log.name(), "appended to").map_err(CliError::failed)?;
     let client = select_log(connect(&args.target)?, &args.log)?;
     client.set_compression(args.compression).map_err(CliError::failed)?;
     let result = append(args, &client);
-    // The cluster need not hold the session of a command that is over until its time-out.
+    // Close the session now, so that the cluster does not keep it until it times out.
     client.close();
     result
 }
 
-/// Does nothing unless the log accepts such records.
+/// Enables huge records in the client, if the log accepts them.
 fn allow_huge_records(client: &Client, log: &str) -> Result<(), ClientError> {
     match client.find_log(log, ReadLevel::ReadIndex)? {
         Some(log) if log.record_bytes_max as usize > RECORD_BYTES_MAX => {
@@ -74,17 +74,17 @@ fn append(args: &AppendArgs, client: &Client) -> Result<(), CliError> {
     }
 }
 
-/// How what was appended is printed.
+/// Prints the results of appends.
 struct Printer<'a> {
     output: Output,
-    /// One object an append instead of a position a line.
+    /// Print one JSON object per append, instead of one position per line.
     json: bool,
     log: LogId,
     name: &'a str,
 }
 
 impl Printer<'_> {
-    /// Prints what came of an append. `effect` says what was done, should that fail.
+    /// Prints an append's result. If printing fails, the error reports `effect` as already done.
     fn print(&mut self, appended: Appended, effect: String) -> Result<(), CliError> {
         self.output.set_effect(effect);
         let Appended { first, count } = appended;
@@ -138,8 +138,8 @@ fn append_lines(
     }
 }
 
-/// The input ended with an `error` behind so many lines that were appended: these are an effect,
-/// whatever became of the rest.
+/// Adjusts `error` for the lines already appended. If there are any, the command has had a partial
+/// effect, so its exit code is `Unknown`.
 fn after(lines_appended: u64, error: CliError) -> CliError {
     let message = &error.message;
     match lines_appended {
@@ -150,7 +150,7 @@ fn after(lines_appended: u64, error: CliError) -> CliError {
     }
 }
 
-/// The exit code and the words for an append, or a fence, that failed.
+/// The exit code and message for a failed append or fence.
 pub(crate) fn describe(error: &AppendError) -> CliError {
     match error {
         AppendError::OutcomeUnknown { .. } => CliError::unknown(error),

@@ -23,7 +23,7 @@ use crate::cli::args::{ExportArgs, ImportArgs, KvCommand};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
-/// A lease that ends during a copy gets this time to live, so that watches see its keys go.
+/// The TTL given to a key lease that expired during a copy, so that watchers see its keys deleted.
 const ENDED_LEASE_TTL_S: u64 = 1;
 
 impl From<KvError> for CliError {
@@ -152,7 +152,7 @@ fn read_value() -> Result<Vec<u8>, CliError> {
     read.map(|_| value).map_err(|error| CliError::failed(format!("standard input: {error}")))
 }
 
-/// `KEY=VALUE`, or the key alone where it is deleted.
+/// Prints `KEY=VALUE`, or only the key for a deletion.
 fn print(output: &mut Output, kv: &KeyValue, as_json: bool) -> Result<(), CliError> {
     if as_json {
         return output.json(&key_json(kv));

@@ -27,7 +27,7 @@ use descendants::Descendants;
 /// The variable in which a command finds the fencing token of its lock.
 const TOKEN_VARIABLE: &str = "LOGGOS_FENCING_TOKEN";
 
-/// Gets something for each signal to stop.
+/// Returns a channel that receives a message for each stop signal.
 fn watch_signals() -> Result<mpsc::Receiver<()>, CliError> {
     let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
     let mut signals = Signals::new(stop_signals()).map_err(cannot)?;
@@ -37,7 +37,7 @@ fn watch_signals() -> Result<mpsc::Receiver<()>, CliError> {
     Ok(receiver)
 }
 
-/// Waits for a lock, unless a signal comes, the lease is lost or `wait` has passed before.
+/// Waits for the lock. Fails on a signal, on loss of the lease, or after `wait`.
 async fn acquire(
     acquiring: impl Future<Output = Result<Lock, loggos_client::kv::KvError>>,
     lease: &Lease,
@@ -57,11 +57,11 @@ async fn acquire(
     }
 }
 
-/// Waits until the lock may be another's.
+/// Waits until this process may no longer hold the lock.
 async fn lost(lock: &Lock, lease: &Lease) {
     tokio::select! {
         () = lease.lost() => {}
-        // If it cannot be watched, the lease still tells.
+        // Ignore watch errors: the lease branch still detects expiry.
         Ok(()) = lock.lost() => {}
     }
 }
@@ -97,7 +97,7 @@ async fn run_locked(
     let descendants = Descendants::adopt().map_err(cannot)?;
     let child = guard::command(&args.command).env(TOKEN_VARIABLE, lock.token().to_string()).spawn();
     let mut child = child.map_err(cannot)?;
-    // Unlike its number, this never names another process.
+    // Unlike a process id, a pidfd can never refer to another process.
     let process = match pidfd_open(Pid::from_child(&child), PidfdFlags::empty()) {
         Ok(process) => process,
         Err(error) => {
@@ -107,7 +107,7 @@ async fn run_locked(
             )));
         }
     };
-    // It fails only where the command has ended, which is seen next.
+    // Sending fails only if the command has exited, which the loop below detects.
     let send = |signal| _ = pidfd_send_signal(&process, signal);
     let mut ended = tokio::task::spawn_blocking(move || child.wait());
     let mut is_lost = false;

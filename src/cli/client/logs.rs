@@ -18,7 +18,7 @@ use crate::cli::args::{FenceArgs, LogArgs, LogCommand, RetentionArgs, TrimArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
-/// Trims a log, and prints from which position on it is kept.
+/// Trims a log, and prints its new first position.
 pub(crate) fn trim(args: &TrimArgs) -> Result<(), CliError> {
     require_ordinary(args.log.name(), "trimmed").map_err(CliError::failed)?;
     let mut output = Output::stdout();
@@ -186,7 +186,7 @@ fn check_settings(
     )))
 }
 
-/// One log. A fence that was never raised is null.
+/// Converts a log's status to JSON, with null for a fence that was never raised.
 fn to_json(log: &LogStatus) -> Result<Value, CliError> {
     let mut value = serde_json::to_value(log).map_err(CliError::failed)?;
     if log.fence == 0 {
@@ -208,7 +208,7 @@ impl Ages {
             let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
             match client.read(Position(position), options) {
                 Ok(batch) => Ok(batch.iter().next().map(|record| record.timestamp_ms)),
-                // It was there a moment ago.
+                // The record was trimmed after the status was read.
                 Err(ClientError::Trimmed { .. }) => Ok(None),
                 Err(error) => Err(CliError::failed(error)),
             }
@@ -238,7 +238,8 @@ fn details(log: &LogStatus, ages: &Ages) -> String {
     )
 }
 
-/// Formats milliseconds since 1970 as in RFC 3339, or as the number if that has no such year.
+/// Formats milliseconds since 1970 as in RFC 3339, or as a plain number if the year is out of
+/// range.
 pub(crate) fn utc(ms: u64) -> String {
     let Ok(at) = UtcDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000) else {
         return ms.to_string();
@@ -247,7 +248,7 @@ pub(crate) fn utc(ms: u64) -> String {
     format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", at.date())
 }
 
-/// Raises the fence of a log, and prints its tail from then on.
+/// Raises the fence of a log, and prints the tail at which it took effect.
 fn fence(output: &mut Output, args: &FenceArgs) -> Result<(), CliError> {
     require_ordinary(args.log.name(), "fenced").map_err(CliError::failed)?;
     let client = select_log(connect(&args.target)?, &args.log)?;

@@ -5,7 +5,7 @@ use std::fmt::{self, Write};
 use loggos_client::HeaderList;
 use serde::Serialize;
 
-/// Bytes: as text where they are UTF-8, else in hexadecimal digits.
+/// A value, printed as text if it is UTF-8 and in hexadecimal otherwise.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct PrintedValue<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]

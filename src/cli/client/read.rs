@@ -19,15 +19,15 @@ use crate::cli::args::{ReadArgs, TailArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
-/// How long a node may hold an answer while nothing is appended.
+/// How long each read waits for new records with `--follow`.
 const FOLLOW_WAIT: Duration = Duration::from_secs(1);
 
 /// A backlog of at least this many batches is streamed, with this many bytes in flight.
 const STREAMED_BATCHES_MIN: u64 = 8;
 const STREAM_WINDOW_BYTES: u32 = 3 * MIB as u32;
 
-/// Runs `loggos read`. Following ends quietly soon after the reader of standard output has gone,
-/// also while nothing is appended.
+/// Runs `loggos read`. With `--follow`, it exits quietly soon after standard output is closed, even
+/// if the log is idle.
 pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let (from, to) = args.range()?;
     let client = select_log_at(connect_to_stay(&args.target)?, &args.log, args.level.into())?;
@@ -192,7 +192,7 @@ impl<'a> PrintedRecord<'a> {
     }
 }
 
-/// Prints where the next record of a log will stand.
+/// Prints the position that the log's next record will get.
 pub(crate) fn tail(args: &TailArgs) -> Result<(), CliError> {
     let client = select_log_at(connect_to_stay(&args.target)?, &args.log, args.level.into())?;
     let mut output = Output::stdout();

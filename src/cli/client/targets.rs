@@ -29,7 +29,7 @@ pub(crate) fn connect(args: &TargetArgs) -> Result<Client, CliError> {
 
 /// As [`connect`], also where the cluster is not founded yet.
 pub(crate) fn connect_to_blank(args: &TargetArgs) -> Result<Client, CliError> {
-    // Whoever is asked to found the cluster is silent until every member has answered it.
+    // The founding node replies only after every member has responded, so allow a long silence.
     let stall_timeout = args.timeout;
     connect_with(args, |options| ClientOptions { allow_blank: true, stall_timeout, ..options })
 }
@@ -60,7 +60,7 @@ pub(crate) fn connect_with(
         .map_err(|error| unreachable_targets(&args.target, &error))
 }
 
-/// What the flags say of the client, if the targets have addresses.
+/// Builds the client options from the flags, and checks that a target resolves.
 fn options_of(args: &TargetArgs) -> Result<ClientOptions, CliError> {
     let options = args.credentials.load()?.client_options();
     look_up(&args.target, args.timeout)?;
@@ -90,7 +90,8 @@ pub(crate) fn with_key_space<T>(
 /// The error for a cluster that has not accepted a connection.
 pub(crate) fn unreachable_targets(targets: &[impl ToString], error: &ClientError) -> CliError {
     let targets = Vec::from_iter(targets.iter().map(ToString::to_string)).join(", ");
-    // The client has retried until its timeout, but the cause need not have been silence.
+    // Show the underlying cause, because a timeout after retries need not mean that nothing
+    // replied.
     let why = match error {
         ClientError::Unavailable { why } => why.clone(),
         error => error.to_string(),
@@ -125,7 +126,7 @@ fn explain_wait(args: &TargetArgs) -> mpsc::Sender<()> {
 /// A client of the log that the flags name.
 ///
 /// # Errors
-/// Exit 3 when there is none.
+/// Exit 3 if the log does not exist.
 pub(crate) fn select_log(client: Client, log: &LogNameArgs) -> Result<Client, CliError> {
     if log.name() == DEFAULT_LOG_NAME {
         return Ok(client);
@@ -159,7 +160,7 @@ pub(crate) fn select_log_at(
 /// The log of this name.
 ///
 /// # Errors
-/// Exit 3 when there is none.
+/// Exit 3 if the log does not exist.
 pub(crate) fn find_log(client: &Client, name: &str) -> Result<LogStatus, CliError> {
     let found = client.find_log(name, ReadLevel::ReadIndex).map_err(CliError::failed)?;
     found.ok_or_else(|| missing_log(name))
@@ -170,16 +171,16 @@ pub(crate) fn missing_log(name: &str) -> CliError {
     CliError::failed(format!("there is no log {name:?}; `loggos log create {name}` creates one"))
 }
 
-/// Fails when no target's name can be resolved. The client would try for as long as it may, since
-/// names of a cluster come and go; in a command's flag such a name is a slip. A resolver that does
-/// not answer in time is left to the client.
+/// Fails if no target's name resolves. The client would retry until its timeout, because cluster
+/// names can come and go, but in a flag such a name is probably a typo. A slow resolver is not an
+/// error here.
 ///
 /// # Errors
-/// Exit 2, with the resolver's words on each target.
+/// Exit 2, with the resolver's error for each target.
 pub(crate) fn look_up(targets: &[HostPort], timeout: Duration) -> Result<(), CliError> {
     let (answer, answers) = mpsc::channel();
     let owned = targets.to_vec();
-    // The thread may outlive this call: a look-up cannot be ended.
+    // The thread may outlive this call: a look-up cannot be cancelled.
     let asks = move || {
         let found = owned.iter().map(|target| target.resolve_all().map(drop));
         found.take_while(|found| answer.send(found.clone()).is_ok()).for_each(drop);

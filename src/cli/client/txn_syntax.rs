@@ -26,7 +26,7 @@ pub(super) struct Syntax {
 }
 
 impl Syntax {
-    /// The transaction of `--if`, `--then` and `--else`, or without them that on standard input.
+    /// Parses the transaction from `--if`, `--then` and `--else`, or else from standard input.
     pub(super) fn read(self, flags: [&[String]; 3]) -> Result<Txn, CliError> {
         if flags.iter().any(|texts| !texts.is_empty()) {
             let texts = flags.map(|texts| texts.iter().map(String::as_str).collect());
@@ -82,7 +82,7 @@ impl Syntax {
         let (sign, value) = if self.is_literal {
             rest.split_at_checked(if rest.starts_with('!') { 2 } else { 1 }).ok_or(CONDITION)?
         } else {
-            // `=<a>` compares with `<a>`.
+            // `=<` is not an operator, so `=<a>` tests for equality with the value `<a>`.
             let signs = ["==", "!=", "<=", ">=", "<>", "=", "<", ">"];
             let split = |sign| Some((sign, rest.strip_prefix(sign)?));
             signs.into_iter().find_map(split).ok_or(CONDITION)?

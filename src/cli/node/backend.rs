@@ -15,7 +15,7 @@ use loggos_sys::posix::{Posix, PosixOptions};
 use loggos_sys::uring::baseline::{self, BaselineError, HardwareBaseline};
 use loggos_sys::uring::{Uring, UringError, UringOptions, try_ring};
 
-/// What it costs to do without io_uring.
+/// Describes the cost of running without io_uring.
 pub(crate) const POSIX_COST: &str = "a commit takes longer and throughput is lower";
 
 /// The backend that `--io` names.
@@ -37,8 +37,8 @@ impl ValueEnum for IoFlag {
     }
 }
 
-/// The backend that was asked for; or else io_uring if it works here. If it does not, `warn` is
-/// given one line that says why, and what is lost.
+/// Returns the requested backend, or io_uring by default. If the host lacks io_uring, falls back to
+/// plain system calls and passes the reason to `warn`.
 pub(crate) fn choose(asked: Option<IoFlag>, warn: impl FnOnce(&str)) -> IoBackend {
     match asked {
         Some(IoFlag(io)) => io,
@@ -48,7 +48,7 @@ pub(crate) fn choose(asked: Option<IoFlag>, warn: impl FnOnce(&str)) -> IoBacken
 
 fn choose_by(tried: Result<(), UringError>, warn: impl FnOnce(&str)) -> IoBackend {
     match tried {
-        // Anything else may pass, and is reported by who needs the ring.
+        // Fall back only on permanent errors. Others are reported when the real ring is created.
         Err(error) if error.is_lasting() => {
             warn(&format!("{error}; using plain system calls (--io posix): {POSIX_COST}"));
             IoBackend::Posix

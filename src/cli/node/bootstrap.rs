@@ -19,7 +19,7 @@ use tracing::{error, info};
 use crate::cli::error::CliError;
 use crate::cli::options::FormatOptions;
 
-/// How long the permission lasts while other members are missing.
+/// How long the node keeps trying to found the cluster while members are missing.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(3600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

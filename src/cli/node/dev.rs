@@ -80,7 +80,7 @@ fn kafka_ports(first: &KafkaPortArgs, layout: &Layout) -> Result<Vec<KafkaPortAr
     Ok(all)
 }
 
-/// Returns false if a signal came first.
+/// Waits until the cluster serves reads. Returns false if a signal arrives first.
 fn wait_until_ready(
     layout: &Layout,
     nodes: &mut Nodes,

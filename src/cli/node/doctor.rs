@@ -29,7 +29,7 @@ const OPEN_FILES_MIN: u64 = 1024;
 enum Severity {
     /// Loggos does not run here.
     Fatal,
-    /// It runs, and something costs speed or safety.
+    /// Loggos runs, but more slowly or less safely.
     Advice,
 }
 
@@ -44,9 +44,9 @@ struct Finding {
 #[derive(Debug, Serialize)]
 struct Diagnosis {
     host: HostReport,
-    /// How nodes work with disk and network here, and the baseline was measured.
+    /// The I/O backend that nodes would use here, which was also used for the baseline.
     io: IoBackend,
-    /// Null when it could not be measured.
+    /// The hardware baseline, or null if it could not be measured.
     floor: Option<HardwareBaseline>,
     findings: Vec<Finding>,
 }
@@ -60,7 +60,7 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<(), CliError> {
         )));
     }
     let host = probe(Some(&args.data));
-    // Why it is not io_uring is among the findings.
+    // Suppress the fallback warning, because the findings include it.
     let io = backend::choose(None, |_| ());
     let mut findings = examine(&host, io);
     let floor = match backend::measure_baseline(io, &args.data, BASELINE_TIME) {
@@ -94,7 +94,7 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<(), CliError> {
     }
 }
 
-/// What is wrong with this host for nodes that use this backend, the worst first.
+/// Returns this host's problems for nodes on this backend, most severe first.
 fn examine(host: &HostReport, io: IoBackend) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut add = |severity, text: String| findings.push(Finding { severity, text });
@@ -153,7 +153,7 @@ fn add_advice(host: &HostReport, add: &mut impl FnMut(Severity, String)) {
     if let Some(limit) = host.open_files.filter(|limit| *limit < OPEN_FILES_MIN) {
         advise(format!("open files are limited to {limit}: raise it (ulimit -n 65536)"));
     }
-    // A node raises its own limit, but no further than to the hard one.
+    // A node raises its soft limit itself, so only the hard limit matters.
     let wanted = files_wanted(1);
     if let Some(limit) = host.open_files_hard.filter(|limit| *limit < wanted) {
         advise(format!(
@@ -322,7 +322,7 @@ mod tests {
         };
         host.open_files_hard = None;
         assert!(!advised(&host));
-        // However high the limit stands that it starts with.
+        // The advice depends on the hard limit, however high the soft limit is.
         (host.open_files, host.open_files_hard) = (Some(4096), Some(4096));
         assert!(advised(&host));
     }

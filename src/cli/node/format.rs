@@ -21,11 +21,10 @@ use crate::cli::error::CliError;
 use crate::cli::options::FormatOptions;
 use crate::cli::output::Output;
 
-/// Makes the folder and those above it that are missing, durably.
+/// Durably creates the folder and any missing ancestors.
 ///
-/// A folder's name is safe once the folder above it has been flushed. Without that a power cut
-/// after `format` takes the whole directory with it, though everything in it was flushed, and a
-/// vote that this node has given by then.
+/// A new folder is durable only after its parent is flushed. Otherwise a power cut after `format`
+/// could lose the whole directory, including flushed files and any vote that the node has cast.
 pub(crate) fn make_folder(path: &Path) -> io::Result<()> {
     let missing = path.ancestors().take_while(|folder| !exists(folder)).count();
     std::fs::create_dir_all(path)?;
@@ -33,12 +32,11 @@ pub(crate) fn make_folder(path: &Path) -> io::Result<()> {
     for folder in path.ancestors().skip(1).take(missing) {
         File::open(folder)?.sync_all()?;
     }
-    // One that was there may have been made a moment ago, and not flushed either; a mount point has
-    // not.
+    // An existing folder may be recent and unflushed too, unless it is a mount point.
     match path.parent() {
         Some(parent) if missing == 0 && device(parent)? == device(&path)? => {
             match File::open(parent) {
-                // Whoever made it there had more rights than we have.
+                // A more privileged user created the folder, and we cannot open its parent.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
                 parent => parent?.sync_all(),
             }
@@ -51,12 +49,12 @@ fn device(folder: &Path) -> io::Result<u64> {
     Ok(std::fs::metadata(folder)?.dev())
 }
 
-/// Whether a folder is there; the empty path is where we are.
+/// Whether a folder exists. The empty path means the current directory.
 fn exists(folder: &Path) -> bool {
     folder.as_os_str().is_empty() || folder.exists()
 }
 
-/// Makes a founder's directory, or that of a node which is to join.
+/// Formats the directory of a founding member or of a joining node.
 pub(crate) fn run(args: FormatArgs) -> Result<(), CliError> {
     let Some(address) = &args.address else { return make_for_owner(&args.options()?, None) };
     let (options, founding) = ask_cluster(&args, address)?;
@@ -67,7 +65,7 @@ pub(crate) fn run(args: FormatArgs) -> Result<(), CliError> {
     output.flush()
 }
 
-/// What a new node must have in common with the members of a running cluster.
+/// Fetches the settings that a new node must share with the running cluster.
 fn ask_cluster(
     args: &FormatArgs,
     address: &HostPort,
@@ -127,7 +125,7 @@ pub(super) fn make_for_owner(
     Ok(())
 }
 
-/// Makes the directory if it is not there, and the member in it.
+/// Creates the directory if needed, and formats it.
 pub(crate) fn make(options: &FormatOptions, founding: Option<Founding>) -> Result<(), CliError> {
     let data = options.data.display();
     let cannot = |error: &dyn std::fmt::Display| CliError::usage(format!("{data}: {error}"));

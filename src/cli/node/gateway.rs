@@ -23,9 +23,9 @@ use crate::cli::client::targets::look_up;
 use crate::cli::error::CliError;
 use crate::cli::options::GatewayAddresses;
 
-/// How long the names of the targets may take to be looked up, before the gateway starts without.
+/// How long startup waits for the targets' names to resolve before continuing anyway.
 const LOOK_UP_MAX: Duration = Duration::from_secs(5);
-/// Of the process's files, the gateway of a node takes one in so many for its clients, at most.
+/// An embedded gateway's connections may use at most 1/N of the process's file descriptors.
 const FILES_SHARE: u64 = 8;
 
 /// The running gateways of a process.
@@ -108,7 +108,7 @@ fn client_options(credentials: &Credentials) -> ClientOptions {
     ClientOptions { cluster: credentials.cluster.clone(), ..credentials.client_options() }
 }
 
-/// An address, if other hosts reach it.
+/// Returns a gateway address that is not on loopback, if there is one.
 ///
 /// # Errors
 /// Exit 2 when it cannot be resolved.
@@ -125,7 +125,7 @@ pub(crate) fn exposed(
     Ok(None)
 }
 
-/// Takes the addresses, before anything else is started that would have to end for want of it.
+/// Binds the gateways' addresses early, so that a failure occurs before anything else has started.
 ///
 /// # Errors
 /// Exit 2 when the address cannot be used.
@@ -176,7 +176,7 @@ pub(crate) fn start_beside_node(
     start(listeners, kafka, &options, extra)
 }
 
-/// How many clients the gateway of a node takes, in a process that may open so many files.
+/// The embedded gateway's connection limit, given the process's limit on open files.
 pub(crate) fn connections_within(files: u64) -> usize {
     let share = usize::try_from(files / FILES_SHARE).unwrap_or(usize::MAX);
     share.clamp(1, loggos_gateway::CONNECTIONS_MAX)

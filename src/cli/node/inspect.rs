@@ -55,7 +55,7 @@ use crate::cli::client::printed::{PrintedHeader, PrintedValue, printed_headers};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
 
-/// Lines about single logs per segment, at most; JSON tells of all.
+/// The maximum number of logs listed per segment in text output. JSON lists all of them.
 const LOGS_SHOWN_MAX: usize = 16;
 
 /// What `loggos inspect --json` prints.
@@ -73,7 +73,7 @@ struct Printed<'a> {
 
 #[derive(Debug, Serialize)]
 struct PrintedGroup<'a> {
-    /// Records in slots that are known to be chosen, copies of a compaction included.
+    /// Records in slots that are known to be chosen, including copies from segment compaction.
     records: u64,
     /// Records in slots that are accepted, and may or may not be chosen.
     records_not_known_chosen: u64,
@@ -93,9 +93,9 @@ struct PrintedRecord<'a> {
     log: u32,
     /// Null when a slot before it is missing, or it is not known to be chosen, or it was refused.
     position: Option<u64>,
-    /// Known to have added nothing.
+    /// Whether the record's command is known to have been rejected.
     refused: bool,
-    /// A copy that a compaction has made. An earlier slot may still hold the record, too.
+    /// A copy made by segment compaction. An earlier slot may still hold the original.
     relocated: bool,
     client_timestamp_ms: Option<u64>,
     headers: Vec<PrintedHeader<'a>>,
@@ -137,7 +137,7 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), CliError> {
     verdict(&report).map_err(|(exit, what)| CliError::new(exit, format!("{data}: {what}")))
 }
 
-/// How the command ends. Damage comes first: it is certain, whatever could not be read.
+/// Chooses the exit code. Damage takes priority over read errors, because it is certain.
 fn verdict(report: &InspectReport) -> Result<(), (Exit, String)> {
     let more = |count: usize| match count {
         0 => String::new(),
@@ -166,7 +166,7 @@ fn looks_like_data(data: &Path) -> std::io::Result<bool> {
     Ok(false)
 }
 
-/// Records per group, and what the commands come to as far as slots follow from the first on.
+/// Counts records per group, replaying commands as long as slots are contiguous from the first.
 #[derive(Debug, Default)]
 struct RecordCount {
     groups: BTreeMap<u16, GroupCount>,
@@ -176,7 +176,7 @@ struct RecordCount {
 struct GroupCount {
     chosen: u64,
     accepted: u64,
-    /// `None` once a slot was missing, or not understood: what comes behind it may depend on it.
+    /// `None` after a missing or unrecognised slot, because later results may depend on it.
     machine: Option<StateMachine>,
 }
 
@@ -187,7 +187,7 @@ impl Default for GroupCount {
 }
 
 impl RecordCount {
-    /// Counts the records of a slot; returns where they stand, as far as it is known.
+    /// Counts a slot's records, and returns their positions if known.
     fn count(&mut self, slot: &InspectedSlot<'_>) -> Option<SlotLayout> {
         let group = self.groups.entry(slot.group.0).or_default();
         let carried = BatchView::parse(slot.value).map_or(0, |view| view.records());
@@ -199,7 +199,7 @@ impl RecordCount {
         let machine = group.machine.as_mut();
         let layout = match machine.map(|m| m.apply(slot.slot, slot.value, &mut Vec::new())) {
             Some(Ok(layout)) => Some(layout),
-            // This version does not understand the value: a replica of it stops there.
+            // This version cannot apply the value. A replica of this version would stop here.
             Some(Err(_)) => {
                 group.machine = None;
                 slot.layout.cloned()
@@ -418,7 +418,7 @@ fn write_group(out: &mut String, group: &PrintedGroup<'_>) -> std::fmt::Result {
     Ok(())
 }
 
-/// Where the records of other logs than 0 stand, and what was refused, if there is any such.
+/// Prints the position ranges of logs other than log 0, and any rejected commands.
 fn write_logs(out: &mut String, segment: &SegmentReport) -> std::fmt::Result {
     let others = segment.logs.iter().filter(|log| log.log != 0);
     for log in others.clone().take(LOGS_SHOWN_MAX) {
@@ -476,7 +476,7 @@ mod tests {
         let mut once = SlotLayout::simple(Position(4), 1);
         once.refuse(1);
         assert_eq!(count.count(&slot(5, true, twice.seal(0).value())), Some(once));
-        // Behind a missing slot only a footer knows.
+        // After a missing slot, positions are known only from a segment footer.
         assert_eq!(count.count(&slot(7, true, value.value())), None);
         assert_eq!(count.count(&slot(9, false, value.value())), None);
         let group = &count.groups[&0];
@@ -486,7 +486,7 @@ mod tests {
         let told_slot = InspectedSlot { layout: Some(&told), ..slot(8, true, value.value()) };
         assert_eq!(count.count(&told_slot), Some(told.clone()));
         assert_eq!(count.groups[&0].chosen, 8);
-        // Nor behind a value that this version does not understand.
+        // The same applies after a value that this version does not understand.
         let mut count = RecordCount::default();
         assert_eq!(count.count(&slot(1, true, b"no batch")), None);
         assert_eq!(count.count(&slot(2, true, value.value())), None);

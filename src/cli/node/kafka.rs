@@ -14,10 +14,10 @@ use crate::cli::error::CliError;
 
 /// Each Kafka client keeps a connection or two to every broker.
 const CONNECTIONS_MAX: u64 = 8192;
-/// The clients may take one in this many of the process's files.
+/// Kafka connections may use at most 1/N of the process's file descriptors.
 const FILES_SHARE: u64 = 8;
 
-/// A socket, with the host and port that its clients are told.
+/// A socket with its advertised host and port.
 type Listener = (TcpListener, (String, u16));
 
 /// Bound ports that are not served yet.

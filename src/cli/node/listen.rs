@@ -18,21 +18,21 @@ use crate::cli::admin::members::HostPort;
 use crate::cli::error::CliError;
 use crate::cli::options::ServeOptions;
 
-/// How long an address in use is tried before it is refused.
+/// How long to retry binding an address that is in use.
 const IN_USE_MAX: Duration = Duration::from_secs(5);
-/// After so long it is said what is waited for.
+/// How long to retry before logging a warning.
 const IN_USE_TOLD: Duration = Duration::from_millis(300);
 /// The pause between two attempts.
 const IN_USE_RETRY: Duration = Duration::from_millis(10);
-/// How long the look-up of the own name may take.
+/// The timeout for resolving the node's own host name.
 const LOOK_UP_MAX: Duration = Duration::from_secs(2);
 
 /// Where a node listens for connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ListenAddress {
-    /// At exactly these addresses, one of them, or not at all.
+    /// Listen on one of these addresses, or fail.
     Fixed(HostPort, Vec<SocketAddr>),
-    /// Where this name of the node leads, or else everywhere.
+    /// Listen on the address that this name resolves to, or else on all interfaces.
     Named(HostPort),
 }
 
@@ -44,10 +44,10 @@ impl ListenAddress {
         Ok(ListenAddress::Fixed(told, addresses))
     }
 
-    /// What the flag says, or the node's entry in the list of members.
+    /// Returns the `--listen` address, or else the node's address in the member list.
     ///
     /// # Errors
-    /// When the flag names what cannot be found, or the node is in no list.
+    /// When `--listen` does not resolve, or the member address is invalid.
     pub(crate) fn of(
         options: &ServeOptions,
         identity: &Identity,
@@ -66,7 +66,7 @@ impl ListenAddress {
         })
     }
 
-    /// Whether only this host reaches the node. A name is not looked up for that.
+    /// Whether the node listens only on loopback. Host names are not resolved for this check.
     pub(crate) fn is_loopback(&self) -> bool {
         match self {
             ListenAddress::Fixed(_, addresses) => addresses.iter().all(|of| of.ip().is_loopback()),
@@ -74,7 +74,7 @@ impl ListenAddress {
         }
     }
 
-    /// Where the process itself reaches the node.
+    /// The address at which clients in this process reach the node.
     pub(crate) fn reached_at(&self) -> String {
         match self {
             ListenAddress::Fixed(_, addresses) => match addresses.first() {
@@ -95,7 +95,7 @@ impl ListenAddress {
     /// Starts listening.
     ///
     /// # Errors
-    /// When no address will do.
+    /// When no address can be bound.
     pub(crate) fn start(&self, bind: &mut Bind<'_>) -> Result<SocketAddr, CliError> {
         match self {
             ListenAddress::Fixed(_, addresses) => first_free(bind, addresses),
@@ -120,12 +120,12 @@ impl fmt::Display for ListenAddress {
     }
 }
 
-/// All addresses of a name, in bounded time: the thread that asks may hang for as long as it likes.
+/// Resolves a name with a timeout, on a separate thread because the resolver may hang.
 fn look_up(name: &HostPort) -> Result<Vec<SocketAddr>, String> {
     let (answer, answers) = mpsc::channel();
     let owned = name.clone();
     let asks = move || {
-        // Nobody waits any more when it took too long.
+        // The receiver is gone if the lookup timed out.
         drop(answer.send(owned.resolve_all().map_err(|error| error.to_string())));
     };
     let thread = std::thread::Builder::new().name("loggos-own-name".to_owned()).spawn(asks);
@@ -133,7 +133,7 @@ fn look_up(name: &HostPort) -> Result<Vec<SocketAddr>, String> {
     answers.recv_timeout(LOOK_UP_MAX).unwrap_or_else(|_| Err("no answer in time".to_owned()))
 }
 
-/// Listens at the first address that is one of this host's; `None`: there is none.
+/// Listens on the first address that belongs to this host. Returns `None` if none does.
 fn first_bindable(
     bind: &mut Bind<'_>,
     addresses: &[SocketAddr],
@@ -174,8 +174,8 @@ fn refused(address: SocketAddr, error: &std::io::Error) -> CliError {
     ))
 }
 
-/// Listens on `address`. One in use is tried again for a while: the kernel takes a killed
-/// process's ring down, and with it the listening socket, some time after the process is gone.
+/// Listens on `address`, retrying for a while if it is in use. The kernel releases a killed
+/// process's io_uring, and with it the listening socket, some time after the process exits.
 fn listen(
     bind: &mut Bind<'_>,
     address: SocketAddr,
@@ -194,7 +194,7 @@ fn listen(
                          has just ended still holds it"
                     );
                 }
-                // Nothing tells when an address becomes free; trying again is the only wait.
+                // There is no notification when an address becomes free, so poll.
                 std::thread::sleep(IN_USE_RETRY);
             }
             result => return result.map_err(|error| (address, error)),
@@ -215,8 +215,8 @@ mod tests {
         move |address| loggos_io::Net::listen(&mut net, address)
     }
 
-    /// Below those that the kernel gives out: a look-up may take seconds, and other tests connect
-    /// meanwhile. Each is given out once.
+    /// Returns a distinct free port below the ephemeral range. An ephemeral one could be taken by
+    /// another test's connection during a slow lookup.
     fn free_port() -> u16 {
         static GIVEN: AtomicU16 = AtomicU16::new(0);
         let first = 20_000 + (std::process::id() % 10_000) as u16;
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn foreign_address_is_refused_unless_it_is_a_name() {
-        // Of a range that is kept for documentation: no host has it.
+        // This range is reserved for documentation, so no host has the address.
         let foreign: SocketAddr = format!("192.0.2.1:{}", free_port()).parse().unwrap();
         let told = ListenAddress::Fixed(foreign.to_string().parse().unwrap(), vec![foreign]);
         assert!(told.start(&mut net()).is_err());

@@ -37,14 +37,14 @@ const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was stil
      survivor has them, they cannot be read, and no member can be added until you discard them. \
      Once the survivors run, `loggos status` prints the command for that.";
 
-/// How far a log is known as chosen on one survivor.
+/// The positions of one log that a survivor knows to be chosen.
 #[derive(Debug, Serialize)]
 struct LogPositions {
     name: String,
     node: u16,
     first: u64,
     tail: u64,
-    /// The records between these two that the survivor had not fetched yet, or keeps no more.
+    /// The records between `first` and `tail` that the survivor has not fetched or no longer has.
     missing: Vec<PositionRange>,
 }
 
@@ -160,7 +160,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
             warning!("node {node} is not a member according to these directories");
         }
     }
-    // A repetition finishes what was begun.
+    // Reuse the cluster id from an interrupted attempt, so that a rerun completes it.
     let begun = here.iter().find(|of| of.identity.abandonment == decision);
     let cluster = match args.cluster_id.or(begun.map(|of| of.founding.cluster)) {
         Some(cluster) => cluster,

@@ -16,16 +16,16 @@ static DISK_BYTES: Mutex<Option<(u64, u64)>> = Mutex::new(None);
 
 static CERTIFICATES: OnceLock<Certificates> = OnceLock::new();
 
-/// From now on the status tells when they expire.
+/// Registers the certificates, so that the status reports their expiry.
 pub(crate) fn watch_certificates(certificates: &Certificates) {
     CERTIFICATES.get_or_init(|| certificates.clone());
 }
 
-/// Looks at the disk until the process ends. A group's thread must not: the call may hang.
+/// Polls the free disk space on its own thread, because `statvfs` may hang and block a group.
 pub(crate) fn watch_disk(data: PathBuf) -> std::io::Result<()> {
     let watch = move || {
         loop {
-            // The status has no figures while the file system gives none.
+            // If the call fails, the status omits the disk figures.
             let found = rustix::fs::statvfs(&data).ok();
             let bytes = found.map(|of| (of.f_bavail * of.f_frsize, of.f_blocks * of.f_frsize));
             *DISK_BYTES.lock().unwrap_or_else(PoisonError::into_inner) = bytes;
@@ -43,7 +43,7 @@ pub(crate) fn reporter(io: IoBackend) -> fn() -> ResourceStatus {
     }
 }
 
-/// What this process has used so far.
+/// The process's resource usage so far.
 fn status(io: IoBackend) -> ResourceStatus {
     let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

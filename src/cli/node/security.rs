@@ -18,10 +18,11 @@ use crate::cli::error::CliError;
 use crate::cli::text_file;
 
 const TOKEN_FILE_BYTES_MAX: u64 = 4096;
-/// A root token is chosen by the operator. Only a fast hash and a short delay guard it.
+/// The minimum length of a root token. Operators choose it, and only a fast hash and a short delay
+/// protect it from guessing.
 const ROOT_TOKEN_BYTES_MIN: usize = 32;
 
-/// The tokens in a file, a line each; at least one.
+/// Reads one token per line, and fails if there are none.
 fn read_tokens(path: &Path) -> Result<Vec<Secret>, CliError> {
     let wrong = |why: String| CliError::usage(format!("{}: {why}", path.display()));
     let text = text_file::read(path, TOKEN_FILE_BYTES_MAX)?;
@@ -36,14 +37,14 @@ fn read_tokens(path: &Path) -> Result<Vec<Secret>, CliError> {
     })
 }
 
-/// The flag, or else the variable.
+/// The path from the flag, or else from the environment variable.
 fn path_of(flag: &Option<PathBuf>, variable: &str) -> Option<PathBuf> {
     flag.clone()
         .or_else(|| std::env::var_os(variable).filter(|path| !path.is_empty()).map(Into::into))
 }
 
 impl CredentialArgs {
-    /// The files of TLS, if it is to be used.
+    /// The TLS file paths, or `None` if TLS is not configured.
     pub(crate) fn tls_files(&self) -> Result<Option<TlsFiles>, CliError> {
         let own =
             (path_of(&self.tls_cert, "LOGGOS_TLS_CERT"), path_of(&self.tls_key, "LOGGOS_TLS_KEY"));
@@ -89,7 +90,7 @@ impl CredentialArgs {
 /// Warns of a port that other hosts reach, unless it requires both TLS and tokens.
 ///
 /// # Errors
-/// Exit 2 instead, at any address, with `--require-auth`.
+/// With `--require-auth`, exit 2 if TLS or tokens are missing, even on loopback.
 pub(crate) fn check_exposure(
     exposed: Option<String>,
     (has_tls, has_tokens): (bool, bool),
@@ -114,7 +115,7 @@ pub(crate) fn check_exposure(
     Ok(())
 }
 
-/// What a node trusts, shows and asks for.
+/// A node's TLS and access token configuration.
 pub(crate) struct NodeSecurity {
     args: NodeSecurityArgs,
     cluster: String,
@@ -167,7 +168,7 @@ impl NodeSecurity {
         self.reloader().map(|reloader| reloader.certificates().clone())
     }
 
-    /// For the server of each group.
+    /// The access control options for each group's server.
     pub(crate) fn access(&self) -> AccessOptions {
         AccessOptions {
             root: self.root.iter().map(hash_secret).collect(),
@@ -177,19 +178,19 @@ impl NodeSecurity {
         }
     }
 
-    /// For the thread of a group.
+    /// The TLS options for a group's thread.
     pub(crate) fn tls(&self, group: GroupId, group_count: u16) -> Option<TlsOptions> {
         let (mode, cluster) = (self.args.tls_mode, self.cluster.clone());
         Some(TlsOptions { certificates: self.certificates()?, mode, cluster, group, group_count })
     }
 
-    /// For the embedded gateway.
+    /// The TLS options for the embedded gateway.
     pub(crate) fn https(&self) -> Option<HttpsOptions> {
         let (is_required, verifies_clients) = (self.requires_tls(), self.args.tls_verify_clients);
         Some(HttpsOptions { certificates: self.certificates()?, is_required, verifies_clients })
     }
 
-    /// For the process's own clients, which dial as the node does.
+    /// The credentials for clients inside this process, which connect the way the node does.
     pub(crate) fn credentials(&self) -> Credentials {
         Credentials {
             certificates: self.certificates().filter(|_| self.args.tls_mode != TlsMode::Allow),

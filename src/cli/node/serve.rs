@@ -1,6 +1,7 @@
 //! `loggos serve`: runs a node from a formatted data directory.
 //!
-//! `loggos-reactor` runs the groups. The main thread only waits for a signal, or for their end.
+//! `loggos-reactor` runs the groups. The main thread only waits for a signal, or for the groups to
+//! stop.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -31,7 +32,7 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::options::{ServeOptions, preallocate_bytes_default};
 use crate::cli::output::Output;
 
-/// Prints the settings, if a node could start with them. It changes nothing, so one may be running.
+/// Validates and prints the settings. This changes nothing, so it is safe while a node runs.
 pub(crate) fn check(
     options: &ServeOptions,
     security: &NodeSecurityArgs,
@@ -63,7 +64,8 @@ fn unusable(options: &ServeOptions, error: &IdentityError) -> CliError {
     CliError::new(identity_exit(error), format!("{}: {error}", options.data.display()))
 }
 
-/// The data directory, if it is formatted and on a real disk; whose it is, and its free bytes.
+/// Checks that the data directory is formatted and on a real disk. Returns its storage, its
+/// identity and the free bytes.
 fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u64), CliError> {
     let data = options.data.display();
     if !options.data.is_dir() {
@@ -88,7 +90,7 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
         format::make_for_owner(new, None)?;
         info!(data = %new.data.display(), "formatted the data directory");
     }
-    // A directory that is not formatted is not even locked.
+    // Check first, so that an unformatted directory is never locked.
     let (mut storage, _, free_bytes) = check_data(options)?;
     let owner_guard = OwnerGuard::of_formatted(&options.data);
     if owner_guard.is_some() {
@@ -166,13 +168,13 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
         host: Box::new(Process { options: options.clone(), listen, scheme }),
     };
     supervise(plan, gateways.stopper(), reloader)?;
-    // They were asked to end together with the groups, and answer what they have taken.
+    // The gateways were stopped along with the groups. Wait for their in-flight requests.
     gateways.wait();
     Ok(())
 }
 
-/// Starts the node, and waits for its end. Until a group serves, a signal kills the process, which
-/// opening a log must survive anyway.
+/// Starts the node and waits for it to stop. Until a group is serving, a signal kills the process
+/// outright. That is safe, because opening a log must tolerate crashes anyway.
 fn supervise(
     plan: NodePlan,
     stop_gateways: impl Fn() + Send + 'static,
@@ -195,7 +197,7 @@ fn supervise(
     let mut watch = Some(|| watch_signals(stop, reloader));
     while let Some(address) = node.supervise().map_err(explain)? {
         watch.take().map_or(Ok(()), |watch| watch())?;
-        // It listens now. Waiting for a quorum would keep a first node from ever starting.
+        // Report readiness once listening. Waiting for a quorum would block the first node's start.
         if address.is_some() {
             notify_systemd(NotifyState::Ready);
         }
@@ -237,11 +239,11 @@ fn watch_signals(
     Ok(())
 }
 
-/// What the flags of `serve` mean for the node.
+/// Applies the flags of `serve` to the node.
 struct Process {
     options: ServeOptions,
     listen: listen::ListenAddress,
-    /// Of the gateways' URLs.
+    /// The scheme of the gateways' URLs.
     scheme: &'static str,
 }
 
@@ -308,8 +310,8 @@ pub(crate) fn identity_exit(error: &IdentityError) -> Exit {
     }
 }
 
-/// The exit code of a log that cannot be opened. The identity is written last, so whatever is
-/// missing beside one had been there.
+/// The exit code of a log that cannot be opened. The identity is written last, so if it exists,
+/// missing log files mean corruption.
 fn open_exit(error: &LogError) -> Exit {
     match error {
         LogError::Corrupt(_) | LogError::Unformatted(_) => Exit::Corrupt,
@@ -322,7 +324,7 @@ fn open_exit(error: &LogError) -> Exit {
 fn io_exit(error: &std::io::Error) -> Exit {
     match error.kind() {
         ErrorKind::NotFound => Exit::Corrupt,
-        // The caller may not use the directory, or the process not open a file.
+        // Missing permissions and descriptor limits are setup problems, not disk failures.
         ErrorKind::PermissionDenied | ErrorKind::Unsupported => Exit::Usage,
         _ if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) => Exit::Usage,
         _ => Exit::Disk,

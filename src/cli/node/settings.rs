@@ -15,14 +15,14 @@ use crate::cli::args::ServeArgs;
 use crate::cli::error::CliError;
 use crate::cli::text_file;
 
-/// The flags that are about the settings, and no settings themselves.
+/// These flags control how settings are loaded or checked, and are not settings themselves.
 const NO_SETTINGS: [&str; 2] = ["config", "check"];
 
 /// What the file and the environment add to a command line.
 #[derive(Debug, Default)]
 pub(crate) struct Settings {
     pub flags: Vec<OsString>,
-    /// Every value that counts, with its source: a file for `--config`.
+    /// Every effective value with its source, in the file format of `--config`.
     pub listing: String,
 }
 
@@ -113,7 +113,7 @@ fn flag_text(value: Value) -> String {
     }
 }
 
-/// The flag with this value, if the value is one that it takes. `None`: a switch that is off.
+/// Validates a setting and converts it to a flag. Returns `None` for a switch that is off.
 fn as_flag(flag: &Arg, name: &str, value: &str) -> Result<Option<OsString>, String> {
     if !flag.get_action().takes_values() {
         let is_on: bool = value.parse().map_err(|_| format!("{name} must be true or false"))?;

@@ -51,9 +51,9 @@ use loggos_sys::uring::host::{filesystem_of, probe, require_real_disk};
 use target::{Target, describe_local, start_target};
 use watch::Watch;
 
-/// How long a question for a node's counters may take.
+/// The timeout for fetching a node's counters.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Files that are open besides the followers' sockets, at most.
+/// The file descriptors reserved in addition to the subscribers' sockets.
 const FILES_BESIDES: usize = 2048;
 /// The commit that this was built from, where the build knew.
 const COMMIT: &str = match option_env!("LOGGOS_COMMIT") {
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), CliError> {
     let workloads = args.workloads()?;
     let stop = watch_signals()?;
     permit_files(args.follow);
-    // Before anything slow: a file that cannot be written is known at once.
+    // Check the output files before any slow work, so that a bad path fails fast.
     args.report.as_deref().map(compare::check_page).transpose()?;
     if !args.hosts.hosts.is_empty() {
         return hosts::run(args, &workloads, &stop);
@@ -88,7 +88,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), CliError> {
     let host = host_report(folder.as_deref(), io);
     let setup = Setup { args, folder, floor, host, histogram, stop };
     let mut reports = Vec::new();
-    // The sizes take turns, so that a machine whose speed drifts favours none of them.
+    // Interleave the cluster sizes, so that drift in the machine's speed favours none of them.
     let mut sizes = (0..args.repeat).flat_map(|_| &args.local);
     let result =
         sizes.try_for_each(|&size| measure_cluster(&setup, size, &workloads, &mut reports));
@@ -158,7 +158,7 @@ fn measure_cluster(
         _ => sweep::run(&bench, &workloads, reports),
     };
     if let (Err(_), Target::Local(cluster)) = (&result, &mut bench.target) {
-        // A node that has died says more than what its clients saw of it.
+        // A dead node's own error is more useful than its clients' errors, so check it first.
         cluster.check().map_err(|error| describe_local(&error))?;
     }
     let stopped = bench.target.stop();
@@ -169,7 +169,7 @@ fn measure_cluster(
     Ok(())
 }
 
-/// For the load: the root token would be spared the check of each command.
+/// Creates an ordinary token for the load, because the root token skips per-command checks.
 fn create_token(client: &Client) -> Result<Secret, CliError> {
     let (actions, all) = (vec![Action::Append, Action::Read, Action::Manage], vec!["*".to_owned()]);
     let token = Token {
@@ -195,7 +195,7 @@ struct Setup<'a> {
     folder: Option<PathBuf>,
     floor: Option<HardwareBaseline>,
     host: HostReport,
-    /// Where the latencies of the one run go.
+    /// The output file for the latency histogram of a single run.
     histogram: Option<(PathBuf, File)>,
     stop: Arc<AtomicBool>,
 }
@@ -217,19 +217,19 @@ struct Bench<'a> {
     target: Target,
     /// The load authenticates with these.
     credentials: Credentials,
-    /// None where only gateways were named.
+    /// `None` if the targets are gateways rather than nodes.
     client: Option<Client>,
 }
 
 impl Bench<'_> {
-    /// As [`Bench::measure`], where a part of a run is of no use.
+    /// Like [`Bench::measure`], but fails if the run was interrupted.
     fn measure_whole(&self, workload: &Workload) -> Result<Report, CliError> {
         let report = self.measure(workload)?;
         interrupted(&self.setup.stop)?;
         Ok(report)
     }
 
-    /// Runs `workload` and reports what was found, until it was interrupted if it was.
+    /// Runs `workload` and returns its report, which is partial if the run was interrupted.
     fn measure(&self, workload: &Workload) -> Result<Report, CliError> {
         let measured = self.run_load(workload)?;
 
@@ -285,7 +285,7 @@ impl Bench<'_> {
                 .into_iter()
                 .chain(self.setup.floor.as_ref().and_then(HardwareBaseline::warning)),
         );
-        // Of several groups the first one's leader, as an example of them.
+        // With several groups, the first group's leader represents them all.
         let leader = watch.after.as_ref().and_then(|after| after.leaders.as_ref()?.first());
         let is_null = leader.is_some_and(|status| status.cluster == null::CLUSTER_NAME);
         let stages = leader.filter(|_| !is_null).map(|status| status.stages.clone());
@@ -392,13 +392,13 @@ impl Bench<'_> {
     }
 }
 
-/// A run of which nothing was acknowledged has failed.
+/// Fails if no operation of the measured phase was acknowledged.
 fn verdict(report: &Report) -> Result<(), CliError> {
     let reads = report.reads.as_ref();
     if report.appends.ok + reads.map_or(0, |reads| reads.ok) > 0 {
         return Ok(());
     }
-    // What was answered in the measured phase was due before it: there are no latencies.
+    // Any replies in the measured phase were to warm-up operations, so there are no latencies.
     let answered_per_s = report.appends.per_s + reads.map_or(0.0, |reads| reads.per_s);
     Err(CliError::failed(match report.pace {
         Some(pace) if answered_per_s > 0.0 => format!(
@@ -411,8 +411,8 @@ fn verdict(report: &Report) -> Result<(), CliError> {
     }))
 }
 
-/// Permits this process, and so the nodes that it starts, the sockets that `followers` need, as
-/// far as the host does.
+/// Raises the open-file limit for the subscribers' sockets, up to the hard limit. Nodes started by
+/// this process inherit it.
 fn permit_files(followers: usize) {
     let limit = getrlimit(Resource::Nofile);
     let wanted = (followers + FILES_BESIDES) as u64;
@@ -507,25 +507,25 @@ fn describe_agents(error: AgentError) -> CliError {
     }
 }
 
-/// What was found, before it is a report.
+/// The raw measurements from which a report is built.
 struct Measured {
     run: RunResult,
     warnings: Vec<String>,
     accept_quorum: Option<usize>,
-    /// It was a null server's.
+    /// Whether the target was a null server.
     is_null: bool,
-    /// Members, where a node told.
+    /// The number of members, if a node reported it.
     nodes: usize,
     groups: u16,
     batching: Option<BatchingReport>,
     stages: Option<Vec<StageStatus>>,
-    /// How the first group's leader works with disk and network.
+    /// The I/O backend of the first group's leader.
     io: Option<IoBackend>,
     server_cpu_s: Option<f64>,
     server_rss_bytes_max: Option<u64>,
 }
 
-/// What a reader of this run's figures must know.
+/// Returns warnings about the validity of this run's figures.
 fn doubts(run: &RunResult, workload: &Workload) -> Vec<String> {
     let reads = run.reads.clone().unwrap_or_default();
     let backlog = run.appends.backlog + reads.backlog;
@@ -538,7 +538,7 @@ fn doubts(run: &RunResult, workload: &Workload) -> Vec<String> {
     [behind, stalled, error].into_iter().flatten().collect()
 }
 
-/// Says so if the load is about to add its records to a log that is in use.
+/// Warns if the load is about to add its records to a log that is in use.
 fn warn_of_used_log(client: &Client, workload: &Workload) {
     let name = workload.log.as_deref().unwrap_or("default");
     if workload.logs == 1

@@ -24,12 +24,12 @@ mod datacentres;
 mod hunt;
 mod shrink;
 
-/// Seeds of a campaign when nothing else is said.
+/// The default number of seeds to run.
 const RUNS_DEFAULT: u64 = 100;
-/// From so many runs on, what was never or rarely hit is worth a report.
+/// The minimum number of runs at which gaps in coverage are worth reporting.
 const RUNS_ENOUGH: u64 = 1000;
 
-/// What `--only` takes for no fault at all.
+/// The value of `--only` that disables all faults.
 const NO_FAULT: &str = "none";
 
 /// Runs the seeds that the flags choose.
@@ -58,7 +58,7 @@ pub(crate) fn run(args: &SimArgs) -> Result<(), CliError> {
     let told = Mutex::new(BTreeSet::new());
     let summary =
         run_seeds(first, runs, threads, args.violations_max.max(1), &limits, &|summary| {
-            // At once, so that nobody waits for the end of a long run to look into a seed.
+            // Report failing seeds immediately, so that they can be examined during a long run.
             let mut told = told.lock().expect("nothing panics while it is held");
             for (seed, violation) in
                 summary.violations.iter().filter(|(seed, _)| told.insert(**seed))
@@ -142,8 +142,7 @@ fn focus_of(name: &str) -> Result<Focus, CliError> {
     })
 }
 
-/// A panic that is caught becomes a violation; where panics end the process, at least the seed
-/// is told.
+/// Installs a panic hook that reports the seed if panics abort. Caught panics become violations.
 fn report_panics() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -153,7 +152,7 @@ fn report_panics() {
                 crate::cli::stderr::flush();
                 std::process::exit(i32::from(Exit::Found.code()));
             }
-            // The violation tells of it.
+            // The panic is caught and reported as a violation.
             Some(seed) => tracing::error!(seed, "{info}"),
             None => before(info),
         }
@@ -236,7 +235,7 @@ fn json_of(summary: &Summary, first: u64, real_s: f64) -> Value {
         "violation": failure, "failed_seeds": summary.violations.keys().collect::<Vec<_>>() })
 }
 
-/// What is told of times: most, nearly all, and the worst with its seed.
+/// The percentiles reported for durations, in addition to the maximum and its seed.
 const PERCENTILES: [usize; 3] = [50, 90, 99];
 
 fn text_of_spread(spread: &Spread) -> String {
@@ -255,7 +254,7 @@ fn json_of_spread(spread: &Spread) -> Value {
         "max_s": max_s, "max_seed": max_seed })
 }
 
-/// Tells everything about a violation.
+/// Prints the full details of a violation, and returns the command's error.
 fn fail(report: &Report, args: &SimArgs, limits: &Limits) -> CliError {
     let Some(Finding { violation, last, history }) = &report.violation else {
         return CliError::failed("a failed run has a violation");
@@ -292,7 +291,7 @@ fn write_history(
     std::io::Write::flush(&mut file)
 }
 
-/// The flags that ask for these limits.
+/// The command-line flags that reproduce these limits.
 fn flags_of(limits: &Limits) -> String {
     let default = Limits::default();
     let names = |set: FaultSet| {

@@ -1,4 +1,4 @@
-//! Prints names that Kafka's clients have chosen as tables.
+//! Formats table cells that contain names chosen by Kafka clients.
 
 use crate::cli::admin::status::write_rows;
 

@@ -104,7 +104,7 @@ fn describe_log(name: &str, log: &TieredLog) -> String {
     ])
 }
 
-/// Only a group's leader has the columns from `local` on.
+/// Formats a table of replicas. Only a group's leader fills the columns from `local` onwards.
 fn describe_replicas(replicas: &[TierStatus]) -> String {
     let head =
         ["group", "node", "requests", "errors", "cache hits", "local", "tiered", "lag", "garbage"];
@@ -129,7 +129,7 @@ fn describe_replicas(replicas: &[TierStatus]) -> String {
         let limit = progress.and_then(|of| of.append_limit_bytes_per_s).map(size);
         let limit = limit.map(|rate| format!("uploads are behind, so appends may use {rate}/s"));
         for error in error.into_iter().chain(&unknown).chain(&limit) {
-            // The store chooses part of this text.
+            // Part of this text comes from the store, so replace control characters.
             errors += &format!(
                 "\ngroup {group}, node {node}: {}\n",
                 error.replace(char::is_control, " ")

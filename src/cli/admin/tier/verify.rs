@@ -19,9 +19,9 @@ const PROBLEMS_LISTED_MAX: usize = 1000;
 
 #[derive(Default, Serialize)]
 struct Report {
-    /// Those that have tiered records.
+    /// The number of logs with tiered records.
     logs: u64,
-    /// Those that are intact, and their stored size.
+    /// The number of intact records, and their stored size.
     records: u64,
     bytes: u64,
     problem_count: usize,
@@ -73,7 +73,7 @@ async fn verify(client: &Client, logs: &[LogStatus]) -> Result<Report, ClientErr
         let log = LogId(status.log);
         let clears_cache = !groups.contains(&log.group());
         let step = match client.tier().verify(log, Position(from), clears_cache).await {
-            // It was deleted meanwhile.
+            // The log was deleted during the check.
             Err(ClientError::Server { code: ErrorCode::NoSuchLog, .. }) => continue,
             step => step?,
         };

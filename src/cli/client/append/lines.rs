@@ -86,7 +86,7 @@ impl<R: Read> Reader<R> {
 pub(super) struct Batches {
     lines: Receiver<Line>,
     queued_bytes: Arc<AtomicUsize>,
-    /// It is never joined, because it may wait for input for ever.
+    /// The reader thread is never joined, because it may block on input forever.
     reader: JoinHandle<()>,
     /// The bytes that precede each line in an append.
     prefix_size: usize,

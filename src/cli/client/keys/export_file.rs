@@ -16,7 +16,7 @@ const FORMAT: u32 = 1;
 const LINE_BYTES_MAX: u64 = 2 * LARGE_VALUE_BYTES_MAX as u64;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Something that a key space contains.
+/// A lease or key in an export.
 pub(super) enum Entry {
     /// A lease and its time to live in seconds.
     Lease(LeaseId, u64),

@@ -16,7 +16,7 @@ use super::{ENDED_LEASE_TTL_S, etcd};
 use crate::cli::args::ImportArgs;
 use crate::cli::error::CliError;
 
-/// A snapshot is imported in transactions of so many keys, and bytes, at most.
+/// The maximum keys and bytes per transaction when importing a snapshot.
 const IMPORT_KEYS_MAX: usize = 256;
 const IMPORT_BYTES_MAX: usize = VALUE_BYTES_MAX;
 

@@ -20,7 +20,7 @@ pub(super) struct Descendants {
 }
 
 impl Descendants {
-    /// Covers the processes that are started from now on.
+    /// Makes this process a subreaper for all processes that it starts from now on.
     pub(super) fn adopt() -> io::Result<Descendants> {
         set_child_subreaper(Some(getpid()))?;
         Ok(Descendants { inherited: children()? })

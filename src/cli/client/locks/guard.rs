@@ -24,7 +24,8 @@ pub(super) const ABORT: Signal = Signal::USR2;
 /// How long the processes that an interrupted command leaves behind may take to exit.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// The guard for a command. It must be spawned by the main thread, whose end it watches.
+/// Builds the guard's command. Spawn it from the main thread, because the parent-death signal fires
+/// when the spawning thread exits.
 pub(super) fn command(guarded: &[OsString]) -> Command {
     // This path still works if the binary was replaced during the wait for the lock.
     let mut guard = Command::new("/proc/self/exe");

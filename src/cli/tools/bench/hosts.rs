@@ -1,7 +1,7 @@
 //! `loggos bench --hosts`: compares cluster sizes on hosts that ssh can reach.
 //!
-//! Each step founds a new cluster on the first hosts that still work. A host that fails costs the
-//! step that it was in, and the sizes for which too few hosts remain.
+//! Each step founds a new cluster on the first hosts that still work. If a host fails, its current
+//! step is lost, and sizes that need more hosts than remain are skipped.
 
 mod results;
 
@@ -31,7 +31,7 @@ struct Step {
     size: usize,
     flags: Vec<String>,
     title: String,
-    /// Everything that must be the same for a saved run to stand for this step.
+    /// Identifies the step's settings. A saved run replaces this step only if its key matches.
     key: String,
 }
 
@@ -118,7 +118,8 @@ fn check(args: &BenchArgs, workloads: &[Workload]) -> Result<(), CliError> {
         .map_or(Ok(()), |(_, text)| Err(CliError::usage(text)))
 }
 
-/// The sizes take turns. A single closed loop is followed by a search for the highest rate.
+/// Plans the steps, interleaving the cluster sizes. A single closed loop is followed by a search
+/// for the highest rate.
 fn plan(args: &BenchArgs, workloads: &[Workload]) -> Vec<Step> {
     let (load, p99_ms) = (&args.hosts.load_flags, args.ramp_p99_ms.unwrap_or(P99_MS));
     let ramp = [&load[..], &["--ramp".to_owned(), format!("--ramp-p99-ms={p99_ms}")]].concat();

@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::Bench;
 use crate::cli::error::CliError;
 
-/// The first rate over what a closed loop reaches.
+/// The starting rate, as a fraction of the closed-loop throughput.
 const START_PART: f64 = 0.125;
 
 /// The whole report of a ramp.
@@ -24,14 +24,14 @@ struct RampReport {
     commit: String,
     host: HostReport,
     cluster: ClusterReport,
-    /// Of each step, at the first step's rate.
+    /// The workload of all steps, shown with the first step's rate.
     workload: WorkloadReport,
     ramp: Criteria,
     knee: Option<Knee>,
     steps: Vec<Step>,
 }
 
-/// What decides whether a rate was kept up with.
+/// The thresholds that decide whether a rate was sustained.
 #[derive(Debug, Serialize)]
 struct Criteria {
     kept_min: f64,
@@ -39,11 +39,11 @@ struct Criteria {
     p99_us_max: f64,
 }
 
-/// The highest rate that was kept up with.
+/// The highest sustained rate.
 #[derive(Debug, Serialize)]
 struct Knee {
     records_per_s: f64,
-    /// Whether a higher one was tried, and not kept up with.
+    /// Whether a higher rate was tried and failed.
     bounded: bool,
 }
 
@@ -52,12 +52,12 @@ struct Knee {
 struct Step {
     offered_records_per_s: f64,
     kept: bool,
-    /// What kept the rate from holding.
+    /// The limit that this step exceeded, if any.
     limit: Option<Limit>,
     report: Report,
 }
 
-/// Finds the knee of `workload`, at whatever rate that has.
+/// Searches for the highest sustainable rate, starting from the workload's rate if it has one.
 pub(super) fn run(
     bench: &Bench<'_>,
     workload: &Workload,

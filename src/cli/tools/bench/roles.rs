@@ -19,7 +19,7 @@ use crate::cli::process::follow_parent;
 pub(super) fn null(args: &ListenArgs) -> Result<(), CliError> {
     let listener = listen(args)?;
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    // The other half is the load generator's, where they share the host.
+    // Leave half of the cores for a load generator on the same host.
     let server = NullServer::start(listener, (cpus / 2).max(1)).map_err(|error| {
         CliError::failed(format!("the null server's threads cannot be started: {error}"))
     })?;
@@ -28,7 +28,7 @@ pub(super) fn null(args: &ListenArgs) -> Result<(), CliError> {
     Err(CliError::failed("the null server has exited"))
 }
 
-/// Takes part in the benches of other hosts until the process is ended.
+/// Runs a load agent for remote coordinators until the process is stopped.
 pub(super) fn agent(AgentArgs { listen: args, credentials }: &AgentArgs) -> Result<(), CliError> {
     let credentials = credentials.load()?;
     let listener = listen(args)?;
@@ -41,7 +41,7 @@ pub(super) fn agent(AgentArgs { listen: args, credentials }: &AgentArgs) -> Resu
         .map_err(|error| CliError::failed(format!("--listen {}: {error}", args.listen)))
 }
 
-/// Removes what a killed bench leaves.
+/// Removes the temporary directory of a killed benchmark.
 pub(super) fn janitor(args: &JanitorArgs) -> Result<(), CliError> {
     scratch::watch(&args.folder, std::io::stdin(), scratch::REMOVE_MAX).map_err(CliError::failed)
 }

@@ -4,9 +4,9 @@
 //! whole machine for tens of milliseconds at a time. The high percentiles then measure that quota,
 //! so the bench prints a warning.
 
-/// From this share of the time on, the pauses can be the 99th percentile.
+/// At or above this share of steal time, the pauses can determine the 99th percentile.
 const SHARE_MAX: f64 = 0.01;
-/// With fewer ticks between two readings, a single one would look like that share.
+/// The minimum sample length. In a shorter one, a tick or two would trigger the warning.
 const TICKS_MIN: u64 = 200;
 
 /// The clock ticks of all processors since the machine started.
@@ -22,14 +22,15 @@ impl StealTime {
         StealTime::parse(&std::fs::read_to_string("/proc/stat").ok()?)
     }
 
-    /// `cpu USER NICE SYSTEM IDLE IOWAIT IRQ SOFTIRQ STEAL …`; the rest is part of the first two.
+    /// Parses `cpu USER NICE SYSTEM IDLE IOWAIT IRQ SOFTIRQ STEAL …`. The guest times that follow
+    /// are already included in the first two fields.
     fn parse(stat: &str) -> Option<StealTime> {
         let fields = stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace().take(8);
         let ticks: Vec<u64> = fields.map(|field| field.parse().ok()).collect::<Option<_>>()?;
         Some(StealTime { stolen: *ticks.get(7)?, all: ticks.iter().sum() })
     }
 
-    /// What a reader must know of the time until `later`, if anything.
+    /// Returns a warning if the steal time between this sample and `later` is significant.
     pub(super) fn warning_until(self, later: StealTime) -> Option<String> {
         let all = later.all.checked_sub(self.all).filter(|all| *all >= TICKS_MIN)?;
         let share = later.stolen.checked_sub(self.stolen)? as f64 / all as f64;

@@ -46,7 +46,7 @@ pub(super) fn run(
     }
     if let Some(report) = reports.last().filter(|report| report.interrupted) {
         let what = "interrupted; the report covers the run up to that point";
-        // A cluster of its own is gone with what it held.
+        // Appends to an embedded cluster have no lasting effect, because it is discarded.
         let has_effect = !args.target.is_empty() && report.appends.ok > 0;
         return Err(if has_effect { CliError::unknown(what) } else { CliError::failed(what) });
     }
@@ -112,7 +112,7 @@ const COLUMNS: [(usize, &str); 13] = [
     (8, "srv us"),
 ];
 
-/// A line for each run; what they have in common stands above it.
+/// Formats one row per run, below a header with their common settings.
 fn table(reports: &[Report]) -> String {
     let Some(first) = reports.first() else { return String::new() };
     let headings = COLUMNS.map(|(_, heading)| heading.to_owned());
@@ -124,7 +124,7 @@ fn table(reports: &[Report]) -> String {
     format!("{}\n{}", first.head_to_text(), aligned.collect::<String>())
 }
 
-/// What a run has to say in each of [`COLUMNS`].
+/// A run's value for each of [`COLUMNS`].
 fn cells(report: &Report) -> [String; COLUMNS.len()] {
     let (load, resources) = (&report.workload, &report.resources);
     // A load of reads only has no appends to show.

@@ -20,14 +20,14 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::options::preallocate_bytes_default;
 use crate::cli::process::own_executable;
 
-/// Between two tries to give a group its leader.
+/// The pause between attempts to transfer a group's leadership.
 const LEADER_RETRY: Duration = Duration::from_millis(10);
 
 /// The cluster that is measured.
 pub(super) enum Target {
-    /// One that the bench has started itself.
+    /// An embedded cluster that the benchmark started.
     Local(LocalCluster),
-    /// Nothing but the load generator.
+    /// A null server, which measures only the load generator.
     Null(NullProcess),
     /// A running cluster, by addresses.
     Elsewhere(Vec<String>),
@@ -49,7 +49,7 @@ impl Target {
         }
     }
 
-    /// Stops what was started; where its data is, if that is kept.
+    /// Stops any started processes. Returns the data's path if the data is kept.
     pub(super) fn stop(self) -> Result<Option<PathBuf>, CliError> {
         match self {
             Target::Local(cluster) => cluster.stop().map_err(|error| describe_local(&error)),
@@ -126,8 +126,8 @@ fn start_cluster(
     Ok(cluster)
 }
 
-/// The leaders of several groups spread over the nodes by themselves, after a while. This is that
-/// while, so that a run has the same leaders from its beginning to its end.
+/// Moves each group to its preferred leader now. The groups would otherwise rebalance by themselves
+/// in the middle of a run.
 fn spread_leaders(cluster: &LocalCluster, groups: u16) -> Result<(), CliError> {
     let client = Client::connect(cluster.addresses(), cluster.credentials().client_options());
     let client = client.map_err(CliError::failed)?;

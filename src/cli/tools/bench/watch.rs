@@ -21,11 +21,11 @@ use crate::cli::stderr::progress_target;
 
 /// The cluster's counters at one end of the measured phase.
 pub(super) struct Counters {
-    /// The leaders' own, by group; none unless all have told.
+    /// The status of each group's leader, or `None` unless all of them responded.
     pub leaders: Option<Vec<NodeStatus>>,
     /// CPU and memory of all nodes together.
     pub usage: Option<Usage>,
-    /// Of the machine that the bench runs on.
+    /// The steal time of the machine that runs the benchmark.
     steal: Option<StealTime>,
 }
 
@@ -34,7 +34,7 @@ impl Counters {
         let (befores, afters) = (self.leaders.as_ref()?, after.leaders.as_ref()?);
         let mut sum = BatchingStatus::default();
         for (a, b) in befores.iter().zip(afters) {
-            // Counters of another node, or of another life of it, do not compare.
+            // Counters are not comparable across a leader change or a restart.
             if a.node != b.node || a.resources.process_id != b.resources.process_id {
                 return None;
             }
@@ -51,7 +51,7 @@ impl Counters {
 
     pub(super) fn cpu_s_until(&self, after: &Counters) -> Option<f64> {
         let cpu_s = after.usage?.cpu_s - self.usage?.cpu_s;
-        // Below zero when a node was started anew meanwhile.
+        // The difference can be negative if a node restarted.
         (cpu_s >= 0.0).then_some(cpu_s)
     }
 }
@@ -62,14 +62,14 @@ pub(super) struct Watch<'a> {
     groups: u16,
     cluster: Option<&'a LocalCluster>,
     display: Display,
-    /// When the measured phase began.
+    /// The counters at the start of the measured phase.
     pub before: Option<Counters>,
-    /// When it had ended.
+    /// The counters at the end of the measured phase.
     pub after: Option<Counters>,
 }
 
 impl<'a> Watch<'a> {
-    /// Watches a run of `workload` on a cluster of so many groups; asks `client` for the counters.
+    /// Creates an observer for a run of `workload`, which reads the counters through `client`.
     pub(super) fn new(
         client: Option<&'a Client>,
         groups: u16,
@@ -80,7 +80,7 @@ impl<'a> Watch<'a> {
         Watch { client, groups, cluster, display, before: None, after: None }
     }
 
-    /// The run is over: the live line stays as it is. Returns a warning about steal time.
+    /// Finishes the progress line, and returns any warning about steal time.
     pub(super) fn end(&mut self) -> Option<String> {
         self.display.end();
         let steal = |counters: &Option<Counters>| counters.as_ref()?.steal;
@@ -102,7 +102,7 @@ impl<'a> Watch<'a> {
         Some(Counters { leaders: leaders.ok(), usage, steal: StealTime::read() })
     }
 
-    /// The members' own word on what they use; none unless all of them answer.
+    /// The resource usage that the members report, or `None` unless all of them respond.
     fn usage_elsewhere(&self) -> Option<Usage> {
         let (client, mut usage) = (self.client?, Usage::default());
         for (node, _) in client.members().ok()? {
@@ -128,7 +128,7 @@ impl Observer for Watch<'_> {
     }
 }
 
-/// The live line on standard error: one that changes in place on a terminal, else one a second.
+/// The progress line on standard error: updated in place on a terminal, else printed each second.
 struct Display {
     bar: Option<ProgressBar>,
     has_reads: bool,

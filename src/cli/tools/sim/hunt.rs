@@ -8,7 +8,7 @@ use crate::cli::error::CliError;
 
 const NOT_PLANTED: &str = "this build has no mutants: run `tools/hunt-mutants`";
 
-/// The bugs that are named.
+/// Parses the mutants named by `--mutant`.
 pub(super) fn mutants_of(args: &SimArgs) -> Result<Vec<Mutant>, CliError> {
     if !cfg!(feature = "mutants") && !args.mutant.is_empty() {
         return Err(CliError::usage(NOT_PLANTED));
@@ -19,16 +19,16 @@ pub(super) fn mutants_of(args: &SimArgs) -> Result<Vec<Mutant>, CliError> {
     args.mutant.iter().map(named).collect()
 }
 
-/// Refuses: nothing is planted in this build.
+/// Always fails, because this build contains no mutants.
 #[cfg(not(feature = "mutants"))]
 pub(super) fn hunt_mutants(_: &SimArgs, _: &Limits) -> Result<(), CliError> {
     Err(CliError::usage(NOT_PLANTED))
 }
 
-/// Hunts the mutants.
+/// Runs seeds against each mutant.
 ///
 /// # Errors
-/// When one survives.
+/// When a mutant goes undetected.
 #[cfg(feature = "mutants")]
 pub(super) fn hunt_mutants(args: &SimArgs, limits: &Limits) -> Result<(), CliError> {
     use indicatif::ProgressBar;
@@ -81,7 +81,7 @@ pub(super) fn hunt_mutants(args: &SimArgs, limits: &Limits) -> Result<(), CliErr
     }
 }
 
-/// All but those that are left to tests, which are named.
+/// Returns the mutants that the simulator should catch, and prints those left to unit tests.
 #[cfg(feature = "mutants")]
 fn hunted() -> Vec<Mutant> {
     let is_hunted = |mutant: &Mutant| match loggos_sim::campaigns::hunt::left_to_test(*mutant) {

@@ -14,13 +14,13 @@ use crate::cli::args::SimArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
 
-/// How a panic is called that left no report.
+/// The check name used for a panic that produced no report.
 const PANIC: &str = "panic";
 
 /// Shrinks a failing seed.
 ///
 /// # Errors
-/// As a failing seed does, with the smallest command; or when it does not fail.
+/// Returns the violation with the smallest failing command, or a usage error if the seed passes.
 pub(super) fn shrink_seed(seed: u64, args: &SimArgs, limits: &Limits) -> Result<(), CliError> {
     let Some((check, _)) = run_apart(seed, limits)? else {
         return Err(CliError::usage(format!(
@@ -61,7 +61,7 @@ pub(super) fn shrink_seed(seed: u64, args: &SimArgs, limits: &Limits) -> Result<
     ))
 }
 
-/// Runs a seed in another process; returns the check that fails, and what it says.
+/// Runs a seed in a child process. Returns the failed check and its message, if any.
 fn run_apart(seed: u64, limits: &Limits) -> Result<Option<(String, String)>, CliError> {
     let failed = |error: std::io::Error| CliError::failed(format!("running a candidate: {error}"));
     let program = std::env::current_exe().map_err(failed)?;
@@ -84,7 +84,7 @@ fn run_apart(seed: u64, limits: &Limits) -> Result<Option<(String, String)>, Cli
     }))
 }
 
-/// The words of flags, as a shell would part them: quoted ones are one word.
+/// Splits flags into words as a shell would, keeping quoted text together.
 fn words(flags: &str) -> Vec<String> {
     let mut words = Vec::new();
     for (index, part) in flags.split('"').enumerate() {
