@@ -1,4 +1,4 @@
-//! The objects of a set in S3, GCS or Azure.
+//! Stores a backup set's objects in S3, GCS or Azure.
 
 use std::io;
 
@@ -11,7 +11,7 @@ use tokio::runtime::{Builder, Runtime};
 
 pub struct Bucket {
     client: Box<BucketClient>,
-    /// Its URL, without the prefix.
+    /// The bucket's URL, without the prefix.
     origin: String,
     runtime: Runtime,
 }

@@ -1,8 +1,8 @@
-//! Checks that a cluster continues the history in a set.
+//! Checks that a cluster's logs continue the history saved in a backup set.
 //!
 //! Disks that were rolled back or copied keep their cluster id, and reuse positions for other
-//! records. A backup copies only what follows the last point, so it would join two histories. If
-//! they differ in any record that the set has and the cluster retains, they differ in the newest.
+//! records. A backup copies only what follows the last point, so it would join two histories.
+//! Comparing the newest record that both hold is enough, because diverged histories stay different.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use loggos_client::{LOST_HEADER, LogId, Position, ReadLevel};
 use super::error::BackupError;
 use super::point::Point;
 
-/// How many logs of each group and point have their last saved record compared, and how many may be
-/// read for that.
+/// Per group and point, the maximum number of logs whose last saved record is compared, and the
+/// maximum number of reads attempted.
 const COMPARED_MAX: usize = 3;
 const READS_MAX: usize = 6;
 
-/// Compares each log with the last point that has its number. That need not be the last of all: a
-/// rollback brings deleted logs back, and gives the numbers of newer ones away again.
+/// Compares each log with the newest point that contains its id. That may be an older point,
+/// because a rollback brings deleted logs back and reuses the ids of newer ones.
 pub(crate) fn check_history(client: &Client, points: &[Point]) -> Result<(), BackupError> {
     let present = client.list_logs(ReadLevel::ReadIndex)?;
     let mut unchecked = BTreeMap::from_iter(present.iter().map(|log| (log.log, log)));
@@ -47,7 +47,8 @@ pub(crate) fn check_history(client: &Client, points: &[Point]) -> Result<(), Bac
     Ok(())
 }
 
-/// A record that was just trimmed, was abandoned, or is in a tier that is down stops no backup.
+/// Returns a record's timestamp, or `None` if it was trimmed or abandoned, or its tier is down.
+/// None of these should stop a backup.
 fn read_timestamp(client: &Client, log: LogId, position: Position) -> Option<u64> {
     let batch = client.of_log(log).read(position, Default::default()).ok()?;
     let record = batch.iter().next()?;

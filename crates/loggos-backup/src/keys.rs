@@ -24,13 +24,13 @@ use super::store::Store;
 
 /// The revision of a key space that was never changed.
 const FIRST_REVISION: u64 = 1;
-/// The least that a restore skips by default. Recoveries can take a revision ahead of the clock,
-/// and this is as much as ten of them skip.
+/// The minimum number of revisions that a restore skips by default. Recoveries can push a revision
+/// ahead of the clock, and this covers ten of them.
 const REVISION_MARGIN: u64 = 10_000_000_000;
-/// How many requests are under way at once.
+/// The maximum number of concurrent requests.
 const WINDOW: usize = 1024;
 
-/// A key space in a point.
+/// A key space as saved in a backup point.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SavedSpace {
     pub(crate) name: String,
@@ -65,8 +65,8 @@ impl SavedSpace {
         SavedSpace { leases: BTreeMap::new(), objects: Vec::new(), ..self.clone() }
     }
 
-    /// Reads and verifies its keys. Leases are saved after keys, and a lease that ended in between
-    /// has taken its keys with it.
+    /// Reads and verifies the saved keys. Leases are saved after keys, so a key whose lease is
+    /// missing expired in between, and is dropped.
     pub(crate) fn read_keys(&self, store: &Store) -> Result<Vec<KeyValue>, BackupError> {
         let mut keys = Vec::new();
         for object in &self.objects {
@@ -94,7 +94,7 @@ async fn run_all<T: Send + 'static>(
     }
 }
 
-/// Accepts a rejection that says there is nothing left to do.
+/// Turns the `harmless` rejection into `Ok(None)`.
 fn unless<T>(harmless: Rejection, result: Result<T, KvError>) -> Result<Option<T>, KvError> {
     match result {
         Err(KvError::Rejected(rejection)) if rejection == harmless => Ok(None),
@@ -111,7 +111,7 @@ pub(crate) async fn list_spaces(client: &Client) -> Result<(Vec<String>, bool), 
         let client = client.of_group(GroupId(group));
         match KeySpace::list(&client).await {
             Err(KvError::Client(ClientError::Server { code: ErrorCode::BadRequest, .. })) => {
-                // The node is too old to list them. Below this level there are none.
+                // The node is too old to list key spaces. Below this feature level, none exist.
                 if client.status().await?.feature_level >= FEATURE_LEVEL {
                     names.insert(DEFAULT_SPACE.to_owned());
                     is_complete = false;
@@ -158,7 +158,7 @@ pub(crate) fn save_space(
     Ok(Some(saved).filter(|saved| *saved != SavedSpace::unused(name)))
 }
 
-/// Returns the key space without objects, and its keys.
+/// Reads a key space's metadata and keys. The returned `SavedSpace` has no objects yet.
 async fn read_space(
     client: &Client,
     name: &str,
@@ -179,7 +179,7 @@ async fn read_space(
     Ok((saved, keys))
 }
 
-/// Reads at full speed, because a history compaction ends the read. Returns the revision too.
+/// Returns the revision and all keys. Not throttled, because a history compaction aborts the read.
 async fn read_all_keys(
     space: &KeySpace,
     name: &str,
@@ -208,7 +208,7 @@ pub(crate) async fn restore_space(
     match import(&space, saved, keys, revision_min).await {
         Ok(()) => {}
         Err(ImportError::Request(error)) => return Err(error.into()),
-        // An import is atomic, so a key space in use is either complete or somebody else's.
+        // Imports are atomic, so a used key space is either fully restored or holds other data.
         Err(_) => compare_space(client, saved, keys).await?,
     }
     let SavedSpace { quota_bytes, history_revisions, .. } = *saved;
@@ -264,7 +264,8 @@ pub(crate) async fn advance_unused_default(
     Ok(())
 }
 
-/// Makes every key space that the backup lacks start above `revision_min`, for the same reason.
+/// Makes key spaces that are not in the backup start above `revision_min`, because clients may have
+/// used them after the backup.
 pub(crate) async fn set_revision_floor(
     client: &Client,
     revision_min: u64,
@@ -279,13 +280,13 @@ pub(crate) async fn set_revision_floor(
         let floor = KeySpace::open(client, &name.expect("names spread over all groups")).await?;
         match floor.import().commit(Revision(revision_min)).await {
             Ok(_) => _ = floor.remove().await?,
-            // The group already has as many key spaces as it may.
+            // The group has reached its limit on key spaces.
             Err(ImportError::Request(KvError::Client(ClientError::Server {
                 code: ErrorCode::LimitReached,
                 ..
             }))) => {}
             Err(ImportError::Request(error)) => return Err(error.into()),
-            // A client keeps keys under this name.
+            // A client already uses a key space with this name.
             Err(_) => {}
         }
     }

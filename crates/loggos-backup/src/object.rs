@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::error::BackupError;
 use super::store::{Existing, Store};
 
-/// Records or keys that a point has added to the set.
+/// Describes one stored object of records or keys.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Object {
     pub(crate) name: String,
@@ -18,7 +18,7 @@ pub struct Object {
     pub(crate) checksum: u32,
 }
 
-/// An object ends once it has this many bytes.
+/// The size at which an object is closed and a new one begins.
 pub(crate) const OBJECT_BYTES: usize = 4 * MIB;
 
 impl Object {
@@ -32,13 +32,13 @@ impl Object {
         content: Vec<u8>,
     ) -> Result<Object, BackupError> {
         let (bytes, Checksum(checksum)) = (content.len() as u64, Checksum::of(&content));
-        // With the checksum in the name, two backups at once replace only what is the same.
+        // The name includes the checksum, so concurrent backups overwrite only identical content.
         let name = format!("{stem}-{checksum:08x}");
         store.put(&name, content.into(), Existing::Replace)?;
         Ok(Object { name, group, records, bytes, checksum })
     }
 
-    /// Reads it, and verifies it.
+    /// Reads the object, and verifies its size and checksum.
     pub(crate) fn read(&self, store: &Store) -> Result<Bytes, BackupError> {
         let missing = || BackupError::damaged(&self.name, "is missing");
         let bytes = store.get(&self.name)?.ok_or_else(missing)?;

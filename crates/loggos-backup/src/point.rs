@@ -1,4 +1,4 @@
-//! The points of a set, and how they are stored.
+//! The points of a backup set, and their storage layout.
 //!
 //! ```text
 //! point-000001   a line with the checksum of the rest, then the point as JSON
@@ -40,24 +40,25 @@ pub(crate) const FORMAT_WITH_TIERED: u32 = 4;
 /// A point that may have Kafka batches or huge records.
 pub(crate) const FORMAT_WITH_BATCHES: u32 = 5;
 
-/// What one backup has found and written.
+/// The manifest of one backup: the cluster's state and the objects written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Point {
     pub(crate) format: u32,
-    /// Counted from 1 within the set.
+    /// The point's number in the set, starting at 1.
     pub number: usize,
     pub cluster_id: String,
-    /// It has every record that had arrived by then, by the clock of the host that took it.
+    /// The start time by the backup host's clock. The point has every record that arrived earlier.
     pub began_ms: u64,
-    /// It has nothing that happened later: no record, trim or deletion. It never goes back.
+    /// The end time, which never decreases from one point to the next. The point reflects no later
+    /// append, trim or deletion.
     pub ended_ms: u64,
-    /// Every log of that time.
+    /// The status of every log at the time of the backup.
     pub logs: Vec<LogStatus>,
-    /// By each log's number, the position and the timestamp of its last record in the set. Earlier
-    /// versions did not write this.
+    /// The position and timestamp of each log's last saved record, by log id. Earlier versions did
+    /// not write this.
     #[serde(default)]
     pub(crate) last_records: BTreeMap<u32, (u64, u64)>,
-    /// By each log's number, the local retention that its Kafka topic asks for.
+    /// The local retention that each log's Kafka topic requests, by log id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) local_retentions: BTreeMap<u32, LocalRetention>,
     pub(crate) objects: Vec<Object>,
@@ -67,12 +68,12 @@ pub struct Point {
     pub key_spaces: Vec<SavedSpace>,
     #[serde(default)]
     pub(crate) access_tokens: Vec<SavedToken>,
-    /// Absent where the point was written by a version that backed up nothing but logs.
+    /// The state that was not saved. Absent in points from versions that backed up only logs.
     #[serde(default)]
     pub(crate) left_out: Option<LeftOut>,
 }
 
-/// State that the cluster had, and the point lacks.
+/// Cluster state that the point does not include.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct LeftOut {
     pub access_tokens: u32,
@@ -93,14 +94,14 @@ impl Point {
         self.tiered.iter().map(|tiered| &tiered.object).chain(&self.objects)
     }
 
-    /// Moves the end of the point past a record that it holds, unless that is dated in the future.
+    /// Extends `ended_ms` to cover a saved record's timestamp, unless that lies in the future.
     pub(crate) fn extend_to(&mut self, timestamp_ms: u64, now_ms: u64) {
         if !is_misdated(timestamp_ms, now_ms) {
             self.ended_ms = self.ended_ms.max(timestamp_ms);
         }
     }
 
-    /// Sentences that name the state of the cluster that this point lacks.
+    /// Returns a message for each kind of cluster state that this point omits.
     pub fn omissions(&self) -> Vec<String> {
         let number = self.number;
         let Some(LeftOut { access_tokens, audit_log, other_key_spaces, gateway_logs }) =
@@ -149,14 +150,14 @@ impl Point {
         lines
     }
 
-    /// Adds it to the set.
+    /// Writes the point to the set, and then updates `latest`.
     pub(crate) fn write(&self, store: &Store) -> Result<(), BackupError> {
         store.put(&name_of(self.number), encode(self), Existing::Keep)?;
         store.put(LATEST, encode(&self.number), Existing::Replace)
     }
 }
 
-/// The points of a set in their order, up to `last` or to the end. None, where there is no set.
+/// Loads a set's points in order, up to `last` if given. The result is empty if there is no set.
 pub fn load_points(store: &Store, last: Option<usize>) -> Result<Vec<Point>, BackupError> {
     let latest = if last.is_none() { read(store, LATEST)? } else { last };
     let mut points: Vec<Point> = Vec::new();

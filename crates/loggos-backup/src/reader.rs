@@ -14,7 +14,7 @@ pub(crate) struct GroupReader<'a> {
     store: &'a Store,
     group: u16,
     points: std::slice::Iter<'a, Point>,
-    /// Those of the current point. The tiered runs come first, so they win a tie.
+    /// The current point's sources. The tiered runs come first, so they win timestamp ties.
     sources: Vec<Box<dyn RunSource + 'a>>,
     heads: Heads,
 }

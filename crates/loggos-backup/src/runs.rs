@@ -11,7 +11,7 @@ use loggos_protocol::kafka::StoredBatch;
 
 use super::error::BackupError;
 
-/// The largest run with more than one record. Those that are read through the nodes keep to it too.
+/// The maximum size of a run with several records. Runs read from the nodes obey the same limit.
 const RUN_BYTES_MAX: usize = 512 * KIB;
 
 /// The runs in a block of a tier. They may be compressed.
@@ -25,7 +25,7 @@ pub(crate) fn runs_of(group: GroupId, block: &RecordBlock) -> impl Iterator<Item
     })
 }
 
-/// Leaves an uncompressed run or a Kafka batch as it is. Returns `None` if the run is invalid.
+/// Decompresses a run in place, except for a Kafka batch. Returns `None` if the run is invalid.
 pub(crate) fn decompress(run: &mut Run) -> Option<()> {
     if CompressedBlock::begins(&run.block) && !run.is_indivisible() {
         let mut plain = Vec::new();
@@ -62,7 +62,7 @@ pub(crate) fn split_off_excess(run: &mut Run) -> Option<Run> {
     None
 }
 
-/// Whether wrong clocks have dated a record in the future, further than a node accepts.
+/// Whether a timestamp lies further in the future than a node accepts.
 pub(crate) fn is_misdated(timestamp_ms: u64, now_ms: u64) -> bool {
     timestamp_ms > now_ms.saturating_add(RESTORE_AHEAD_MS_MAX)
 }
@@ -72,7 +72,7 @@ pub(crate) trait RunSource {
     fn next_run(&mut self) -> Result<Option<Run>, BackupError>;
 }
 
-/// Hands `take` the runs of all sources, in the order of their timestamps.
+/// Calls `take` with the runs of all sources, in the order of their timestamps.
 pub(crate) fn merge(
     sources: &mut [Box<dyn RunSource + '_>],
     mut take: impl FnMut(Run) -> Result<(), BackupError>,

@@ -33,8 +33,8 @@ pub enum Store {
     Bucket(Bucket),
 }
 
-/// It stays open from its first use on. Otherwise, if a share were unmounted for a while, a point
-/// could list objects that lie below the mount point.
+/// A backup directory, which is kept open after its first use. Otherwise, while a share was
+/// unmounted, a point's objects could be written to the directory hidden under the mount point.
 pub struct Folder {
     path: PathBuf,
     opened: OnceCell<Directory>,
@@ -80,7 +80,7 @@ impl Store {
         }
     }
 
-    /// Why the set will not last in its folder, which must exist.
+    /// The reason why the folder is not durable storage, if any. The folder must exist.
     pub fn volatility(&self) -> Result<Option<Volatility>, BackupError> {
         match self {
             Store::Folder(folder) => folder
@@ -172,7 +172,7 @@ fn write_file(
     }
     io::copy(&mut content, temporary.as_file_mut())?;
     temporary.as_file().sync_all()?;
-    // So that it is read back from the disk.
+    // Drop the cached pages, so that verification reads from the disk.
     fadvise(temporary.as_file(), 0, None, Advice::DontNeed)?;
     match existing {
         Existing::Keep => temporary.persist_noclobber(folder.join(name))?,

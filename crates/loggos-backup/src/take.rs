@@ -25,8 +25,8 @@ use super::tiered::TierCopy;
 use super::tokens::save_tokens;
 
 /// Adds a point to the set, in at most `attempts` attempts. `on_copied` is called with the number
-/// of bytes copied, and may wait. With `on_copied_in_store`, which counts those bytes, the store
-/// copies tiered records itself where it can.
+/// of bytes copied, and may wait. If `on_copied_in_store` is given, tiered records are copied
+/// within the store where possible, and it is called with their size.
 pub fn take_point(
     client: &Client,
     store: &Store,
@@ -131,7 +131,7 @@ pub fn take_point(
     Ok(point)
 }
 
-/// The pattern `*` of an access token does not cover the gateways' logs.
+/// Whether access to this log is denied. A token's `*` pattern excludes the gateways' logs.
 fn is_hidden(client: &Client, log: &str) -> bool {
     matches!(
         client.find_log(log, ReadLevel::Local),

@@ -19,10 +19,10 @@ use super::runs::{Run, runs_of};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct TieredObject {
-    /// It counts only the records that are new in its point.
+    /// The copied object. Its record count includes only records that are new in this point.
     #[serde(flatten)]
     pub object: Object,
-    /// The earliest timestamp in it.
+    /// The earliest timestamp in the object.
     oldest_ms: u64,
 }
 

@@ -40,7 +40,7 @@ pub(super) trait Source {
     fn readers(&self) -> Vec<Box<dyn RunSource + '_>>;
 }
 
-/// What a plan will restore, after it was verified.
+/// A summary of the data that a verified plan will restore.
 pub struct Contents {
     pub logs: Vec<LogStatus>,
     pub key_spaces: Vec<SpaceContents>,
@@ -68,12 +68,12 @@ impl Contents {
     }
 }
 
-/// What is to be restored.
+/// The logs, key spaces and access tokens to restore, and their source.
 pub struct RestorePlan<'a> {
     pub(super) source: &'a dyn Source,
-    /// By their numbers in the source, each from its `first` up to its `tail` at most.
+    /// The logs by source id. Each is restored from its `first` up to at most its `tail`.
     pub(super) logs: BTreeMap<u32, LogStatus>,
-    /// Each with the store that holds its keys.
+    /// The key spaces, each with the store that holds its keys.
     pub(super) key_spaces: Vec<(&'a SavedSpace, &'a Store)>,
     /// Key spaces continue at this revision or above. By default it is the time in microseconds,
     /// which exceeds every revision of the old cluster and of earlier restores, so that a watch
@@ -83,7 +83,7 @@ pub struct RestorePlan<'a> {
     /// When the plan was made. Records from the future are restored with this timestamp.
     pub(super) now_ms: u64,
     pub(super) until_ms: Option<u64>,
-    /// By the logs' numbers in the source.
+    /// The logs' local retentions, by source id.
     pub(super) local_retentions: BTreeMap<u32, LocalRetention>,
 }
 
@@ -112,7 +112,7 @@ impl<'a> RestorePlan<'a> {
         self.key_spaces.iter().any(|(space, _)| space.name == name)
     }
 
-    /// The same plan, which restores no access token.
+    /// Removes the access tokens from the plan.
     pub fn without_tokens(self) -> RestorePlan<'a> {
         RestorePlan { access_tokens: &[], ..self }
     }
@@ -128,11 +128,12 @@ impl<'a> RestorePlan<'a> {
         Ok(Contents { logs, key_spaces, access_tokens: self.access_tokens.len(), misdated_records })
     }
 
-    /// Returns the logs as they will be, and how many of their records are dated in the future.
+    /// Returns the logs as they will be restored, and how many of their records are dated in the
+    /// future.
     fn verify_logs(&self, on_read: impl FnMut(u64)) -> Result<(Vec<LogStatus>, u64), BackupError> {
         let mut misdated = 0;
         let mut tails = self.logs.values().map(|log| (log.log, log.first)).collect();
-        // What stands for a lost record may be over the limit of its log, which is raised then.
+        // A lost record's placeholder may exceed its log's size limit. The limit is then raised.
         let mut limits: BTreeMap<_, _> =
             self.logs.values().map(|log| (log.log, log.record_bytes_max)).collect();
         self.for_each_run(&mut tails, on_read, |run| {
@@ -158,7 +159,7 @@ impl<'a> RestorePlan<'a> {
         Ok((logs.collect(), misdated))
     }
 
-    /// Hands `take` the records from each log's tail on, and moves the tails.
+    /// Calls `take` with the runs from each log's entry in `tails` onwards, and advances `tails`.
     pub(super) fn for_each_run(
         &self,
         tails: &mut BTreeMap<u32, u64>,

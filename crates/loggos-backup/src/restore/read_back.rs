@@ -23,7 +23,7 @@ impl ExpectedRecords {
         }
     }
 
-    /// Reads the positions of `planned` from the log of `client`.
+    /// Reads the planned range from the client's log, and compares it with the expected digest.
     pub(super) fn check(&self, client: &Client, planned: &LogStatus) -> Result<(), BackupError> {
         let (mut found, mut next) = (DefaultHasher::new(), Position(planned.first));
         while next.0 < planned.tail {

@@ -19,10 +19,10 @@ use crate::tokens::SavedToken;
 pub struct Selection<'a> {
     store: &'a Store,
     points: &'a [Point],
-    /// By their numbers in the set, each from its `first` up to its `tail` at most.
+    /// The logs by their id in the set. Each is restored from `first` up to at most `tail`.
     logs: BTreeMap<u32, LogStatus>,
     key_spaces: BTreeMap<String, SavedSpace>,
-    /// Those of the newest point, whatever the target time: a revoked token must stay revoked.
+    /// The newest point's tokens, regardless of the target time: a revoked token must stay revoked.
     access_tokens: &'a [SavedToken],
     has_revision_bump: bool,
     until_ms: Option<u64>,
@@ -33,12 +33,12 @@ pub struct Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
-    /// The last of these points, or the records that had arrived by `until_ms`.
+    /// Selects the last of these points, or the records that had arrived by `until_ms`.
     ///
-    /// A time lies between two points. The logs of the earlier one are restored even if they were
-    /// trimmed or deleted since: that is mostly why a time is given. Keys are those of the
-    /// earlier point too. Their revisions go on from the later one, whose fences hold, plus
-    /// `revision_bump`.
+    /// If the time lies between two points, the earlier point's logs are restored even if they were
+    /// later trimmed or deleted, which is the usual reason to give a time. Keys also come from the
+    /// earlier point. Fences come from the later one, so revisions continue from the later point's,
+    /// plus `revision_bump`.
     pub fn new(
         store: &'a Store,
         points: &'a [Point],
@@ -113,13 +113,13 @@ impl<'a> Selection<'a> {
         self.points.last().expect("a plan has a point")
     }
 
-    /// Whether the target time is so early that the set has nothing of it.
+    /// Whether the target time precedes all data in the set.
     pub fn is_too_early(&self, contents: &Contents) -> bool {
         let has_logs = self.base.is_some_and(|base| base.logs.iter().any(|log| log.log != 0));
         self.until_ms.is_some() && !has_logs && contents.records() == 0 && contents.keys() == 0
     }
 
-    /// Sentences that name the state which the restore will not bring back.
+    /// Returns a message for each kind of state that the restore will not bring back.
     pub fn omissions(&self) -> Vec<String> {
         const NAMED_MAX: usize = 10;
         let mut lines = self.base.unwrap_or(self.last_point()).omissions();

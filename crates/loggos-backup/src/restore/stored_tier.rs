@@ -46,13 +46,13 @@ pub struct StoredTier {
 }
 
 impl StoredTier {
-    /// Reads the description of every group.
+    /// Opens the tier at `url`, and reads every group's metadata.
     pub fn open(url: &str, allows_gaps: bool) -> Result<StoredTier, BackupError> {
         let failed = |source| BackupError::Store { name: url.to_owned(), source };
         let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let store = runtime.block_on(async { open_without_deadline(url) }).map_err(failed)?;
-        // Once a directory's mark has been read, a lost mount is not mistaken for lost objects. The
-        // restore itself does not need the mark.
+        // Read the owner marker, so that a lost mount is not later mistaken for lost objects. The
+        // restore does not need its content.
         _ = runtime.block_on(store.get(OWNER, None));
         let read = |group| {
             runtime.block_on(read_stored_group(store.clone(), url, GroupId(group), allows_gaps))
@@ -100,12 +100,12 @@ impl StoredTier {
         RestorePlan::new(self, logs)
     }
 
-    /// The reasons why the description of the tier may be incomplete.
+    /// The reasons why the tier's metadata may be incomplete.
     pub fn damage(&self) -> Vec<&String> {
         self.groups.iter().flat_map(|group| &group.damage).collect()
     }
 
-    /// How many objects are newer than the heads, and have records that are not restored.
+    /// The number of objects newer than the manifest heads. Their records are not restored.
     pub fn unplaced_objects(&self) -> usize {
         self.groups.iter().map(|group| group.unplaced_objects).sum()
     }
@@ -116,7 +116,7 @@ impl StoredTier {
         self.gaps.borrow().iter().cloned().collect()
     }
 
-    /// Fails if the cluster has this tier, since it would then write to the only copy.
+    /// Fails if the target cluster uses this tier, because it would write to the only copy.
     pub fn check_foreign_to(&self, client: &Client) -> Result<(), BackupError> {
         let directory = |url: &str| std::fs::canonicalize(url.strip_prefix("file://")?).ok();
         let is_source = |url: &str| {
@@ -159,7 +159,8 @@ impl StoredTier {
     }
 }
 
-/// A group that has lost all its heads becomes an empty one, so that the others can be restored.
+/// Reads all groups. One that has lost all its manifest heads is treated as empty, so that the
+/// others can be restored.
 fn read_groups(
     read: impl Fn(u16) -> Result<StoredGroup, TierError>,
 ) -> Result<Vec<StoredGroup>, TierError> {

@@ -92,7 +92,7 @@ impl RestoreTarget {
         self.task == Task::Compare
     }
 
-    /// Writes the plan. `contents`: what [`RestorePlan::verify`] has returned.
+    /// Writes the plan to the cluster. `contents` is the result of [`RestorePlan::verify`].
     pub fn restore(
         mut self,
         plan: &RestorePlan<'_>,
@@ -121,7 +121,7 @@ impl RestoreTarget {
         self.prepare_existing_logs(logs)?;
         let made = match self.create_logs(logs) {
             Err(BackupError::NoRoom(_)) => {
-                // This cannot be undone, so it waits until a group is full.
+                // Raising the level is irreversible, so do it only when a group is full.
                 self.raise_feature_level(MANY_LOGS_FEATURE_LEVEL)?;
                 self.create_logs(logs)?
             }
@@ -217,8 +217,8 @@ impl RestoreTarget {
         on_read: impl FnMut(u64),
     ) -> Result<BTreeMap<u32, LogStatus>, BackupError> {
         let (logs, has_misdated) = (&contents.logs, contents.misdated_records > 0);
-        // One record before each tail: it tells a restore that was cut short from other appends.
-        // Internal logs are compared in full.
+        // Start one record before each tail: comparing it distinguishes an interrupted restore from
+        // other appends. Internal logs are compared in full.
         let from = |log: &LogStatus| {
             if is_internal(&log.name) {
                 log.first
@@ -273,7 +273,7 @@ impl RestoreTarget {
             let Some(log) = planned.get(&found.name) else { continue };
             let id = LogId(found.log);
             if found.tail == 0 && found.log != 0 && found.record_bytes_max != log.record_bytes_max {
-                // The limit is fixed when a log is created.
+                // The record size limit cannot be changed, so the log must be recreated.
                 self.client.delete_log(id)?;
             } else if found.tail == 0 && found.retention != Retention::default() {
                 self.client.of_log(id).set_retention(Retention::default())?;
@@ -307,7 +307,7 @@ impl RestoreTarget {
         self.check_tokens(tokens, BackupError::TokenDiffers)
     }
 
-    /// `missing` makes the error for a token that the cluster does not have.
+    /// Checks that the cluster has all these tokens. `missing` builds the error if one is absent.
     fn check_tokens(
         &self,
         tokens: &[SavedToken],
@@ -344,7 +344,7 @@ impl RestoreTarget {
         Ok(())
     }
 
-    /// Takes off the run what the log has already, which must be the same.
+    /// Drops the run's records that the log already has, after checking that the first one matches.
     fn skip_written(
         &self,
         run: &mut Run,
@@ -392,8 +392,8 @@ impl RestoreTarget {
         &mut self.groups[usize::from(log.group().0)]
     }
 
-    /// Sends what is left. Returns how these logs are in the cluster, by their numbers in the set.
-    /// `missing` makes the error for a log that is not there.
+    /// Sends all pending commands, and returns these logs' status in the cluster, keyed by their id
+    /// in the set. `missing` builds the error for an absent log.
     fn flush_and_find(
         &mut self,
         logs: &[LogStatus],

@@ -1,6 +1,6 @@
 //! Decides whether a cluster may be restored to.
 //!
-//! Only user data stands in the way. A tier, access tokens, audit records, empty logs and the
+//! Only user data prevents a restore. A tier, access tokens, audit records, empty logs and the
 //! bookkeeping of running gateways do not.
 
 use std::collections::BTreeSet;
@@ -41,7 +41,7 @@ pub(super) async fn choose_task(
     Ok(if is_unfinished { Task::Resume } else { Task::Compare })
 }
 
-/// With `resumes`, the cluster may hold a part of the plan.
+/// Fails if the cluster holds user data. With `resumes`, data from the plan is allowed.
 async fn check_vacant(
     client: &Client,
     plan: &RestorePlan<'_>,

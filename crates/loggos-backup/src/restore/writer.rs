@@ -29,16 +29,16 @@ pub(super) struct GroupWriter {
     pub(super) backdates: bool,
     /// Without backdating, the lowest timestamp that the next record can have.
     group_ms: u64,
-    /// Some records are moved from the future to the present, and the operator has been warned.
+    /// Whether future-dated records get the present time. The operator has been warned of this.
     has_misdated: bool,
     /// The log, position and timestamp of the last run.
     last_run: Option<(LogId, Position, u64)>,
-    /// How long to wait for a tier that makes no room on full disks.
+    /// How long to wait on full disks if the tier makes no progress.
     stall_timeout: Duration,
 }
 
 impl GroupWriter {
-    /// `client` is that of the group.
+    /// Creates a writer for the group that `client` addresses.
     pub(super) fn new(
         client: Client,
         has_misdated: bool,
@@ -66,7 +66,7 @@ impl GroupWriter {
         Ok(())
     }
 
-    /// Appends the run to `log`, which is numbered as clients do.
+    /// Appends the run to `log`, a cluster-wide log id that includes its group.
     pub(super) fn push_run(&mut self, log: LogId, run: &Run) -> Result<(), BackupError> {
         if !self.backdates && run.timestamp_ms < self.group_ms && !self.has_misdated {
             return Err(BackupError::TimestampsNeedUpgrade);
@@ -120,7 +120,7 @@ impl GroupWriter {
                 Err(ClientError::Server { code: ErrorCode::DiskFull, text }) => {
                     BackupError::DiskFull(text)
                 }
-                // A full leader steps down, and a request may be repeated safely.
+                // A leader with a full disk steps down. Repeating the request is safe.
                 Err(error @ ClientError::OutcomeUnknown { .. }) => error.into(),
                 sent => return Ok(sent?),
             };
@@ -135,7 +135,7 @@ impl GroupWriter {
         }
     }
 
-    /// `None` if the group has no tier.
+    /// The bytes that the group has in its tier, or `None` if it has no tier.
     pub(super) fn tiered_bytes(&self) -> Result<Option<u64>, ClientError> {
         if self.client.status()?.feature_level < tier::FEATURE_LEVEL {
             return Ok(None);
@@ -144,8 +144,8 @@ impl GroupWriter {
         Ok(status.settings.map(|_| status.progress.map_or(0, |progress| progress.tiered_bytes)))
     }
 
-    /// Reads the last run back. A group's time only rises, so if any record was given that time,
-    /// then so was the last one.
+    /// Checks that timestamps were preserved, by reading back the last run. A group's time only
+    /// rises, so if it overrode any record's timestamp, it also overrode the last one.
     pub(super) fn check_timestamps(&self) -> Result<(), BackupError> {
         let Some((log, first, timestamp_ms)) = self.last_run else { return Ok(()) };
         let options = ReadOptions { records_max: 1, ..ReadOptions::default() };

@@ -1,4 +1,4 @@
-//! Has the store copy the tiered records that a set lacks, and verifies the copies.
+//! Copies the tiered records that a set lacks within the store, and verifies the copies.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -22,7 +22,7 @@ const TIME_RESET: &str = "the cluster's time has been reset";
 pub(crate) struct TierCopy {
     point: usize,
     pub objects: Vec<TieredObject>,
-    /// By number. Nothing below a log's `tail` is left to copy.
+    /// The logs by id. All records below a log's `tail` are already copied.
     logs: BTreeMap<u32, LogStatus>,
     /// The position and the timestamp of each log's last record in the objects.
     pub last_records: BTreeMap<u32, (u64, u64)>,
@@ -94,7 +94,7 @@ impl TierCopy {
         group: GroupId,
         url: &str,
     ) -> Result<Vec<ObjectId>, Box<dyn Error>> {
-        // The root comes first, so that every log in it is either listed or deleted.
+        // Read the manifest root first, so any of its logs that is not listed below was deleted.
         let root = client.block_on(async |of| of.tier().manifest_root().await)?;
         let mut view = TierView { root: root.into(), ..TierView::default() };
         for log in client.list_logs_at_one_slot()? {

@@ -15,7 +15,7 @@ use crate::object::Object;
 use crate::runs::{Run, RunSource, decompress, split_off_excess};
 use crate::store::Store;
 
-/// The most bytes of records in memory for one group: four uploads.
+/// The limit on one group's loaded records, which is the size of four uploads.
 const LOADED_BYTES_MAX: usize = 256 * MIB;
 
 /// The runs that one point has copied from the tier of one group.
@@ -58,8 +58,8 @@ impl RunSource for TieredRuns<'_> {
     }
 }
 
-/// Where a run comes in the merge. Of runs with the same timestamp, those of the earlier object
-/// have the lower positions.
+/// A run's sort key in the merge. For equal timestamps, the earlier object comes first, because it
+/// holds the lower positions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     timestamp_ms: u64,

@@ -15,7 +15,7 @@ use super::{Gap, StoredTier};
 use crate::error::BackupError;
 use crate::runs::{Run, RunSource, decompress, runs_of, split_off_excess};
 
-/// A log that still lacks records.
+/// A log with records still to be read.
 struct OpenLog<'a> {
     stored: &'a StoredLog,
     next: u64,
@@ -52,7 +52,7 @@ impl<'a> StoredRuns<'a> {
             copies: Some(&stored.copies),
             loaded: VecDeque::new(),
             logs: logs.collect(),
-            // A batch with the timestamp 0 has none.
+            // Start at 1, because 0 means that a batch has no timestamp.
             newest_ms: 1,
         }
     }
@@ -70,8 +70,8 @@ impl<'a> StoredRuns<'a> {
         Ok(self.loaded.pop_front())
     }
 
-    /// Sorts by time as far as that keeps each log in order, because runs of the same time share a
-    /// batch in the new cluster.
+    /// Queues the blocks' runs, sorted by time without reordering any log. Runs with the same
+    /// timestamp can then share a batch in the new cluster.
     fn load(&mut self, blocks: &[RecordBlock]) {
         let (mut runs, mut newest_ms) = (Vec::new(), BTreeMap::<u32, u64>::new());
         for run in blocks.iter().flat_map(|block| runs_of(self.group, block)) {
@@ -108,7 +108,8 @@ impl<'a> StoredRuns<'a> {
         self.placeholders(*number, log.stored.tiered_end.0, self.newest_ms).map(Some)
     }
 
-    /// The next records of a gap that reaches up to `end`. They look like abandoned records.
+    /// Returns the next placeholders for a gap that ends at `end`. They look like abandoned
+    /// records.
     fn placeholders(&mut self, log: u32, end: u64, timestamp_ms: u64) -> Result<Run, BackupError> {
         let open = self.logs.get_mut(&log).expect("the caller has found it");
         let first = open.next;
