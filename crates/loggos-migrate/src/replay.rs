@@ -22,7 +22,7 @@ const RECORD_BYTES_MAX: u32 = 1024 * 1024;
 const LOGS_MAX: usize = 64 * 1024;
 const LOG_NUMBER_MAX: u32 = (1 << 26) - 1;
 const SESSIONS_MAX: usize = 64 * 1024;
-/// The limit on the windows of all open sessions together.
+/// The limit on the total window size of all open sessions.
 const WINDOWS_MAX: u64 = 4 * 1024 * 1024;
 
 /// A log of the old cluster.
@@ -58,7 +58,7 @@ struct Command<'a> {
     log: u32,
     session: u64,
     sequence: u64,
-    /// How many of the preceding sequences the client still waited for.
+    /// How many of the preceding commands the client still awaited replies to.
     unanswered: u16,
     if_tail: Option<u64>,
     fence: u64,
@@ -209,9 +209,9 @@ struct Session {
     timeout_ms: u64,
     window: u64,
     used_ms: u64,
-    /// The sequence of the last command that took its turn.
+    /// The sequence number of the last command that was accepted in order.
     last: u64,
-    /// How many results, up to that of `last`, the old cluster still remembered.
+    /// How many recent results, ending with command `last`, the old cluster still kept.
     remembered: u64,
 }
 

@@ -45,7 +45,7 @@ const HEADER_SIZE: usize = 128;
 const TRAILER_SIZE: usize = 128;
 const ROW_SIZE: u64 = 40;
 const KIND_VALUE: u16 = 1;
-/// No entry and no footer is larger.
+/// The maximum size of an entry or a footer.
 const ENTRY_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// A value that a node accepted, and where it is stored.
@@ -59,12 +59,12 @@ pub(crate) struct Accepted {
     pub checksum: u32,
 }
 
-/// What one node knew of one group when it stopped.
+/// One node's Paxos state for one group at the time it stopped.
 #[derive(Debug, Default)]
 pub(crate) struct NodeLog {
-    /// The value that it accepted last in each slot.
+    /// The node's most recently accepted value in each slot.
     pub slots: BTreeMap<u64, Accepted>,
-    /// It had recorded that every slot up to this one was chosen.
+    /// The node's recorded chosen watermark: every slot up to this one is chosen.
     pub chosen: u64,
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn read_log(
         is_chained = scan.read_segment(&mut segment, is_chained)?;
         on_read(segment.length);
     }
-    // These files only add evidence. The old version also started without them.
+    // These optional files only add evidence of durability. The old version did not need them.
     for (name, magic, at) in
         [("checkpoint-0", b"LgC1", 40), ("checkpoint-1", b"LgC1", 40), ("damaged", b"LgD1", 4084)]
     {
@@ -123,7 +123,7 @@ fn count_segments(folder: &Path) -> io::Result<u64> {
     Ok(count)
 }
 
-/// The first bytes of a file; none if the file does not exist.
+/// Reads the first bytes of a file. The result is empty if the file does not exist.
 fn read_start(path: &Path, length: usize) -> Result<Vec<u8>, MigrateError> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(length as u64).read_to_end(&mut bytes)) {
@@ -142,7 +142,7 @@ fn is_header(bytes: &[u8], magic: &[u8; 4]) -> bool {
     bytes.starts_with(magic) && u16_at(bytes, 4) == VERSION && is_sealed(bytes)
 }
 
-/// The progress through one log.
+/// The state of a scan through one log.
 struct Scan<'a> {
     directory: &'a Directory,
     group: u16,
@@ -152,12 +152,12 @@ struct Scan<'a> {
     previous: u32,
     /// The file and offset at which the chain ends so far.
     end: (PathBuf, u64),
-    /// The highest sequence that anything on the disk states to have been durable.
+    /// The highest sequence number that any on-disk structure records as durable.
     durable: u64,
 }
 
 impl Scan<'_> {
-    /// Whether this is the intact first block of one of the group's files besides the segments.
+    /// Whether this is an intact header block of one of this group's non-segment files.
     fn is_own_block(&self, block: &[u8], magic: &[u8; 4]) -> bool {
         let owner = (self.group, self.directory.cluster_digest(), self.directory.identity.node);
         block.len() == BLOCK_SIZE
@@ -180,8 +180,8 @@ impl Scan<'_> {
             == (self.directory.cluster_digest(), self.group, segment)
     }
 
-    /// Returns whether the chain has continued into this segment. `is_chained` says the same of the
-    /// previous segment.
+    /// Scans a segment, and returns whether the entry chain continues into it. `is_chained` is that
+    /// result for the previous segment.
     fn read_segment(
         &mut self,
         segment: &mut Segment,
@@ -277,7 +277,7 @@ impl Scan<'_> {
     }
 }
 
-/// A segment file, read through a window because most reads follow each other.
+/// A segment file with a read-ahead buffer, because most reads are sequential.
 pub(crate) struct Segment {
     pub path: PathBuf,
     pub number: u64,
@@ -316,7 +316,7 @@ impl Segment {
         Ok((value.len() == size && Checksum::of(value).0 == accepted.checksum).then_some(value))
     }
 
-    /// Returns fewer bytes at the end of the file, and never more than the largest entry.
+    /// Reads up to `size` bytes, limited by the end of the file and by the maximum entry size.
     fn read(&mut self, offset: u64, size: usize) -> Result<&[u8], MigrateError> {
         let available = self.length.saturating_sub(offset).min(ENTRY_BYTES_MAX as u64) as usize;
         let size = size.min(available);

@@ -130,8 +130,8 @@ fn pick_values(
     }
 }
 
-/// Whether Paxos rules out that one cluster stored both values. Format 2 identifies a cluster only
-/// by its name, so nothing else tells two clusters apart that were formatted alike.
+/// Whether Paxos rules out that both values came from one cluster. Format 2 identifies a cluster
+/// only by name, so this is the only way to detect two identically formatted clusters.
 fn contradict(a: &Pick, b: &Pick) -> bool {
     let (low, high) = if a.accepted.ballot <= b.accepted.ballot { (a, b) } else { (b, a) };
     let value = |pick: &Pick| (pick.accepted.size, pick.accepted.checksum);

@@ -20,12 +20,12 @@ use super::error::MigrateError;
 use super::replay::OldLog;
 use super::source::Source;
 
-/// The limit on the records of all logs together that wait to be appended or compared.
+/// The total size limit for records that are buffered for appending or comparing.
 const BUFFERED_BYTES_MAX: usize = 64 * MIB;
 /// Requests for different logs are sent from this many threads, so that they share commits.
 const THREADS_MAX: usize = 32;
 
-/// A cluster that holds nothing but a part of the source.
+/// The new cluster, verified to be empty or to hold only a prefix of the source's logs.
 pub struct Target<'a> {
     client: Client,
     source: &'a Source,
