@@ -1,5 +1,5 @@
-//! What backups and the tier share in order to reach S3, GCS and Azure: credentials and endpoints
-//! from each provider's usual variables.
+//! Access to S3, GCS and Azure, shared by backups and the tier. Credentials and endpoints come from
+//! each provider's usual environment variables.
 
 mod aws;
 #[cfg(feature = "object-storage")]
@@ -33,7 +33,7 @@ fn prepare(url: &reqwest::Url) -> std::io::Result<aws::Options> {
     }
     #[allow(deprecated, reason = "ring lacks post-quantum algorithms, as it does for the nodes")]
     let provider = tokio_rustls::rustls::crypto::ring::default_provider();
-    // This fails only if it has been done before.
+    // This fails only if a provider is already installed.
     _ = provider.install_default();
     Ok(options)
 }

@@ -33,7 +33,7 @@ impl Directory {
         self.0.metadata().map(|metadata| DirectoryId(metadata.dev(), metadata.ino()))
     }
 
-    /// Why files will not last here, as far as that can be determined.
+    /// The reason why this directory is not durable storage, if one can be detected.
     pub fn volatility(&self) -> Option<Volatility> {
         let filesystem = filesystem_of(&self.path()).ok()?;
         if filesystem.in_memory {

@@ -16,7 +16,7 @@ pub use threads::TierThreads;
 /// The object that marks a store as a tier.
 pub const OWNER: &str = "owner";
 
-/// Real stores and real time. It must be used within a tokio runtime.
+/// Gives the tier real stores and a real clock. It must be used within a tokio runtime.
 pub struct Host;
 
 /// Opens a store for a command, which unlike a node can wait for throttling to end.

@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use configparser::ini::Ini;
 
-/// Variables by their names in lower case, or the settings of a profile.
+/// Environment variables keyed by lowercase name, or the settings of a profile.
 pub(super) type Options = BTreeMap<String, String>;
 
 const KEYS: [&str; 3] = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
@@ -19,7 +19,7 @@ const ENDPOINTS: [&str; 3] = ["aws_endpoint_url_s3", "aws_endpoint_url", "aws_en
 pub(super) fn complete(options: &mut Options, home: Option<&Path>) -> io::Result<()> {
     if let Some(name) = options.get("aws_profile") {
         let wrong = |why| io::Error::other(format!("AWS_PROFILE={name}: {why}"));
-        // The variable may have been passed to a container that has keys but no profiles.
+        // A container may inherit `AWS_PROFILE` and have access keys, but no profile files.
         let profile =
             read_profile(name, options, home)?.or(has_credentials(options).then(Options::new));
         let profile =
@@ -38,7 +38,7 @@ pub(super) fn complete(options: &mut Options, home: Option<&Path>) -> io::Result
     Ok(())
 }
 
-/// A plain endpoint is not enough: a proxy or a source of credentials may still need TLS.
+/// Whether no request needs TLS. Even with an HTTP endpoint, a proxy or credential source may.
 pub(super) fn needs_no_tls(options: &Options, other_variables: &Options) -> bool {
     let is_secure_proxy = |(name, url): (&String, &String)| {
         name.contains("proxy") && url.to_lowercase().starts_with("https://")
@@ -58,7 +58,7 @@ fn has_credentials(options: &Options) -> bool {
     options.keys().any(|name| starts.iter().any(|start| name.starts_with(start)))
 }
 
-/// Next to a role, keys only serve to assume that role.
+/// Whether the profile's keys are usable directly. With `role_arn`, they only assume that role.
 fn has_keys(profile: &Options) -> bool {
     profile.contains_key(KEYS[0]) && !profile.contains_key("role_arn")
 }

@@ -1,4 +1,4 @@
-//! A client for one bucket, which adapts to new credentials and to the bucket's demands.
+//! A client for one bucket, which adapts to new credentials and to a required checksum.
 //!
 //! When a request fails, the configuration is read again. If it has changed, the client is rebuilt
 //! and the request is repeated once.
@@ -19,7 +19,7 @@ use super::aws::Options;
 use super::errors::{demands_checksum, is_throttled, with_cause};
 
 const CHECKSUM: &str = "aws_checksum_algorithm";
-/// These name files with keys, which `object_store` reads only when it builds a client.
+/// The options that name key files, which `object_store` reads only when it builds a client.
 const KEY_FILES: [&str; 3] =
     ["google_application_credentials", "google_service_account", "google_service_account_path"];
 /// How long a command repeats a request that the store throttles.
@@ -45,7 +45,7 @@ struct Configuration {
 impl Configuration {
     fn read(url: &Url, needs_checksum: bool) -> io::Result<Configuration> {
         let mut options = super::prepare(url)?;
-        // Not by default: it costs processor time, and some S3 servers reject the header.
+        // Checksums are off by default: they cost CPU, and some S3 servers reject the header.
         if needs_checksum {
             options.entry(CHECKSUM.to_owned()).or_insert_with(|| "sha256".to_owned());
         }
@@ -104,11 +104,11 @@ impl BucketClient {
             }
             answered => return answered,
         };
-        // A file that is being rewritten is read again after the next failure.
+        // Reloading may fail while a file is being rewritten. The next failure tries again.
         if let Err(error) = self.reconfigure(demands_checksum(&error)) {
             tracing::debug!(%error, "cannot reload the object store's configuration");
         }
-        // A concurrent request may have been the one to rebuild it.
+        // Retry if the client was rebuilt, whether by this request or a concurrent one.
         let rebuilt = self.store();
         if Rc::ptr_eq(&store, &rebuilt) { Err(error) } else { request(&*rebuilt).await }
     }
@@ -130,7 +130,7 @@ impl BucketClient {
 }
 
 fn build(url: &Url, options: &Options, tuning: &Tuning) -> Result<Rc<dyn ObjectStore>, Error> {
-    // The builders have the same methods, but no trait.
+    // A macro is needed because the builders share method names but no trait.
     macro_rules! build {
         ($builder:expr) => {{
             let known = options.iter().filter_map(|(key, value)| Some((key.parse().ok()?, value)));
@@ -147,7 +147,7 @@ fn build(url: &Url, options: &Options, tuning: &Tuning) -> Result<Rc<dyn ObjectS
         }
         ObjectStoreScheme::GoogleCloudStorage => build!(GoogleCloudStorageBuilder::new()),
         ObjectStoreScheme::MicrosoftAzure => build!(MicrosoftAzureBuilder::new()),
-        // Among these is `memory://`, which would accept a backup and lose it at once.
+        // This rejects `memory://` too, which would accept a backup and then lose it.
         _ => {
             return Err(Error::NotSupported {
                 source: "it is not a URL of S3, GCS or Azure".into(),

@@ -12,8 +12,8 @@ use tracing::warn;
 use crate::buckets::client::{BucketClient, Tuning};
 use crate::buckets::errors::{innermost_cause, is_permanent};
 
-/// Few, so that the cause of a failure reaches the client before its deadline. Nodes and clients
-/// try again by themselves.
+/// The retry limit is low, so that a failure's cause reaches the client before its deadline. Nodes
+/// and clients have their own retries.
 const RETRIES_MAX: usize = 2;
 
 pub(super) struct Bucket {
@@ -38,7 +38,7 @@ fn cause(error: object_store::Error) -> io::Error {
     match error {
         object_store::Error::NotFound { .. } => io::Error::new(io::ErrorKind::NotFound, message),
         object_store::Error::AlreadyExists { .. } => io::ErrorKind::AlreadyExists.into(),
-        // Ceph and MinIO. The large clouds have no limit.
+        // These codes come from Ceph and MinIO. The large clouds have no capacity limit.
         _ if ["QuotaExceeded", "StorageFull"].iter().any(|code| text.contains(code)) => {
             io::Error::new(io::ErrorKind::StorageFull, message)
         }

@@ -4,7 +4,7 @@
 //!
 //! - A write returns only once the file and its name are flushed, because the local records are
 //!   dropped next.
-//! - Objects are written and deleted only in the directory in which the owner's mark was last read,
+//! - Objects are written and deleted only in the directory in which the owner marker was last read,
 //!   and never below a mount point whose share is gone.
 //!
 //! Each request opens the directory, checks it, and works relative to that handle. No handle
@@ -27,7 +27,7 @@ use tracing::warn;
 use super::OWNER;
 use crate::directory::{Directory, DirectoryId, Volatility};
 
-/// A network file system may hang for ever.
+/// The timeout for each request, because a network file system may hang forever.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const TEMPORARY_PREFIX: &str = ".tmp";
 
@@ -98,10 +98,10 @@ impl Store for Folder {
     }
 }
 
-/// Tells the tier's directory from any other that its path may lead to.
+/// The tier's root directory. Detects when its path leads to a different directory.
 struct Root {
     path: PathBuf,
-    /// Where the last read of the mark found it.
+    /// The directory in which the owner marker was last read.
     marked: Mutex<Option<DirectoryId>>,
     is_in_memory: AtomicBool,
 }
@@ -149,7 +149,7 @@ impl Root {
         Ok(mark)
     }
 
-    /// Opens the directory for a change.
+    /// Opens the directory for a write or delete. Fails unless it is still the marked directory.
     fn open_marked(&self) -> io::Result<Directory> {
         let directory = match Directory::open(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(unmounted()),
@@ -160,7 +160,8 @@ impl Root {
         if is_same && has_mark(&directory) { Ok(directory) } else { Err(unmounted()) }
     }
 
-    /// A name is not reported as missing if the mark has disappeared with it.
+    /// Runs `call` on an object's path. If the owner marker is missing too, reports a lost mount
+    /// instead of a missing object.
     fn look_up<T>(&self, name: &str, call: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
         let was_marked = self.marked().is_some();
         let is_suspect = |error: &io::Error| was_marked && error.kind() == ErrorKind::NotFound;
@@ -199,8 +200,8 @@ fn write(directory: &Directory, name: &str, bytes: &[u8], mode: PutMode) -> io::
     let folder = path.parent().expect("an object is in the tier's directory");
     fs::create_dir_all(folder)?;
     if mode == PutMode::Unique {
-        // Under its own name, a file that a crash leaves behind is collected like any orphan. An
-        // attempt that has timed out may get here after its retry, so it must not truncate.
+        // Write under the final name, so that a file left by a crash is collected like any orphan.
+        // Do not truncate, because a timed-out attempt may get here after its retry.
         fill(&File::options().write(true).create(true).truncate(false).open(path)?, bytes)?;
     } else {
         let mut builder = tempfile::Builder::new();
@@ -220,7 +221,7 @@ fn write(directory: &Directory, name: &str, bytes: &[u8], mode: PutMode) -> io::
 fn fill(mut file: &File, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()?;
-    // So that it is read back from the disk.
+    // Drop the cached pages, so that verification reads from the disk.
     Ok(fadvise(file, 0, None, Advice::DontNeed)?)
 }
 
@@ -259,7 +260,7 @@ mod tests {
         make_tier(&mount, "theirs");
         changes_fail().await;
 
-        // A share may return with another device and inode.
+        // A remounted share may have a different device and inode.
         make_tier(&mount, "ours");
         folder.get(OWNER, None).await.unwrap();
         folder.put(OBJECT, "x".into(), PutMode::Unique).await.unwrap();

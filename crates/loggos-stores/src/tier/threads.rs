@@ -23,7 +23,7 @@ use tokio::task::{LocalSet, spawn_local};
 
 use super::Host;
 
-/// The most threads of each worker for calls to a shared directory.
+/// The maximum number of blocking threads per worker, for calls to a shared directory.
 const BLOCKING_THREADS_MAX: usize = 16;
 /// On a busy core, uploads yield to commits but still get a quarter of the time.
 const UPLOAD_NICENESS: i32 = 5;
@@ -31,22 +31,22 @@ const UPLOAD_NICENESS: i32 = 5;
 type NewWorker = (TierLimits, UnboundedReceiver<TierJob>, Outlet);
 
 thread_local! {
-    /// This serving thread's helpers for requests and for upkeep. They end with it.
+    /// This serving thread's helper threads for requests and upkeep. They exit when it does.
     static THREADS: RefCell<[Option<UnboundedSender<NewWorker>>; 2]> = RefCell::default();
 }
 
-/// Where a worker reports.
+/// Carries a worker's results and counters back to its group.
 #[derive(Clone)]
 struct Outlet {
     results: mpsc::Sender<(JobId, TierResult)>,
     waker: Waker,
-    /// Of the worker for requests, and the one for upkeep.
+    /// The counters of the request worker (index 0) and the upkeep worker (index 1).
     counters: Arc<Mutex<[TierCounters; 2]>>,
 }
 
 impl Outlet {
     fn complete(&self, result: (JobId, TierResult)) {
-        // Nobody listens once the group has stopped.
+        // Sending fails only after the group has stopped.
         _ = self.results.send(result);
         self.waker.nudge();
     }
@@ -60,7 +60,7 @@ pub struct TierThreads {
 }
 
 impl TierThreads {
-    /// `waker` is that of the group's thread.
+    /// Creates a group's handle to the tier threads. `waker` wakes the group's thread.
     pub fn new(cache_bytes: usize, waker: Waker) -> TierThreads {
         let limits = TierLimits { cache_bytes, ..TierLimits::default() };
         let (sender, results) = mpsc::channel();
@@ -121,7 +121,7 @@ fn start_thread(is_upkeep: bool) -> io::Result<UnboundedSender<NewWorker>> {
     let (sender, mut workers) = unbounded_channel();
     let name = if is_upkeep { "loggos-upload" } else { "loggos-download" };
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // It has inherited the core of a pinned thread. A failure only costs speed.
+        // Undo any CPU pinning inherited from the parent thread. A failure only costs speed.
         _ = sched_getaffinity(Some(getpid())).and_then(|cores| sched_setaffinity(None, &cores));
         if is_upkeep {
             // On Linux, this applies to the calling thread alone.
@@ -136,7 +136,7 @@ fn start_thread(is_upkeep: bool) -> io::Result<UnboundedSender<NewWorker>> {
     Ok(sender)
 }
 
-/// Ends when the group has stopped.
+/// Runs a worker's jobs until its group stops.
 async fn work(
     mut worker: Worker,
     mut jobs: UnboundedReceiver<TierJob>,
