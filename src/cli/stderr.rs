@@ -49,7 +49,7 @@ macro_rules! warning {
 pub(super) fn note(mut text: String) {
     text.push('\n');
     QUEUE.wait_for_room(text.len(), WAIT_MAX);
-    QUEUE.push_from_here(text.into_bytes());
+    QUEUE.start_writer_and_push(text.into_bytes());
 }
 
 /// Waits until all queued lines are written, for at most `WAIT_MAX`.
@@ -76,7 +76,7 @@ impl<'a> MakeWriter<'a> for LogWriter {
 
 impl Write for LogWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        QUEUE.push_from_here(bytes.to_vec());
+        QUEUE.start_writer_and_push(bytes.to_vec());
         Ok(bytes.len())
     }
 
@@ -97,7 +97,7 @@ pub(super) fn report_panics() {
             std::backtrace::BacktraceStatus::Captured => text.push_str(&format!("{backtrace}\n")),
             _ => text.push_str("note: RUST_BACKTRACE=1 shows the call stack\n"),
         }
-        QUEUE.push_from_here(text.into_bytes());
+        QUEUE.start_writer_and_push(text.into_bytes());
         // With `panic = "abort"`, nothing runs after this hook.
         flush();
     }));
@@ -119,7 +119,7 @@ struct Terminal;
 
 impl Terminal {
     fn put(text: String) -> io::Result<()> {
-        QUEUE.push_from_here(text.into_bytes());
+        QUEUE.start_writer_and_push(text.into_bytes());
         Ok(())
     }
 
@@ -232,7 +232,7 @@ impl Queue {
     }
 
     /// Queues `text`, or drops it. The first call starts the thread that writes.
-    fn push_from_here(&'static self, text: Vec<u8>) {
+    fn start_writer_and_push(&'static self, text: Vec<u8>) {
         let start = {
             let mut state = self.lock();
             !std::mem::replace(&mut state.has_thread, true)

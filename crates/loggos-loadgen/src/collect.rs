@@ -23,7 +23,7 @@ pub(super) const INTERVALS_QUEUED_MAX: usize = 1024;
 /// How long an interval is held for workers that have not sent theirs.
 const INTERVAL_LATE_NS: u64 = 500_000_000;
 /// The longest wait between checks for a phase change.
-const LOOK_UP: Duration = Duration::from_millis(50);
+const WAKE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Totals of one kind of operation.
 #[derive(Debug, Default)]
@@ -133,7 +133,7 @@ impl<'a> Collector<'a> {
         let mut cpu_at_begin = None;
         let mut cpu = None;
         loop {
-            let received = intervals.recv_timeout(LOOK_UP);
+            let received = intervals.recv_timeout(WAKE_INTERVAL);
             let now = Nanos::now();
             if now >= measure_begin && cpu_at_begin.is_none() {
                 cpu_at_begin = Some(cpu_time(ClockId::ProcessCPUTime));

@@ -272,7 +272,7 @@ impl Link {
     /// Closes the abandoned session, if any, and requests a new one.
     fn open_session(&mut self, now: Nanos) -> Result<(), LinkError> {
         if self.may_submit()
-            && let Some(left) = self.sequencer.take_left()
+            && let Some(left) = self.sequencer.take_abandoned()
         {
             let connection = self.connection.as_mut().expect("`may_submit` has seen it");
             connection.close_session(CLOSE_TAG, left).map_err(|(_, error)| error)?;
@@ -312,7 +312,7 @@ impl Link {
             if self.schedule.is_some() && self.phases.measures(started) {
                 shared.lag.record(now.since(started));
             }
-            let (what, log) = self.next_what(shared);
+            let (what, log) = self.next_operation(shared);
             let flight = &mut self.flights[slot as usize];
             flight.what = what;
             flight.log = log;
@@ -336,7 +336,7 @@ impl Link {
     }
 
     /// Chooses the next operation and its log, mixing appends and reads in the configured ratio.
-    fn next_what(&mut self, shared: &mut Shared) -> (What, u32) {
+    fn next_operation(&mut self, shared: &mut Shared) -> (What, u32) {
         let log = shared.next_log(self.group);
         self.append_credit += u32::from(self.workload.append_percent);
         if self.append_credit < 100 {

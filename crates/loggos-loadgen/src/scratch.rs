@@ -57,8 +57,8 @@ impl Scratch {
             .process_group(0)
             .spawn();
         if let Err(error) = &janitor {
-            tracing::warn!(%error, "failed to start the clean-up process; if this benchmark is killed, its data will \
-                 remain");
+            tracing::warn!(%error, "failed to start the clean-up process; if this benchmark is \
+                killed, its data will remain");
         }
         Ok(Scratch { folder, _owner: owner, janitor: janitor.ok() })
     }
@@ -109,10 +109,14 @@ fn clear_dead(parent: &Path) {
         let path = entry.path();
         match std::fs::remove_dir_all(&path) {
             Ok(()) => {
-                tracing::info!(path = %path.display(), "removed the data that a killed benchmark left behind")
+                tracing::info!(path = %path.display(), "removed the data that a killed benchmark \
+                    left behind")
             }
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "failed to remove the data that a killed benchmark left behind");
+                tracing::warn!(
+                    path = %path.display(), %error,
+                    "failed to remove the data that a killed benchmark left behind"
+                );
             }
         }
     }

@@ -80,7 +80,7 @@ impl SessionSequencer {
     }
 
     /// Takes the abandoned session, which the caller should close.
-    pub(crate) fn take_left(&mut self) -> Option<SessionId> {
+    pub(crate) fn take_abandoned(&mut self) -> Option<SessionId> {
         self.left.take()
     }
 
@@ -163,7 +163,10 @@ mod tests {
         assert!(sequencer.is_ready(), "that was another session");
         sequencer.has_gap(SessionId(7));
         assert!(sequencer.is_wanted());
-        assert_eq!((sequencer.take_left(), sequencer.take_left()), (Some(SessionId(7)), None));
+        assert_eq!(
+            (sequencer.take_abandoned(), sequencer.take_abandoned()),
+            (Some(SessionId(7)), None)
+        );
         sequencer.opened(SessionId(8));
         assert_eq!(sequencer.next_conditions(usize::MAX).sequence, Sequence(1));
         sequencer.reconnected();

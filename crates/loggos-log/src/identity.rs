@@ -323,7 +323,10 @@ impl DataDir {
                     warn!(file, %why, "restoring a damaged copy of a file from its intact copy")
                 }
                 Err(error) if error.is_shortage() => {
-                    warn!(file, %why, %error, "failed to restore a damaged copy of a file from its intact copy");
+                    warn!(
+                        file, %why, %error,
+                        "failed to restore a damaged copy of a file from its intact copy"
+                    );
                 }
                 Err(error) => return Err(error),
             }

@@ -165,7 +165,7 @@ impl Replay {
         records: Vec<&'a [u8]>,
     ) -> Option<Appended<'a>> {
         // A command uses up its sequence even if the log then rejects it.
-        if command.session != 0 && !self.sessions.take_turn(command, self.time_ms) {
+        if command.session != 0 && !self.sessions.accept_sequence(command, self.time_ms) {
             return None;
         }
         let log = self.logs.get_mut(&command.log)?;
@@ -258,7 +258,7 @@ impl Sessions {
     }
 
     /// Whether the command is the next one of a live session, and so is carried out.
-    fn take_turn(&mut self, command: &Command<'_>, now_ms: u64) -> bool {
+    fn accept_sequence(&mut self, command: &Command<'_>, now_ms: u64) -> bool {
         let Some(session) = self.open.get_mut(&command.session) else { return false };
         if session.has_expired(now_ms) {
             self.close(command.session);

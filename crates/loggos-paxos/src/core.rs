@@ -131,26 +131,34 @@ impl<V: Value> Core<V> {
         let Some(peer) = self.replica.view.peer_index(from) else { return };
         self.replica.view.note_contact(peer);
         match message {
-            Message::PreVote { ballot, chosen } if is_of(ballot, from) => {
+            Message::PreVote { ballot, chosen } if is_valid_ballot_from(ballot, from) => {
                 self.on_pre_vote(peer, ballot, chosen, fx)
             }
-            Message::Prepare { ballot, chosen, release } if is_of(ballot, from) => {
+            Message::Prepare { ballot, chosen, release } if is_valid_ballot_from(ballot, from) => {
                 self.on_prepare(peer, ballot, chosen, release, fx)
             }
-            Message::TimeoutNow { release, chosen, slow } if is_of(release.ballot, from) => {
+            Message::TimeoutNow { release, chosen, slow }
+                if is_valid_ballot_from(release.ballot, from) =>
+            {
                 self.on_timeout_now(peer, release, (chosen, slow), fx)
             }
-            Message::Accept { ballot, slot, chosen, value } if is_of(ballot, from) => {
+            Message::Accept { ballot, slot, chosen, value }
+                if is_valid_ballot_from(ballot, from) =>
+            {
                 self.on_accept(peer, ballot, slot, value, fx);
                 self.on_advertised_chosen(peer, ballot, chosen, fx);
             }
-            Message::Heartbeat { ballot, chosen, sequence, lease_ms } if is_of(ballot, from) => {
+            Message::Heartbeat { ballot, chosen, sequence, lease_ms }
+                if is_valid_ballot_from(ballot, from) =>
+            {
                 self.on_heartbeat(peer, ballot, chosen, (sequence, lease_ms), fx);
             }
-            Message::FetchAccepted { ballot, slot } if is_of(ballot, from) => {
+            Message::FetchAccepted { ballot, slot } if is_valid_ballot_from(ballot, from) => {
                 self.replica.on_fetch_accepted(peer, ballot, slot, fx)
             }
-            Message::TruncationBound { ballot, id, through } if is_of(ballot, from) => {
+            Message::TruncationBound { ballot, id, through }
+                if is_valid_ballot_from(ballot, from) =>
+            {
                 self.replica.on_truncation_bound(peer, ballot, id, through, fx)
             }
             Message::PreVoteReply { ballot, granted, promised, chosen } => {
@@ -551,6 +559,6 @@ impl<V: Value> Core<V> {
 }
 
 /// Whether the ballot is one that this member may use.
-fn is_of(ballot: Ballot, from: NodeId) -> bool {
+fn is_valid_ballot_from(ballot: Ballot, from: NodeId) -> bool {
     ballot.node == from && ballot.round >= 1 && ballot.round <= ROUND_MAX
 }

@@ -11,7 +11,7 @@ use crate::RunError;
 
 /// File descriptors needed besides those of connections and logs: rings, events and standard
 /// streams.
-const FILES_BESIDES: u64 = 64;
+const OVERHEAD_FILES: u64 = 64;
 
 /// Files that a group's log cannot do without: the promise file, a few segments, a checkpoint.
 const FILES_OF_LOG_LEAST: usize = 16;
@@ -54,7 +54,7 @@ impl FileBudget {
     /// gateways.
     pub fn connections_per_group(&self, of_gateways: u64) -> usize {
         let FileBudget { files, wanted, groups, members } = *self;
-        let files_left = files.saturating_sub(FILES_BESIDES + of_gateways);
+        let files_left = files.saturating_sub(OVERHEAD_FILES + of_gateways);
         let connections_max = connections_within(files_left, groups);
         if connections_max < CONNECTIONS_MAX {
             let ConnectionLimits { clients_max, .. } =
@@ -77,12 +77,12 @@ fn files_least(groups: usize, members: usize) -> u64 {
     let admits_a_client = |count: &usize| ConnectionLimits::within(*count, members).clients_max > 0;
     let connections =
         (2 * members..CONNECTIONS_MAX).find(admits_a_client).unwrap_or(CONNECTIONS_MAX);
-    ((connections + FILES_OF_LOG_LEAST.max(connections)) * groups) as u64 + FILES_BESIDES
+    ((connections + FILES_OF_LOG_LEAST.max(connections)) * groups) as u64 + OVERHEAD_FILES
 }
 
 /// The most open files that a node with this many groups can use.
 pub fn files_wanted(groups: usize) -> u64 {
-    ((CONNECTIONS_MAX + FILES_MAX) * groups) as u64 + FILES_BESIDES
+    ((CONNECTIONS_MAX + FILES_MAX) * groups) as u64 + OVERHEAD_FILES
 }
 
 /// The connections per group when `groups` groups share `files` descriptors. Each log first gets as
@@ -100,7 +100,7 @@ mod tests {
     fn the_lowest_accepted_limit_admits_a_client() {
         for (groups, members) in (1..=15).flat_map(|members| [(1, members), (64, members)]) {
             let connections =
-                connections_within(files_least(groups, members) - FILES_BESIDES, groups);
+                connections_within(files_least(groups, members) - OVERHEAD_FILES, groups);
             assert!(ConnectionLimits::within(connections, members).clients_max > 0, "{members}");
         }
     }

@@ -223,6 +223,9 @@ impl<'a, B: Backend> Worker<'a, B> {
 
 #[cold]
 fn failed(group: GroupId, failure: NodeFailure) -> RunError {
-    error!(%group, %failure, "the node is stopping; the outcome of unanswered requests is unknown to their clients");
+    error!(
+        %group, %failure,
+        "the node is stopping; the outcome of unanswered requests is unknown to their clients"
+    );
     RunError::Group(group, failure)
 }

@@ -47,7 +47,7 @@ impl<'a> Script<'a> {
     }
 
     /// A number biased towards edge cases: small values, and those near a power of two.
-    fn odd_number(&mut self) -> u64 {
+    fn edge_case_number(&mut self) -> u64 {
         let (shape, byte) = (self.u8(), u64::from(self.u8()));
         match shape {
             0..=127 => byte,

@@ -242,7 +242,7 @@ impl SimDisk {
     pub fn kill(&mut self, rng: &mut Rng) {
         self.counters.hit(counts::KILLED);
         for operation in self.drop_operations() {
-            self.end_unseen(operation, rng);
+            self.resolve_after_kill(operation, rng);
         }
         for file in self.files.values_mut() {
             file.resolve_doomed(rng);

@@ -10,7 +10,7 @@ use loggos_flags::Trimmed;
 
 const HEADING: &str = "On other hosts";
 /// The flags that are passed on to the load generator as they were typed.
-pub(super) const OF_THE_LOAD: [&str; 17] = [
+pub(super) const LOAD_FLAGS: [&str; 17] = [
     "connections",
     "inflight",
     "records_per_append",

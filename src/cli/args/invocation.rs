@@ -6,7 +6,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches};
 use loggos_loadgen::gateway::Protocol;
 
-use super::bench_hosts::OF_THE_LOAD;
+use super::bench_hosts::LOAD_FLAGS;
 use super::target::{HTTP_PORT, KAFKA_PORT, with_default_port};
 use super::{Cli, Command, LockArgs};
 
@@ -76,7 +76,7 @@ impl Invocation {
 
 /// The flags that `bench --hosts` passes on to its load generators.
 fn load_flags(line: &Invocation) -> Vec<String> {
-    let given = line.given().filter(|arg| OF_THE_LOAD.contains(&arg.get_id().as_str()));
+    let given = line.given().filter(|arg| LOAD_FLAGS.contains(&arg.get_id().as_str()));
     let typed = given.filter_map(|arg| {
         let (long, values) =
             (arg.get_long()?, Vec::from_iter(line.values(arg.get_id().as_str())).join(","));

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use time::UtcDateTime;
 
 use super::append::describe;
-use super::targets::{connect, connect_to_stay, find_log, select_log};
+use super::targets::{connect, connect_pinned, find_log, select_log};
 use super::{confirm, retention};
 use crate::cli::admin::tier::set_local_retention;
 use crate::cli::args::{FenceArgs, LogArgs, LogCommand, RetentionArgs, TrimArgs};
@@ -72,7 +72,7 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
     let mut output = Output::stdout();
     match &args.command {
         LogCommand::List { target, json } => {
-            let client = connect_to_stay(target)?;
+            let client = connect_pinned(target)?;
             let logs = client.list_logs(ReadLevel::ReadIndex).map_err(CliError::failed)?;
             print(&mut output, &logs, *json)?;
         }
@@ -121,7 +121,7 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             print(&mut output, &[LogStatus { retention, ..found }], *json)?;
         }
         LogCommand::Show { name, target, json } => {
-            let client = connect_to_stay(target)?;
+            let client = connect_pinned(target)?;
             let found = find_log(&client, name)?;
             let ages = Ages::of(&client, &found)?;
             if *json {

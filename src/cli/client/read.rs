@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::printed::{PrintedHeader, PrintedValue, printed_headers};
-use super::targets::{connect_to_stay, missing_log, select_log_at};
+use super::targets::{connect_pinned, missing_log, select_log_at};
 use crate::cli::args::{ReadArgs, TailArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -30,7 +30,7 @@ const STREAM_WINDOW_BYTES: u32 = 3 * MIB as u32;
 /// if the log is idle.
 pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let (from, to) = args.range()?;
-    let client = select_log_at(connect_to_stay(&args.target)?, &args.log, args.level.into())?;
+    let client = select_log_at(connect_pinned(&args.target)?, &args.log, args.level.into())?;
     let next = match (args.since, args.last) {
         (None, None) => from,
         (None, Some(count)) => {
@@ -194,7 +194,7 @@ impl<'a> PrintedRecord<'a> {
 
 /// Prints the position that the log's next record will get.
 pub(crate) fn tail(args: &TailArgs) -> Result<(), CliError> {
-    let client = select_log_at(connect_to_stay(&args.target)?, &args.log, args.level.into())?;
+    let client = select_log_at(connect_pinned(&args.target)?, &args.log, args.level.into())?;
     let mut output = Output::stdout();
     if args.json {
         let name = args.log.name();

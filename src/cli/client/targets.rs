@@ -36,7 +36,7 @@ pub(crate) fn connect_to_blank(args: &TargetArgs) -> Result<Client, CliError> {
 
 /// As [`connect`], but stays with the nodes that the flags name: their replicas are read. If
 /// only witnesses answer there, which keep no records, the client moves to another member.
-pub(crate) fn connect_to_stay(args: &TargetArgs) -> Result<Client, CliError> {
+pub(crate) fn connect_pinned(args: &TargetArgs) -> Result<Client, CliError> {
     let client = connect_with(args, |options| ClientOptions { pin_to_targets: true, ..options })?;
     let is_witness = |status: NodeStatus| {
         status.members.iter().any(|own| own.id == status.node && own.role == MemberRole::Witness)

@@ -21,7 +21,7 @@ use crate::cli::options::ServeOptions;
 /// How long to retry binding an address that is in use.
 const IN_USE_MAX: Duration = Duration::from_secs(5);
 /// How long to retry before logging a warning.
-const IN_USE_TOLD: Duration = Duration::from_millis(300);
+const IN_USE_WARN_AFTER: Duration = Duration::from_millis(300);
 /// The pause between two attempts.
 const IN_USE_RETRY: Duration = Duration::from_millis(10);
 /// The timeout for resolving the node's own host name.
@@ -187,7 +187,7 @@ fn listen(
             Err(error)
                 if error.kind() == ErrorKind::AddrInUse && started.elapsed() < IN_USE_MAX =>
             {
-                if !told && started.elapsed() >= IN_USE_TOLD {
+                if !told && started.elapsed() >= IN_USE_WARN_AFTER {
                     told = true;
                     warn!(
                         "{address} is in use: trying for {IN_USE_MAX:?}, in case a process that \

@@ -33,8 +33,8 @@ const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps the reco
     may be assigned a second time, and fencing tokens and trims may be rolled back. Never start an \
     abandoned member again.";
 
-const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them. Unless another \
-     survivor has them, they cannot be read, and no member can be added until you discard them. \
+const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them. \
+    Unless another survivor has them, they cannot be read, and no member can be added until you discard them. \
      Once the survivors run, `loggos status` prints the command for that.";
 
 /// The positions of one log that a survivor knows to be chosen.

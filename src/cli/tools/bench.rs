@@ -54,7 +54,7 @@ use watch::Watch;
 /// The timeout for fetching a node's counters.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The file descriptors reserved in addition to the subscribers' sockets.
-const FILES_BESIDES: usize = 2048;
+const OVERHEAD_FILES: usize = 2048;
 /// The commit that this was built from, where the build knew.
 const COMMIT: &str = match option_env!("LOGGOS_COMMIT") {
     Some(commit) => commit,
@@ -415,7 +415,7 @@ fn verdict(report: &Report) -> Result<(), CliError> {
 /// this process inherit it.
 fn permit_files(followers: usize) {
     let limit = getrlimit(Resource::Nofile);
-    let wanted = (followers + FILES_BESIDES) as u64;
+    let wanted = (followers + OVERHEAD_FILES) as u64;
     if limit.current.is_some_and(|current| current < wanted) {
         let current = limit.maximum.map_or(Some(wanted), |maximum| Some(wanted.min(maximum)));
         if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {

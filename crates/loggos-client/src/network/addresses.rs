@@ -1,10 +1,11 @@
 //! The addresses at which this client can reach the nodes of a cluster.
 //!
-//! Shared by each group's leader search ([`crate::network::link::Link`]) and by the prober that queries
-//! other members while the connected node is silent ([`crate::network::probe::Prober`]). The addresses that
-//! members advertise may belong to a network that the client cannot reach. So an address that has
-//! worked is remembered as long as the node remains a member with the same advertised address, and
-//! no other node answers there. A member without such an address is reached through another one.
+//! Shared by each group's leader search ([`crate::network::link::Link`]) and by the prober that
+//! queries other members while the connected node is silent ([`crate::network::probe::Prober`]).
+//! The addresses that members advertise may belong to a network that the client cannot reach. So an
+//! address that has worked is remembered as long as the node remains a member with the same
+//! advertised address, and no other node answers there. A member without such an address is reached
+//! through another one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -180,7 +180,7 @@ impl Link {
             search.preferred = self.addresses.routes_to(leader);
         }
         if let Some(left) = left {
-            self.pass_over(&mut search, &left);
+            self.plan_next_search(&mut search, &left);
         }
         match timeout_at(deadline, self.find(&mut search, deadline)).await {
             Ok(result) => result,
@@ -215,7 +215,7 @@ impl Link {
 
     /// Sets the order of the next search: the reported leader first, then the address after the
     /// abandoned one. Every address thus gets a turn, even if the leader is unreachable.
-    fn pass_over(&self, search: &mut Search, left: &Departure) {
+    fn plan_next_search(&self, search: &mut Search, left: &Departure) {
         search.preferred =
             left.leader.map(|leader| self.addresses.routes_to(leader)).unwrap_or_default();
         search.unable = left.leader.is_none().then_some(left.node);

@@ -1,7 +1,7 @@
 //! The access tokens that clients have presented, and the resources that each one uses.
 //!
-//! Owned by the [`crate::common::app::App`]. Only the cluster knows tokens, so each request asks it.
-//! Guarantee: a lookup applies only to requests that arrived before it was sent. A revocation
+//! Owned by the [`crate::common::app::App`]. Only the cluster knows tokens, so each request asks
+//! it. Guarantee: a lookup applies only to requests that arrived before it was sent. A revocation
 //! therefore takes effect at once, while concurrent requests still share one lookup.
 
 use std::collections::HashMap;

@@ -16,8 +16,8 @@ use crate::common::connecting::{Clients, Connecting};
 use crate::common::error::ApiError;
 use crate::common::huge_responses::HugeResponses;
 use crate::common::limits::{
-    BODIES_BYTES_MAX, FOLLOWERS_MAX, KAFKA_GROUPS_AGE_MAX, LOG_NAMES_MAX, OPERATION_TIME_MAX,
-    REQUESTS_MAX, STATUS_AGE_MAX,
+    BODIES_BYTES_MAX, KAFKA_GROUPS_AGE_MAX, LOG_NAMES_MAX, OPERATION_TIME_MAX, REQUESTS_MAX,
+    STATUS_AGE_MAX, SUBSCRIBERS_MAX,
 };
 use crate::common::options::GatewayOptions;
 use crate::monitoring::history::History;
@@ -72,7 +72,7 @@ impl App {
         options.client.operation_timeout = OPERATION_TIME_MAX;
         let factor = options.api.factor();
         // Every request and subscriber may have a read in flight that waits for new records.
-        options.client.inflight_max = factor * (FOLLOWERS_MAX + REQUESTS_MAX);
+        options.client.inflight_max = factor * (SUBSCRIBERS_MAX + REQUESTS_MAX);
         let observer = ClientOptions { allow_blank: true, ..options.client.clone() };
         App {
             accounts: Accounts::new(options.quota),
@@ -91,7 +91,7 @@ impl App {
             tier_reports: tokio::sync::Mutex::default(),
             cluster_id: OnceCell::new(),
             request_permits: Arc::new(Semaphore::new(factor * REQUESTS_MAX)),
-            follower_permits: Arc::new(Semaphore::new(factor * FOLLOWERS_MAX)),
+            follower_permits: Arc::new(Semaphore::new(factor * SUBSCRIBERS_MAX)),
             body_permits: Semaphore::new(BODIES_BYTES_MAX),
         }
     }
@@ -208,10 +208,13 @@ impl App {
     }
 
     /// Takes a subscriber permit, or fails if there are too many subscribers.
-    pub(crate) fn admit_follower(&self, account: Option<&Account>) -> Result<Admission, ApiError> {
+    pub(crate) fn admit_subscriber(
+        &self,
+        account: Option<&Account>,
+    ) -> Result<Admission, ApiError> {
         let place = Admission::take(&self.follower_permits, account.map(|of| &of.followers));
         place.ok_or_else(|| {
-            let limit = self.options.api.factor() * FOLLOWERS_MAX;
+            let limit = self.options.api.factor() * SUBSCRIBERS_MAX;
             ApiError::overloaded(format!("too many subscribers (at most {limit})"))
         })
     }

@@ -19,9 +19,9 @@ use crate::common::accounts::Admission;
 use crate::common::error::ApiError;
 
 /// A body that renders its next chunk only when the connection can accept it.
-pub(crate) struct Pieces<I>(pub(crate) I);
+pub(crate) struct Chunks<I>(pub(crate) I);
 
-impl<I: Iterator<Item = Bytes> + Unpin> HttpBody for Pieces<I> {
+impl<I: Iterator<Item = Bytes> + Unpin> HttpBody for Chunks<I> {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -36,7 +36,7 @@ impl<I: Iterator<Item = Bytes> + Unpin> HttpBody for Pieces<I> {
 /// The content type of Server-Sent Events.
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 /// The maximum number of rendered chunks queued for a connection.
-const PIECES_MAX: usize = 1;
+const CHUNKS_QUEUED_MAX: usize = 1;
 
 /// A response extension that holds the request's or subscriber's permit until the body is sent.
 pub(crate) type Permit = Arc<Admission>;
@@ -46,7 +46,7 @@ pub(crate) fn session_response(
     content_type: &'static str,
     permit: Admission,
 ) -> (mpsc::Sender<Bytes>, Response) {
-    let (pieces, receiver) = mpsc::channel(PIECES_MAX);
+    let (pieces, receiver) = mpsc::channel(CHUNKS_QUEUED_MAX);
     let headers = [
         ("content-type", content_type),
         ("cache-control", "no-store"),

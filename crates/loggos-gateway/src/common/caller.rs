@@ -121,8 +121,8 @@ impl Caller {
         self.app.admit_request(self.account.as_deref())
     }
 
-    pub(crate) fn admit_follower(&self) -> Result<Admission, ApiError> {
-        self.app.admit_follower(self.account.as_deref())
+    pub(crate) fn admit_subscriber(&self) -> Result<Admission, ApiError> {
+        self.app.admit_subscriber(self.account.as_deref())
     }
 
     /// Takes a permit from `places`, and counts it against the token's share of subscribers.

@@ -11,7 +11,7 @@ pub const CONNECTIONS_MAX: usize = 1024;
 pub(crate) const REQUESTS_MAX: usize = 512;
 /// The maximum number of concurrent subscribers and S2 sessions. For a slow reader, each may hold
 /// one pushed batch and two rendered chunks: 4 MiB with records of 1 MiB.
-pub(crate) const FOLLOWERS_MAX: usize = 512;
+pub(crate) const SUBSCRIBERS_MAX: usize = 512;
 /// Multiplies the limits on requests, subscribers and streams per connection for the etcd API,
 /// where each stream counts as a subscriber and a client uses a single connection.
 pub(crate) const ETCD_FACTOR: usize = 8;

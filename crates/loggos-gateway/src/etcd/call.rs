@@ -48,7 +48,7 @@ const OPEN_BYTES_MAX: usize = 1024;
 enum Class {
     Request,
     /// Streams, and calls that wait.
-    Lasting,
+    LongLived,
     Renewals,
 }
 
@@ -100,7 +100,7 @@ impl Call {
         };
         let (place, client) = match class {
             Class::Request => (caller.admit_request()?, caller.client().await?),
-            Class::Lasting => (caller.admit_follower()?, caller.followers().await?),
+            Class::LongLived => (caller.admit_subscriber()?, caller.followers().await?),
             Class::Renewals => {
                 (caller.admit_to(&self.port.renewal_streams)?, caller.client().await?)
             }
@@ -141,7 +141,7 @@ impl Call {
         method: fn(Context, Q) -> F,
     ) -> Result<Response, Status> {
         let ((context, place), format) = (self.admit(class).await?, self.format);
-        let bytes_max = if class == Class::Lasting { JSON_BYTES_MAX } else { ETCD_BYTES_MAX };
+        let bytes_max = if class == Class::LongLived { JSON_BYTES_MAX } else { ETCD_BYTES_MAX };
         let space = context.space.clone();
         match method(context, format.decode(self.read_one(bytes_max).await?)?).await {
             Ok(response) => Ok(format.respond_once(format.encode(&response), place)),
@@ -166,7 +166,7 @@ impl Call {
         self,
         method: fn(Context, Q) -> F,
     ) -> Result<Response, Status> {
-        self.once(Class::Lasting, method).await
+        self.once(Class::LongLived, method).await
     }
 
     /// Like `unary`, for a method that needs no token. It holds no permit while reading the body.
@@ -200,7 +200,7 @@ impl Call {
         self,
         method: fn(Context, Messages<Q>) -> Messages<R>,
     ) -> Result<Response, Status> {
-        self.stream_as(Class::Lasting, method).await
+        self.stream_as(Class::LongLived, method).await
     }
 
     /// Like `stream`, but counted against the separate limit for key lease renewals.

@@ -54,7 +54,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> Result<Json<ClusterHe
     )),
 ))]
 pub(crate) async fn events(caller: Caller) -> Result<Response, ApiError> {
-    let (pieces, response) = session_response(EVENT_STREAM, caller.admit_follower()?);
+    let (pieces, response) = session_response(EVENT_STREAM, caller.admit_subscriber()?);
     let mut stop = caller.app.stop.clone();
     tokio::spawn(async move {
         while let Ok(room) = pieces.reserve().await {

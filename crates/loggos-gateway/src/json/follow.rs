@@ -100,7 +100,7 @@ pub(crate) async fn follow(
     InQuery(query): InQuery<FollowQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let permit = caller.admit_follower()?;
+    let permit = caller.admit_subscriber()?;
     let subscription = Subscription::new(&headers, query.if_timeline)?;
     let (caller, name) = (&caller, &name);
     let find = |level| async move {

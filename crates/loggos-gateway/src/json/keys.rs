@@ -551,7 +551,7 @@ pub(crate) async fn watch(
     InQuery(query): InQuery<WatchQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let (permit, keys) = (caller.admit_follower()?, keys_of(query.key, query.prefix)?);
+    let (permit, keys) = (caller.admit_subscriber()?, keys_of(query.key, query.prefix)?);
     let name = query.space.as_deref().unwrap_or(DEFAULT_SPACE);
     let space = KeySpace::open(&caller.followers().await?, name).await?;
     let subscription = Subscription::new(&headers, query.if_timeline)?;

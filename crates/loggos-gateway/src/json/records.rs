@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::common::app::{App, stopped};
-use crate::common::body::{JsonReply, Pieces, SortedJson};
+use crate::common::body::{Chunks, JsonReply, SortedJson};
 use crate::common::caller::Caller;
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::huge_responses::Admission;
@@ -485,7 +485,7 @@ fn render(
         (NEXT_HEADER, next.into()),
         (TAIL_HEADER, tail.into()),
     ];
-    (headers, Body::new(Pieces(pieces))).into_response()
+    (headers, Body::new(Chunks(pieces))).into_response()
 }
 
 /// Returns the raw bytes of one record.

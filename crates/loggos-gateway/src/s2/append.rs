@@ -71,7 +71,7 @@ pub(super) async fn append(
         }
         AppendRequest::S2s { encryption_key, create_stream_config_patch, inputs, .. } => {
             refuse_encryption(encryption_key)?;
-            let permit = grant.caller.admit_follower()?;
+            let permit = grant.caller.admit_subscriber()?;
             let access = grant.append_access(create_stream_config_patch);
             let stream = store.resolve(&key, &access).await?;
             let (frames, response) = session_response(S2S, permit);

@@ -361,7 +361,8 @@ impl Catalog {
             match client.trim(first, Some(FENCE)).await {
                 Ok(first) => log.trimmed = first,
                 Err(error) => {
-                    tracing::warn!(%error, "failed to trim the S2 catalog; the next change will retry")
+                    tracing::warn!(%error, "failed to trim the S2 catalog; the next change will \
+                        retry")
                 }
             }
         }

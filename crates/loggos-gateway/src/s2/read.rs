@@ -83,7 +83,7 @@ pub(super) async fn read(
         }
         ReadRequest::S2s { response_compression: packed, .. } => (S2S, Encoding::Frames(packed)),
     };
-    let (pieces, response) = session_response(content_type, grant.caller.admit_follower()?);
+    let (pieces, response) = session_response(content_type, grant.caller.admit_subscriber()?);
     tokio::spawn(feed(reader, grant, encoding, pieces, stop));
     Ok((timeline, response).into_response())
 }

@@ -29,7 +29,7 @@ use crate::worker::{WorkerInterval, WorkerResult, share};
 const HEAD_START: Duration = Duration::from_millis(100);
 
 /// Allows for two partial intervals: the warm-up and the measured phase need not be whole seconds.
-const ENDS: u64 = 2;
+const PARTIAL_INTERVALS_MAX: u64 = 2;
 
 /// An agent that takes part.
 struct Agent {
@@ -305,7 +305,7 @@ fn listen(
         Ok::<_, AgentError>(())
     };
     // A worker reports once a second, and at both ends of the measured phase.
-    let seconds = phases.measure_end.since(phases.start) / NANOS_PER_S + ENDS;
+    let seconds = phases.measure_end.since(phases.start) / NANOS_PER_S + PARTIAL_INTERVALS_MAX;
     let mut left = agent.workers as u64 * seconds;
     let done = loop {
         let (message, blob) = read(&agent.address, &agent.stream, COUNTS, SILENCE_MAX)?;

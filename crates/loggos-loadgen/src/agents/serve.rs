@@ -28,9 +28,9 @@ use crate::worker_pool::{WorkerPool, WorkerPoolPlan};
 use crate::workload::LOGS_MAX;
 
 /// The limit on concurrent connections: one coordinator, plus others that are being rejected.
-const GUESTS_MAX: usize = 16;
+const COORDINATORS_MAX: usize = 16;
 /// How often to check for a phase change during a run.
-const LOOK_UP: Duration = Duration::from_millis(50);
+const WAKE_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest start delay that an agent accepts.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 
@@ -57,14 +57,14 @@ pub fn serve(
     });
     let mut acceptor = Acceptor::new(listener, stop, |line: &str| (agent.note)(line));
     while let Some((stream, peer)) = acceptor.next()? {
-        if agent.guests.fetch_add(1, Ordering::SeqCst) >= GUESTS_MAX {
+        if agent.guests.fetch_add(1, Ordering::SeqCst) >= COORDINATORS_MAX {
             agent.guests.fetch_sub(1, Ordering::SeqCst);
             (agent.note)(&format!(
-                "{peer} was rejected, because {GUESTS_MAX} others are connected"
+                "{peer} was rejected, because {COORDINATORS_MAX} others are connected"
             ));
             continue;
         }
-        let guest = Guest(Arc::clone(&agent));
+        let guest = CoordinatorConnection(Arc::clone(&agent));
         let thread = std::thread::Builder::new().name("agent".to_owned());
         let spawned = thread.spawn(move || {
             if let Err(error) = guest.0.meet(&stream) {
@@ -79,9 +79,9 @@ pub fn serve(
 }
 
 /// Counts a connection until dropped, which also covers a failure to spawn its thread.
-struct Guest(Arc<Agent>);
+struct CoordinatorConnection(Arc<Agent>);
 
-impl Drop for Guest {
+impl Drop for CoordinatorConnection {
     fn drop(&mut self) {
         self.0.guests.fetch_sub(1, Ordering::SeqCst);
     }
@@ -235,7 +235,7 @@ fn forward(
     let mut cpu = None;
     let mut lost = None;
     loop {
-        let received = pool.intervals.recv_timeout(LOOK_UP);
+        let received = pool.intervals.recv_timeout(WAKE_INTERVAL);
         let now = Nanos::now();
         if now >= phases.measure_begin && cpu_at_begin.is_none() {
             cpu_at_begin = Some(cpu_time(ClockId::ProcessCPUTime));

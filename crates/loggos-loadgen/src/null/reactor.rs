@@ -186,7 +186,7 @@ enum End {
 }
 
 /// A connection of one client.
-struct Guest {
+struct CoordinatorConnection {
     stream: TcpStream,
     encoder: FrameEncoder,
     decoder: FrameDecoder<Vec<u8>>,
@@ -199,9 +199,9 @@ struct Guest {
     blocked: bool,
 }
 
-impl Guest {
-    fn new(stream: TcpStream) -> Guest {
-        Guest {
+impl CoordinatorConnection {
+    fn new(stream: TcpStream) -> CoordinatorConnection {
+        CoordinatorConnection {
             stream,
             encoder: FrameEncoder::new(),
             decoder: FrameDecoder::plain(),
@@ -294,7 +294,7 @@ struct Reactor {
     state: Arc<NullState>,
     inbox: Arc<Inbox>,
     epoll: OwnedFd,
-    guests: HashMap<u64, Guest>,
+    guests: HashMap<u64, CoordinatorConnection>,
     next_number: u64,
     buffer: Vec<u8>,
     scratch: Vec<u8>,
@@ -339,7 +339,7 @@ impl Reactor {
             let number = self.next_number;
             self.next_number += 1;
             match epoll::add(&self.epoll, &stream, EventData::new_u64(number), EventFlags::IN) {
-                Ok(()) => drop(self.guests.insert(number, Guest::new(stream))),
+                Ok(()) => drop(self.guests.insert(number, CoordinatorConnection::new(stream))),
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection");
                     self.inbox.held.fetch_sub(1, Ordering::Relaxed);
@@ -483,7 +483,7 @@ mod tests {
         let (state, mut buffer, mut scratch) = (NullState::default(), vec![0; READ_BYTES], vec![]);
         state.tails[0].store(1 << 40, Ordering::Relaxed);
         state.record_bytes.store(64 * 1024, Ordering::Relaxed);
-        let mut guest = Guest::new(stream);
+        let mut guest = CoordinatorConnection::new(stream);
         // A few kilobytes of requests produce about 60 MB of responses.
         const REQUESTS: u64 = 64;
         client.write_all(&read_requests(REQUESTS)).unwrap();

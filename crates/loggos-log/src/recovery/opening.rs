@@ -549,7 +549,10 @@ impl Recovery<'_> {
                         end = Some((number, ChainEnd { offset: 0, slot: None, why, kind }));
                         break;
                     };
-                    warn!(file = reader.name, %why, "the scrub will rewrite a damaged segment header");
+                    warn!(
+                        file = reader.name, %why,
+                        "the scrub will rewrite a damaged segment header"
+                    );
                     drop(reader);
                     self.close(number);
                     end = Some((number, segment_end));

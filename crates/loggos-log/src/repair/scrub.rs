@@ -79,7 +79,7 @@ struct SegmentScrub {
     needed: usize,
     /// Set after a failed read. Only `needed` bytes are then read at a time, to isolate the bad
     /// block.
-    is_careful: bool,
+    reads_single_entry: bool,
     /// Whether the previous header's checksum is known. False right after a damaged entry.
     is_linked: bool,
     /// The size of the read in flight.
@@ -109,7 +109,7 @@ impl SegmentScrub {
             chain,
             offset: 0,
             needed: BLOCK_SIZE,
-            is_careful: false,
+            reads_single_entry: false,
             is_linked: true,
             requested: 0,
             builder: None,
@@ -267,7 +267,7 @@ impl Scrubber {
             }
             ScrubStage::Entries => {
                 let left = usize::try_from(segment.tail - current.offset).unwrap_or(CHUNK_BYTES);
-                let chunk = if current.is_careful { 0 } else { CHUNK_BYTES.min(left) };
+                let chunk = if current.reads_single_entry { 0 } else { CHUNK_BYTES.min(left) };
                 (current.offset, chunk.max(current.needed))
             }
         };
@@ -420,13 +420,14 @@ impl SegmentScrub {
         let damage = Damage::new(&shared.segment_path(self.number), self.offset, slot, why);
         self.offset += size;
         self.chain.sequence += 1;
-        (self.is_linked, self.is_careful, self.needed) = (false, false, BLOCK_SIZE);
+        (self.is_linked, self.reads_single_entry, self.needed) = (false, false, BLOCK_SIZE);
         Ok(Finding::Entry { slot, damage })
     }
 
     /// Schedules a rewrite of the segment's damaged header.
     fn rewrite_header(&mut self, why: String, shared: &Shared) -> Finding {
-        (self.stage, self.is_careful, self.needed) = (ScrubStage::RewriteHeader, false, BLOCK_SIZE);
+        (self.stage, self.reads_single_entry, self.needed) =
+            (ScrubStage::RewriteHeader, false, BLOCK_SIZE);
         let damage = Damage::new(&shared.segment_path(self.number), 0, None, why);
         Finding::Entry { slot: None, damage }
     }
@@ -457,10 +458,10 @@ impl SegmentScrub {
     ) -> Progress {
         let row = self.next_row(shared).filter(|_| self.offset > 0);
         // Without a footer, use the size from the entry's header, if that has been read.
-        let unknown = if self.is_careful { self.needed } else { BLOCK_SIZE };
+        let unknown = if self.reads_single_entry { self.needed } else { BLOCK_SIZE };
         let next = row.map_or(unknown, |row| entry_size(row.value_size as usize));
         if self.requested > next {
-            (self.is_careful, self.needed) = (true, next);
+            (self.reads_single_entry, self.needed) = (true, next);
             return Progress::More;
         }
         if self.offset == 0 {
@@ -551,7 +552,7 @@ impl SegmentScrub {
                     self.slots.extend(slot.filter(|_| self.rows.is_none()));
                     rest = &rest[size..];
                     self.offset += size as u64;
-                    (self.chain, self.is_linked, self.is_careful) = (chain, true, false);
+                    (self.chain, self.is_linked, self.reads_single_entry) = (chain, true, false);
                 }
                 Ok(CheckedEntry::Needs(size)) => {
                     // If a large enough read began at this entry and still lacks its end, the file

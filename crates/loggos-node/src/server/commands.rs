@@ -22,8 +22,8 @@ pub(super) fn invalid_argument(fault: &'static str) -> RequestError {
     RequestError::new(ErrorCode::BadRequest, fault)
 }
 
-const LOGS_FULL: &str = "the limit `logs` is reached: a group holds at most 65,536 logs, or 1,048,576 after `loggos \
-     cluster upgrade --finalize`";
+const LOGS_FULL: &str = "the limit `logs` is reached: a group holds at most 65,536 logs, or \
+    1,048,576 after `loggos cluster upgrade --finalize`";
 
 /// Why a log was not created.
 pub(super) fn no_room_for_log(machine: &StateMachine) -> RequestError {

@@ -137,7 +137,7 @@ impl Drive<'_> {
                 (Kind::Append, self.connection.append(tag, log, conditions, &records))
             }
             1 => {
-                let from = Position(self.script.odd_number());
+                let from = Position(self.script.edge_case_number());
                 let (records_max, bytes_max) = (10, u32::from(self.script.u16()));
                 let level = ReadLevel::Local;
                 let ask = ReadRequest { log, from, records_max, bytes_max, level, wait_ms: 0 };
@@ -155,7 +155,7 @@ impl Drive<'_> {
             8 => (Kind::Lead, self.connection.transfer_leadership(tag, NodeId(2))),
             9 => (Kind::Trimmed, self.connection.trim(tag, log, Position(5), None)),
             _ => {
-                let from = Position(self.script.odd_number());
+                let from = Position(self.script.edge_case_number());
                 (Kind::Follow, self.connection.follow(tag, log, from, 100))
             }
         };
@@ -174,11 +174,11 @@ impl Drive<'_> {
         let request = match self.ids.get(choice) {
             Some(id) => *id,
             None if choice < 200 && !self.ids.is_empty() => self.ids[choice % self.ids.len()],
-            None => RequestId(self.script.odd_number()),
+            None => RequestId(self.script.edge_case_number()),
         };
         let (first, tail) =
-            (Position(self.script.odd_number()), Position(self.script.odd_number()));
-        let records = self.script.odd_number() as u32;
+            (Position(self.script.edge_case_number()), Position(self.script.edge_case_number()));
+        let records = self.script.edge_case_number() as u32;
         let kind = self.script.u8() % 11;
         let count = usize::from(self.script.u8() % 64);
         let payload = self.script.take(count);
@@ -210,7 +210,7 @@ impl Drive<'_> {
 
     fn welcome_again(&mut self) {
         let reply = if self.script.u8().is_multiple_of(2) {
-            let mut number = || self.script.odd_number() as u32;
+            let mut number = || self.script.edge_case_number() as u32;
             HelloReply::Welcome(welcome(Limits {
                 record_bytes_max: number(),
                 append_records_max: number(),

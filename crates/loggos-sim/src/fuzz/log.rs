@@ -280,7 +280,7 @@ impl Edits<'_, '_> {
     /// Sets one field of an entry header to an edge-case value, and recomputes a checksum.
     fn forge_field(&mut self, block: &mut [u8]) {
         let at = 8 * (usize::from(self.script.u8()) % (ENTRY_HEADER_SIZE / 8 - 1));
-        let number = self.script.odd_number().to_le_bytes();
+        let number = self.script.edge_case_number().to_le_bytes();
         if let Some(place) = block.get_mut(at..at + 8) {
             place.copy_from_slice(&number);
         }

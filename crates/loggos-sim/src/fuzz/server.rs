@@ -206,9 +206,10 @@ impl Drive<'_> {
 
     fn encode(&mut self, index: usize, out: &mut Vec<u8>) {
         let script = &mut self.script;
-        let id = script.odd_number();
+        let id = script.edge_case_number();
         let request = RequestId(id);
-        let log = LogId(if script.u8().is_multiple_of(8) { script.odd_number() as u32 } else { 0 });
+        let log =
+            LogId(if script.u8().is_multiple_of(8) { script.edge_case_number() as u32 } else { 0 });
         let level = [ReadLevel::Local, ReadLevel::ReadIndex, ReadLevel::Lease];
         let level = level[usize::from(script.u8() % 3)];
         let group = GroupId(u16::from(script.u8() == 1));
@@ -229,19 +230,19 @@ impl Drive<'_> {
                 }
                 // Now and then the count or the size is wrong.
                 let records =
-                    if script.u8() == 1 { script.odd_number() as u32 } else { count.into() };
+                    if script.u8() == 1 { script.edge_case_number() as u32 } else { count.into() };
                 if script.u8() == 1 {
                     block.truncate(block.len() / 2);
                 }
                 let mut conditions = AppendConditions::default();
                 if script.u8().is_multiple_of(4) {
-                    conditions.session = SessionId(script.odd_number());
-                    conditions.sequence = Sequence(script.odd_number());
+                    conditions.session = SessionId(script.edge_case_number());
+                    conditions.sequence = Sequence(script.edge_case_number());
                     conditions.unanswered = script.u16();
                 }
                 if script.u8().is_multiple_of(8) {
-                    conditions.if_tail = Some(Position(script.odd_number()));
-                    conditions.fence = Some(FenceToken(script.odd_number()));
+                    conditions.if_tail = Some(Position(script.edge_case_number()));
+                    conditions.fence = Some(FenceToken(script.edge_case_number()));
                 }
                 // Positions are unique only without sessions, which replay replies, and within one
                 // log.
@@ -251,11 +252,11 @@ impl Drive<'_> {
             3..=5 => Request::Read {
                 request,
                 log,
-                from: Position(script.odd_number()),
-                records_max: script.odd_number() as u32,
-                bytes_max: script.odd_number() as u32,
+                from: Position(script.edge_case_number()),
+                records_max: script.edge_case_number() as u32,
+                bytes_max: script.edge_case_number() as u32,
                 level,
-                wait_ms: script.odd_number() as u32,
+                wait_ms: script.edge_case_number() as u32,
             },
             6 => Request::Tail { request, log, level },
             7 => Request::Status { request },
@@ -266,28 +267,33 @@ impl Drive<'_> {
                 let config = SessionConfig { timeout_ms, window, nonce };
                 Request::OpenSession { request, config }
             }
-            9 => Request::CloseSession { request, session: SessionId(script.odd_number()) },
+            9 => Request::CloseSession { request, session: SessionId(script.edge_case_number()) },
             10 => {
                 let record_bytes_max = u32::from(script.u16());
                 let retention = Retention::default();
                 Request::CreateLog { request, name, record_bytes_max, retention }
             }
             18 => {
-                let limits = [script.odd_number(), script.odd_number(), script.odd_number()];
+                let limits = [
+                    script.edge_case_number(),
+                    script.edge_case_number(),
+                    script.edge_case_number(),
+                ];
                 let [age_s, bytes, records] = limits.map(|limit| (limit > 0).then_some(limit));
                 let retention = Retention { age_s, bytes, records };
                 Request::SetRetention { request, log, retention }
             }
             11 => Request::DeleteLog { request, log },
             17 => {
-                let (before, is_fenced) = (Position(script.odd_number()), script.u8() == 1);
-                let fence = is_fenced.then(|| FenceToken(script.odd_number()));
+                let (before, is_fenced) = (Position(script.edge_case_number()), script.u8() == 1);
+                let fence = is_fenced.then(|| FenceToken(script.edge_case_number()));
                 Request::Trim { request, log, before, fence }
             }
             12 => Request::FindLog { request, name, level },
             13 => Request::ListLogs { request, after: name, logs_max: script.u8().into(), level },
             14 => {
-                let (from, credit_bytes) = (Position(script.odd_number()), script.u16().into());
+                let (from, credit_bytes) =
+                    (Position(script.edge_case_number()), script.u16().into());
                 Request::Follow { request, log, from, credit_bytes }
             }
             _ if script.u8().is_multiple_of(2) => {

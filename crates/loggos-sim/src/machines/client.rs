@@ -301,7 +301,7 @@ impl SimClient {
     }
 
     /// Whether the client has reduced its load because its checklist is done.
-    fn is_at_ease(&self) -> bool {
+    fn is_throttled(&self) -> bool {
         self.workload.eases_off && self.checklist.missing().is_empty()
     }
 
@@ -528,7 +528,7 @@ impl SimClient {
 
     /// Ends the call with the outcome in the history, and plans the next operation of the process.
     fn end_call(&mut self, slot: usize, now: Time, context: &mut Context<'_>) {
-        let think_max = if self.is_at_ease() { EASE_PAUSE_MAX } else { self.workload.think_max };
+        let think_max = if self.is_throttled() { EASE_PAUSE_MAX } else { self.workload.think_max };
         let pause = self.rng.between(Duration::ZERO, think_max);
         let call = self.slots[slot].call.take().expect("only a call ends");
         let operation = &context.history.operations[call.index];

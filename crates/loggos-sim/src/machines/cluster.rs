@@ -256,10 +256,10 @@ impl Cluster {
         self.plan.drawn.union(self.plan.faults).has(fault)
     }
 
-    /// The leader of `leading_group`. If several nodes claim to lead, returns the one with the
+    /// The leader of `targeted_group`. If several nodes claim to lead, returns the one with the
     /// highest ballot.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let group = self.leading_group();
+        let group = self.targeted_group();
         let ballot = |node: &usize| {
             let node = self.nodes[*node].process()?.group(group).node();
             (node.role() == Role::Leader).then(|| node.watermarks().promised)
@@ -268,7 +268,7 @@ impl Cluster {
     }
 
     /// The group whose leader faults are aimed at.
-    pub(crate) fn leading_group(&self) -> usize {
+    pub(crate) fn targeted_group(&self) -> usize {
         (self.plan.seed % self.plan.groups as u64) as usize
     }
 

@@ -612,7 +612,7 @@ impl SimDisk {
     // ---- crashes ----------------------------------------------------------------------------
 
     /// Resolves an operation whose process has ended: it takes effect fully, partly or not at all.
-    pub(super) fn end_unseen(&mut self, operation: InFlight, rng: &mut Rng) {
+    pub(super) fn resolve_after_kill(&mut self, operation: InFlight, rng: &mut Rng) {
         let InFlight { op, inode, order, done_before, .. } = operation;
         let any = rng.below(4);
         if any == 0 {
@@ -658,7 +658,7 @@ impl SimDisk {
                     file.in_flight(write.offset, &write.bytes(), operation.order);
                 }
             }
-            _ => self.end_unseen(operation, rng),
+            _ => self.resolve_after_kill(operation, rng),
         }
     }
 }

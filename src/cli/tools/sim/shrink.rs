@@ -22,7 +22,7 @@ const PANIC: &str = "panic";
 /// # Errors
 /// Returns the violation with the smallest failing command, or a usage error if the seed passes.
 pub(super) fn shrink_seed(seed: u64, args: &SimArgs, limits: &Limits) -> Result<(), CliError> {
-    let Some((check, _)) = run_apart(seed, limits)? else {
+    let Some((check, _)) = run_in_child(seed, limits)? else {
         return Err(CliError::usage(format!(
             "seed {seed} does not fail: there is nothing to shrink"
         )));
@@ -31,7 +31,7 @@ pub(super) fn shrink_seed(seed: u64, args: &SimArgs, limits: &Limits) -> Result<
     let mut tries = 0;
     let shrunk = shrink(seed, limits, &mut |candidate| {
         tries += 1;
-        let result = run_apart(seed, candidate);
+        let result = run_in_child(seed, candidate);
         let fails = matches!(&result, Ok(Some((found, _))) if *found == check);
         let word = if fails { "fails" } else { "holds" };
         note!("{tries:>4} {word}:{}", flags_of(candidate));
@@ -41,7 +41,7 @@ pub(super) fn shrink_seed(seed: u64, args: &SimArgs, limits: &Limits) -> Result<
     if let Some(error) = broken {
         return Err(error);
     }
-    let Some((_, text)) = run_apart(seed, &shrunk.limits)? else {
+    let Some((_, text)) = run_in_child(seed, &shrunk.limits)? else {
         return Err(CliError::failed(
             "the smallest run no longer fails: the simulator is not deterministic",
         ));
@@ -62,7 +62,7 @@ pub(super) fn shrink_seed(seed: u64, args: &SimArgs, limits: &Limits) -> Result<
 }
 
 /// Runs a seed in a child process. Returns the failed check and its message, if any.
-fn run_apart(seed: u64, limits: &Limits) -> Result<Option<(String, String)>, CliError> {
+fn run_in_child(seed: u64, limits: &Limits) -> Result<Option<(String, String)>, CliError> {
     let failed = |error: std::io::Error| CliError::failed(format!("running a candidate: {error}"));
     let program = std::env::current_exe().map_err(failed)?;
     let mut command = Command::new(program);

@@ -35,8 +35,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Like [`Recovery::load_from_footer`], but ignores `verify_at_start`. With `by_last_entry`, the
-    /// segment's last entry may also confirm the footer, in case the next segment is damaged or
+    /// Like [`Recovery::load_from_footer`], but ignores `verify_at_start`. With `by_last_entry`,
+    /// the segment's last entry may also confirm the footer, in case the next segment is damaged or
     /// unused.
     fn take_linked(
         &mut self,

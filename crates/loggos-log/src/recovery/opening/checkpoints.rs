@@ -206,7 +206,10 @@ impl<'a> Checkpoints<'a> {
                 let place = (found, start);
                 if let Ok(restored) = self.restore_one(storage, name, header, place, true, restore)
                 {
-                    warn!(file = name, %why, "damaged slots that this checkpoint covers will be fetched from peers");
+                    warn!(
+                        file = name, %why,
+                        "damaged slots that this checkpoint covers will be fetched from peers"
+                    );
                     return Ok(Some(restored));
                 }
             }

@@ -143,7 +143,10 @@ impl ClusterFounding {
     pub(crate) fn retry_later(&mut self, now: Instant, founding: Founding, error: &IdentityError) {
         self.chosen = Some(founding);
         if self.retry_at.replace(now + RESOURCE_RETRY_INTERVAL).is_none() {
-            warn!(%error, "failed to store the founding record; this node stays blank and will retry");
+            warn!(
+                %error,
+                "failed to store the founding record; this node stays blank and will retry"
+            );
         }
     }
 
@@ -199,8 +202,8 @@ impl ClusterFounding {
     /// The founding that all members agree on; `None` while some have not answered.
     fn agree(&self, identity: &NodeIdentity, peers: &Peers) -> Result<Option<Founding>, String> {
         if identity.is_used {
-            let text = "this node holds entries of a cluster whose founding it has not seen: start that \
-                 cluster's other members, so that it can catch up";
+            let text = "this node holds entries of a cluster whose founding it has not seen: \
+                start that cluster's other members, so that it can catch up";
             return Err(text.to_owned());
         }
         let mut members = vec![(identity.node, identity.incarnation)];

@@ -16,8 +16,8 @@ use crate::wire::{
 };
 
 /// The remedy for a member that runs from another directory than the one it was founded with.
-const REMEDY: &str = "it was formatted again, or another disk is in its place: put back the disk that it was \
-     founded with, or replace the node with `loggos member replace`";
+const REMEDY: &str = "it was formatted again, or another disk is in its place: put back the disk \
+    that it was founded with, or replace the node with `loggos member replace`";
 
 /// The identity that `format` wrote to the data directory, plus the founding and membership learned
 /// since.

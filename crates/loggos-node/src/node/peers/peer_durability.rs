@@ -32,8 +32,8 @@ use tracing::error;
 use crate::wire::{RefuseReason, Standing};
 
 /// The remedy for a member that runs from an older copy.
-const REMEDY: &str = "it runs from an older copy of its disk, or the disk has lost writes: put back the latest \
-     disk, or replace the node with `loggos member replace`";
+const REMEDY: &str = "it runs from an older copy of its disk, or the disk has lost writes: put \
+    back the latest disk, or replace the node with `loggos member replace`";
 
 /// The members' durable progress, as known to one node.
 #[derive(Debug)]

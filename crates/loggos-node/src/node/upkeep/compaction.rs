@@ -124,7 +124,7 @@ pub(crate) struct Compaction {
     overhead_live_bytes_min: u64,
     /// A pass has finished during this leadership. The first pass cannot measure the overhead: it
     /// may finish another leader's work, and then copy those records again.
-    has_passed: bool,
+    has_finished_a_pass: bool,
     is_urgent: bool,
     /// The lost slots that an operator has given up.
     abandoned: BTreeSet<Slot>,
@@ -154,7 +154,7 @@ impl Compaction {
             measure_at: Instant::default(),
             overhead_bytes: 0,
             overhead_live_bytes_min: 0,
-            has_passed: false,
+            has_finished_a_pass: false,
             is_urgent: false,
             abandoned: BTreeSet::new(),
             counters: CompactionCounters::default(),
@@ -174,7 +174,7 @@ impl Compaction {
     pub(crate) fn stop(&mut self) {
         self.counters.interrupted += u64::from(self.pass.take().is_some());
         (self.step, self.proposed) = (CompactionStep::Idle, Slot::NONE);
-        (self.has_passed, self.scanned) = (false, Slot::NONE);
+        (self.has_finished_a_pass, self.scanned) = (false, Slot::NONE);
         self.abandoned.clear();
     }
 
@@ -322,7 +322,7 @@ impl Compaction {
             return CompactionStep::Scanning(round);
         }
         info!(%first, written_bytes = pass.written_bytes, "compacted the log");
-        if std::mem::replace(&mut self.has_passed, true) && first > pass.last {
+        if std::mem::replace(&mut self.has_finished_a_pass, true) && first > pass.last {
             let live_bytes = live_bytes.max(pass.live_bytes);
             self.overhead_live_bytes_min = live_bytes - live_bytes / 4;
             self.overhead_bytes = pass.written_bytes.saturating_sub(live_bytes);

@@ -56,7 +56,7 @@ impl NewerVersion {
         if cluster.phase() != Phase::Safety || !is_permitted {
             return Ok(());
         }
-        let group = cluster.leading_group();
+        let group = cluster.targeted_group();
         let value = unknown_value();
         let now = cluster.now();
         let proposed = cluster.leader().filter(|leader| {
@@ -112,7 +112,7 @@ impl NewerVersion {
 }
 
 fn end(cluster: &mut Cluster, slot: Slot) -> Result<(), Violation> {
-    let group = cluster.leading_group();
+    let group = cluster.targeted_group();
     for node in cluster.nodes() {
         let Some(process) = node.process() else { continue };
         let applied = process.group(group).node().watermarks().applied;

@@ -39,7 +39,7 @@ impl SimClient {
         if self.moving || !self.link.as_ref().is_some_and(|link| link.protocol.is_ready()) {
             return;
         }
-        let inflight_max = if self.is_at_ease() { 1 } else { self.workload.inflight };
+        let inflight_max = if self.is_throttled() { 1 } else { self.workload.inflight };
         for slot in 0..self.slots.len() {
             let state = &self.slots[slot];
             if state.deadline.is_some() {

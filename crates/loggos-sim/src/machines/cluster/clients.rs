@@ -320,7 +320,7 @@ impl Cluster {
         let (asked, host) = (&self.nodes[node], self.client_host(client));
         let is_undisturbed = refusals::has_fast_hosts(&self.plan)
             && refusals::is_prompt(asked, group, connected_at, now)
-            && refusals::has_no_replies(asked, group, sent_at, now)
+            && refusals::has_no_pending_replies(asked, group, sent_at, now)
             && self.network.is_calm()
             && self.network.is_idle(conn)
             && !self.network.was_corrupted(conn)

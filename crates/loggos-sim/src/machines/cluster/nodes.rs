@@ -180,7 +180,7 @@ impl Cluster {
         let (is_damaged, has_lied) = (health.is_damaged(), health.has_lied());
         // Read errors can also cost a node its vote. After a truncation it stays voteless, across
         // restarts, until it has recovered the lost slots.
-        let is_sound = !health.is_harmed()
+        let is_sound = !health.may_fail()
             && !self.checkers.iter().any(|checker| checker.is_voteless(id))
             && !started.has_disk_failed();
         for (group, found) in found.iter().enumerate() {
@@ -261,7 +261,7 @@ impl Cluster {
         let health = refusing.disk_health();
         let has_lost_promise =
             health.is_promise_damaged_running() && why.contains("both copies of the promise");
-        if health.is_harmed() || has_lost_promise {
+        if health.may_fail() || has_lost_promise {
             self.coverage.hit(Branch::DamageFound);
             return Ok(());
         }
@@ -316,13 +316,13 @@ impl Cluster {
     ) -> Result<(), Violation> {
         let failed = &mut self.nodes[node];
         let health = failed.disk_health();
-        let (is_harmed, has_errors) = (health.is_harmed(), health.has_errors(failed.disk()));
+        let (may_fail, has_errors) = (health.may_fail(), health.has_errors(failed.disk()));
         let is_corrupt = matches!(failure, NodeFailure::Open(LogError::Corrupt(_)));
-        if is_harmed && is_corrupt && !health.is_beyond_repair() && self.plan.nodes > 1 {
+        if may_fail && is_corrupt && !health.is_beyond_repair() && self.plan.nodes > 1 {
             let text = format!("node {} stops for what its peers have: {failure}", failed.id());
             return Err(Violation::new("repair", text));
         }
-        if is_harmed && is_corrupt {
+        if may_fail && is_corrupt {
             // The scrub has found damage that a fully verifying startup would have rejected.
             failed.set_down(DownReason::Refused(failure.to_string()));
             self.coverage.hit(Branch::ScrubFoundDamage);
@@ -333,7 +333,7 @@ impl Cluster {
                 let text = format!("node {} leaves no corruption flag for {failure}", failed.id());
                 return Err(Violation::new("corruption flag", text));
             }
-        } else if !is_harmed && !has_errors {
+        } else if !may_fail && !has_errors {
             let text = format!("node {} stops for what it must survive: {failure}", failed.id());
             return Err(Violation::new("recovery", text));
         }

@@ -130,7 +130,12 @@ pub(super) fn has_fast_hosts(plan: &Plan) -> bool {
 
 /// Whether the node has been running and reading requests since `sent_at`, and has no disk reads,
 /// tier reads or replies pending. If so, it has answered all earlier requests except waiting reads.
-pub(super) fn has_no_replies(node: &SimNode, group: usize, sent_at: Time, now: Time) -> bool {
+pub(super) fn has_no_pending_replies(
+    node: &SimNode,
+    group: usize,
+    sent_at: Time,
+    now: Time,
+) -> bool {
     let Some(process) = node.process() else { return false };
     let served = process.group(group);
     let gauges = served.server().gauges();

@@ -281,8 +281,8 @@ async fn work(worker: u32, setup: ClientSetup, log: Arc<Log>, reports: Arc<Repor
     loop {
         // Slow down once the checklist is done. If a node allows only one disk read at a time, a
         // busy client would starve the others.
-        let is_at_ease = reports.wanted().list.is_done();
-        let think_max = if is_at_ease { EASE_PAUSE_MAX } else { setup.think_max };
+        let is_throttled = reports.wanted().list.is_done();
+        let think_max = if is_throttled { EASE_PAUSE_MAX } else { setup.think_max };
         let mut pause = rng.between(Duration::ZERO, think_max);
         if setup.works_in_bursts && setup.workers > 1 {
             let period_ns = think_max.as_nanos() as u64 / 2;

@@ -68,7 +68,7 @@ fn must_survive(region: Region) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct DiskHealth {
     is_damaged: bool,
-    is_harmed: bool,
+    may_fail: bool,
     /// Whether any damage may be impossible for a running node to repair from its peers.
     is_beyond_repair: bool,
     has_lied: bool,
@@ -102,14 +102,14 @@ impl DiskHealth {
         self.is_promise_damaged_running |= is_running && promises > 0;
         let is_mild = !flipped.is_empty() && flipped.iter().all(|region| must_survive(*region));
         let may_miss_both = self.promise_copies_damaged > 1 || self.identity_copies_damaged > 1;
-        self.is_harmed |= !is_mild || may_miss_both;
+        self.may_fail |= !is_mild || may_miss_both;
         // The damage may have hit a footer, without which a damaged entry cannot be skipped.
         self.is_beyond_repair = true;
     }
 
     /// The simulator has damaged an entry of a segment that has an index footer.
     pub(crate) fn note_sealed_damage(&mut self) {
-        (self.is_damaged, self.is_harmed) = (true, true);
+        (self.is_damaged, self.may_fail) = (true, true);
     }
 
     /// Records that the disk has silently lost acknowledged data, so that it may be consistent but
@@ -132,8 +132,8 @@ impl DiskHealth {
     }
 
     /// Whether any damage is severe enough to allow the node to fail.
-    pub(crate) fn is_harmed(&self) -> bool {
-        self.is_harmed
+    pub(crate) fn may_fail(&self) -> bool {
+        self.may_fail
     }
 
     /// Whether any damage may be impossible for a running node to repair from its peers.
