@@ -7,6 +7,4 @@ pub(crate) mod keys;
 pub(crate) mod logs;
 pub(crate) mod openapi;
 pub(crate) mod records;
-pub(crate) mod subscription;
 pub(crate) mod tier;
-pub(crate) mod timeline;

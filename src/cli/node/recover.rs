@@ -34,8 +34,8 @@ const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps the reco
     abandoned member again.";
 
 const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them. \
-    Unless another survivor has them, they cannot be read, and no member can be added until you discard them. \
-     Once the survivors run, `loggos status` prints the command for that.";
+    Unless another survivor has them, they cannot be read, and no member can be added until you \
+    discard them. Once the survivors run, `loggos status` prints the command for that.";
 
 /// The positions of one log that a survivor knows to be chosen.
 #[derive(Debug, Serialize)]

@@ -16,8 +16,8 @@ use super::messages::{
 };
 use crate::common::app::App;
 use crate::common::caller::Caller;
+use crate::common::cluster::change_members;
 use crate::common::error::ApiError;
-use crate::json::cluster::change_members;
 
 pub(super) async fn list(at: Context, _: Empty) -> Result<MemberListResponse, EtcdError> {
     let header = at.header(at.latest_status().await?.header);

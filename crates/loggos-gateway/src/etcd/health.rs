@@ -46,9 +46,7 @@ impl Check {
     async fn run(self, app: &Arc<App>) -> Result<(), ApiError> {
         let check = async {
             match self {
-                Check::QuorumRead => {
-                    crate::json::cluster::ready(State(app.clone())).await.map(drop)
-                }
+                Check::QuorumRead => crate::common::cluster::check_ready(app).await,
                 // A node that waits for `init` is alive too.
                 Check::LocalRead => Ok(app.observer().await?.status().await.map(drop)?),
                 Check::NoAlarm(kind) => {

@@ -9,10 +9,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use loggos_client::health::ClusterHealth;
-use loggos_client::{
-    ChangeOptions, Client, ClusterStatus, Epoch, GroupId, LogId, MemberChange, MemberRole, NodeId,
-    ReadLevel,
-};
+use loggos_client::{Client, ClusterStatus, MemberChange, MemberRole, NodeId};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -20,19 +17,11 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use crate::common::app::{App, stopped};
 use crate::common::body::{EVENT_STREAM, session_response};
 use crate::common::caller::Caller;
+use crate::common::cluster::{change_members, check_ready};
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::HISTORY_INTERVAL;
 use crate::common::request::{NoQuery, read_json};
 use crate::monitoring::history::Sample;
-
-/// The timeout of a readiness check, which is short because probes give up quickly.
-const READY_TIME_MAX: Duration = Duration::from_secs(2);
-
-/// The maximum number of slots by which a ready node may lag behind its leader.
-const READY_LAG_SLOTS_MAX: u64 = 1000;
-
-/// A membership change that takes longer is reported as unfinished. Repeating it resumes it.
-const CHANGE_TIME_MAX: Duration = Duration::from_secs(20);
 
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -191,16 +180,6 @@ async fn change(
         .map_err(|error| ApiError::outcome_unknown(&error.to_string()))
 }
 
-/// Applies the steps of a membership change, waiting at most `CHANGE_TIME_MAX`.
-pub(crate) async fn change_members(
-    client: &Client,
-    steps: &[MemberChange],
-    if_epoch: Option<u32>,
-) -> Result<(), ApiError> {
-    let options = ChangeOptions { if_epoch: if_epoch.map(Epoch), wait: CHANGE_TIME_MAX };
-    Ok(client.change_members(steps, options, |_, _| {}).await?)
-}
-
 /// Reports that the gateway is running.
 ///
 /// Ignores the state of the cluster, which a restart of the gateway would not improve.
@@ -237,33 +216,5 @@ pub(crate) async fn version() -> Json<Version> {
     responses((status = 200, description = "OK", body = String)),
 ))]
 pub(crate) async fn ready(State(app): State<Arc<App>>) -> Result<&'static str, ApiError> {
-    if *app.stop.borrow() {
-        return Err(ApiError::unavailable("the gateway is shutting down"));
-    }
-    let asked = timeout(READY_TIME_MAX, async {
-        let log = app.client().await?.of_log(LogId(0));
-        log.tail(ReadLevel::ReadIndex).await?;
-        match &app.options.own_node {
-            Some(own) => check_lag(&log, own).await,
-            None => Ok(()),
-        }
-    });
-    match asked.await {
-        Ok(answer) => answer.map(|()| "ready\n"),
-        Err(_) => Err(ApiError::unavailable("the cluster does not answer: it may have no leader")),
-    }
-}
-
-async fn check_lag(client: &Client, node: &str) -> Result<(), ApiError> {
-    for group in (0..client.group_count().await?).map(GroupId) {
-        let client = client.of_group(group);
-        let chosen = client.status().await?.chosen;
-        let own = client.status_of(node).await?;
-        let lag = chosen.saturating_sub(own.applied);
-        if lag > READY_LAG_SLOTS_MAX || own.vote_lost || own.leader.is_none() {
-            let why = format!("this node has not caught up in group {group}: {lag} slots behind");
-            return Err(ApiError::unavailable(why));
-        }
-    }
-    Ok(())
+    check_ready(&app).await.map(|()| "ready\n")
 }

@@ -25,9 +25,9 @@ use crate::common::caller::Caller;
 use crate::common::error::ApiError;
 use crate::common::limits::{CHUNK_BYTES, HEARTBEAT_INTERVAL};
 use crate::common::request::{InPath, InQuery};
+use crate::common::subscription::{Start, Subscription, error_event, locate};
+use crate::common::timeline::Timeline;
 use crate::json::records::{Encoding, write_json};
-use crate::json::subscription::{Start, Subscription, error_event, locate};
-use crate::json::timeline::Timeline;
 
 /// The pause before resuming a subscription after the client library's own retries have failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

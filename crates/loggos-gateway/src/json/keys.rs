@@ -28,9 +28,9 @@ use crate::common::caller::Caller;
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::{APPEND_JSON_BYTES_MAX, HEARTBEAT_INTERVAL};
 use crate::common::request::{InQuery, Level, parse_json, read_body};
+use crate::common::subscription::{Start, Subscription, error_event, locate};
+use crate::common::timeline::Timeline;
 use crate::json::records::Encoding;
-use crate::json::subscription::{Start, Subscription, error_event, locate};
-use crate::json::timeline::Timeline;
 
 /// The number of most recent sequence numbers per client whose replies are kept.
 const SEQUENCES_KEPT: u64 = 128;

@@ -18,7 +18,7 @@ use crate::common::limits::{LOGS_DEFAULT, LOGS_MAX};
 use crate::common::request::{
     InPath, InQuery, Level, NoQuery, fence, read_json, refuse_body, refuse_parameters,
 };
-use crate::json::timeline::Timeline;
+use crate::common::timeline::Timeline;
 use search::Search;
 use tier_sizes::TierSizes;
 

@@ -33,7 +33,7 @@ use crate::common::request::{
     InPath, InQuery, Level, accepts, check_record_count, fence, is_form, is_json, parse_json,
     read_body,
 };
-use crate::json::timeline::Timeline;
+use crate::common::timeline::Timeline;
 
 /// The largest record of any log.
 pub(crate) const RECORD_BYTES_MAX: usize = 1024 * 1024;

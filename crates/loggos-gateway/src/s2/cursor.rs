@@ -9,8 +9,8 @@ use axum::extract::FromRequestParts;
 use axum::http::HeaderValue;
 use axum::http::request::Parts;
 
-use crate::json::subscription::{LAST_EVENT_ID, is_event_source};
-use crate::json::timeline::Timeline;
+use crate::common::subscription::{LAST_EVENT_ID, is_event_source};
+use crate::common::timeline::Timeline;
 
 /// Extracting this turns a cursor back into S2's id, so it must come before S2's own extractor.
 pub(super) struct Cursors {

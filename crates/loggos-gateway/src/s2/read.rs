@@ -33,7 +33,7 @@ use super::store::Store;
 use crate::common::app::stopped;
 use crate::common::body::{EVENT_STREAM, session_response};
 use crate::common::limits::READ_WAIT_MAX;
-use crate::json::timeline::Timeline;
+use crate::common::timeline::Timeline;
 
 /// An extension of S2's API, whose cursors do not identify their stream.
 #[derive(Deserialize)]

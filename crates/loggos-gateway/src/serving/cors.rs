@@ -12,8 +12,8 @@ use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
 
 use crate::common::limits::PREFLIGHT_AGE_MAX;
 use crate::common::origin::AllowedOrigin;
+use crate::common::timeline::TIMELINE_HEADER;
 use crate::json::records::{NEXT_HEADER, TAIL_HEADER, TIMESTAMP_HEADER};
-use crate::json::timeline::TIMELINE_HEADER;
 
 /// Answers preflight requests, which carry no token, and lets these origins read the responses.
 pub(crate) fn allow(router: Router, origins: &[AllowedOrigin]) -> Router {

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use crate::common::error::ApiError;
 use crate::common::limits::HEADER_BYTES_MAX;
 use crate::common::origin::AllowedOrigin;
-use crate::json::subscription::{is_event_source, keep_reconnecting};
+use crate::common::subscription::{is_event_source, keep_reconnecting};
 use crate::serving::cors;
 
 /// The most connections that are being refused at a time. Further ones wait to be accepted.

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use crate::common::body::EVENT_STREAM;
 use crate::common::error::ApiError;
 use crate::common::request::accepts;
-use crate::json::timeline::{self, Timeline};
+use crate::common::timeline::{self, Timeline};
 
 pub(crate) const LAST_EVENT_ID: &str = "last-event-id";
 /// After this long without a linearizable result, a stream may start from one replica's state.
