@@ -8,6 +8,7 @@
 mod plan;
 mod read_back;
 mod selection;
+mod size_limits;
 mod stored_tier;
 mod target;
 mod vacancy;

@@ -20,6 +20,7 @@ use loggos_state::{Command, CommandKind};
 
 use super::plan::{Contents, RestorePlan};
 use super::read_back::ExpectedRecords;
+use super::size_limits::{equivalent_retention, raise_topic_limits};
 use super::vacancy::{Task, choose_task};
 use super::writer::GroupWriter;
 use super::{KAFKA_CATALOG, KAFKA_GROUPS_PREFIX};
@@ -43,20 +44,6 @@ fn can_keep_timestamps(client: &Client) -> Result<bool, BackupError> {
         }
     }
     Ok(true)
-}
-
-/// The retention under which the `restored` log keeps the same records as the `saved` one.
-///
-/// Clients that predate stored batches save them uncompressed, so a partition can be many times
-/// larger after a restore. Its size limit then grows by the difference.
-fn equivalent_retention(saved: &LogStatus, restored: &LogStatus) -> Retention {
-    // A tier does not record the size of a log, and holds batches as they were sent.
-    let may_have_grown = saved.name.starts_with("kafka/") && saved.bytes > 0;
-    let growth = if may_have_grown { restored.bytes.saturating_sub(saved.bytes) } else { 0 };
-    // A batch that a trim has cut is encoded again, which changes the size slightly.
-    let growth = if growth > saved.bytes / 16 { growth } else { 0 };
-    let bytes = saved.retention.bytes.map(|limit| limit.saturating_add(growth));
-    Retention { bytes, ..saved.retention }
 }
 
 /// A cluster that may be restored to.
@@ -152,6 +139,7 @@ impl RestoreTarget {
         }
         self.client.block_on(async |to| set_revision_floor(to, plan.revision_min).await)?;
         self.restore_tokens(plan.access_tokens)?;
+        let mut raised = Vec::new();
         for log in logs {
             let client = self.client.of_log(id_of(log.log));
             if log.fence > written[&log.log].fence {
@@ -159,12 +147,7 @@ impl RestoreTarget {
             }
             let retention = equivalent_retention(log, &written[&log.log]);
             if retention != log.retention {
-                tracing::warn!(
-                    log = log.name,
-                    limit = retention.bytes,
-                    "raised the size limit, because the records are larger than in the source; \
-                     the next change to the topic applies its retention.bytes again"
-                );
+                raised.extend(retention.bytes.map(|limit| (log.name.as_str(), limit)));
             }
             if retention != written[&log.log].retention {
                 client.set_retention(retention)?;
@@ -178,6 +161,8 @@ impl RestoreTarget {
         if let Some(marker) = self.client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex)? {
             self.client.delete_log(LogId(marker.log))?;
         }
+        // Topics cannot be changed while the marker exists.
+        self.client.block_on(async |to| raise_topic_limits(to, &raised).await);
         self.client.close();
         Ok(())
     }
@@ -406,24 +391,5 @@ impl RestoreTarget {
             Err(_) => Err(missing(log.name.clone())),
         };
         logs.iter().map(find).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_size_limit_grows_only_with_a_partition_that_was_saved_uncompressed() {
-        let limit = |name: &str, saved_bytes, restored_bytes| {
-            let retention = Retention { bytes: Some(1000), ..Retention::default() };
-            let log =
-                |bytes| LogStatus { name: name.into(), bytes, retention, ..Default::default() };
-            equivalent_retention(&log(saved_bytes), &log(restored_bytes)).bytes.unwrap()
-        };
-        assert_eq!(limit("kafka/t/0", 400, 8000), 8600);
-        assert_eq!(limit("kafka/t/0", 1100, 1110), 1000);
-        assert_eq!(limit("kafka/t/0", 0, 8000), 1000);
-        assert_eq!(limit("orders", 400, 8000), 1000);
     }
 }
