@@ -133,9 +133,9 @@ impl Plot {
             YAxis::Rate(unit) => {
                 self.draw(is_file, 0.0..values.fold(1.0, f64::max) * 1.1, unit, &abbreviate)
             }
-            YAxis::Latency => {
-                self.draw(is_file, decades(values).log_scale(), "ms", &|us| abbreviate(&(us / 1e3)))
-            }
+            YAxis::Latency => self.draw(is_file, decades(values).log_scale(), "ms", &|us| {
+                (us.round() / 1e3).to_string()
+            }),
             YAxis::Logarithmic(unit) => {
                 self.draw(is_file, decades(values).log_scale(), unit, &abbreviate)
             }

@@ -45,7 +45,9 @@ impl Total {
     pub(super) fn report(&self, duration: Duration) -> OperationsReport {
         let seconds = duration.as_secs_f64().max(f64::MIN_POSITIVE);
         let Counts { ok, failed, unknown, answered_in_window: answered, .. } = self.counts;
-        let backlog = answered.saturating_sub(ok + failed + unknown);
+        // More replies than operations mean that the cluster was catching up with the warm-up.
+        // Under lasting overload there are fewer, and all of them show its capacity.
+        let backlog = if answered > ok + failed + unknown { answered - ok } else { 0 };
         let rate =
             |sum: u64| sum as f64 / answered.max(1) as f64 * (answered - backlog) as f64 / seconds;
         OperationsReport {

@@ -25,6 +25,8 @@ const GROWTH: f64 = 2.0;
 const DROP_MAX: f64 = 64.0;
 /// The number of failed runs after which a rate counts as too high.
 const TRIES: usize = 2;
+/// The search does not go down to rates with fewer samples, whose p99 would pass only by luck.
+const SAMPLES_MIN: u64 = 300;
 
 /// The result of a run at one rate.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -66,6 +68,8 @@ pub struct Ramp {
     p99_us_least: f64,
     /// The number of failed runs at the rate `next`.
     tries: usize,
+    /// The p99 was too high, and half the rate would give fewer than [`SAMPLES_MIN`] samples.
+    is_too_sparse: bool,
     steps: usize,
 }
 
@@ -84,6 +88,7 @@ impl Ramp {
             missed: None,
             p99_us_least: f64::INFINITY,
             tries: 0,
+            is_too_sparse: false,
             steps: 0,
         }
     }
@@ -92,7 +97,8 @@ impl Ramp {
     pub fn next_rate(&self) -> Option<f64> {
         let told = matches!((self.kept, self.missed), (Some(kept), Some(missed))
             if missed / kept <= RESOLUTION);
-        let hopeless = self.kept.is_none() && self.next * DROP_MAX < self.start;
+        let hopeless =
+            self.kept.is_none() && (self.next * DROP_MAX < self.start || self.is_too_sparse);
         (self.steps < STEPS_MAX && !told && !hopeless).then_some(self.next)
     }
 
@@ -122,6 +128,7 @@ impl Ramp {
                 return limit;
             }
             self.missed = Some(self.next);
+            self.is_too_sparse = limit == Some(Limit::P99) && found.due < 2 * SAMPLES_MIN;
         }
         self.tries = 0;
         self.next = match (self.kept, self.missed) {
@@ -209,6 +216,16 @@ mod tests {
         let stalled = Found { due: 3_000, ok: 2_997, unsent: 3, ..at(500.0, 1e9) };
         assert_eq!(ramp.found(&stalled), None);
         assert_eq!(ramp.knee_per_s(), Some(500.0));
+    }
+
+    #[test]
+    fn a_rate_with_too_few_samples_is_no_knee() {
+        let mut ramp = Ramp::new(1_000.0, Some(10.0));
+        while let Some(rate) = ramp.next_rate() {
+            let p99_us = if rate < 100.0 { 1.0 } else { 20.0 };
+            ramp.found(&Found { due: rate as u64, p99_us, ..at(rate, 1e9) });
+        }
+        assert_eq!(ramp.knee_per_s(), None);
     }
 
     #[test]

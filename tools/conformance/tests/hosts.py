@@ -101,6 +101,7 @@ class Hosts(unittest.TestCase):
         self.addCleanup(sh, "ip link set to-b up")
         said = self.finish(bench, 3)
         self.assertRegex(said, "(?s)closed: .*refused.*b: no answer.*2 of 4 steps")
+        self.assertRegex(self.page.read_text(), "(?s)incomplete: 2 of 4 steps.*b: no answer.*without closed")
         wait_for(is_clean, 30)
         sh("ip link set to-b up")
         kept = self.runs()
@@ -116,6 +117,30 @@ class Hosts(unittest.TestCase):
             bench.send_signal(sent)
             self.finish(bench, code)
             wait_for(is_clean, seconds)
+
+    def test_an_unreachable_host_is_replaced_and_other_hosts_are_not_resumed(self):
+        sh("ip -n c addr add 10.8.0.3/32 dev lo")
+        flags = "--sizes 1 --load-hosts f --rate 500 --duration 1"
+        self.assertRegex(self.finish(self.start(f"--hosts c=10.8.0.3,b {flags}"), 0), "c: .* cannot reach it")
+        self.finish(self.start(f"--hosts a {flags} --resume"), 0)
+        self.assertEqual([run["cluster"]["target"] for run in self.runs()], [["10.9.0.2:7410"], ["10.9.0.1:7410"]])
+
+    def test_a_cluster_that_takes_the_port_after_the_check_is_left_alone(self):
+        target = "--target 10.9.0.1:7410"
+        sh("./loggos format --data other --cluster other --node 1 --members 1=10.9.0.1:7410")
+        bench = self.start("--hosts a --load-hosts f --rate 500 --duration 1")
+        next(line for line in bench.stdout if line.startswith("step 1"))
+        bench.send_signal(signal.SIGSTOP)
+        serve = ["ip", "netns", "exec", "a", "./loggos", "serve", "--data=other", "--preallocate-bytes=0"]
+        with subprocess.Popen(serve) as other:
+            try:
+                sh(f"./loggos init {target}")
+                before = sh(f"./loggos log list --json {target}")
+                bench.send_signal(signal.SIGCONT)
+                self.assertIn("cannot listen", self.finish(bench, 3))
+                self.assertEqual(sh(f"./loggos log list --json {target}"), before)
+            finally:
+                other.kill()
 
     def test_a_port_in_use_is_reported_and_left_alone(self):
         command = ["ip", "netns", "exec", "a", "./loggos", "bench", "null", "--listen", ":7410"]

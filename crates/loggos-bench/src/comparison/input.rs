@@ -28,10 +28,11 @@ pub struct Run {
     #[serde(default)]
     pub(super) warnings: Vec<String>,
     agents: Option<Vec<Value>>,
-    /// Only runs with `--hosts` have these two.
+    /// Only runs with `--hosts` have these three.
     #[serde(default)]
     pub(super) hosts: Vec<String>,
     pub(super) limited_by: Option<String>,
+    data: Option<String>,
     /// The outcome of the ramp that this run is a step of.
     pub(super) knee: Option<Knee>,
 }
@@ -141,6 +142,11 @@ impl Run {
             host.disk.as_ref().map(|disk| format!("on {disk}")),
             (!cluster.target.is_empty()).then(|| cluster.target.join(",")),
             (cluster.preallocate_bytes == Some(0)).then(|| "no preallocation".to_owned()),
+            self.hosts
+                .first()
+                .and_then(|host| host.split(' ').next())
+                .map(|name| format!("load from {name}")),
+            self.data.as_ref().map(|path| format!("in {path}")),
             self.agents.as_ref().map(|agents| format!("{} agents", agents.len())),
             workload.duration_s.map(|seconds| format!("{seconds:.1} s")),
             workload.warmup_s.map(|seconds| format!("{seconds} s of warm-up")),

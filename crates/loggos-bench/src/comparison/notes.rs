@@ -15,12 +15,15 @@ pub(super) fn of(comparison: &Comparison) -> Vec<(&'static str, Vec<String>)> {
     let knees = runs()
         .filter_map(|(row, run)| Some(format!("{}: {}", row.label, describe(run.knee.as_ref()?))));
     let warnings = runs().flat_map(|(row, run)| run.warnings.iter().map(move |text| (row, text)));
-    let warnings = group_by(warnings, |(row, text)| (row.label.clone(), *text)).into_iter().map(
-        |((label, text), rows)| match &distinct(rows.iter().map(|(row, _)| row.name()))[..] {
-            [name] => format!("{name}: {text}"),
-            names => format!("{label}, in {} rows: {text}", names.len()),
-        },
-    );
+    let warnings = group_by(warnings, |(row, text)| (row.label.clone(), without_numbers(text)))
+        .into_iter()
+        .map(|((label, _), rows)| {
+            let (row, text) = rows[0];
+            match rows.len() {
+                1 => format!("{}: {text}", row.name()),
+                runs => format!("{label}, in {runs} runs, for example: {text}"),
+            }
+        });
     // A resumed benchmark has measured each host again.
     let hosts = group_by(runs().flat_map(|(_, run)| &run.hosts), |line| line.split(';').next());
     let hosts = hosts.into_iter().map(|(_, lines)| lines[0].clone());
@@ -32,6 +35,7 @@ pub(super) fn of(comparison: &Comparison) -> Vec<(&'static str, Vec<String>)> {
         },
     );
     let notes = [
+        ("Not measured", comparison.failures.clone()),
         ("Highest sustained rate", distinct(knees)),
         ("Warnings", distinct(warnings)),
         ("Hosts", distinct(hosts)),
@@ -46,10 +50,14 @@ fn describe(knee: &Knee) -> String {
         (Some(rate), _) => format!("at least {} records/s", count(rate)),
         (None, _) => "none".to_owned(),
     };
-    rate + &knee
-        .p99_us_max
-        .map(|us| format!(" within a p99 of {:.1} ms", us / 1e3))
-        .unwrap_or_default()
+    let limit = knee.p99_us_max.map(|us| format!(" within a p99 of {:.1} ms", us / 1e3));
+    let hint = if knee.records_per_s.is_none() { "; try a higher --ramp-p99-ms" } else { "" };
+    rate + &limit.unwrap_or_default() + hint
+}
+
+/// Warnings that differ only in their figures are of one kind.
+fn without_numbers(text: &str) -> Vec<&str> {
+    text.split(' ').filter(|word| word.trim_end_matches('%').parse::<f64>().is_err()).collect()
 }
 
 fn distinct(lines: impl Iterator<Item = String>) -> Vec<String> {

@@ -14,6 +14,9 @@ pub fn to_html(comparison: &Comparison) -> String {
     let (main, others) = comparison.main_and_other_rows();
     let context: Vec<_> = comparison.context.iter().map(|line| escape(line)).collect();
     let mut page = format!("{HEAD}<p>{}</p>\n", context.join("<br>"));
+    if let Some(first) = comparison.failures.first() {
+        page += &format!("<p><strong>This report is incomplete: {}.</strong></p>", escape(first));
+    }
     if main.iter().flat_map(|row| &row.runs).any(|run| !run.warnings.is_empty()) {
         page += "<p><strong>Some of these runs have warnings, which follow the plots.</strong></p>";
     }
@@ -109,7 +112,7 @@ fn by_offered_load(comparison: &Comparison, title: &'static str, percentile: usi
         let point = |row: &&Row| Some((row.rate()?, row.latencies_us()[percentile]));
         Line::new(label, rows.iter().filter_map(point))
     });
-    let lines = lines.collect();
+    let lines = lines.filter(|line| !line.points.is_empty()).collect();
     Plot {
         title: title.to_owned(),
         x_title: "offered records/s",

@@ -24,6 +24,8 @@ pub struct Comparison {
     pub(super) rows: Vec<Row>,
     /// Sentences about the machines, and about the settings that all rows share.
     pub(super) context: Vec<String>,
+    /// Describes the runs that were planned but are missing.
+    pub failures: Vec<String>,
 }
 
 /// Groups items by a key, in the order in which the keys first appear.
@@ -133,7 +135,7 @@ impl Comparison {
         });
         let mut rows = Vec::from_iter(rows);
         tell_apart(&mut rows);
-        Comparison { rows, context }
+        Comparison { rows, context, failures: Vec::new() }
     }
 
     /// The unit of throughput.

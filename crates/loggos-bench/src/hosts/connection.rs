@@ -82,7 +82,8 @@ impl Connection {
         let mut ssh = Command::new("ssh");
         ssh.args(options.config.iter().flat_map(|path| [Path::new("-F"), path]));
         ssh.args(["-T", "-oBatchMode=yes", "-oConnectTimeout=10", "-oRemoteCommand=none"]);
-        ssh.args(["--", name, SCRIPT]);
+        // The hosts would compete for forwarded ports, and verbose output would hide an error.
+        ssh.args(["-oClearAllForwardings=yes", "-oLogLevel=ERROR", "--", name, SCRIPT]);
         // Ctrl-C must not reach ssh, so that this process can wait until the host has cleaned up.
         ssh.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut ssh = ssh

@@ -111,7 +111,13 @@ impl Deployment<'_> {
 
     /// A host or a node that has died explains more than the errors of its clients.
     pub fn explain<T>(&self, result: Result<T, HostError>) -> Result<T, HostError> {
-        self.check_processes().and(result)
+        let was_lost = self.hosts().any(|host| host.session.has_failed());
+        match (self.check_processes(), result) {
+            (Err(HostError::Failed(host, why)), Err(first)) if was_lost => {
+                Err(HostError::Failed(host, format!("{why}; {first}")))
+            }
+            (checked, result) => checked.and(result),
+        }
     }
 
     fn preallocation(&self) -> String {
@@ -141,7 +147,8 @@ impl Deployment<'_> {
             host.session.finish(Job::Command)?;
             self.serve(host)?;
         }
-        Ok(())
+        // Until a node holds its port, that port may belong to a cluster that must not be touched.
+        self.members.iter().try_for_each(|host| host.session.await_listener(Job::Server))
     }
 
     fn configure(&self) -> Result<(), HostError> {
@@ -172,7 +179,7 @@ impl Deployment<'_> {
                 host.session.start(Job::Agent, &["bench", "agent", "--listen", address])?;
             }
             for host in &self.loaders {
-                host.session.await_output(Job::Agent)?;
+                host.session.await_listener(Job::Agent)?;
             }
             flags.push(format!("--agents={}", agents.join(",")));
         }
@@ -239,17 +246,22 @@ impl Deployment<'_> {
             }
         }
         let has_kept_up = report["pace"]["behind"] == false;
-        report["limited_by"] =
-            json!(if has_kept_up { "the offered rate".to_owned() } else { usage::limit(&usages) });
+        report["limited_by"] = json!(if has_kept_up {
+            "the offered rate".to_owned()
+        } else if began_ms == 0 {
+            "unknown: this release does not report when a run began".to_owned()
+        } else {
+            usage::limit(&usages)
+        });
         report["usage"] = json!(usages);
         report["hosts"] = self.hosts().map(Host::describe).collect();
 
-        if let Some(warnings) = report["warnings"].as_array_mut() {
-            let shared = self.members.iter().filter(|host| self.generates_load(host));
-            warnings.extend(
-                shared.map(|host| json!(format!("{} also generated the load", host.session.name))),
-            );
-        }
+        let mut warnings = report["warnings"].as_array().cloned().unwrap_or_default();
+        let shared = self.members.iter().filter(|host| self.generates_load(host));
+        warnings.extend(
+            shared.map(|host| json!(format!("{} also generated the load", host.session.name))),
+        );
+        report["warnings"] = warnings.into();
     }
 }
 

@@ -83,7 +83,7 @@ impl Host {
     pub fn measure_link(&mut self, other: &mut Host, port: u16) -> Result<Link, HostError> {
         let target = other.at(port);
         other.session.start(Job::Server, &["bench", "null", "--listen", &target])?;
-        other.session.await_output(Job::Server)?;
+        other.session.await_listener(Job::Server)?;
         let load = |flags: &str| {
             self.json(&Vec::from_iter(
                 ["bench", "--json", "--warmup=0.2", "--target", &target]

@@ -124,8 +124,8 @@ impl Session {
         self.ask(&Request::Poll(job))
     }
 
-    pub(super) fn await_output(&self, job: Job) -> Result<(), HostError> {
-        while self.ask(&Request::IsSilent(job))? {
+    pub(super) fn await_listener(&self, job: Job) -> Result<(), HostError> {
+        while self.ask(&Request::IsStarting(job))? {
             if let Some(ended) = self.poll(job)? {
                 return Err(self.fail(ended.error.unwrap_or_default()));
             }

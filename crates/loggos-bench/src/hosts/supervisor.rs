@@ -43,8 +43,8 @@ pub(super) enum Request {
     Kill(Job),
     /// Returns the job's [`Outcome`] if it has ended.
     Poll(Job),
-    /// Returns whether the job has printed nothing yet. A listener prints once it is ready.
-    IsSilent(Job),
+    /// Returns whether the job's own process has yet to listen on a port.
+    IsStarting(Job),
     Sample,
     /// Kills all jobs, and removes the node's data.
     Reset,
@@ -117,8 +117,8 @@ fn serve(request: Request, jobs: &mut BTreeMap<Job, Running>) -> io::Result<Valu
                 return Ok(json!(Outcome { output, stderr, error }));
             }
         }
-        Request::IsSilent(job) => {
-            return Ok(json!(fs::metadata(format!("{job:?}.out"))?.len() == 0));
+        Request::IsStarting(job) => {
+            return Ok(json!(!jobs.get(&job).is_some_and(|running| is_listening(running.0.id()))));
         }
         Request::Sample => {
             return Ok(json!(Sample::take(
@@ -133,6 +133,20 @@ fn serve(request: Request, jobs: &mut BTreeMap<Job, Running>) -> io::Result<Valu
         }
     }
     Ok(Value::Null)
+}
+
+/// Whether the process holds a listening TCP socket. The columns are those of proc_net(5).
+fn is_listening(process: u32) -> bool {
+    let files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+    let files = Vec::from_iter(files.filter_map(|file| fs::read_link(file.path()).ok()));
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"]
+        .map(|path| fs::read_to_string(path).unwrap_or_default());
+    tables.concat().lines().any(|line| match Vec::from_iter(line.split_whitespace())[..] {
+        [_, _, _, "0A", _, _, _, _, _, inode, ..] => {
+            files.contains(&format!("socket:[{inode}]").into())
+        }
+        _ => false,
+    })
 }
 
 fn cause(stderr: &str, status: ExitStatus) -> String {

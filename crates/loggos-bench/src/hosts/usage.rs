@@ -187,7 +187,7 @@ pub(super) fn limit(usages: &[Usage]) -> String {
         Resource::LoadThread => "a load generator thread",
         Resource::NodeThread => "a node thread",
     };
-    format!("{what} of {host} ({:.0}%)", share * 100.0)
+    format!("{what} of {host} ({:.0}%)", share.min(1.0) * 100.0)
 }
 
 #[cfg(test)]

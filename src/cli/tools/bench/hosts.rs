@@ -44,24 +44,31 @@ pub(super) fn run(
     let (mut steps, mut results) = (plan(args, workloads), Results::open(args)?);
     steps.retain(|step| !results.has(&step.key));
     let hosts = if steps.is_empty() { Vec::new() } else { prepare(args, stop) };
-    let mut output = Output::stdout();
+    let (mut output, mut failures) = (Output::stdout(), Vec::new());
     for (number, step) in
         (1..).zip(&steps).take_while(|_| !hosts.is_empty() && !stop.load(Ordering::Relaxed))
     {
         note!("step {number} of {}: {} …", steps.len(), step.title);
-        match measure(step, &hosts, args, workloads) {
+        match measure(step, &hosts, args, workloads, &results.reports) {
             Ok(reports) => {
                 results.add(&step.key, reports.clone())?;
                 reports.iter().for_each(show);
                 reports.iter().filter(|_| args.json).try_for_each(|report| output.json(report))?;
                 output.flush()?;
             }
-            Err(error) => warning!("{error}"),
+            Err(error) => {
+                warning!("{error}");
+                failures.push(format!("{}: {error}", step.title));
+            }
         }
     }
     drop(hosts);
+    let missing = steps.iter().filter(|step| !results.has(&step.key)).count();
+    let gap =
+        (missing > 0).then(|| format!("{missing} of {} steps were not measured", steps.len()));
     if !results.reports.is_empty() {
-        let comparison = compare::of_reports(&results.reports)?;
+        let mut comparison = compare::of_reports(&results.reports)?;
+        comparison.failures.extend(gap.iter().cloned().chain(failures));
         args.report.iter().try_for_each(|path| compare::write_page(path, &comparison))?;
         if !args.json {
             output.write(to_text(&comparison).as_bytes())?;
@@ -69,13 +76,7 @@ pub(super) fn run(
         }
     }
     let hint = if results.path.is_some() { "; repeat the command with --resume" } else { "" };
-    match steps.iter().filter(|step| !results.has(&step.key)).count() {
-        0 => Ok(()),
-        missing => Err(CliError::failed(format!(
-            "{missing} of {} steps were not measured{hint}",
-            steps.len()
-        ))),
-    }
+    gap.map_or(Ok(()), |gap| Err(CliError::failed(format!("{gap}{hint}"))))
 }
 
 fn sizes(args: &BenchArgs) -> Vec<usize> {
@@ -131,8 +132,17 @@ fn plan(args: &BenchArgs, workloads: &[Workload]) -> Vec<Step> {
         rounds.push((format!("the highest rate within a p99 of {p99_ms} ms"), &ramp));
     }
     let BenchArgs { groups, logs, accept_quorum, preallocate_bytes, data, .. } = args;
-    let setup =
-        serde_json::json!([super::COMMIT, groups, logs, accept_quorum, preallocate_bytes, data]);
+    let names = [&args.hosts.hosts, &args.hosts.load_hosts]
+        .map(|hosts| Vec::from_iter(hosts.iter().map(|host| (&host.name, host.address))));
+    let setup = serde_json::json!([
+        super::COMMIT,
+        names,
+        groups,
+        logs,
+        accept_quorum,
+        preallocate_bytes,
+        data
+    ]);
     let mut steps = Vec::new();
     for (round, flags) in rounds {
         for size in sizes(args) {
@@ -196,25 +206,51 @@ fn prepare(args: &BenchArgs, stop: &Arc<AtomicBool>) -> Vec<Host> {
             .filter_map(|thread| thread.join().expect("it does not panic").ok())
             .collect()
     });
+    let is_member = |host: &Host| members.iter().any(|member| member.name == host.session.name);
+    if hosts.iter().filter(|host| is_member(host)).count() < sizes(args)[0] {
+        return Vec::new();
+    }
     // One at a time, because hosts may share their storage or a switch.
     hosts.retain_mut(|host| {
-        if stop.load(Ordering::Relaxed)
-            || members.iter().all(|member| member.name != host.session.name)
-        {
+        if stop.load(Ordering::Relaxed) || !is_member(host) {
             return true;
         }
         note!("measuring the disk of {} …", host.session.name);
         check_disk(host).map_err(report).is_ok()
     });
-    for pair in Vec::from_iter((0..hosts.len()).map(|at| [at, (at + 1) % hosts.len()])) {
-        if let Ok([from, to]) = hosts.get_disjoint_mut(pair)
-            && !stop.load(Ordering::Relaxed)
-        {
-            note!("measuring the link from {} to {} …", from.session.name, to.session.name);
-            _ = from.measure_link(to, args.hosts.port).map_err(report);
+    for index in (0..hosts.len()).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        // A single load host accepts no connections, and may be behind a firewall.
+        if is_member(&hosts[index]) || args.hosts.load_hosts.len() > 1 {
+            _ = check_link(&mut hosts, index, args.hosts.port).map_err(report);
         }
     }
     hosts
+}
+
+/// Measures the link to a host from the one before it. If that fails, the fault may be at either
+/// end, so a second host tries before this one is left out.
+fn check_link(hosts: &mut [Host], index: usize, port: u16) -> Result<(), HostError> {
+    let others = (0..index).rev().chain((index + 1..hosts.len()).rev());
+    let others = Vec::from_iter(others.filter(|other| !hosts[*other].session.has_failed()).take(2));
+    let mut tried = Vec::new();
+    for other in others {
+        let [from, to] = hosts.get_disjoint_mut([other, index]).expect("the hosts differ");
+        note!("measuring the link from {} to {} …", from.session.name, to.session.name);
+        match from.measure_link(to, port) {
+            Err(error) if from.session.has_failed() => warning!("{error}"),
+            Err(HostError::Failed(..)) if !to.session.has_failed() => {
+                tried.push(from.session.name.clone())
+            }
+            measured => return measured.map(drop),
+        }
+    }
+    if tried.is_empty() {
+        return Ok(());
+    }
+    let (others, at) = (tried.join(" and "), hosts[index].at(port));
+    Err(hosts[index].session.fail(format!(
+        "{others} cannot reach it at {at}; open the firewall, change --port, or use HOST=IP"
+    )))
 }
 
 fn measure(
@@ -222,6 +258,7 @@ fn measure(
     hosts: &[Host],
     args: &BenchArgs,
     workloads: &[Workload],
+    earlier: &[Value],
 ) -> Result<Vec<Value>, CliError> {
     let working = |names: &[HostName]| {
         let found = names
@@ -241,8 +278,50 @@ fn measure(
     let flags = [&step.flags[..], &[format!("--logs={}", workloads[0].logs)]].concat();
     let measured = cluster.found().and_then(|()| cluster.measure(&flags));
     let mut reports = measured.map_err(CliError::failed)?.reports;
-    reports.iter_mut().for_each(|report| report["command"] = super::command_line().into());
+    if let Some(flags) = higher_rates(&flags, &reports, earlier) {
+        reports.extend(cluster.measure(&flags).map_err(CliError::failed)?.reports);
+    }
+    let named = args.hosts.hosts.iter().take(step.size).chain(&args.hosts.load_hosts);
+    let used = || cluster.members.iter().chain(&cluster.loaders);
+    let absent = named.filter(|name| used().all(|host| host.session.name != name.name));
+    let absent = Vec::from_iter(
+        absent.map(|host| format!("it ran without {}, which had failed", host.name).into()),
+    );
+    for report in &mut reports {
+        report["command"] = super::command_line().into();
+        report["data"] = serde_json::json!(args.data);
+        report["warnings"]
+            .as_array_mut()
+            .expect("every report has them")
+            .extend_from_slice(&absent);
+    }
     Ok(reports)
+}
+
+/// A low p99 limit ends a search far below the cluster's capacity. Returns the flags for runs at
+/// higher rates, which complete the plot of latency against offered load.
+fn higher_rates(flags: &[String], search: &[Value], earlier: &[Value]) -> Option<Vec<String>> {
+    let first = search.first().filter(|first| first["knee"].is_object())?;
+    let closed = earlier.iter().rfind(|run| {
+        run["pace"].is_null() && run["cluster"]["nodes"] == first["cluster"]["nodes"]
+    })?;
+    let capacity = closed["appends"]["records_per_s"].as_f64()?;
+    let tried =
+        search.iter().filter_map(|run| run["workload"]["rate_per_s"].as_f64()).fold(1.0, f64::max);
+    let rates = [0.3, 0.5, 0.7, 0.9].map(|share| (share * capacity).round());
+    let rates = Vec::from_iter(rates.iter().filter(|rate| **rate > tried).map(f64::to_string));
+    let mut flags =
+        Vec::from_iter(flags.iter().filter(|flag| !flag.starts_with("--ramp")).cloned());
+    // A search has its own defaults for these.
+    for (flag, field) in
+        [("--inflight", "inflight"), ("--duration", "duration_s"), ("--warmup", "warmup_s")]
+    {
+        if !flags.iter().any(|given| given.starts_with(flag)) {
+            flags.push(format!("{flag}={}", first["workload"][field]));
+        }
+    }
+    flags.push(format!("--rate={}", rates.join(",")));
+    (!rates.is_empty()).then_some(flags)
 }
 
 fn setup(args: &BenchArgs, members: &[&Host]) -> Setup {

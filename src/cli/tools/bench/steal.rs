@@ -36,7 +36,7 @@ impl StealTime {
         let share = later.stolen.checked_sub(self.stolen)? as f64 / all as f64;
         (share >= SHARE_MAX).then(|| {
             format!(
-                "this virtual machine was paused for {:.0}% of the run (steal time): the high \
+                "the load generator's VM was paused for {:.0}% of the run (steal time): the high \
                  percentiles may be those pauses",
                 share * 100.0
             )
