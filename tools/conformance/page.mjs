@@ -361,7 +361,11 @@ scenario("shows consumer groups and their lag", async (user, page) => {
   await user.seesColumn("Value", ["86400000"]);
   await user.clicks("Next");
   await user.seesColumn("End", ["0", "5"]);
-  await page.locator('td[data-name="Records"] a').last().click();
+  await page.getByLabel("Search records").fill("X");
+  await user.clicks("Search");
+  await user.sees("Searched all partitions. Found 5 in 5 records.");
+  await user.seesColumn("Offset", newestFirst(0, 5));
+  await page.locator('td[data-name="Log"] a').last().click();
   await user.seesColumn("Position", newestFirst(0, 5));
 
   await user.opens("logs&search=/topics&match=contains");

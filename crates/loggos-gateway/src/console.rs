@@ -44,6 +44,7 @@ const FILES: &[(&str, &str)] = embed![
     "streams.js",
     "tasks.js",
     "tier.js",
+    "topic-search.js",
     "topics.js",
     "value.js",
     "style.css",

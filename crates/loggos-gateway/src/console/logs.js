@@ -74,7 +74,7 @@ function logList(route, signal) {
   return [heading("Logs"), list.element];
 }
 
-function logSource(name) {
+export function logSource(name) {
   const path = `api/v1/logs/${encodeURIComponent(name)}`;
   return {
     remember: from => remember("logs", { log: name, from }),

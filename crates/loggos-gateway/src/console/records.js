@@ -72,7 +72,7 @@ function seekForm(label, properties, seek) {
   return form("row", () => seek(input.value), field(label, input), go);
 }
 
-function searchForm(search, ...buttons) {
+export function searchForm(search, ...buttons) {
   const text = element("input", { type: "search", required: true });
   const kind = select({ text: "Contains text", key: "Has key" });
   return form("row grow", () => search(matcher(kind.value, text.value)),

@@ -2,7 +2,7 @@
 
 const SCAN_RECORDS_MAX = 100_000n;
 const SCAN_BYTES_MAX = 64 * 2 ** 20;
-const MATCHES_MAX = 50;
+export const MATCHES_MAX = 50;
 const STEP_RECORDS_MAX = 1000n;
 /** A step grows until it reads this much. */
 const STEP_BYTES = 2 ** 18;
@@ -24,12 +24,13 @@ const sizeOf = ({ headers, value }) =>
 /**
  * Scans the positions from `first` up to `before`, backwards, until it reaches a bound. After each
  * step it yields the records `found` so far, and the position `from` which it has searched.
+ * With several `shares`, it gets only one of them of the bounds on records and bytes.
  */
-export async function* scan(source, matches, first, before, signal) {
-  const found = [];
-  const end = before - SCAN_RECORDS_MAX > first ? before - SCAN_RECORDS_MAX : first;
+export async function* scan(source, matches, first, before, signal, shares = 1) {
+  const [found, recordsMax] = [[], SCAN_RECORDS_MAX / BigInt(shares) || 1n];
+  const end = before - recordsMax > first ? before - recordsMax : first;
   let [from, bytes, step] = [before, 0, 16n];
-  while (from > end && bytes < SCAN_BYTES_MAX && found.length < MATCHES_MAX) {
+  while (from > end && bytes < SCAN_BYTES_MAX / shares && found.length < MATCHES_MAX) {
     const start = from - step > end ? from - step : end;
     const read = await source.read({ from: start, limit: from - start }, signal);
     const stepBytes = read.reduce((sum, record) => sum + sizeOf(record), 0);

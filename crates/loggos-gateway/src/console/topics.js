@@ -5,11 +5,12 @@ import { div, element, field, figures, heading, hint, table } from "./dom.js";
 import { MISSING, bytes, integer } from "./format.js";
 import { PAGE_ROWS, pagedList, searchInput } from "./list.js";
 import { link, remember } from "./route.js";
+import { topicSearch } from "./topic-search.js";
 
 const TITLE = "Kafka topics";
 const PATH = "api/v1/kafka/topics";
 const TOPIC_COLUMNS = { Topic: "text", Partitions: "", Records: "", Size: "", "Highest lag": "" };
-const PARTITION_COLUMNS = { Partition: "left", Records: "text", Start: "", End: "", Size: "" };
+const PARTITION_COLUMNS = { Partition: "left", Log: "text", Start: "", End: "", Size: "" };
 const SETTING_COLUMNS = { Setting: "text", Value: "text", "Set for": "" };
 
 function highestLag(topic) {
@@ -53,9 +54,17 @@ function summaryOf(topic) {
       Size: bytes(topic.bytes), "Highest lag": highestLag(topic),
     }),
     section("Consumer groups", { Group: "text", Lag: "" }, groups, "No group reads this topic."),
+    hint(groups.length > 0 && "Lag omits the partitions in which a group has no committed offset."),
     section("Settings", SETTING_COLUMNS, settings, "All settings have their default values."),
     element("h2", {}, "Partitions"),
   ];
+}
+
+async function readTopic(name, signal) {
+  // A name sorts before all others that start with it.
+  const [topic] = (await request(PATH, { query: { prefix: name, limit: 1 }, signal })).topics;
+  if (topic?.name !== name) throw new Error("There is no such topic.");
+  return topic;
 }
 
 function topicDetails(name, signal) {
@@ -65,9 +74,7 @@ function topicDetails(name, signal) {
     columns: PARTITION_COLUMNS,
     empty: "The topic has no partitions.",
     async load(start = 0, signal) {
-      // A name sorts before all others that start with it.
-      const [topic] = (await request(PATH, { query: { prefix: name, limit: 1 }, signal })).topics;
-      if (topic?.name !== name) throw new Error("There is no such topic.");
+      const topic = await readTopic(name, signal);
       summary.replaceChildren(...summaryOf(topic));
       const [{ partitions }, end] = [topic, start + PAGE_ROWS];
       return { items: partitions.slice(start, end), next: end < partitions.length && end };
@@ -77,7 +84,8 @@ function topicDetails(name, signal) {
       integer(of.end_offset), bytes(of.bytes),
     ],
   }, signal);
-  return [heading(link(TITLE, "topics"), name), summary, list.element];
+  const search = topicSearch(signal => readTopic(name, signal), signal);
+  return [heading(link(TITLE, "topics"), name), search, summary, list.element];
 }
 
 export function topicsView(route, signal) {
