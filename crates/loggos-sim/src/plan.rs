@@ -254,6 +254,16 @@ impl Plan {
     pub fn hosts(&self) -> usize {
         self.nodes + self.clients + self.library_clients
     }
+
+    /// Whether the plan includes the fault, even if the limits then disabled it.
+    pub(crate) fn has_drawn(&self, fault: Fault) -> bool {
+        self.drawn.union(self.faults).has(fault)
+    }
+
+    /// The group whose leader faults are aimed at.
+    pub(crate) fn targeted_group(&self) -> usize {
+        (self.seed % self.groups as u64) as usize
+    }
 }
 
 fn draw_net(rng: &mut Rng) -> NetOptions {

@@ -80,7 +80,7 @@ impl Faults {
             (Fault::FlowSilenced, Injector::SilentFailures),
             (Fault::NodeMoved, Injector::Moves),
         ] {
-            if cluster.has_drawn(fault) {
+            if cluster.plan().has_drawn(fault) {
                 cluster.after(first, SimEvent::Strike(injector));
             }
         }

@@ -116,14 +116,14 @@ impl Simulator {
         self.cluster.spawn_library_clients(began);
         while self.cluster.phase() != Phase::Over {
             let now = Time(began.elapsed().as_nanos() as u64);
-            if self.cluster.next_event_at().is_some_and(|next| next <= now) {
+            if self.cluster.schedule_mut().next_at().is_some_and(|next| next <= now) {
                 self.step()?;
                 continue;
             }
-            self.cluster.pass_until(now);
+            self.cluster.schedule_mut().pass_until(now);
             self.cluster.poll_library_clients()?;
             let idle = now + IDLE_MAX;
-            let next = self.cluster.next_event_at().unwrap_or(idle).min(idle);
+            let next = self.cluster.schedule_mut().next_at().unwrap_or(idle).min(idle);
             tokio::select! {
                 biased;
                 () = wake.notified() => {}
@@ -134,7 +134,7 @@ impl Simulator {
     }
 
     fn step(&mut self) -> Result<(), Violation> {
-        let Some(event) = self.cluster.next_event() else {
+        let Some(event) = self.cluster.schedule_mut().pop() else {
             return Err(Violation::new("liveness", "no event is left"));
         };
         self.events += 1;
@@ -201,7 +201,7 @@ impl Simulator {
         }
         wrong_disks::forget_older_copies(cluster, node);
         if let Some(until) = start_waits_until(cluster, node) {
-            cluster.at(until, SimEvent::StartNode(node));
+            cluster.schedule_mut().at(until, SimEvent::StartNode(node));
             return Ok(());
         }
         let has_wrong_disk = cluster.node(node).wrong_disk().is_some();
@@ -296,7 +296,7 @@ impl Simulator {
         let until = cluster.now() + takes;
         cluster.node_mut(node).turns_mut().set_busy(until);
         let start = cluster.node(node).starts();
-        cluster.at(until, SimEvent::NodeOutput { node, start });
+        cluster.schedule_mut().at(until, SimEvent::NodeOutput { node, start });
         Ok(())
     }
 

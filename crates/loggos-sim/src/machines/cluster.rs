@@ -25,7 +25,7 @@ use active_faults::{ActiveFaults, UNTIL_HEALED};
 use super::client::{ClientLocation, SimClient};
 use super::clock::RATE_TRUE;
 use super::library::LibraryClients;
-use super::network::{Blackhole, NetEvent, Network};
+use super::network::{NetEvent, Network};
 use super::node::{CLUSTER, SimNode};
 use super::store::SimStore;
 use crate::checks::bounds::Bounds;
@@ -143,22 +143,8 @@ impl Cluster {
         self.schedule.after(delay, event);
     }
 
-    pub(crate) fn at(&mut self, at: Time, event: SimEvent) {
-        self.schedule.at(at, event);
-    }
-
-    /// Takes the next event, and moves the time to it.
-    pub(crate) fn next_event(&mut self) -> Option<SimEvent> {
-        self.schedule.pop()
-    }
-
-    pub(crate) fn next_event_at(&self) -> Option<Time> {
-        self.schedule.next_at()
-    }
-
-    /// Moves the time on to `now`, before which no event is due.
-    pub(crate) fn pass_until(&mut self, now: Time) {
-        self.schedule.pass_until(now);
+    pub(crate) fn schedule_mut(&mut self) -> &mut Schedule<SimEvent> {
+        &mut self.schedule
     }
 
     pub(crate) fn on_net_event(&mut self, event: NetEvent) {
@@ -251,25 +237,15 @@ impl Cluster {
         self.faults.count_strike() <= self.plan.strikes_max && self.plan.faults.has(fault)
     }
 
-    /// Whether the plan includes the fault, even if the limits then disabled it.
-    pub(crate) fn has_drawn(&self, fault: Fault) -> bool {
-        self.plan.drawn.union(self.plan.faults).has(fault)
-    }
-
-    /// The leader of `targeted_group`. If several nodes claim to lead, returns the one with the
+    /// The leader of the targeted group. If several nodes claim to lead, returns the one with the
     /// highest ballot.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let group = self.targeted_group();
+        let group = self.plan.targeted_group();
         let ballot = |node: &usize| {
             let node = self.nodes[*node].process()?.group(group).node();
             (node.role() == Role::Leader).then(|| node.watermarks().promised)
         };
         (0..self.plan.nodes).filter(|node| ballot(node).is_some()).max_by_key(ballot)
-    }
-
-    /// The group whose leader faults are aimed at.
-    pub(crate) fn targeted_group(&self) -> usize {
-        (self.plan.seed % self.plan.groups as u64) as usize
     }
 
     /// Whether this node's disk may lie and be corrupted.
@@ -366,37 +342,18 @@ impl Cluster {
         self.network.reset_connection(&mut self.schedule, mid_frame)
     }
 
-    /// Makes a connection silently drop the traffic towards the selected ends.
-    pub(crate) fn silence_connection(
-        &mut self,
-        key: u64,
-        blackhole: Blackhole,
-        towards: [bool; 2],
-    ) {
-        self.network.silence(key, blackhole, towards);
-    }
-
     /// Moves a node to another address. Returns its new subnet.
     pub(crate) fn move_node(&mut self, node: usize) -> u8 {
         self.network.move_host(&mut self.schedule, self.nodes[node].host())
-    }
-
-    /// Ends packet loss, refused attempts, failing look-ups and the limits of links.
-    pub(crate) fn calm_network(&mut self) {
-        self.network.stop_faults();
-    }
-
-    pub(crate) fn set_packet_loss(&mut self, ppm: u64) {
-        self.network.set_loss(ppm);
     }
 
     pub(crate) fn network(&self) -> &Network {
         &self.network
     }
 
-    /// Whether both directions between two hosts pass without extra latency.
-    pub(crate) fn is_connected(&self, a: HostId, b: HostId) -> bool {
-        self.network.is_clear(a, b) && self.network.is_clear(b, a)
+    /// Use the methods above for cuts and extra latency, so that healing finds them.
+    pub(crate) fn network_mut(&mut self) -> &mut Network {
+        &mut self.network
     }
 }
 

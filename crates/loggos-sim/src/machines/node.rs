@@ -146,6 +146,12 @@ impl SimNode {
         self.process.is_some()
     }
 
+    /// Whether the node runs and lacks its vote in any group.
+    pub(crate) fn has_lost_vote(&self) -> bool {
+        let process = self.process().into_iter();
+        process.flat_map(|process| process.groups()).any(|group| !group.node().core().has_vote())
+    }
+
     /// The reason why the node is down, if it has no process.
     pub(crate) fn down(&self) -> &DownReason {
         &self.down

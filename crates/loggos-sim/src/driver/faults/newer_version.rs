@@ -35,7 +35,7 @@ pub(crate) struct NewerVersion {
 
 /// Schedules the proposal, if the plan has one.
 pub(super) fn schedule(cluster: &mut Cluster) {
-    if cluster.has_drawn(Fault::NewerCommand) {
+    if cluster.plan().has_drawn(Fault::NewerCommand) {
         let plan = cluster.plan();
         let rng = &mut Stream::Newer.rng(plan.seed ^ 1);
         let at = rng.between(plan.safety / 4, plan.safety * 3 / 4);
@@ -56,7 +56,7 @@ impl NewerVersion {
         if cluster.phase() != Phase::Safety || !is_permitted {
             return Ok(());
         }
-        let group = cluster.targeted_group();
+        let group = cluster.plan().targeted_group();
         let value = unknown_value();
         let now = cluster.now();
         let proposed = cluster.leader().filter(|leader| {
@@ -112,7 +112,7 @@ impl NewerVersion {
 }
 
 fn end(cluster: &mut Cluster, slot: Slot) -> Result<(), Violation> {
-    let group = cluster.targeted_group();
+    let group = cluster.plan().targeted_group();
     for node in cluster.nodes() {
         let Some(process) = node.process() else { continue };
         let applied = process.group(group).node().watermarks().applied;

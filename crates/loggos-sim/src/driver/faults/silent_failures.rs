@@ -74,7 +74,7 @@ impl SilentFailures {
             if !is_struck(at, (a, b)) {
                 continue;
             }
-            cluster.silence_connection(key, blackhole, towards);
+            cluster.network_mut().silence(key, blackhole, towards);
             cluster.note(a, Fault::FlowSilenced.name(), [key, 0, 0]);
             cluster.hit(Fault::FlowSilenced);
             if towards[1] {
@@ -130,5 +130,8 @@ fn may_redial(cluster: &Cluster, from: usize, to: usize) -> bool {
         node.is_running() && !node.turns().is_paused() && !node.clock().is_unreliable(now)
     };
     let (a, b) = (cluster.node(from).host(), cluster.node(to).host());
-    cluster.is_connected(a, b) && cluster.network().is_published(b) && is_fit(from) && is_fit(to)
+    cluster.network().is_connected(a, b)
+        && cluster.network().is_published(b)
+        && is_fit(from)
+        && is_fit(to)
 }

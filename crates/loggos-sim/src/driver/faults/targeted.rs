@@ -258,7 +258,7 @@ impl TargetedFaults {
         let drawn = (node + 1 + rng.below(nodes.max(2) as u64 - 1) as usize) % nodes;
         // Usually pick the most advanced peer, since the node fetches from that one.
         let holds = |peer: &usize| {
-            let group = cluster.node(*peer).process()?.group(cluster.targeted_group());
+            let group = cluster.node(*peer).process()?.group(cluster.plan().targeted_group());
             Some((group.node().watermarks().durable, cluster.leader() == Some(*peer)))
         };
         let furthest = (0..nodes).filter(|peer| *peer != node).max_by_key(holds);

@@ -38,7 +38,7 @@ impl TieringFaults {
     /// Called after each tiering step of a node. Strikes the node if the step is the target.
     pub(crate) fn after_step(&mut self, cluster: &mut Cluster, node: usize, step: TierStep) {
         let (now, pause) = (cluster.now(), cluster.plan().core.election_timeout * PAUSE_TIMEOUTS);
-        let is_drawn = cluster.has_drawn(Fault::TieringStruck);
+        let is_drawn = cluster.plan().has_drawn(Fault::TieringStruck);
         if !is_drawn || cluster.phase() != Phase::Safety || now < self.armed_at {
             return;
         }

@@ -73,7 +73,7 @@ impl Liveness {
             let is_of_client = usize::from(from.0.max(to.0)) >= nodes;
             is_of_client || (is_healed(from) && is_healed(to))
         });
-        cluster.calm_network();
+        cluster.network_mut().stop_faults();
         cluster.store_mut().heal();
         let is_store_down =
             cluster.plan().has_tier() && cluster.plan().faults.has(Fault::StoreLeftDown);
@@ -129,7 +129,8 @@ impl Liveness {
             // A node whose disk lied may be rejected by its peers after healing, and then never
             // regains its vote.
             let has_regained = |node: &usize| {
-                !cluster.has_lost_vote(*node) || wrong_disks::is_rightly_refused(cluster, *node)
+                !cluster.node(*node).has_lost_vote()
+                    || wrong_disks::is_rightly_refused(cluster, *node)
             };
             self.quorum.iter().all(|node| self.has_caught_up(cluster, *node, target))
                 && (self.has_restarted || self.voteless.iter().all(has_regained))
@@ -221,7 +222,7 @@ fn choose_healed(cluster: &mut Cluster) -> (Vec<usize>, Vec<usize>) {
     let outside = (0..nodes).filter(|node| !quorum.contains(node));
     // A node that is refused as an older copy does not regain its vote.
     let regains = |node: &usize| {
-        cluster.has_lost_vote(*node)
+        cluster.node(*node).has_lost_vote()
             && cluster.is_member(cluster.node(*node))
             && !wrong_disks::is_rightly_refused(cluster, *node)
     };

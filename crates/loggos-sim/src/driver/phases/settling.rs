@@ -83,7 +83,7 @@ impl Settling {
         let restarts = restarts(cluster.plan());
         cluster.heal_cuts(|_, _| true);
         if tolerates_loss(cluster.plan()) {
-            cluster.set_packet_loss(LOSS_PPM);
+            cluster.network_mut().set_loss(LOSS_PPM);
         }
         let bound = u64::from(cluster.plan().core.clock_drift_ppm_max);
         for node in 0..cluster.plan().nodes {

@@ -78,17 +78,18 @@ fn is_healthy(cluster: &Cluster, index: usize) -> bool {
         && node.wrong_disk().is_none()
         && !node.turns().is_paused()
         && node.disk().is_well(Instant(cluster.now().0))
-        && !cluster.has_lost_vote(index)
+        && !cluster.node(index).has_lost_vote()
 }
 
 /// Whether a quorum is among the healthy nodes that reach the client and each other.
 fn reaches_quorum(cluster: &Cluster, client: HostId, healthy: &[HostId]) -> bool {
-    let near = healthy.iter().copied().filter(|node| cluster.is_connected(*node, client));
+    let near = healthy.iter().copied().filter(|node| cluster.network().is_connected(*node, client));
     let near: Vec<HostId> = near.collect();
     // There are at most seven nodes, so every set of them is tried.
     (0..1_u32 << near.len()).any(|set| {
         let members = || near.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1);
-        let is_connected = |a: &HostId, b: &HostId| a == b || cluster.is_connected(*a, *b);
+        let is_connected =
+            |a: &HostId, b: &HostId| a == b || cluster.network().is_connected(*a, *b);
         let mut needed = cluster.checkers().iter().flat_map(|checker| checker.epochs().needed());
         needed.all(|of| {
             let within = of

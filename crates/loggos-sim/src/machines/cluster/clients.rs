@@ -173,7 +173,7 @@ impl Cluster {
             let host = self.client_host(client);
             self.network.set_paused(&mut self.schedule, host, true);
         }
-        self.at(until, SimEvent::FaultStep(FaultStep::ResumeClient(client)));
+        self.schedule.at(until, SimEvent::FaultStep(FaultStep::ResumeClient(client)));
     }
 
     /// Lets a paused client go on.
@@ -288,7 +288,7 @@ impl Cluster {
         let is_due = refusals::is_prompt(sender, group, connected_at, now)
             && self.network.is_calm()
             && !self.network.is_silenced(conn)
-            && self.is_connected(sender.host(), self.client_host(client))
+            && self.network.is_connected(sender.host(), self.client_host(client))
             && sender.process().is_some_and(|process| {
                 let logs = process.group(group).node().machine().logs();
                 let is_tiered = logs.first_local(log).is_some_and(|first| next < first);

@@ -69,12 +69,6 @@ impl Cluster {
             .all(|of| of.epochs().newest().configuration.member(node.id()).is_some())
     }
 
-    /// Whether a node runs and lacks its vote in any group.
-    pub(crate) fn has_lost_vote(&self, node: usize) -> bool {
-        let process = self.nodes[node].process().into_iter();
-        process.flat_map(|process| process.groups()).any(|group| !group.node().core().has_vote())
-    }
-
     // ---- stops and pauses -------------------------------------------------------------------
 
     /// Stops a running node, and starts it again after the span. Returns whether it was running.

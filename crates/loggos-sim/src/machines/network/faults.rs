@@ -69,6 +69,11 @@ impl Network {
         !self.is_cut(from, to) && self.extra[self.link(from, to)].is_zero()
     }
 
+    /// Whether both directions between two hosts pass without extra latency.
+    pub(crate) fn is_connected(&self, a: HostId, b: HostId) -> bool {
+        self.is_clear(a, b) && self.is_clear(b, a)
+    }
+
     /// Whether a direction has had no cut since `since`, and now has no extra latency.
     pub(crate) fn was_clear_since(&self, from: HostId, to: HostId, since: Time) -> bool {
         self.is_clear(from, to) && self.healed_at[self.link(from, to)] < since
