@@ -83,11 +83,11 @@ pub fn run_plan(plan: Plan) -> Report {
     });
     let (progress_after, standstill) = (simulator.progress_after(), simulator.standstill());
     let cluster = simulator.cluster_mut();
-    let (operations, slots) = (cluster.operations(), cluster.slots());
+    let (operations, slots) = (cluster.checkers().operations(), cluster.checkers().slots());
     let violation = result.err().map(|violation| {
         let hosts = (0..plan.hosts() as u16).map(HostId);
         let last = hosts.map(|host| (host, cluster.trace().last_of(host))).collect();
-        Finding { violation, last, history: cluster.take_history() }
+        Finding { violation, last, history: cluster.checkers_mut().take_history() }
     });
     Report {
         seed,

@@ -127,7 +127,8 @@ pub fn measure(
     client: usize,
 ) -> Result<Commits, Violation> {
     let mut simulator = Simulator::new(plan);
-    simulator.run_until(|cluster| cluster.operations() > 0 && cluster.leader().is_some())?;
+    simulator
+        .run_until(|cluster| cluster.checkers().operations() > 0 && cluster.leader().is_some())?;
     let since = simulator.cluster_mut().now();
     move_apart(simulator.cluster_mut(), distances, leader, client)?;
     simulator.run_until(|cluster| cluster.phase() != Phase::Safety)?;

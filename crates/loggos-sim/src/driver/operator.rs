@@ -199,15 +199,15 @@ impl Operator {
         match answer {
             Ok(ChangeStep::Propose(next)) => {
                 cluster.hit(Fault::MembersChanged);
-                cluster.epochs_mut(group).check_established(id, epoch)?;
-                cluster.epochs_mut(group).note_proposed(next);
+                cluster.checkers_mut()[group].epochs_mut().check_established(id, epoch)?;
+                cluster.checkers_mut()[group].epochs_mut().note_proposed(next);
                 self.strike(cluster, index);
             }
             // Ignore a stale leader's result: the real server confirms its leadership before
             // replying.
             _ if epoch < newest.epoch => {}
             Ok(ChangeStep::Done) => {
-                cluster.epochs_mut(group).check_established(id, epoch)?;
+                cluster.checkers_mut()[group].epochs_mut().check_established(id, epoch)?;
                 cluster.hit(branch_of(&step));
                 count_layout(cluster, &newest);
                 self.steps.pop_front();

@@ -137,7 +137,7 @@ fn permit_record_indexes(cluster: &mut Cluster) -> Scenario {
         if !node.identity().is_blank()
             && let Ok(ChangeStep::Propose(next)) = node.change_members(clock, &raise, None)
         {
-            cluster.epochs_mut(0).note_proposed(next);
+            cluster.checkers_mut()[0].epochs_mut().note_proposed(next);
         }
         cluster.schedule_turn(leader, now);
     }

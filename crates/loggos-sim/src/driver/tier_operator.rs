@@ -77,7 +77,7 @@ impl TierOperator {
         if self.plan.raises_level && node.feature_level() < level {
             let raise = MemberChange::RaiseFeatureLevel(level);
             if let Ok(ChangeStep::Propose(next)) = node.change_members(clock, &raise, None) {
-                cluster.epochs_mut(group).note_proposed(next);
+                cluster.checkers_mut()[group].epochs_mut().note_proposed(next);
             }
         } else {
             let Some((log, change)) = self.draw_change(node.machine()) else { return };

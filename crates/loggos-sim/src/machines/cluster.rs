@@ -6,6 +6,7 @@
 //! for nodes, `clients` those for clients and deliveries, and `tier` those for the object store.
 
 mod active_faults;
+mod checkers;
 mod clients;
 pub(crate) mod event;
 mod holdings;
@@ -21,6 +22,7 @@ pub(crate) use tier::TierStep;
 use std::time::Duration;
 
 use active_faults::{ActiveFaults, UNTIL_HEALED};
+use checkers::Checkers;
 
 use super::client::{ClientLocation, SimClient};
 use super::clock::RATE_TRUE;
@@ -28,17 +30,16 @@ use super::library::LibraryClients;
 use super::network::{NetEvent, Network};
 use super::node::{CLUSTER, SimNode};
 use super::store::SimStore;
+use crate::checks::Violation;
 use crate::checks::bounds::Bounds;
-use crate::checks::{Checker, Epochs, Violation};
 use crate::parts::coverage::{Counter, Coverage};
 use crate::parts::fault_class::Fault;
-use crate::parts::history::History;
 use crate::parts::host::HostId;
 use crate::parts::time::{Schedule, Time};
 use crate::parts::trace::Trace;
 use crate::plan::{Plan, Stream};
 use loggos_base::rng::Rng;
-use loggos_base::{Checksum, ClusterDigest, GroupId, LogId};
+use loggos_base::{ClusterDigest, GroupId};
 use loggos_node::node::AppliedSlot;
 use loggos_paxos::Role;
 
@@ -66,8 +67,7 @@ pub(crate) struct Cluster {
     /// The time and number of each client's next turn.
     client_turns: Vec<(Time, u64)>,
     library: LibraryClients,
-    /// The checker of each group.
-    checkers: Vec<Checker>,
+    checkers: Checkers,
     bounds: Bounds,
     faults: ActiveFaults,
     phase: Phase,
@@ -104,7 +104,7 @@ impl Cluster {
             clients: make_clients(&plan),
             client_turns: vec![(Time::default(), 0); plan.clients],
             library: LibraryClients::new(&plan),
-            checkers: (0..plan.groups).map(|group| Checker::new(&plan, group)).collect(),
+            checkers: Checkers::new(&plan),
             bounds: Bounds::of(&plan),
             faults: ActiveFaults::default(),
             phase: Phase::Safety,
@@ -180,41 +180,12 @@ impl Cluster {
         &self.trace
     }
 
-    pub(crate) fn checkers(&self) -> &[Checker] {
+    pub(crate) fn checkers(&self) -> &Checkers {
         &self.checkers
     }
 
-    pub(crate) fn epochs_mut(&mut self, group: usize) -> &mut Epochs {
-        self.checkers[group].epochs_mut()
-    }
-
-    /// No replica of the group may apply this value.
-    pub(crate) fn forbid_value(&mut self, group: usize, value: Checksum) {
-        self.checkers[group].forbid(value);
-    }
-
-    /// The number of slots chosen so far.
-    pub(crate) fn slots(&self) -> usize {
-        self.checkers.iter().map(Checker::slots).sum()
-    }
-
-    /// The number of operations that clients have invoked.
-    pub(crate) fn operations(&self) -> usize {
-        self.checkers.iter().map(|checker| checker.history().operations.len()).sum()
-    }
-
-    /// The history of all groups, with the numbers of logs as clients know them.
-    pub(crate) fn take_history(&mut self) -> History {
-        let in_sessions = self.checkers[0].history().in_sessions;
-        let mut whole = History { in_sessions, ..History::default() };
-        for (group, checker) in (0..).map(GroupId).zip(&mut self.checkers) {
-            for mut operation in checker.history_mut().operations.drain(..) {
-                operation.log = LogId::of_group(group, operation.log);
-                whole.operations.push(operation);
-            }
-        }
-        whole.operations.sort_by_key(|operation| operation.invoked);
-        whole
+    pub(crate) fn checkers_mut(&mut self) -> &mut Checkers {
+        &mut self.checkers
     }
 
     /// Checks the whole run.

@@ -72,7 +72,7 @@ impl NewerVersion {
             return Ok(());
         };
         self.is_proposed = true;
-        cluster.forbid_value(group, value.checksum());
+        cluster.checkers_mut()[group].forbid(value.checksum());
         cluster.hit(Fault::NewerCommand);
         cluster.note(HostId(node as u16), Fault::NewerCommand.name(), [0; 3]);
         cluster.schedule_turn(node, now);

@@ -209,7 +209,7 @@ fn choose_healed(cluster: &mut Cluster) -> (Vec<usize>, Vec<usize>) {
     }
     // The quorum has no corruptible disk, and no node without a vote if that is possible.
     order.retain(|node| !cluster.is_corruptible(*node));
-    order.sort_by_key(|node| cluster.is_voteless(*node));
+    order.sort_by_key(|node| cluster.checkers().is_voteless(cluster.node(*node).id()));
     let mut quorum = Vec::new();
     for voters in cluster.checkers().iter().flat_map(|checker| checker.epochs().needed()) {
         let votes = |node: &&usize| {
@@ -223,7 +223,7 @@ fn choose_healed(cluster: &mut Cluster) -> (Vec<usize>, Vec<usize>) {
     // A node that is refused as an older copy does not regain its vote.
     let regains = |node: &usize| {
         cluster.node(*node).has_lost_vote()
-            && cluster.is_member(cluster.node(*node))
+            && cluster.checkers().is_member(cluster.node(*node).id())
             && !wrong_disks::is_rightly_refused(cluster, *node)
     };
     let voteless = outside.filter(regains).collect();

@@ -199,7 +199,7 @@ fn undamaged(cluster: &Cluster) -> impl Iterator<Item = &SimNode> {
     cluster
         .nodes()
         .iter()
-        .filter(|node| !node.disk_health().is_damaged() && cluster.is_member(node))
+        .filter(|node| !node.disk_health().is_damaged() && cluster.checkers().is_member(node.id()))
 }
 
 fn undamaged_running(cluster: &Cluster) -> impl Iterator<Item = (&SimNode, &Process)> {
@@ -252,7 +252,8 @@ fn find_leader(cluster: &Cluster, group: usize) -> Result<NodeId, String> {
 /// checkpoint. Skipped while a node is permanently down, because its peers keep segments for it.
 fn check_segments(cluster: &Cluster) -> Result<(), String> {
     let is_away = |node: &SimNode| {
-        node.disk_health().is_damaged() || !node.is_running() && cluster.is_member(node)
+        node.disk_health().is_damaged()
+            || !node.is_running() && cluster.checkers().is_member(node.id())
     };
     let log = &cluster.plan().log;
     if log.checkpoint_bytes_min.is_none() || cluster.nodes().iter().any(is_away) {
@@ -278,7 +279,7 @@ fn check_segments(cluster: &Cluster) -> Result<(), String> {
 fn check_space(cluster: &Cluster) -> Result<(), String> {
     let log = &cluster.plan().log;
     for (node, process) in undamaged_running(cluster) {
-        let groups = process.groups().iter().zip(cluster.checkers());
+        let groups = process.groups().iter().zip(cluster.checkers().iter());
         for (group, checker) in groups.filter(|(group, _)| group.node().role() == Role::Leader) {
             let (needed, live) = checker.needed_and_live_bytes(group.node());
             // Each relocation entry has at most one block of padding, and is at least half full.
@@ -298,7 +299,7 @@ fn check_tier(cluster: &Cluster) -> Result<(), String> {
         return Err("a change to the store is under way".to_owned());
     }
     for (_, process) in undamaged_running(cluster) {
-        let groups = process.groups().iter().zip(cluster.checkers());
+        let groups = process.groups().iter().zip(cluster.checkers().iter());
         for (group, checker) in groups.filter(|(group, _)| group.node().leads()) {
             let now_ms = process.io().time_of_day_ms();
             let status = group.node().tier_status(process.io().now());
@@ -316,7 +317,7 @@ fn check_tier(cluster: &Cluster) -> Result<(), String> {
 /// How many slots the slowest node lacks.
 fn slots_behind(cluster: &Cluster) -> u64 {
     let lacked = |(_, process): (&SimNode, &Process)| {
-        let groups = process.groups().iter().zip(cluster.checkers());
+        let groups = process.groups().iter().zip(cluster.checkers().iter());
         let lacked = groups.map(|(group, checker)| {
             let behind =
                 (checker.slots() as u64).saturating_sub(group.node().watermarks().applied.0);

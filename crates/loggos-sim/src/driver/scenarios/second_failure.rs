@@ -112,7 +112,7 @@ fn leave_one_behind(cluster: &mut Cluster) -> SecondFailure {
 }
 
 fn await_gap(cluster: &mut Cluster, follower: usize, since: Time, knew: Slot) -> SecondFailure {
-    let lacked = (cluster.slots() as u64).saturating_sub(knew.0);
+    let lacked = (cluster.checkers().slots() as u64).saturating_sub(knew.0);
     let is_far = lacked >= cluster.plan().core.retained_slots_max + BEHIND_SLOTS;
     match cluster.leader() {
         Some(leader) if is_far => {
@@ -188,7 +188,7 @@ fn await_catch_up(
     lacked: u64,
 ) -> Result<SecondFailure, Violation> {
     let Some(knows) = chosen_at(cluster, follower) else { return Ok(SecondFailure::Over) };
-    let left = (cluster.slots() as u64).saturating_sub(knows.0);
+    let left = (cluster.checkers().slots() as u64).saturating_sub(knows.0);
     if left <= lacked / LEFT_DIVISOR {
         cluster.hit(Check::LagShrunk);
         return Ok(SecondFailure::Over);

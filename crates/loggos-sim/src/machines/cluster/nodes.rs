@@ -56,19 +56,6 @@ impl Cluster {
         text
     }
 
-    /// Whether a node started without its vote in any group, and was not seen with it since.
-    pub(crate) fn is_voteless(&self, node: usize) -> bool {
-        let id = self.nodes[node].id();
-        self.checkers.iter().any(|checker| checker.is_voteless(id))
-    }
-
-    /// Whether a node is a member of every group, by the newest configurations.
-    pub(crate) fn is_member(&self, node: &SimNode) -> bool {
-        self.checkers
-            .iter()
-            .all(|of| of.epochs().newest().configuration.member(node.id()).is_some())
-    }
-
     // ---- stops and pauses -------------------------------------------------------------------
 
     /// Stops a running node, and starts it again after the span. Returns whether it was running.
@@ -543,7 +530,7 @@ impl Cluster {
         for node in nodes.iter().map(|node| &self.nodes[*node]) {
             let is_damaged = node.disk_health().is_damaged();
             let groups = node.process().into_iter().flat_map(|process| process.groups());
-            for (replica, checker) in groups.map(|group| group.node()).zip(&self.checkers) {
+            for (replica, checker) in groups.map(|group| group.node()).zip(self.checkers.iter()) {
                 // A damaged node may lack records, as long as it does not claim to have them.
                 let is_excused = is_damaged && !replica.kept_slots().holds_all_records();
                 if !replica.identity().is_witness() && !is_excused {
