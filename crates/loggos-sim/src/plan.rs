@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use crate::machines::network::NetOptions;
 use crate::parts::fault_class::{Fault, FaultSet};
+use crate::parts::host::HostId;
 use loggos_base::limits::{KIB, MIB};
 use loggos_base::rng::Rng;
 use loggos_mutants::Mutant;
@@ -253,6 +254,11 @@ impl Plan {
     /// The number of hosts: nodes, then clients, then library clients.
     pub fn hosts(&self) -> usize {
         self.nodes + self.clients + self.library_clients
+    }
+
+    /// The host of a simulated client. Client hosts follow those of the nodes.
+    pub(crate) fn client_host(&self, client: usize) -> HostId {
+        HostId((self.nodes + client) as u16)
     }
 
     /// Whether the plan includes the fault, even if the limits then disabled it.

@@ -142,9 +142,9 @@ impl Faults {
             FaultStep::RepeatStop(node) => stops::repeat_stop(cluster, node),
             FaultStep::ResumeClient(client) => {
                 // A later pause or power loss may have extended the client's pause.
-                let until = cluster.clients()[client].paused_until();
+                let until = cluster.clients().simulated()[client].paused_until();
                 if until.is_some_and(|until| until <= cluster.now()) {
-                    cluster.resume_client(client)?;
+                    cluster.with_clients(|clients, env| clients.resume(env, client))?;
                 }
             }
             FaultStep::ResumeNode(node) => {

@@ -84,7 +84,7 @@ impl Simulator {
     /// # Errors
     /// The first violation.
     pub(crate) fn run(&mut self) -> Result<(), Violation> {
-        if self.cluster.library_wake().is_none() {
+        if self.cluster.clients().library().is_empty() {
             return self.run_until(|_| false);
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -112,8 +112,9 @@ impl Simulator {
     /// Runs to the end beside the tasks of the library clients.
     async fn run_beside_library(&mut self) -> Result<(), Violation> {
         let began = Instant::now();
-        let Some(wake) = self.cluster.library_wake() else { return Ok(()) };
-        self.cluster.spawn_library_clients(began);
+        let library = self.cluster.clients().library();
+        let wake = library.wake();
+        library.spawn(began);
         while self.cluster.phase() != Phase::Over {
             let now = Time(began.elapsed().as_nanos() as u64);
             if self.cluster.schedule_mut().next_at().is_some_and(|next| next <= now) {
@@ -121,7 +122,8 @@ impl Simulator {
                 continue;
             }
             self.cluster.schedule_mut().pass_until(now);
-            self.cluster.poll_library_clients()?;
+            self.cluster.with_clients(|clients, env| clients.poll_library(env))?;
+            self.cluster.deliver()?;
             let idle = now + IDLE_MAX;
             let next = self.cluster.schedule_mut().next_at().unwrap_or(idle).min(idle);
             tokio::select! {
@@ -157,7 +159,9 @@ impl Simulator {
                 }
             }
             SimEvent::StartNode(node) => self.start_node(node)?,
-            SimEvent::ClientTurn { client, number } => cluster.client_turn(client, number)?,
+            SimEvent::ClientTurn { client, number } => {
+                cluster.with_clients(|clients, env| clients.take_turn(env, client, number))?
+            }
             SimEvent::ChangeMembers => self.operator.act(cluster)?,
             SimEvent::ChangeTier => self.tier_operator.act(cluster),
             SimEvent::Store(event) => {
@@ -183,7 +187,7 @@ impl Simulator {
         let cluster = &mut self.cluster;
         self.operator.begin(cluster);
         self.tier_operator.begin(cluster);
-        cluster.start_clients();
+        cluster.with_clients(|clients, env| clients.start(env));
         self.faults.begin(cluster);
         self.scenario = Scenario::new(cluster);
         Phases::schedule(cluster);

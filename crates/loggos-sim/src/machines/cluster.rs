@@ -3,11 +3,14 @@
 //!
 //! The simulator owns it, takes the events from its queue and decides what happens. Faults,
 //! scenarios and phases reach the machines only through the methods here. `nodes` has the methods
-//! for nodes, `clients` those for clients and deliveries, and `tier` those for the object store.
+//! for nodes, and `tier` those for the object store. [`Clients`] runs the clients.
 
 mod active_faults;
 mod checkers;
+mod client_checks;
 mod clients;
+mod deliveries;
+mod env;
 pub(crate) mod event;
 mod holdings;
 mod nodes;
@@ -23,12 +26,12 @@ use std::time::Duration;
 
 use active_faults::{ActiveFaults, UNTIL_HEALED};
 use checkers::Checkers;
+use clients::Clients;
+use env::ClientEnv;
 
-use super::client::{ClientLocation, SimClient};
 use super::clock::RATE_TRUE;
-use super::library::LibraryClients;
-use super::network::{NetEvent, Network};
-use super::node::{CLUSTER, SimNode};
+use super::network::{Chunk, Delivery, NetEvent, Network};
+use super::node::SimNode;
 use super::store::SimStore;
 use crate::checks::Violation;
 use crate::checks::bounds::Bounds;
@@ -39,7 +42,7 @@ use crate::parts::time::{Schedule, Time};
 use crate::parts::trace::Trace;
 use crate::plan::{Plan, Stream};
 use loggos_base::rng::Rng;
-use loggos_base::{ClusterDigest, GroupId};
+use loggos_io::Event;
 use loggos_node::node::AppliedSlot;
 use loggos_paxos::Role;
 
@@ -63,10 +66,7 @@ pub(crate) struct Cluster {
     nodes: Vec<SimNode>,
     /// The nodes whose disks may lie and be corrupted: a minority.
     corruptible: Vec<bool>,
-    clients: Vec<SimClient>,
-    /// The time and number of each client's next turn.
-    client_turns: Vec<(Time, u64)>,
-    library: LibraryClients,
+    clients: Clients,
     checkers: Checkers,
     bounds: Bounds,
     faults: ActiveFaults,
@@ -101,9 +101,7 @@ impl Cluster {
             store: SimStore::new(&plan),
             nodes,
             corruptible,
-            clients: make_clients(&plan),
-            client_turns: vec![(Time::default(), 0); plan.clients],
-            library: LibraryClients::new(&plan),
+            clients: Clients::new(&plan),
             checkers: Checkers::new(&plan),
             bounds: Bounds::of(&plan),
             faults: ActiveFaults::default(),
@@ -149,6 +147,58 @@ impl Cluster {
 
     pub(crate) fn on_net_event(&mut self, event: NetEvent) {
         self.network.on_event(&mut self.schedule, event, &mut self.coverage);
+    }
+
+    /// Dispatches the network's deliveries to their hosts.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub(crate) fn deliver(&mut self) -> Result<(), Violation> {
+        loop {
+            let mut deliveries = self.network.take_deliveries();
+            if deliveries.is_empty() {
+                self.network.recycle(deliveries);
+                return Ok(());
+            }
+            for Delivery { host, event } in deliveries.drain(..) {
+                self.deliver_to(host, event)?;
+            }
+            self.network.recycle(deliveries);
+        }
+    }
+
+    fn deliver_to(&mut self, host: HostId, event: Event<Chunk>) -> Result<(), Violation> {
+        deliveries::record(&mut self.trace, self.schedule.now(), host, &event);
+        let index = usize::from(host.0);
+        let Some(client) = index.checked_sub(self.plan.nodes) else {
+            if let Some(process) = self.nodes[index].process_mut() {
+                process.io_mut().inbox.push(event);
+                self.wake_node(index);
+            }
+            return Ok(());
+        };
+        self.with_clients(|clients, env| clients.on_event(env, client, event))
+    }
+
+    // ---- clients ----------------------------------------------------------------------------
+
+    pub(crate) fn clients(&self) -> &Clients {
+        &self.clients
+    }
+
+    pub(crate) fn clients_mut(&mut self) -> &mut Clients {
+        &mut self.clients
+    }
+
+    /// Lets the clients act on the rest of the cluster.
+    pub(crate) fn with_clients<T>(
+        &mut self,
+        act: impl FnOnce(&mut Clients, &mut ClientEnv<'_>) -> T,
+    ) -> T {
+        let Cluster { plan, nodes, store, schedule, network, checkers, coverage, trace, .. } = self;
+        let mut env =
+            ClientEnv { plan, nodes, store, schedule, network, checkers, coverage, trace };
+        act(&mut self.clients, &mut env)
     }
 
     // ---- what a run reports -----------------------------------------------------------------
@@ -352,28 +402,4 @@ fn draw_corruptible(plan: &Plan, rng: &mut Rng) -> Vec<bool> {
         chosen[rng.below(nodes as u64) as usize] = true;
     }
     chosen
-}
-
-fn make_clients(plan: &Plan) -> Vec<SimClient> {
-    let make = |index: usize| {
-        let location = ClientLocation {
-            host: HostId((plan.nodes + index) as u16),
-            cluster: ClusterDigest::of_name(CLUSTER),
-            group: GroupId((index % plan.groups) as u16),
-            group_count: plan.groups as u16,
-            nodes: plan.nodes,
-        };
-        let seed = Stream::Client.seed(plan.seed, index);
-        let workload = plan.workload.clone();
-        let mut client = SimClient::new(index, location, workload, plan.operations_max, seed);
-        // Make one client read-only, since the others may block on appends while all disks are
-        // full.
-        if index == 1 && plan.faults.has(Fault::AllDisksFull) {
-            let workload = crate::plan::Workload { append_percent: 0, ..plan.workload.clone() };
-            client.set_workload(workload, u64::MAX);
-        }
-        client.set_habits(plan, index);
-        client
-    };
-    (0..plan.clients).map(make).collect()
 }

@@ -166,7 +166,7 @@ fn inject(cluster: &mut Cluster, strike: &Strike, is_founded: bool) -> Result<bo
             // The fault is counted when the message is sent.
             let delay = cluster.plan().core.election_timeout * (5 + more as u32 % 8) / 4;
             cluster.delay_next_transfer(delay);
-            cluster.request_transfer(client, other);
+            cluster.clients_mut().request_transfer(client, other);
             false
         }
         Fault::FarAway => move_away(cluster, node, span, more),
@@ -223,7 +223,9 @@ fn inject(cluster: &mut Cluster, strike: &Strike, is_founded: bool) -> Result<bo
             cluster.schedule_turn(node, now);
             true
         }
-        Fault::ClientDies => cluster.drop_client(client, None)?,
+        Fault::ClientDies => {
+            cluster.with_clients(|clients, env| clients.drop_connection(env, client, None))?
+        }
         _ => disks::strike(cluster, strike),
     };
     Ok(has_struck)
@@ -293,7 +295,9 @@ fn leave_leader_behind(cluster: &mut Cluster, more: u64) -> Result<bool, Violati
     let nodes = cluster.plan().nodes;
     let Some(leader) = cluster.leader().filter(|_| nodes > 2) else { return Ok(false) };
     for client in (0..cluster.plan().clients).filter(|client| more >> (34 + client) & 1 == 0) {
-        cluster.drop_client(client, Some((leader + 1) % nodes))?;
+        cluster.with_clients(|clients, env| {
+            clients.drop_connection(env, client, Some((leader + 1) % nodes))
+        })?;
     }
     let span = cluster.plan().core.election_timeout * (4 + more as u32 % 12) / 2;
     cluster.cut(pairs(nodes, |a, b| (a == leader) != (b == leader)), span);

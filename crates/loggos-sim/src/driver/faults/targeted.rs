@@ -154,9 +154,11 @@ impl TargetedFaults {
             Fault::TargetStalled => stall_target(cluster, node),
             Fault::LeaderStalled | Fault::LeaderDiskFull => strike_leaders_disk(cluster, fault),
             Fault::LightTraffic => self.change_leader(cluster, span, &mut rng),
-            Fault::ClientPaused => cluster.pause_client(client, span),
+            Fault::ClientPaused => {
+                cluster.with_clients(|clients, env| clients.pause(env, client, span))
+            }
             Fault::ClientPowerCut => {
-                cluster.power_off_client(client, span);
+                cluster.with_clients(|clients, env| clients.power_off(env, client, span));
                 cluster.hit(fault);
             }
             _ => unreachable!("every class of the list is handled"),
@@ -293,7 +295,7 @@ impl TargetedFaults {
     /// Makes every client request a leadership transfer, usually to `target`.
     pub(crate) fn request_transfers(&mut self, cluster: &mut Cluster, target: usize) {
         let (rng, nodes) = (&mut self.rng, cluster.plan().nodes as u64);
-        cluster.request_transfers(|| {
+        cluster.clients_mut().request_transfers(|| {
             let other = rng.below(nodes) as usize;
             if rng.below(4) == 0 { other } else { target }
         });

@@ -63,7 +63,9 @@ impl Liveness {
     pub(super) fn begin(cluster: &mut Cluster) -> Result<Liveness, Violation> {
         cluster.set_phase(Phase::Liveness);
         wrong_disks::restore_all(cluster);
-        (0..cluster.plan().clients).try_for_each(|client| cluster.resume_client(client))?;
+        (0..cluster.plan().clients).try_for_each(|client| {
+            cluster.with_clients(|clients, env| clients.resume(env, client))
+        })?;
         let (quorum, voteless) = choose_healed(cluster);
         let healed = [&quorum[..], &voteless[..]].concat();
         let is_healed = |host: HostId| healed.contains(&usize::from(host.0));
@@ -109,19 +111,19 @@ impl Liveness {
     /// # Errors
     /// When the progress takes too long.
     pub(super) fn check(&mut self, cluster: &mut Cluster) -> Result<bool, Violation> {
-        let mut clients = cluster.clients().iter();
+        let mut clients = cluster.clients().simulated().iter();
         if self.is_store_down && !clients.any(|client| client.missing().contains(&Demand::Append)) {
             cluster.store_mut().heal();
             cluster.hit(Check::AppendedWithoutStore);
             (self.is_store_down, self.since) = (false, cluster.now());
         }
         let took = cluster.now().since(self.since);
-        if self.target.is_none() && cluster.missing().iter().all(Vec::is_empty) {
+        if self.target.is_none() && cluster.clients().missing().iter().all(Vec::is_empty) {
             self.progress_after = self.progress_after.max(Some(took));
             // Stop the clients' appends, so that every node can catch up with the chosen slots.
             let workload = cluster.plan().workload.clone();
             let quiet = Workload { session_life: None, transfers: false, ..workload };
-            cluster.set_workload(&quiet, 0);
+            cluster.clients_mut().set_workload(&quiet, 0);
             let chosen = cluster.checkers().iter().map(Checker::slots);
             self.target = Some(chosen.map(|slots| Slot(slots as u64)).collect());
         }
@@ -186,7 +188,7 @@ impl Liveness {
              restarted {has_restarted}, store down {is_store_down}; ",
             liveness_bound(cluster.plan()),
         );
-        let missing: Vec<Vec<Demand>> = cluster.missing();
+        let missing: Vec<Vec<Demand>> = cluster.clients().missing();
         for (index, missing) in missing.iter().enumerate() {
             text.push_str(&format!("client {} lacks {missing:?}; ", index + 1));
         }
@@ -244,8 +246,8 @@ fn begin_checklists(cluster: &mut Cluster, healed: &[usize]) -> Result<(), Viola
         eases_off: !is_loaded || cluster.plan().library_clients > 0,
         ..cluster.plan().workload.clone()
     };
-    cluster.set_workload(&workload, u64::MAX);
-    cluster.begin_checklists(PROGRESS_APPENDS, healed)
+    cluster.clients_mut().set_workload(&workload, u64::MAX);
+    cluster.with_clients(|clients, env| clients.begin_checklists(env, PROGRESS_APPENDS, healed))
 }
 
 /// Breaks a node that is not healed until the settling phase, in one of several ways, if the plan

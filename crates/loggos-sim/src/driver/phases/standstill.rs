@@ -43,7 +43,8 @@ impl Standstill {
         let healthy = (0..nodes).filter(|node| is_healthy(cluster, *node));
         let healthy: Vec<HostId> = healthy.map(|node| HostId(node as u16)).collect();
         for group in 0..groups {
-            let clients = || cluster.clients().iter().enumerate().skip(group).step_by(groups);
+            let clients =
+                || cluster.clients().simulated().iter().enumerate().skip(group).step_by(groups);
             let history = cluster.checkers()[group].history();
             let acknowledged = clients().map(|(_, client)| client.acknowledged()).sum();
             let waits = clients().any(|(index, client)| {

@@ -114,7 +114,7 @@ impl UnequalDisks {
         // A load that refills a small disk between two trims would keep it full.
         let light =
             Workload { inflight: 1, think_max: LOOK_INTERVAL, ..cluster.plan().workload.clone() };
-        cluster.set_workload(&light, u64::MAX);
+        cluster.clients_mut().set_workload(&light, u64::MAX);
         if cluster.rng().below(2) == 0 {
             for node in nodes.clone() {
                 cluster.stop_node(node, true, Duration::from_millis(10));

@@ -8,7 +8,7 @@ use loggos_node::node::{NodeFailure, RecoveredState};
 use loggos_paxos::Role;
 
 use super::event::{FaultStep, FaultTarget, SimEvent};
-use super::{Cluster, holdings, votes};
+use super::{Cluster, client_checks, holdings, votes};
 use crate::checks::{Checker, SentMessages, Violation, connections, inspected, stored};
 use crate::machines::network::NetCommand;
 use crate::machines::node::{DownReason, GroupServer, SimNode, corruption_flags};
@@ -463,7 +463,10 @@ impl Cluster {
                         }
                     }
                 }
-                NetCommand::Close(conn) => self.check_close(id, *conn)?,
+                NetCommand::Close(conn) => {
+                    let clients = self.clients.simulated();
+                    client_checks::check_close(&self.plan, &self.network, clients, id, *conn)?;
+                }
                 _ => {}
             }
             self.network.command(&mut self.schedule, host, command);
