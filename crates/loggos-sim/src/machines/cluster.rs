@@ -14,6 +14,7 @@ mod env;
 pub(crate) mod event;
 mod holdings;
 mod nodes;
+mod recovery;
 mod refusals;
 mod tier;
 mod votes;

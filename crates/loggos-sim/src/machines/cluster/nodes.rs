@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use loggos_base::{Ballot, GroupId, Instant, NodeId, Slot};
-use loggos_log::LogError;
 use loggos_node::node::{NodeFailure, RecoveredState};
 use loggos_paxos::Role;
 
 use super::event::{FaultStep, FaultTarget, SimEvent};
-use super::{Cluster, client_checks, holdings, votes};
-use crate::checks::{Checker, SentMessages, Violation, connections, inspected, stored};
+use super::{Cluster, client_checks, holdings, recovery, votes};
+use crate::checks::{SentMessages, Violation, connections, inspected, stored};
 use crate::machines::network::NetCommand;
-use crate::machines::node::{DownReason, GroupServer, SimNode, corruption_flags};
+use crate::machines::node::{DownReason, GroupServer, SimNode};
 use crate::parts::coverage::{Branch, Check};
 use crate::parts::fault_class::Fault;
 use crate::parts::host::HostId;
@@ -152,80 +151,12 @@ impl Cluster {
         &mut self,
         node: usize,
     ) -> Result<Option<Vec<RecoveredState>>, Violation> {
-        let recovery = |text: String| Err(Violation::new("recovery", text));
-        let started = &self.nodes[node];
-        let (id, health) = (started.id(), started.disk_health());
-        let process = started.process().expect("it has just started");
-        let found: Vec<RecoveredState> =
-            process.groups().iter().map(|group| group.node().probe().recovered().clone()).collect();
-        let (is_damaged, has_lied) = (health.is_damaged(), health.has_lied());
-        // Read errors can also cost a node its vote. After a truncation it stays voteless, across
-        // restarts, until it has recovered the lost slots.
-        let is_sound = !health.may_fail()
-            && !self.checkers.iter().any(|checker| checker.is_voteless(id))
-            && !started.has_disk_failed();
-        for (group, found) in found.iter().enumerate() {
-            self.coverage.add(Branch::StartedVoteless, u64::from(!found.votes));
-            if !found.votes && is_sound {
-                return recovery(format!("node {id} starts without a vote on a sound disk"));
-            }
-            if !found.votes {
-                // The node has truncated the damaged data.
-                self.nodes[node].disk_health_mut().forget_segment_damage(group);
-            }
-        }
-        self.check_corruption_flags(node)?;
-        let durable = self.nodes[node].durable_entries();
-        let misses = |((checker, found), durable): ((&Checker, &RecoveredState), &u64)| {
-            let forgets = is_damaged && !checker.holds_sent(id, found);
-            forgets || found.votes && found.entries < *durable
-        };
-        if self.checkers.iter().zip(&found).zip(durable).any(misses) {
-            if !has_lied {
-                return recovery(format!("node {id} goes on without {durable:?}: {found:?}"));
-            }
-            // Nothing on the disk shows that something is missing, so no protocol can survive it.
-            self.coverage.hit(Branch::DiskLied);
+        let Cluster { nodes, plan, checkers, coverage, .. } = self;
+        let found = recovery::check_start(&mut nodes[node], plan, checkers, coverage)?;
+        if found.is_none() {
             self.end_process(node, DownReason::Evicted, true);
-            return Ok(None);
         }
-        for (group, found) in found.iter().enumerate() {
-            self.nodes[node].set_durable_entry(group, found.entries);
-        }
-        let is_restart = self.nodes[node].starts() > 1;
-        let coverage = &mut self.coverage;
-        coverage.add(Branch::DamageSurvived, u64::from(is_damaged));
-        coverage.add(Branch::Reopened, u64::from(is_restart));
-        for (checker, found) in self.checkers.iter_mut().zip(&found) {
-            checker.recovered(id, found, coverage)?;
-            coverage.add(Branch::TornTailCut, u64::from(found.torn_bytes > 0));
-            coverage.add(Branch::PromiseRepaired, u64::from(found.promise_repaired));
-            coverage.add(Branch::FooterDamaged, u64::from(found.footers_damaged));
-            coverage.add(Branch::AcceptedRecovered, found.accepted.len() as u64);
-            coverage.add(Branch::CheckpointUsed, u64::from(found.checkpoint.0 > Slot::NONE));
-        }
-        Ok(Some(found))
-    }
-
-    /// Checks that a single node with a corruption flag restarts only if the damage is gone. A node
-    /// with peers may restart, and its scrub finds the damage again.
-    fn check_corruption_flags(&mut self, node: usize) -> Result<(), Violation> {
-        let started = &self.nodes[node];
-        let health = started.disk_health();
-        let flags = corruption_flags(started.disk(), self.plan.groups);
-        for (group, is_flagged) in flags.into_iter().enumerate() {
-            if !health.corruption_flags_at_start()[group] {
-                continue;
-            }
-            if let Some(damage) =
-                health.segment_damage(started.disk(), group).filter(|_| self.plan.nodes == 1)
-            {
-                let text = format!("node {} had found damage, and opens over it", started.id());
-                return Err(Violation::new("corruption flag", format!("{text}: {damage}")));
-            }
-            self.coverage.add(Branch::CorruptionFlagRemoved, u64::from(!is_flagged));
-        }
-        Ok(())
+        Ok(found)
     }
 
     /// Lets a started node accept connections.
@@ -295,29 +226,7 @@ impl Cluster {
         node: usize,
         failure: &NodeFailure,
     ) -> Result<(), Violation> {
-        let failed = &mut self.nodes[node];
-        let health = failed.disk_health();
-        let (may_fail, has_errors) = (health.may_fail(), health.has_errors(failed.disk()));
-        let is_corrupt = matches!(failure, NodeFailure::Open(LogError::Corrupt(_)));
-        if may_fail && is_corrupt && !health.is_beyond_repair() && self.plan.nodes > 1 {
-            let text = format!("node {} stops for what its peers have: {failure}", failed.id());
-            return Err(Violation::new("repair", text));
-        }
-        if may_fail && is_corrupt {
-            // The scrub has found damage that a fully verifying startup would have rejected.
-            failed.set_down(DownReason::Refused(failure.to_string()));
-            self.coverage.hit(Branch::ScrubFoundDamage);
-            self.coverage.hit(Branch::DamageFound);
-            let is_flagged = corruption_flags(failed.disk(), self.plan.groups).contains(&true);
-            self.coverage.add(Branch::CorruptionFlagWritten, u64::from(is_flagged));
-            if !is_flagged && !failed.has_disk_failed() {
-                let text = format!("node {} leaves no corruption flag for {failure}", failed.id());
-                return Err(Violation::new("corruption flag", text));
-            }
-        } else if !may_fail && !has_errors {
-            let text = format!("node {} stops for what it must survive: {failure}", failed.id());
-            return Err(Violation::new("recovery", text));
-        }
+        recovery::check_failure(&mut self.nodes[node], failure, &self.plan, &mut self.coverage)?;
         self.restart_soon(node, RESTART_MAX);
         Ok(())
     }
