@@ -14,6 +14,7 @@ mod env;
 pub(crate) mod event;
 mod holdings;
 mod nodes;
+mod observer;
 mod recovery;
 mod refusals;
 mod tier;
@@ -29,13 +30,13 @@ use active_faults::{ActiveFaults, UNTIL_HEALED};
 use checkers::Checkers;
 use clients::Clients;
 use env::ClientEnv;
+use observer::Observer;
 
 use super::clock::RATE_TRUE;
 use super::network::{Chunk, Delivery, NetEvent, Network};
 use super::node::SimNode;
 use super::store::SimStore;
 use crate::checks::Violation;
-use crate::checks::bounds::Bounds;
 use crate::parts::coverage::{Counter, Coverage};
 use crate::parts::fault_class::Fault;
 use crate::parts::host::HostId;
@@ -44,7 +45,6 @@ use crate::parts::trace::Trace;
 use crate::plan::{Plan, Stream};
 use loggos_base::rng::Rng;
 use loggos_io::Event;
-use loggos_node::node::AppliedSlot;
 use loggos_paxos::Role;
 
 /// The phases of a run.
@@ -69,15 +69,14 @@ pub(crate) struct Cluster {
     corruptible: Vec<bool>,
     clients: Clients,
     checkers: Checkers,
-    bounds: Bounds,
+    observer: Observer,
     faults: ActiveFaults,
     phase: Phase,
     coverage: Coverage,
     trace: Trace,
     /// Randomness for decisions that have no dedicated stream.
     rng: Rng,
-    // Scratch buffers, kept to avoid allocations.
-    applied: Vec<AppliedSlot>,
+    /// A scratch buffer, kept to avoid allocations.
     sent: Vec<u8>,
 }
 
@@ -104,13 +103,12 @@ impl Cluster {
             corruptible,
             clients: Clients::new(&plan),
             checkers: Checkers::new(&plan),
-            bounds: Bounds::of(&plan),
+            observer: Observer::new(&plan),
             faults: ActiveFaults::default(),
             phase: Phase::Safety,
             coverage: Coverage::default(),
             trace: Trace::new(plan.hosts()),
             rng,
-            applied: Vec::new(),
             sent: Vec::new(),
             plan,
         }

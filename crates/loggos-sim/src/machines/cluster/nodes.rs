@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use loggos_base::{Ballot, GroupId, Instant, NodeId, Slot};
+use loggos_base::{Ballot, GroupId, Instant, NodeId};
 use loggos_node::node::{NodeFailure, RecoveredState};
-use loggos_paxos::Role;
 
 use super::event::{FaultStep, FaultTarget, SimEvent};
-use super::{Cluster, client_checks, holdings, recovery, votes};
-use crate::checks::{SentMessages, Violation, connections, inspected, stored};
+use super::observer::ObserverEnv;
+use super::{Cluster, client_checks, recovery, votes};
+use crate::checks::{SentMessages, Violation, inspected};
 use crate::machines::network::NetCommand;
 use crate::machines::node::{DownReason, GroupServer, SimNode};
 use crate::parts::coverage::{Branch, Check};
@@ -236,97 +236,13 @@ impl Cluster {
     /// # Errors
     /// The first violation.
     pub(crate) fn observe_node(&mut self, node: usize) -> Result<(), Violation> {
-        (0..self.plan.groups).try_for_each(|group| self.observe_group(node, group))
-    }
-
-    fn observe_group(&mut self, node: usize, group: usize) -> Result<(), Violation> {
-        let now = self.schedule.now();
-        let (coverage, checker) = (&mut self.coverage, &mut self.checkers[group]);
-        let observed = &mut self.nodes[node];
-        let (id, host) = (observed.id(), observed.host());
-        let process = observed.process_mut().expect("only a running node is observed");
-        let migrated = std::mem::take(&mut process.io_mut().migrated);
-        coverage.add(Branch::ConnectionMigrated, migrated);
-        let served = process.group_mut(group);
-        served.node_mut().audit_mut().take_applied(&mut self.applied);
-        let mut installed = served.node_mut().audit_mut().take_installed().into_iter().peekable();
-        for applied in self.applied.drain(..) {
-            if let Some((slot, state)) = installed.next_if(|(slot, _)| *slot < applied.slot) {
-                checker.installed(id, slot, &state, coverage)?;
-            }
-            let records = u64::from(applied.layout.records());
-            let numbers = [applied.slot.0, applied.ballot.round, records];
-            self.trace.add(now, host, "applied", numbers);
-            checker.applied(now, id, &applied, self.store.bucket(), coverage)?;
+        let Cluster { plan, nodes, coverage, trace, .. } = self;
+        let (now, bucket) = (self.schedule.now(), self.store.bucket());
+        for (group, checker) in self.checkers.iter_mut().enumerate() {
+            let env = ObserverEnv { now, plan, bucket, nodes, checker, coverage, trace };
+            self.observer.observe(env, node, group)?;
         }
-        installed.try_for_each(|(slot, state)| checker.installed(id, slot, &state, coverage))?;
-        let watermarks = served.node().watermarks();
-        if served.is_comparison_due(watermarks.applied) {
-            coverage.hit(Check::StateCompared);
-            checker.check_state(id, watermarks.applied, &served.node().machine().encode())?;
-        }
-        checker.check_watermarks(id, watermarks)?;
-        connections::check(id, served.node())?;
-        stored::check_log_start(served.node(), Slot(checker.slots() as u64))?;
-        let gauges = served.server().gauges();
-        self.bounds.check(id, &gauges)?;
-        let progress = served.observe_progress(now, &gauges, coverage);
-        let holder = (id, watermarks.promised, served.node().machine().epoch());
-        let (granted, lease) = (served.node().core().granted(), served.node().core().lease_until());
-        if let Some((before, role)) = served.observe_role(now) {
-            let number = match role {
-                Role::Follower { leader } => leader.map_or(0, |id| u64::from(id.0)),
-                Role::Candidate => 100,
-                Role::Leader => 101,
-            };
-            self.trace.add(
-                now,
-                host,
-                "role",
-                [number, watermarks.promised.round, watermarks.chosen.0],
-            );
-            coverage.add(Branch::Elected, u64::from(role == Role::Leader));
-            let has_room = served.node().log().has_room();
-            coverage.add(Branch::ElectedWithRoom, u64::from(role == Role::Leader && has_room));
-            coverage.add(Branch::SteppedDown, u64::from(before == Role::Leader));
-            let has_failed = before == Role::Candidate && role != Role::Leader;
-            coverage.add(Branch::CandidateFailed, u64::from(has_failed));
-        }
-        let snapshot = served.node().probe().snapshot_progress();
-        if snapshot.is_some_and(|(_, received, size)| received == size) {
-            observed.disk_health_mut().note_snapshot();
-        }
-        observed.set_durable_entry(group, progress.durable_entry);
-        if progress.has_damage {
-            observed.disk_health_mut().forget_segment_damage(group);
-        }
-        let health = observed.disk_health();
-        if progress.is_verified && health.is_damaged() {
-            if let Some(damage) = health.segment_damage(observed.disk(), group) {
-                let text = format!("node {id} reports that all is verified, over {damage}");
-                return Err(Violation::new("scrub", text));
-            }
-            coverage.add(Check::ScrubChecked, u64::from(progress.scrubbed > 0));
-        }
-        holdings::check(observed, group, &self.plan, coverage)?;
-        let served = observed.process_mut().expect("it runs").group_mut(group);
-        let keeps_less = served.observe_keep_from();
-        let nodes = &self.nodes;
-        if keeps_less {
-            votes::check_witness(nodes, (node, group), &self.plan, checker, coverage)?;
-        }
-        let clock = |id: NodeId| nodes[usize::from(id.0) - 1].clock_time(now);
-        let is_unreliable = |id: NodeId| nodes[usize::from(id.0) - 1].clock().is_unreliable(now);
-        if let Some(granted) = granted {
-            checker.leases_mut().granted(id, granted, &clock);
-        }
-        match lease.filter(|until| clock(id) < *until && !is_unreliable(id)) {
-            Some(_) => {
-                let voters = checker.epochs().newest();
-                checker.leases().held(holder, voters, &clock, &is_unreliable, coverage)
-            }
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     // ---- output -----------------------------------------------------------------------------
