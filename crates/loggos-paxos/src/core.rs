@@ -1,7 +1,7 @@
 //! The core: it passes each input to the parts that it concerns, and changes the role.
 //!
 //! The node calls [`Core::step`]. A core consists of a [`Replica`], the state that it keeps in
-//! every role, and of a [`Candidacy`] or a [`Leadership`] while it campaigns or leads.
+//! every role, and of a [`RoleState`], which may hold a [`Candidacy`] or a [`Leadership`].
 //! `core/phase1.rs` decides who leads (elections, promises, epochs), and `core/phase2.rs` what is
 //! chosen (votes, acceptances, catching up). The rules are in types of their own (`acceptor`,
 //! `election`, `recovery`, `replication`, `lease`, `read_index`, …), none of which changes another.
@@ -20,7 +20,7 @@ use std::hash::{Hash, Hasher};
 use crate::Value;
 use crate::durability::acceptor::{Durable, check_recovered};
 use crate::durability::own_disk;
-use crate::durability::truncation::{OwnTruncation, PeerTruncation};
+use crate::durability::truncation::OwnTruncation;
 use crate::interface::config::{Config, ConfigError};
 use crate::interface::counters::CoreCounters;
 use crate::interface::effect::{Effect, Effects, Input, PersistId, Recovered, Role, Truncation};
@@ -33,28 +33,8 @@ use crate::reads::lease::Granted;
 use crate::roles::candidacy::Candidacy;
 use crate::roles::leadership::Leadership;
 use crate::roles::replica::Replica;
+use crate::roles::role_state::RoleState;
 use loggos_base::{Ballot, Instant, NodeId, Slot};
-
-/// The replica's current role, with the state specific to that role.
-#[derive(Clone)]
-#[expect(clippy::large_enum_variant, reason = "one for each replica")]
-enum RoleState<V> {
-    /// Accepts what others propose.
-    Following,
-    /// Phase 1: campaigns to lead.
-    Campaigning(Candidacy<V>),
-    /// Phase 2: proposes values.
-    Leading(Leadership<V>),
-}
-
-impl<V> RoleState<V> {
-    fn leading(&self) -> Option<&Leadership<V>> {
-        match self {
-            RoleState::Leading(leading) => Some(leading),
-            _ => None,
-        }
-    }
-}
 
 /// One replica's Multi-Paxos state machine. See the crate documentation for its guarantees.
 #[derive(Clone)]
@@ -109,11 +89,13 @@ impl<V: Value> Core<V> {
                 self.snapshot_installed(through, membership, effects)
             }
             Input::NewerMembers { epoch, members } => self.newer_members(epoch, members, effects),
-            Input::PeerConnected(id) => self.peer_connected(id, effects),
-            Input::PeerDisconnected(id) => self.peer_disconnected(id, effects),
+            Input::PeerConnected(id) => self.role.peer_connected(id, &mut self.replica, effects),
+            Input::PeerDisconnected(id) => {
+                self.role.peer_disconnected(id, &mut self.replica, effects)
+            }
             Input::PeerLost(id) => self.peer_lost(id, effects),
             Input::Tick => self.tick(effects),
-            Input::EndOfTurn => self.end_turn(effects),
+            Input::EndOfTurn => self.role.end_turn(&mut self.replica, effects),
         }
         if self.epoch() > epoch {
             self.begin_epoch(effects);
@@ -132,7 +114,7 @@ impl<V: Value> Core<V> {
         self.replica.view.note_contact(peer);
         match message {
             Message::PreVote { ballot, chosen } if is_valid_ballot_from(ballot, from) => {
-                self.on_pre_vote(peer, ballot, chosen, fx)
+                self.role.on_pre_vote(peer, ballot, chosen, &mut self.replica, fx)
             }
             Message::Prepare { ballot, chosen, release } if is_valid_ballot_from(ballot, from) => {
                 self.on_prepare(peer, ballot, chosen, release, fx)
@@ -173,10 +155,19 @@ impl<V: Value> Core<V> {
             }
             Message::Nack { ballot, promised } => self.on_nack(ballot, promised, fx),
             Message::Accepted { ballot, slot } => self.on_accepted(peer, ballot, slot, fx),
-            Message::AcceptRejected { ballot, slot } => self.on_accept_rejected(peer, ballot, slot),
+            Message::AcceptRejected { ballot, slot } => {
+                self.role.on_accept_rejected(peer, ballot, slot, &mut self.replica)
+            }
             Message::HeartbeatReply { ballot, sequence, chosen, granted, priority, fitness } => {
                 self.replica.view.note_fitness(peer, priority, fitness);
-                self.on_heartbeat_reply(peer, ballot, chosen, (sequence, granted), fx)
+                self.role.on_heartbeat_reply(
+                    peer,
+                    ballot,
+                    chosen,
+                    (sequence, granted),
+                    &mut self.replica,
+                    fx,
+                )
             }
             Message::ReadIndex { id, lease } => {
                 // Only a leader answers. The follower will hear of another one, or ask again.
@@ -197,9 +188,11 @@ impl<V: Value> Core<V> {
                 });
             }
             Message::Truncation { ballot, sequence, id, votes } => {
-                self.on_truncation(peer, ballot, (sequence, id, votes), fx)
+                self.role.on_truncation(peer, ballot, (sequence, id, votes), &mut self.replica, fx)
             }
-            Message::SlotsTrimmed { through } => self.on_slots_trimmed(peer, through, fx),
+            Message::SlotsTrimmed { through } => {
+                self.role.on_slots_trimmed(peer, through, &mut self.replica, fx)
+            }
             // The node handles these messages, not the core.
             Message::Snapshot(_) | Message::StateHash { .. } => {}
             // Ignore a ballot that is out of range or not the sender's own. It indicates corruption
@@ -229,31 +222,13 @@ impl<V: Value> Core<V> {
             Durable::Outdated => {}
         }
         self.replica.remove_repaired_truncation(fx);
-        self.fetch_missing(None, fx);
-    }
-
-    fn peer_connected(&mut self, id: NodeId, fx: &mut Effects<V>) {
-        let Some(peer) = self.replica.view.peer_index(id) else { return };
-        self.replica.view.connected(peer);
-        self.replica.report_truncation(peer, 0, fx);
-        match &mut self.role {
-            RoleState::Following => {}
-            RoleState::Campaigning(candidacy) => candidacy.repeat_to(peer, &mut self.replica, fx),
-            RoleState::Leading(leading) => leading.restart_stream(peer, &mut self.replica, fx),
-        }
-        self.repeat_fetch(peer, fx);
-    }
-
-    fn peer_disconnected(&mut self, id: NodeId, fx: &mut Effects<V>) {
-        let Some(peer) = self.replica.view.peer_index(id) else { return };
-        self.replica.view.disconnected(peer);
-        self.repeat_fetch(peer, fx);
+        self.role.fetch_missing(None, &mut self.replica, fx);
     }
 
     fn peer_lost(&mut self, id: NodeId, fx: &mut Effects<V>) {
         let Some(peer) = self.replica.view.peer_index(id) else { return };
         self.leader_lost(id, fx);
-        self.repeat_fetch(peer, fx);
+        self.role.repeat_fetch(peer, &mut self.replica, fx);
     }
 
     fn tick(&mut self, fx: &mut Effects<V>) {
@@ -267,20 +242,6 @@ impl<V: Value> Core<V> {
         let Replica { catch_up, read_index, acceptor, view, counters, .. } = &mut self.replica;
         catch_up.tick(acceptor, view, counters, fx);
         read_index.tick(view, counters, fx);
-    }
-
-    fn end_turn(&mut self, fx: &mut Effects<V>) {
-        let replica = &mut self.replica;
-        match &mut self.role {
-            RoleState::Leading(leading) => leading.end_turn(replica, fx),
-            RoleState::Following => {
-                let leader = replica.election.leader().and_then(|id| replica.view.peer_index(id));
-                if let Some(leader) = leader {
-                    replica.read_index.ask_leader(leader, &replica.view, fx);
-                }
-            }
-            RoleState::Campaigning(_) => {}
-        }
     }
 
     /// Whether [`Input::EndOfTurn`] could have an effect.
@@ -327,13 +288,6 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// Ends any transfer in progress. `by` is the member that is taking over, if known.
-    fn end_transfer(&mut self, by: Option<NodeId>, fx: &mut Effects<V>) {
-        if let RoleState::Leading(leading) = &mut self.role {
-            leading.end_transfer(by, &self.replica, fx);
-        }
-    }
-
     // ---- transfers: the target ----
 
     /// The leader transfers its leadership to this replica: campaign at once.
@@ -366,30 +320,6 @@ impl<V: Value> Core<V> {
         self.replica.lease_grantor.end(now);
         self.follow(None, fx);
         self.start_prepare(release, fx);
-    }
-
-    // ---- what was truncated from a peer's log; see `truncation` ----
-
-    fn on_truncation(
-        &mut self,
-        peer: usize,
-        promised: Ballot,
-        report: (u64, u64, bool),
-        fx: &mut Effects<V>,
-    ) {
-        let mut truncation =
-            PeerTruncation::new(report, self.replica.view.truncation_mut(peer).take());
-        // Any leader can give a bound, because it proposed all recovered values in the same step in
-        // which it began to lead.
-        if let RoleState::Leading(leading) = &self.role
-            && !leading.is_ending
-            && promised <= leading.ballot()
-        {
-            let (ballot, (_, id, _)) = (leading.ballot(), report);
-            let through = truncation.bound_at(ballot, leading.replication.last());
-            self.replica.view.send(peer, Message::TruncationBound { ballot, id, through }, fx);
-        }
-        *self.replica.view.truncation_mut(peer) = Some(truncation);
     }
 
     // ---- the local disk, and shutdown ----

@@ -3,3 +3,4 @@
 pub(crate) mod candidacy;
 pub(crate) mod leadership;
 pub(crate) mod replica;
+pub(crate) mod role_state;

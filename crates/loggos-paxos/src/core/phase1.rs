@@ -13,7 +13,6 @@ use crate::durability::own_disk;
 use crate::interface::effect::{Effect, Effects};
 use crate::interface::message::{Message, Release};
 use crate::members::membership::Membership;
-use crate::phase1::election::is_far_behind;
 use crate::phase1::transfer::TransferBackoff;
 use crate::phase2::catch_up::CatchUp;
 use crate::roles::candidacy::{Candidacy, Outcome};
@@ -74,61 +73,6 @@ impl<V: Value> Core<V> {
 
     // ---- the pre-vote ----
 
-    pub(super) fn on_pre_vote(
-        &mut self,
-        peer: usize,
-        ballot: Ballot,
-        chosen: Slot,
-        fx: &mut Effects<V>,
-    ) {
-        self.replica.view.note_chosen(peer, chosen);
-        let now = self.replica.view.now();
-        // A replica with a stalled disk refuses, because it could not make its promise durable and
-        // would hold up the campaign. A ballot equal to the promise is allowed: the sender is
-        // repeating its own campaign.
-        let granted = ballot >= self.promised()
-            && !self.hears_leader()
-            && !self.replica.lease_grantor.is_bound_against(Some(ballot.node), Release::NONE, now)
-            && !self.replica.is_disk_stalled()
-            && self.has_vote();
-        if granted {
-            self.campaign_instead_of(chosen);
-        }
-        let (promised, chosen) = (self.promised(), self.chosen());
-        if !self.has_vote() {
-            // Tell the candidate why this replica cannot vote.
-            self.replica.report_truncation(peer, 0, fx);
-        }
-        let reply = Message::PreVoteReply { ballot, granted, promised, chosen };
-        self.replica.view.send(peer, reply, fx);
-        self.fetch_missing(Some(peer), fx);
-    }
-
-    /// Whether a leader (or a candidate with a quorum of promises) is alive, itself included.
-    fn hears_leader(&self) -> bool {
-        match self.role {
-            RoleState::Leading(_) | RoleState::Campaigning(Candidacy::Recovering(_)) => true,
-            RoleState::Campaigning(_) => false,
-            RoleState::Following => self.replica.election.hears_leader(&self.replica.view),
-        }
-    }
-
-    /// Brings this replica's campaign forward if it has granted a pre-vote to a candidate whose
-    /// watermark, `chosen`, is far behind. That candidate will defer (see [`Outcome::Deferred`]).
-    /// Its pre-vote also suggests that it is now free to promise, for example because its wait
-    /// after startup has ended.
-    fn campaign_instead_of(&mut self, chosen: Slot) {
-        let waits = matches!(
-            self.role,
-            RoleState::Following | RoleState::Campaigning(Candidacy::PreVoting(_))
-        );
-        if waits && is_far_behind(chosen, self.chosen(), &self.replica.view) {
-            let interval = self.config().heartbeat_interval;
-            let soon = self.replica.rng.between(Duration::ZERO, interval / 2);
-            self.replica.election.campaign_by(self.replica.view.now() + soon);
-        }
-    }
-
     pub(super) fn on_pre_vote_reply(
         &mut self,
         peer: usize,
@@ -142,7 +86,7 @@ impl<V: Value> Core<V> {
         self.as_candidate(fx, |candidacy, replica, fx| {
             candidacy.on_pre_vote_reply(peer, (ballot, granted), promised, replica, fx)
         });
-        self.fetch_missing(Some(peer), fx);
+        self.role.fetch_missing(Some(peer), &mut self.replica, fx);
     }
 
     // ---- phase 1a and 1b ----
@@ -200,7 +144,7 @@ impl<V: Value> Core<V> {
             (self.replica.acceptor.report(), self.replica.own_truncation.is_some());
         let promise = Message::Promise { ballot, chosen: self.chosen(), accepted, truncated };
         if is_new {
-            self.end_transfer(Some(ballot.node), fx);
+            self.role.end_transfer(Some(ballot.node), &self.replica, fx);
             self.follow(None, fx);
             self.replica.schedule_election();
             let then = vec![self.replica.view.outgoing(peer, promise)];
@@ -209,7 +153,7 @@ impl<V: Value> Core<V> {
             // A repeated Prepare: resend the promise, since the first reply may have been lost.
             self.replica.view.send(peer, promise, fx);
         }
-        self.fetch_missing(Some(peer), fx);
+        self.role.fetch_missing(Some(peer), &mut self.replica, fx);
     }
 
     pub(super) fn on_nack(&mut self, ballot: Ballot, promised: Ballot, fx: &mut Effects<V>) {
@@ -220,7 +164,7 @@ impl<V: Value> Core<V> {
             RoleState::Leading(leading) => Some(leading.ballot()),
         };
         if own == Some(ballot) && promised > ballot {
-            self.end_transfer(Some(promised.node), fx);
+            self.role.end_transfer(Some(promised.node), &self.replica, fx);
             self.give_up(fx);
         }
     }
@@ -236,7 +180,7 @@ impl<V: Value> Core<V> {
 
     /// Becomes a follower, from any role. The caller must schedule the next election.
     pub(super) fn follow(&mut self, leader: Option<NodeId>, fx: &mut Effects<V>) {
-        self.end_transfer(None, fx);
+        self.role.end_transfer(None, &self.replica, fx);
         self.role = RoleState::Following;
         self.replica.election.set_leader(leader);
         self.replica.read_index.restart(&mut self.replica.counters);
@@ -288,7 +232,7 @@ impl<V: Value> Core<V> {
             leading.send_watermark(&self.replica, fx);
         }
         if leads_on {
-            self.end_transfer(None, fx);
+            self.role.end_transfer(None, &self.replica, fx);
             self.replica.read_index.restart(&mut self.replica.counters);
             self.replica.election.set_leader(None);
             self.role = RoleState::Following;
@@ -319,6 +263,6 @@ impl<V: Value> Core<V> {
         self.replica.view.set_members(epoch, members);
         self.replica.transfer_backoff = TransferBackoff::new(self.replica.view.member_count());
         self.replica.catch_up = CatchUp::default();
-        self.fetch_missing(None, fx);
+        self.role.fetch_missing(None, &mut self.replica, fx);
     }
 }

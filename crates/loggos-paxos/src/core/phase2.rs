@@ -151,14 +151,6 @@ impl<V: Value> Core<V> {
         }
     }
 
-    pub(super) fn on_accept_rejected(&mut self, peer: usize, ballot: Ballot, slot: Slot) {
-        let RoleState::Leading(leading) = &mut self.role else { return };
-        if leading.ballot() == ballot {
-            leading.replication.note_rejected(peer, slot);
-            self.replica.view.note_answer(peer);
-        }
-    }
-
     /// Moves the watermark over every slot that an accept quorum holds.
     fn try_choose(&mut self, fx: &mut Effects<V>) {
         let before = self.chosen();
@@ -204,44 +196,6 @@ impl<V: Value> Core<V> {
         self.replica.read_index.release(chosen, fx);
         self.replica.remove_repaired_truncation(fx);
         self.as_candidate(fx, Candidacy::try_finish_recovery);
-    }
-
-    // ---- the leader's heartbeats ----
-
-    pub(super) fn on_heartbeat_reply(
-        &mut self,
-        peer: usize,
-        ballot: Ballot,
-        chosen: Slot,
-        (sequence, granted): (u64, bool),
-        fx: &mut Effects<V>,
-    ) {
-        // A peer reports an unrepaired truncation before each heartbeat reply, so a reply without
-        // such a report means that it is repaired.
-        _ = self
-            .replica
-            .view
-            .truncation_mut(peer)
-            .take_if(|truncation| truncation.is_over(sequence));
-        match &mut self.role {
-            RoleState::Campaigning(Candidacy::Recovering(recovery))
-                if recovery.ballot() == ballot =>
-            {
-                self.replica.view.note_answer(peer);
-                self.replica.view.note_chosen(peer, chosen);
-                self.fetch_missing(Some(peer), fx);
-            }
-            RoleState::Leading(leading) if leading.ballot() == ballot => {
-                leading.on_heartbeat_reply(
-                    peer,
-                    chosen,
-                    (sequence, granted),
-                    &mut self.replica,
-                    fx,
-                );
-            }
-            _ => {}
-        }
     }
 
     // ---- the follower ----
@@ -296,7 +250,7 @@ impl<V: Value> Core<V> {
         if self.leader() == Some(id) && matches!(self.role, RoleState::Following) {
             return self.replica.election.postpone(now);
         }
-        self.end_transfer(Some(id), fx);
+        self.role.end_transfer(Some(id), &self.replica, fx);
         self.follow(Some(id), fx);
         self.replica.schedule_election();
     }
@@ -320,7 +274,7 @@ impl<V: Value> Core<V> {
             self.after_chosen(fx);
         }
         if chosen > self.chosen() {
-            self.fetch_missing(Some(peer), fx);
+            self.role.fetch_missing(Some(peer), &mut self.replica, fx);
         }
     }
 
@@ -331,22 +285,6 @@ impl<V: Value> Core<V> {
     }
 
     // ---- learning what was missed ----
-
-    /// Fetches missing chosen slots, unless a fetch is outstanding. Asks `prefer` if it has them.
-    pub(super) fn fetch_missing(&mut self, prefer: Option<usize>, fx: &mut Effects<V>) {
-        // A leader has learnt everything that was chosen before it led.
-        if !matches!(self.role, RoleState::Leading(_)) {
-            self.replica.catch_up.start(prefer, &self.replica.acceptor, &self.replica.view, fx);
-        }
-    }
-
-    /// Handles a peer's reply that it has trimmed the requested slots, by looking for another
-    /// source.
-    pub(super) fn on_slots_trimmed(&mut self, peer: usize, through: Slot, fx: &mut Effects<V>) {
-        self.replica.view.note_trimmed(peer, through);
-        self.replica.catch_up.cancel_of(peer);
-        self.fetch_missing(None, fx);
-    }
 
     /// A snapshot covers every slot up to `through`, and is applied.
     pub(super) fn snapshot_installed(
@@ -367,14 +305,7 @@ impl<V: Value> Core<V> {
             recovery.note_progress(self.replica.view.now());
         }
         self.after_chosen(fx);
-        self.fetch_missing(None, fx);
-    }
-
-    /// Restarts any outstanding fetch from a peer that has connected or disconnected.
-    pub(super) fn repeat_fetch(&mut self, peer: usize, fx: &mut Effects<V>) {
-        if self.replica.catch_up.cancel_of(peer) {
-            self.fetch_missing(None, fx);
-        }
+        self.role.fetch_missing(None, &mut self.replica, fx);
     }
 
     pub(super) fn on_learn(
@@ -403,7 +334,7 @@ impl<V: Value> Core<V> {
             self.learn_next(slot, ballot, value, fx);
         }
         self.replica.catch_up.note_answer(peer, &self.replica.acceptor, &self.replica.view, fx);
-        self.fetch_missing(Some(peer), fx);
+        self.role.fetch_missing(Some(peer), &mut self.replica, fx);
     }
 
     fn learn_next(&mut self, slot: Slot, ballot: Ballot, value: V, fx: &mut Effects<V>) {

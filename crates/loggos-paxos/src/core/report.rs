@@ -6,7 +6,6 @@ use super::{Core, RoleState};
 use crate::Value;
 use crate::fingerprint::StateFingerprint;
 use crate::interface::status::{CoreStatus, PeerStatus};
-use crate::roles::candidacy::Candidacy;
 use crate::roles::replica::Replica;
 
 /// Hashes the state that determines the core's behaviour; see `paxos/fingerprint.rs`.
@@ -49,26 +48,6 @@ pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
         joins.hash(hasher);
     }
     catch_up.hash_state(hasher);
-}
-
-impl<V: Hash + Value> StateFingerprint for RoleState<V> {
-    fn hash_state<H: Hasher>(&self, hasher: &mut H) {
-        let stage: isize = match self {
-            RoleState::Following => 0,
-            RoleState::Campaigning(Candidacy::PreVoting(_)) => 1,
-            RoleState::Campaigning(Candidacy::Preparing(_)) => 2,
-            RoleState::Campaigning(Candidacy::Recovering(_)) => 3,
-            RoleState::Leading(_) => 4,
-        };
-        stage.hash(hasher);
-        match self {
-            RoleState::Following => {}
-            RoleState::Campaigning(Candidacy::PreVoting(round)) => round.hash(hasher),
-            RoleState::Campaigning(Candidacy::Preparing(round)) => round.hash_state(hasher),
-            RoleState::Campaigning(Candidacy::Recovering(recovery)) => recovery.hash_state(hasher),
-            RoleState::Leading(leading) => leading.hash_state(hasher),
-        }
-    }
 }
 
 pub(super) fn status<V: Value>(core: &Core<V>) -> CoreStatus {
