@@ -91,9 +91,8 @@ use read::pending::ReadTarget;
 use read::reads::Reader;
 use recovery::opening::Opened;
 use repair::copy_scrub::CopyScrubber;
-use repair::corruption_flag::CorruptionFlagWriter;
-use repair::damage::Repairs;
-use repair::scrub::Scrubber;
+use repair::repairer::{RepairContext, Repairer};
+use repair::scrub::{ScrubError, Scrubber};
 use shared::{Op, Shared};
 use space::preallocate::{LogActivity, SegmentAllocator};
 use space::reclaim::{Reclaimer, SegmentUsers};
@@ -115,7 +114,6 @@ pub struct Log {
     summary_writer: SummaryWriter,
     scrubber: Scrubber,
     copy_scrubber: CopyScrubber,
-    corruption_flag: CorruptionFlagWriter,
     reclaimer: Reclaimer,
     reserve: SpaceReserve,
     hole_filler: HoleFiller,
@@ -123,7 +121,7 @@ pub struct Log {
     missing: MissingSlots,
     /// The entries of missing slots that startup has found, for [`Log::locate_missing`].
     unlocated: Vec<UnlocatedEntry>,
-    repairs: Repairs,
+    repairer: Repairer,
     /// The chosen slots up to here are to be replayed.
     replay_through: Slot,
     /// Bytes of the entries that were replayed.
@@ -190,14 +188,13 @@ impl Log {
             summary_writer: SummaryWriter::default(),
             scrubber: opened.scrubber,
             copy_scrubber: CopyScrubber::default(),
-            corruption_flag: CorruptionFlagWriter::default(),
             reclaimer: opened.reclaimer,
             reserve: opened.reserve,
             hole_filler: HoleFiller::default(),
             group_room: GroupRoom::default(),
             missing: opened.missing,
             unlocated: opened.unlocated,
-            repairs: opened.repairs,
+            repairer: Repairer::new(opened.repairs),
             replay_through: opened.replay_through,
             replayed_bytes: 0,
             is_flagged: opened.is_flagged,
@@ -377,7 +374,7 @@ impl Log {
             write_bytes_mean: self.writer.write_bytes_mean(),
             checkpoint_bytes: self.checkpointer.bytes(),
             is_reserve_short: self.reserve.is_short(),
-            has_damage: self.repairs.found() > 0,
+            has_damage: self.repairer.repairs().found() > 0,
             needs_last_blocks: self.needs_last_blocks(),
         };
         if self.shared.hole.is_some() {
@@ -394,13 +391,13 @@ impl Log {
         start_footers(&self.missing, keep_from, &mut self.shared, disk);
         self.checkpointer.advance(now, &mut self.shared, disk);
         self.summary_writer.advance(now, is_disk_full, &mut self.scrubber, &mut self.shared, disk);
-        if self.may_scrub() {
+        if self.repairer.may_scrub(&self.shared) {
             self.scrubber.advance(now, &mut self.shared, disk);
         }
         let owners = (&self.promises, &self.checkpointer);
         self.copy_scrubber.advance(now, owners, &mut self.shared, disk);
         self.reader.reopen(now, &mut self.shared, disk);
-        self.advance_repairs(disk);
+        self.repairer.advance(&mut self.shared, &mut self.reader, disk);
         let users = SegmentUsers {
             promises: &mut self.promises,
             checkpointer: &self.checkpointer,
@@ -456,7 +453,7 @@ impl Log {
             self.sync_entry_deadline(),
             self.checkpointer.deadline(),
             self.summary_writer.deadline(),
-            self.scrubber.deadline().filter(|_| self.may_scrub()),
+            self.scrubber.deadline().filter(|_| self.repairer.may_scrub(&self.shared)),
             self.copy_scrubber.deadline(),
             self.reclaimer.deadline(),
             self.reserve.deadline(),
@@ -549,21 +546,53 @@ impl Log {
             }
             Op::Reserve => self.reserve.on_step(now, event, shared, disk)?,
             Op::Reclaim => self.reclaimer.on_step(now, event, shared)?,
-            Op::CorruptionFlag => self.corruption_flag.on_step(event, shared, disk)?,
+            Op::CorruptionFlag => self.repairer.on_flag_step(event, shared, disk)?,
             Op::Scrub => self.on_scrub_step(now, event, disk, out)?,
-            Op::ScrubCopy => self.on_copy_step(event, disk),
+            Op::ScrubCopy => {
+                if let Some((copy, why)) =
+                    self.copy_scrubber.on_completion(event, &self.promises, disk)
+                {
+                    let owners = (&mut self.promises, &mut self.checkpointer);
+                    self.repairer.on_damaged_copy(copy, &why, owners, shared);
+                }
+            }
             Op::OpenFile(_) | Op::LoadFooter(_) | Op::ReadEntry(_) | Op::ReadChunk(_) => {
                 let failed = reader.on_completion(now, op, event, shared, disk, out);
-                failed.into_iter().for_each(|failed| self.on_failed_read(failed, disk));
-                self.end_reading_damaged(out);
+                let (repairer, mut at) = self.repairer_with_context();
+                failed.into_iter().for_each(|read| repairer.on_failed_read(read, at.shared, disk));
+                repairer.end_reading_damaged(&mut at, out);
                 if let Op::LoadFooter(segment) = op
-                    && !self.reader.is_loading_footer(segment)
+                    && !at.reader.is_loading_footer(segment)
                 {
-                    self.on_footer_read(segment);
+                    repairer.on_footer_read(segment, &mut at);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Handles a completion of the scrub of segments. Damage that cannot be repaired stops the log.
+    fn on_scrub_step<D: Disk>(
+        &mut self,
+        now: Instant,
+        event: DiskEvent,
+        disk: &mut D,
+        out: &mut Vec<LogEvent>,
+    ) -> Result<(), LogFailure> {
+        let (repairer, mut at) = self.repairer_with_context();
+        repairer.on_scrub_step(now, event, &mut at, disk).or_else(|error| match error {
+            ScrubError::Damaged(damage) => {
+                self.failure = Some(LogFailure { what: format!("damaged: {damage}") });
+                out.push(LogEvent::Damaged(damage));
+                Ok(())
+            }
+            ScrubError::Unreadable(failure) => Err(failure),
+        })
+    }
+
+    fn repairer_with_context(&mut self) -> (&mut Repairer, RepairContext<'_>) {
+        let Log { repairer, shared, reader, scrubber, missing, promises, .. } = self;
+        (repairer, RepairContext { shared, reader, scrubber, missing, promises })
     }
 
     /// Puts a newly opened preallocated segment to use, and starts any writes that were waiting for
@@ -704,7 +733,7 @@ impl Log {
         let waits = retries.map(|retry| retry.counts());
         let (resource_waits, resource_waits_over) =
             waits.fold((0, 0), |(waits, over), counts| (waits + counts.0, over + counts.1));
-        let written = self.writer.counters();
+        let (written, repairs) = (self.writer.counters(), self.repairer.repairs());
         LogStats {
             durable_writes: written.writes,
             bytes_written: written.bytes,
@@ -730,11 +759,11 @@ impl Log {
             checkpoint_bytes: self.checkpointer.bytes(),
             unverified_segments: self.scrubber.unverified(),
             verified_segments: self.scrubber.verified(),
-            damaged_entries: self.repairs.found(),
-            damaged_footers: self.repairs.found_footers(),
-            damaged_copies: self.repairs.found_copies(),
-            unrepaired_slots: self.repairs.waiting(),
-            repaired_slots: self.repairs.repaired(),
+            damaged_entries: repairs.found(),
+            damaged_footers: repairs.found_footers(),
+            damaged_copies: repairs.found_copies(),
+            unrepaired_slots: repairs.waiting(),
+            repaired_slots: repairs.repaired(),
             footers_evicted: self.reader.footers().evicted_count(),
             files_evicted: self.reader.closed_count(),
             reads_refused: self.reader.rejected_count(),

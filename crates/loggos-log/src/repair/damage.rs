@@ -1,5 +1,5 @@
 //! Damaged entries of applied slots, from the moment they are found until a copy from a peer is in
-//! the log. Pure; owned by [`crate::Log`].
+//! the log. Pure; owned by the `Repairer`.
 //!
 //! The scrub finds an entry that is corrupt or unreadable. That is not conclusive: an earlier
 //! repair may have put the slot in a later entry, or the device error may be transient. The log

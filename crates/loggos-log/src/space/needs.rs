@@ -38,7 +38,7 @@ impl Log {
     /// Whether a new checkpoint is needed to replace a damaged one, or to keep the next startup
     /// from replaying a damaged entry.
     pub fn checkpoint_covers_damage(&self) -> bool {
-        (self.checkpointer.has_damage() || self.repairs.last_lost() > self.covered())
+        (self.checkpointer.has_damage() || self.repairer.repairs().last_lost() > self.covered())
             && self.checkpointer.may_free_space(&self.shared.options)
     }
 
@@ -193,7 +193,8 @@ impl Log {
     pub fn set_needs(&mut self, keep_from: Slot, covered_by_all: Slot) {
         // Keep repairing slots above the checkpoints even if they have no retained records, because
         // startup replays them.
-        self.repairs.forget_before(keep_from.min(self.covered().next()));
+        let repair_from = keep_from.min(self.covered().next());
+        self.repairer.repairs_mut().forget_before(repair_from);
         self.reclaimer.set_needs(keep_from, covered_by_all);
     }
 
