@@ -74,8 +74,9 @@ pub(crate) use recovery::opening::RestoreState;
 pub(crate) use recovery::replay::ReplayVisitor;
 pub use recovery::truncation::{TruncationKind, TruncationRecord};
 pub use shared::group_of_token;
+pub use space::capacity::{RESERVED_ENTRY_BYTES, RoomLeft, entry_cost};
 pub use space::resource_retry::RESOURCE_RETRY_INTERVAL;
-pub use space::room::{GroupRoom, RESERVED_ENTRY_BYTES, RoomLeft, RoomLevel, entry_cost};
+pub use space::room::{GroupRoom, RoomLevel};
 pub use types::{AppendId, LayoutLookup, LogRecovered, LogStats, PromiseId, ReadEntry, ReadHandle};
 pub use types::{Entry, LogEvent, PositionLookup, RecordParser};
 
@@ -428,7 +429,7 @@ impl Log {
     fn sync_entry_deadline(&self) -> Option<Instant> {
         let after = self.shared.options.sync_entry_after?;
         let since = self.writer.unattested_since()?;
-        self.fits_segments(BLOCK_SIZE, 0).then_some(since + after)
+        self.capacity().fits(BLOCK_SIZE, 0).then_some(since + after)
     }
 
     /// Appends a sync entry if it is due.

@@ -14,19 +14,11 @@
 //!
 //! Sizes are in the bytes of [`entry_cost`].
 
-use loggos_base::limits::{BLOCK_SIZE, KIB};
+use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::sectors::entry_size;
 
-use crate::format::footer::{ROW_SIZE, TRAILER_SIZE};
+use super::capacity::{Capacity, RoomLeft, entry_cost};
 use crate::{Log, layout_bytes_worst};
-
-/// On a full disk, commands that free space are accepted while an entry of this size fits.
-pub const RESERVED_ENTRY_BYTES: usize = 16 * KIB;
-
-/// The bytes of a segment that an entry takes, with its part of the index footer.
-pub fn entry_cost(entry_size: usize, layout_bytes_max: u32) -> u64 {
-    (entry_size + ROW_SIZE) as u64 + u64::from(layout_bytes_max)
-}
 
 /// The kinds of entry that a log has room for. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,40 +42,18 @@ pub struct GroupRoom {
     pub refuses_huge: bool,
 }
 
-/// The space that remains in a log whose disk is full or nearly full.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RoomLeft {
-    /// The total size of entries that is guaranteed to fit in the existing segments.
-    pub bytes: u64,
-    /// The part of `bytes` that is reserved for small entries.
-    pub kept_bytes: u64,
-    /// Entries of this total, and one more of any size, leave the reserve untouched.
-    pub append_bytes: u64,
-    /// An estimate that includes the segments for which the disk still has space.
-    pub eventual_bytes: u64,
-    /// The space available for catching up on slots that were chosen without this replica.
-    pub learn_bytes: u64,
-}
-
 impl Log {
+    #[inline]
+    pub(crate) fn capacity(&self) -> Capacity<'_> {
+        Capacity::new(&self.shared, &self.allocator)
+    }
+
     /// Whether the largest entry would fit. False when the disk is full and only the reserve is
     /// left, or no space is left for checkpoints; true again when there is room.
     #[inline]
     pub fn has_room(&self) -> bool {
         let is_ample = !self.allocator.is_full() && self.allocator.headroom() == 0;
-        (is_ample || self.has_more_than_reserve()) && !self.reserve.is_insufficient()
-    }
-
-    /// How many segments after the active one exist, or have space on the disk.
-    fn possible_spares(&self) -> u64 {
-        let active = self.shared.index.active().number;
-        self.whole_spares().max(self.allocator.last_possible_segment().saturating_sub(active))
-    }
-
-    fn has_more_than_reserve(&self) -> bool {
-        let spares = self.possible_spares().saturating_sub(self.allocator.headroom());
-        let size = self.shared.options.entry_bytes_max;
-        spares > 1 || (spares == 1 && self.shared.index.active_fits(size, layout_bytes_worst(size)))
+        (is_ample || self.capacity().has_more_than_reserve()) && !self.reserve.is_insufficient()
     }
 
     /// Whether both this log and an accept quorum have room for appends.
@@ -94,12 +64,7 @@ impl Log {
 
     /// Whether a small entry would fit here and on an accept quorum, even if the disks are full.
     pub fn has_reserve(&self) -> bool {
-        self.group_room.quorum >= RoomLevel::Trims && self.has_own_reserve()
-    }
-
-    fn has_own_reserve(&self) -> bool {
-        let size = RESERVED_ENTRY_BYTES.min(self.shared.options.entry_bytes_max);
-        !self.allocator.is_full() || self.fits_segments(size, layout_bytes_worst(size))
+        self.group_room.quorum >= RoomLevel::Trims && self.capacity().has_reserve()
     }
 
     /// Whether relocated records may be appended here and on an accept quorum. They may use a part
@@ -109,11 +74,11 @@ impl Log {
     }
 
     fn has_own_room_for_copies(&self) -> bool {
-        if self.has_room() || self.whole_spares() > 0 {
+        if self.has_room() || self.capacity().whole_spares() > 0 {
             return true;
         }
         let options = &self.shared.options;
-        let is_half_free = self.active_bytes_left() * 2 > options.segment_bytes;
+        let is_half_free = self.capacity().active_bytes_left() * 2 > options.segment_bytes;
         let fits = |left: RoomLeft| left.bytes >= left.kept_bytes + options.entry_bytes_max as u64;
         (is_half_free || self.shared.hole.is_some()) && self.room_left().is_none_or(fits)
     }
@@ -137,7 +102,7 @@ impl Log {
             RoomLevel::Appends
         } else if self.has_own_room_for_copies() {
             RoomLevel::Copies
-        } else if self.has_own_reserve() {
+        } else if self.capacity().has_reserve() {
             RoomLevel::Trims
         } else {
             RoomLevel::Nothing
@@ -168,35 +133,7 @@ impl Log {
 
     /// The remaining space. `None` unless the disk is nearly full.
     pub fn room_left(&self) -> Option<RoomLeft> {
-        if !self.is_nearly_full() {
-            return None;
-        }
-        let (options, number) = (&self.shared.options, self.shared.index.active().number);
-        let whole = options.segment_bytes - (BLOCK_SIZE + TRAILER_SIZE) as u64;
-        let size = options.entry_bytes_max;
-        let largest = entry_cost(size, layout_bytes_worst(size));
-        // Moving on to a segment wastes less than one entry at the end of the previous one.
-        let gain = whole.saturating_sub(largest);
-        let (active, spares) = (self.active_bytes_left(), self.whole_spares());
-        let next = match self.shared.hole {
-            _ if spares > 0 => whole,
-            Some(hole) if hole.segment > number => {
-                hole.from.saturating_sub(BLOCK_SIZE as u64).min(whole)
-            }
-            _ => 0,
-        };
-        let bytes = (active + spares * gain).max(next);
-        let segments = self.possible_spares();
-        let usable = spares.min(segments.saturating_sub(self.allocator.headroom()));
-        let before_reserve = usable.checked_sub(1).map_or(0, |others| active + others * gain);
-        Some(RoomLeft {
-            bytes,
-            kept_bytes: (options.segment_bytes / 16).min(gain),
-            append_bytes: before_reserve.saturating_sub(largest),
-            eventual_bytes: bytes
-                .max(segments.saturating_mul(gain.max(whole / 2)).saturating_add(active)),
-            learn_bytes: bytes.saturating_sub(whole / 4 * 3),
-        })
+        self.is_nearly_full().then(|| self.capacity().room_left())
     }
 
     /// Whether an entry of any size can be appended without touching the reserve of a full disk,
@@ -217,42 +154,11 @@ impl Log {
     pub(crate) fn needs_last_blocks(&self) -> bool {
         let is_low = |left: RoomLeft| left.bytes < self.shared.options.segment_bytes / 4;
         self.group_room.quorum < RoomLevel::Appends
-            && (self.room_left().is_some_and(is_low) || !self.has_own_reserve())
-    }
-
-    /// Whether an entry of this size fits the segments that exist.
-    pub(crate) fn fits_segments(&self, size: usize, layout_bytes_max: u32) -> bool {
-        let (index, last) = (&self.shared.index, self.allocator.last_segment());
-        let active = index.active();
-        if last > active.number && self.shared.hole.is_none() {
-            return true;
-        }
-        let (segment, offset) = if index.active_fits(size, layout_bytes_max) {
-            (active.number, active.tail)
-        } else {
-            (active.number + 1, BLOCK_SIZE as u64)
-        };
-        segment <= last && offset + size as u64 <= self.shared.writable_end(segment)
+            && (self.room_left().is_some_and(is_low) || !self.capacity().has_reserve())
     }
 
     /// The size of the empty segments, which the file system does not count as free.
     pub fn spare_bytes(&self) -> u64 {
-        self.whole_spares() * self.shared.options.segment_bytes
-    }
-
-    /// How many segments after the active one have all their disk space.
-    fn whole_spares(&self) -> u64 {
-        let last = self.allocator.last_secured_segment() - u64::from(self.shared.hole.is_some());
-        last.saturating_sub(self.shared.index.active().number)
-    }
-
-    fn active_bytes_left(&self) -> u64 {
-        let (index, active) = (&self.shared.index, self.shared.index.active());
-        if active.number > self.allocator.last_secured_segment() {
-            return 0;
-        }
-        let allocated = self.shared.writable_end(active.number).saturating_sub(active.tail);
-        let layout_bytes_max = layout_bytes_worst(self.shared.options.entry_bytes_max);
-        index.active_bytes_left(layout_bytes_max).min(allocated)
+        self.capacity().whole_spares() * self.shared.options.segment_bytes
     }
 }
