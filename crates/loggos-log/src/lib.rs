@@ -53,8 +53,6 @@ mod write;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tracing::info;
-
 pub use error::{Damage, LogError, LogFailure, ReadError, RestoreError};
 pub use format::checkpoint::CHECKPOINT_STATE_BYTES_MAX;
 pub(crate) use format::slot_layouts::layout_bytes_worst;
@@ -91,6 +89,7 @@ use index::table::UnlocatedEntry;
 use read::pending::ReadTarget;
 use read::reads::Reader;
 use recovery::opening::Opened;
+use recovery::replay::StartupReplay;
 use repair::copy_scrub::CopyScrubber;
 use repair::repairer::{RepairContext, Repairer};
 use repair::scrub::{ScrubError, Scrubber};
@@ -123,12 +122,7 @@ pub struct Log {
     /// The entries of missing slots that startup has found, for [`Log::locate_missing`].
     unlocated: Vec<UnlocatedEntry>,
     repairer: Repairer,
-    /// The chosen slots up to here are to be replayed.
-    replay_through: Slot,
-    /// Bytes of the entries that were replayed.
-    replayed_bytes: u64,
-    /// Whether a corruption flag exists. It is removed if the replay finds no damage.
-    is_flagged: bool,
+    replay: StartupReplay,
     /// Set once a write or flush has failed, or the scrub has found damage.
     failure: Option<LogFailure>,
     /// The statistics collected during startup.
@@ -196,9 +190,7 @@ impl Log {
             missing: opened.missing,
             unlocated: opened.unlocated,
             repairer: Repairer::new(opened.repairs),
-            replay_through: opened.replay_through,
-            replayed_bytes: 0,
-            is_flagged: opened.is_flagged,
+            replay: StartupReplay::new(opened.replay_through, opened.is_flagged),
             failure: None,
             start_stats: opened.stats,
         };
@@ -219,16 +211,7 @@ impl Log {
         storage: &mut S,
         visitor: &mut ReplayVisitor<'_>,
     ) -> Result<(), LogError> {
-        let (shared, footers) = (&mut self.shared, self.reader.footers_mut());
-        self.replayed_bytes +=
-            recovery::replay::replay(storage, shared, footers, self.replay_through, visitor)?;
-        if self.is_flagged {
-            let folder = &self.shared.folder;
-            repair::corruption_flag::remove(storage, folder)?;
-            self.is_flagged = false;
-            info!(folder, "every entry is intact; the corruption flag is removed");
-        }
-        Ok(())
+        self.replay.run(storage, &mut self.shared, self.reader.footers_mut(), visitor)
     }
 
     /// Hands `visit` the layout of every applied slot that the log holds, in the order of the

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use loggos_base::sectors::entry_size;
 use loggos_base::{Ballot, Batch, Slot, SlotLayout};
 use loggos_io::{FileOptions, Storage};
+use tracing::info;
 
 use super::scan::{FoundFooter, SegmentReader, read_footer};
 use crate::error::{Damage, LogError};
@@ -15,25 +16,54 @@ use crate::index::entry::IndexEntry;
 use crate::index::table::{LocatedEntry, Lookup};
 use crate::read::footer_cache::{FooterCache, LoadedFooter};
 use crate::read::reads::open_entry;
+use crate::repair::corruption_flag;
 use crate::shared::Shared;
 
 /// Applies the batch of a chosen slot, and returns where its records are.
 pub(crate) type ReplayVisitor<'a> =
     dyn FnMut(Slot, Ballot, &Batch) -> Result<Rc<SlotLayout>, String> + 'a;
 
-/// Replays the slots above the applied one, up to `through`. Returns the bytes of their entries.
-pub(crate) fn replay(
-    storage: &mut dyn Storage,
-    shared: &mut Shared,
-    footers: &mut FooterCache,
+/// The replay that must follow the opening of a log.
+pub(crate) struct StartupReplay {
+    /// The chosen slots up to here are to be replayed.
     through: Slot,
-    visitor: &mut ReplayVisitor<'_>,
-) -> Result<u64, LogError> {
-    let (reader, opened) = (None, false);
-    let mut replay = Replay { storage, shared, footers, through, reader, opened, bytes: 0 };
-    let result = replay.run(visitor);
-    replay.close();
-    result.map(|()| replay.bytes)
+    /// Whether a corruption flag exists. It is removed if the replay finds no damage.
+    is_flagged: bool,
+    bytes: u64,
+}
+
+impl StartupReplay {
+    pub(crate) fn new(through: Slot, is_flagged: bool) -> StartupReplay {
+        StartupReplay { through, is_flagged, bytes: 0 }
+    }
+
+    /// The bytes of the entries that were replayed.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Replays the chosen slots above the applied one, and then removes any corruption flag.
+    pub(crate) fn run(
+        &mut self,
+        storage: &mut dyn Storage,
+        shared: &mut Shared,
+        footers: &mut FooterCache,
+        visitor: &mut ReplayVisitor<'_>,
+    ) -> Result<(), LogError> {
+        let (through, reader, opened) = (self.through, None, false);
+        let mut replay = Replay { storage, shared, footers, through, reader, opened, bytes: 0 };
+        let result = replay.run(visitor);
+        replay.close();
+        result?;
+        self.bytes += replay.bytes;
+        if self.is_flagged {
+            let folder = &shared.folder;
+            corruption_flag::remove(storage, folder)?;
+            self.is_flagged = false;
+            info!(folder, "every entry is intact; the corruption flag is removed");
+        }
+        Ok(())
+    }
 }
 
 /// Hands `visit` the layout of every applied entry, from memory or from the footers.

@@ -15,7 +15,7 @@ impl Log {
 
     /// The bytes of the entries replayed at startup or appended since.
     fn bytes(&self) -> u64 {
-        self.writer.appended_bytes() + self.replayed_bytes
+        self.writer.appended_bytes() + self.replay.bytes()
     }
 
     /// Whether it is time for [`Log::begin_checkpoint`]: the log has grown enough since the last
