@@ -10,9 +10,10 @@
 //!
 //! The components are self-contained types in their own files, and this module connects them.
 //! Client requests are handled in [`clients`], and founding and membership in [`cluster`]. Queries
-//! that span several components use read-only views: [`KeptSlots`], [`NodeReport`] and
-//! [`NodeProbe`].
+//! that span several components use read-only views: [`append_gate`],
+//! [`KeptSlots`], [`NodeReport`] and [`NodeProbe`].
 
+mod append_gate;
 mod clients;
 mod cluster;
 mod kept_slots;

@@ -150,7 +150,7 @@ pub(super) fn check_huge_size(node: &Node, bytes: usize) -> Result<(), RequestEr
     if bytes <= ordinary_bytes_max {
         return Ok(());
     }
-    if let Some(member) = node.member_with_small_segments() {
+    if let Some(member) = node.gate().member_with_small_segments() {
         let text = format!(
             "an append above {ordinary_bytes_max} bytes needs segments of at least 64 MiB, \
              but node {member} has smaller ones"
@@ -158,5 +158,5 @@ pub(super) fn check_huge_size(node: &Node, bytes: usize) -> Result<(), RequestEr
         return Err(RequestError::new(ErrorCode::TooLarge, text));
     }
     check_size(bytes, node.options().huge_append_bytes_max())?;
-    Ok(node.check_huge_room(bytes)?)
+    Ok(node.gate().check_huge_room(bytes)?)
 }

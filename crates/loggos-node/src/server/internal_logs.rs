@@ -27,7 +27,7 @@ pub(super) fn protect_internal_logs(
     request: &Request<'_>,
 ) -> Result<(), RequestError> {
     // Other replicas may lag, and redirect the request anyway.
-    let refused = refused_action(node, request).filter(|_| node.takes_appends());
+    let refused = refused_action(node, request).filter(|_| node.gate().takes_appends());
     refused.map_or(Ok(()), |(name, action)| {
         Err(RequestError::new(ErrorCode::BadRequest, refusal(name, action)))
     })

@@ -68,7 +68,7 @@ impl KeyMemory {
             change => matches!(change, SpaceChange::Stage(_)),
         };
         if node.leads()
-            && (self.used_bytes() >= self.bytes_max || node.quorum_lacks_key_memory())
+            && (self.used_bytes() >= self.bytes_max || node.gate().quorum_lacks_key_memory())
             && SpaceRequest::from_block(block).is_some_and(grows)
         {
             let text = "the limit `key_memory` is reached: delete keys and compact their history, \

@@ -13,6 +13,7 @@ use loggos_protocol::kv;
 use loggos_state::{BatchView, Command, CommandKind, StateMachine};
 
 use super::Node;
+use super::append_gate::AppendGate;
 use super::kept_slots::KeptSlots;
 use super::probe::NodeProbe;
 use super::report::NodeReport;
@@ -45,27 +46,11 @@ fn frees_space(kind: CommandKind) -> bool {
 }
 
 impl Node {
-    /// Whether any ordinary append would be accepted now, or rejected for a reason that
-    /// waiting does not change. Otherwise the client sockets are not read: back-pressure.
-    #[inline]
-    pub(crate) fn has_append_room(&self) -> bool {
-        let appends = &self.proposer.appends;
-        let open_bytes = || (!appends.is_empty()).then(|| appends.open_bytes());
-        !self.takes_appends()
-            || ((appends.has_room() || self.core.can_propose())
-                && !self.room.must_wait(&self.core, &self.log, open_bytes))
-    }
-
-    /// The bytes of the clients' commands that are admitted and not yet chosen.
-    #[inline]
-    pub(crate) fn admitted_bytes(&self) -> usize {
-        self.proposer.window.inflight_bytes() + self.proposer.appends.open_bytes()
-    }
-
-    /// Beyond this many admitted bytes, more would only make every commit take longer.
-    #[inline]
-    pub(crate) fn admitted_bytes_max(&self) -> usize {
-        if self.is_paused_by_tier() { 0 } else { self.proposer.window.limit() }
+    /// Whether this replica takes more commands now.
+    #[inline(always)]
+    pub(crate) fn gate(&self) -> AppendGate<'_> {
+        let Node { options, core, log, proposer, room, transfers, .. } = self;
+        AppendGate { options, core, log, proposer, room, transfers, role: self.role }
     }
 
     /// Gives up a little throughput for latency, because a light client waits behind bulk data.
@@ -93,26 +78,10 @@ impl Node {
         !self.replies.is_empty() || self.applier.has_changed_logs()
     }
 
-    /// The rejection of a command for which there is no disk space. Clients retry if only this
-    /// leader is full, because it is about to transfer its leadership.
-    #[cold]
-    fn no_room(&self) -> Rejection {
-        if self.room.others_have_room(&self.core) {
-            Rejection::Overloaded
-        } else {
-            Rejection::DiskFull
-        }
-    }
-
     /// Reports whether this node's key spaces have used their share of its memory.
     #[inline]
     pub(crate) fn set_lacks_key_memory(&mut self, lacks: bool) {
         self.room.set_lacks_own_key_memory(lacks);
-    }
-
-    /// Whether no accept quorum has memory for more keys.
-    pub(crate) fn quorum_lacks_key_memory(&self) -> bool {
-        self.room.lacks_key_memory()
     }
 
     pub fn leads(&self) -> bool {
@@ -124,12 +93,8 @@ impl Node {
         Rejection::NotLeader { hint: self.core.leader() }
     }
 
-    pub(crate) fn takes_appends(&self) -> bool {
-        self.role == Role::Leader || self.transfers.awaits_successor()
-    }
-
     /// Adds a command to the open batch: [`Reply::Command`] follows. The caller has checked the
-    /// records and [`Node::has_append_room`].
+    /// records and `AppendGate::has_append_room`.
     ///
     /// # Errors
     /// When this replica does not lead, or has no room.
@@ -153,7 +118,7 @@ impl Node {
         command: &Command<'_>,
         frees_space: bool,
     ) -> Result<(), Rejection> {
-        self.check_admission(frees_space)?;
+        self.gate().check_admission(frees_space)?;
         if !self.proposer.appends.has_room_for(command) {
             return self.submit_to_next_batch(now, handle, command);
         }
@@ -168,48 +133,15 @@ impl Node {
         handle: RequestHandle,
         run: &Command<'_>,
     ) -> Result<(), Rejection> {
-        self.check_admission(false)?;
+        self.gate().check_admission(false)?;
         if self.proposer.appends.try_push(now, handle, run) {
             return Ok(());
         }
         self.submit_to_next_batch(now, handle, run)
     }
 
-    #[inline(always)]
-    fn check_admission(&self, frees_space: bool) -> Result<(), Rejection> {
-        if !self.takes_appends() {
-            return Err(self.not_leader());
-        }
-        let may_use_reserve = frees_space && self.log.has_reserve();
-        if !self.log.admits_appends() && !may_use_reserve {
-            return Err(self.no_room());
-        }
-        Ok(())
-    }
-
-    /// A member that is known not to take huge entries.
-    pub(crate) fn member_with_small_segments(&self) -> Option<NodeId> {
-        let own = self.options.log.huge_value_bytes_max().is_none().then_some(self.core.id());
-        let is_small = |id: &NodeId| self.room.with_small_segments.contains(id);
-        own.or_else(|| self.core.config().members.iter().copied().find(is_small))
-    }
-
-    /// Checks that a huge append fits the disks, whose usual margin is one ordinary entry.
-    pub(crate) fn check_huge_room(&self, bytes: usize) -> Result<(), Rejection> {
-        self.check_admission(false)?;
-        let appends = &self.proposer.appends;
-        if self.room.fits_huge(&self.log, appends.open_bytes() + bytes) {
-            Ok(())
-        } else if appends.is_idle() {
-            self.room.note_refused(bytes);
-            Err(Rejection::DiskFull)
-        } else {
-            Err(Rejection::Overloaded)
-        }
-    }
-
     /// The open batch has no room for `command`. It is accepted even so, whatever its size, if
-    /// [`Node::has_append_room`] let it in: a rejection would stall its client's whole pipeline.
+    /// `AppendGate::has_append_room` let it in: a rejection would stall its client's pipeline.
     #[cold]
     fn submit_to_next_batch(
         &mut self,
@@ -248,9 +180,7 @@ impl Node {
         if self.role != Role::Leader {
             return Err(self.not_leader());
         }
-        if !self.log.admits_appends() {
-            return Err(self.no_room());
-        }
+        self.gate().check_admission(false)?;
         let pool = self.options.pool.clone();
         let is_proposed = self.proposer.appends.is_empty()
             && values.iter().all(|value| self.propose_value(now, Batch::copy_of(&pool, value)));

@@ -109,28 +109,17 @@ impl Node {
     #[inline]
     pub(super) fn has_tier_work(&self) -> bool {
         self.tier.as_ref().is_some_and(|link| !link.is_idle() || self.machine().tier().is_some())
-            || self.is_paused_by_tier()
-            || self.is_limited_by_tier()
-    }
-
-    /// Whether writers have outrun the tier, so that their input must be charged.
-    #[inline]
-    pub(crate) fn is_limited_by_tier(&self) -> bool {
-        self.proposer.tiering.throttle.has_limit()
-    }
-
-    #[inline]
-    pub(crate) fn is_paused_by_tier(&self) -> bool {
-        self.proposer.tiering.throttle.is_pausing()
+            || self.gate().is_paused_by_tier()
+            || self.gate().is_limited_by_tier()
     }
 
     /// Charges the throttle for the bytes admitted from one connection. `before` is the earlier
-    /// value of [`Node::admitted_bytes`].
+    /// value of `AppendGate::admitted_bytes`.
     #[cold]
     pub(crate) fn charge_tier_limit(&mut self, now: Instant, before: usize) {
-        let bytes = self.admitted_bytes().saturating_sub(before);
+        let bytes = self.gate().admitted_bytes().saturating_sub(before);
         self.proposer.tiering.throttle.charge(now, bytes);
-        if self.is_paused_by_tier() {
+        if self.gate().is_paused_by_tier() {
             self.upkeep.request();
         }
     }

@@ -47,14 +47,16 @@ impl Server {
     }
 
     fn has_room(&self) -> bool {
-        self.node.has_append_room() && self.node.admitted_bytes() < self.node.admitted_bytes_max()
+        self.node.gate().has_append_room()
+            && self.node.gate().admitted_bytes() < self.node.gate().admitted_bytes_max()
     }
 
     /// Bytes have arrived on a connection that is not a peer's.
     pub(super) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
         self.close_invalid(io);
         let may_migrate = self.node.identity().group_count > 1;
-        let (admitted, limit) = (self.node.admitted_bytes(), self.node.admitted_bytes_max());
+        let (admitted, limit) =
+            (self.node.gate().admitted_bytes(), self.node.gate().admitted_bytes_max());
         let rest = match self.clients.on_received(conn, bytes, may_migrate) {
             Input::Decode if self.is_contended || admitted >= limit => {
                 self.decode_out_of_turn(io, conn, bytes)
@@ -65,13 +67,13 @@ impl Server {
             }
             Input::Done => return self.relays.on_received(io, conn, bytes),
         };
-        if self.node.is_limited_by_tier() {
+        if self.node.gate().is_limited_by_tier() {
             self.node.charge_tier_limit(io.now(), admitted);
         }
         if bytes.len() > SMALL_INPUT_BYTES_MAX {
             self.clients.note_bulk(io.now(), conn);
         } else if self.clients.is_light_beside_bulk(io.now(), conn)
-            && (!rest.is_empty() || self.node.admitted_bytes() > admitted)
+            && (!rest.is_empty() || self.node.gate().admitted_bytes() > admitted)
         {
             self.node.keep_queue_short(io.now());
         }
@@ -91,9 +93,9 @@ impl Server {
     ) -> &'b [u8] {
         let may_pass =
             bytes.len() <= SMALL_INPUT_BYTES_MAX && self.overtaking_bytes < QUANTUM_BYTES;
-        let before = self.node.admitted_bytes();
+        let before = self.node.gate().admitted_bytes();
         let rest = self.decode(io, conn, bytes, if may_pass { usize::MAX } else { 0 });
-        self.overtaking_bytes += self.node.admitted_bytes().saturating_sub(before);
+        self.overtaking_bytes += self.node.gate().admitted_bytes().saturating_sub(before);
         rest
     }
 
@@ -104,7 +106,7 @@ impl Server {
     fn hold_back(&mut self, conn: ConnId) {
         let principal = self.clients.principal(conn).expect("only clients are held back");
         // The tier's limit bounds the wait of each connection, so they all share one queue then.
-        let queue = if self.node.is_limited_by_tier() { Principal::Root } else { principal };
+        let queue = if self.node.gate().is_limited_by_tier() { Principal::Root } else { principal };
         self.backpressured.push(queue, conn);
     }
 
@@ -112,8 +114,8 @@ impl Server {
     pub(super) fn resume_backpressured<I: Io>(&mut self, io: &mut I) {
         self.close_invalid(io);
         self.backpressured.retain(|conn| self.clients.phase(*conn) == Some(Phase::Client));
-        let is_shared =
-            self.clients.accounts().principals().len() > 1 && !self.node.is_limited_by_tier();
+        let is_shared = self.clients.accounts().principals().len() > 1
+            && !self.node.gate().is_limited_by_tier();
         let mut blocked = Vec::new();
         // The loop terminates, because each iteration sets a connection aside or decodes some of
         // its input.
@@ -130,10 +132,10 @@ impl Server {
             if backlog.len() > SMALL_INPUT_BYTES_MAX {
                 self.clients.note_bulk(io.now(), conn);
             }
-            let admitted = self.node.admitted_bytes();
+            let admitted = self.node.gate().admitted_bytes();
             let limit = admitted + QUANTUM_BYTES;
             let decoded = end - self.decode(io, conn, &backlog[start..end], limit).len();
-            if self.node.is_limited_by_tier() {
+            if self.node.gate().is_limited_by_tier() {
                 self.node.charge_tier_limit(io.now(), admitted);
             }
             self.overtaking_bytes = 0;
@@ -143,7 +145,7 @@ impl Server {
             }
         }
         self.is_contended = !self.backpressured.is_empty();
-        if self.node.is_paused_by_tier() {
+        if self.node.gate().is_paused_by_tier() {
             self.node.set_paused_connections(self.backpressured.iter().count());
         }
         blocked.into_iter().for_each(|conn| self.hold_back(conn));
@@ -161,7 +163,8 @@ impl Server {
         let Some(mut decoder) = self.clients.take_decoder(conn) else { return &[] };
         let mut rest = bytes;
         while !rest.is_empty() {
-            let has_room = self.node.admitted_bytes() < limit && self.node.has_append_room();
+            let has_room =
+                self.node.gate().admitted_bytes() < limit && self.node.gate().has_append_room();
             let next = self.clients.next_frame(conn, has_room, &self.limits);
             match next {
                 NextFrame::Handshake | NextFrame::Request { .. } => {}

@@ -632,7 +632,7 @@ impl Server {
         // The commit window is full under any heavy load, which is harmless, so its usage is not
         // listed either.
         let (name, max) =
-            ("commit_window_bytes".to_owned(), self.node.admitted_bytes_max().max(1) as u64);
+            ("commit_window_bytes".to_owned(), self.node.gate().admitted_bytes_max().max(1) as u64);
         status.limits.push(LimitStatus { name, max, ..LimitStatus::default() });
         NodeStatus { resources, failures, security, activity, ..status }
     }

@@ -1,0 +1,113 @@
+//! Whether a replica takes more commands now, and why not: its role, the commit window, the
+//! members' disks and memory, and the tier's throttle.
+//!
+//! The server asks before it reads a client's input, and the node before it batches a command. The
+//! methods that every append calls are inlined, so that the view need not be built in memory.
+
+use loggos_base::{Batch, NodeId};
+use loggos_log::Log;
+use loggos_paxos::{Core, Role};
+
+use crate::node::commit::transfers::Transfers;
+use crate::node::proposer::Proposer;
+use crate::node::room::QuorumRoom;
+use crate::node::{NodeOptions, Rejection};
+
+/// A view of the parts that limit a replica's appends.
+pub(crate) struct AppendGate<'a> {
+    pub(super) options: &'a NodeOptions,
+    pub(super) core: &'a Core<Batch>,
+    pub(super) log: &'a Log,
+    pub(super) proposer: &'a Proposer,
+    pub(super) room: &'a QuorumRoom,
+    pub(super) transfers: &'a Transfers,
+    pub(super) role: Role,
+}
+
+impl AppendGate<'_> {
+    #[inline]
+    pub(crate) fn takes_appends(&self) -> bool {
+        self.role == Role::Leader || self.transfers.awaits_successor()
+    }
+
+    /// Whether any ordinary append would be accepted now, or rejected for a reason that
+    /// waiting does not change. Otherwise the client sockets are not read: back-pressure.
+    #[inline(always)]
+    pub(crate) fn has_append_room(&self) -> bool {
+        let appends = &self.proposer.appends;
+        let open_bytes = || (!appends.is_empty()).then(|| appends.open_bytes());
+        !self.takes_appends()
+            || ((appends.has_room() || self.core.can_propose())
+                && !self.room.must_wait(self.core, self.log, open_bytes))
+    }
+
+    /// The bytes of the clients' commands that are admitted and not yet chosen.
+    #[inline]
+    pub(crate) fn admitted_bytes(&self) -> usize {
+        self.proposer.window.inflight_bytes() + self.proposer.appends.open_bytes()
+    }
+
+    /// Beyond this many admitted bytes, more would only make every commit take longer.
+    #[inline]
+    pub(crate) fn admitted_bytes_max(&self) -> usize {
+        if self.is_paused_by_tier() { 0 } else { self.proposer.window.limit() }
+    }
+
+    /// Whether writers have outrun the tier, so that their input must be charged.
+    #[inline]
+    pub(crate) fn is_limited_by_tier(&self) -> bool {
+        self.proposer.tiering.throttle.has_limit()
+    }
+
+    #[inline]
+    pub(crate) fn is_paused_by_tier(&self) -> bool {
+        self.proposer.tiering.throttle.is_pausing()
+    }
+
+    /// Checks that this replica takes commands, and that the disks have space for one more.
+    #[inline(always)]
+    pub(super) fn check_admission(&self, frees_space: bool) -> Result<(), Rejection> {
+        if !self.takes_appends() {
+            return Err(Rejection::NotLeader { hint: self.core.leader() });
+        }
+        let may_use_reserve = frees_space && self.log.has_reserve();
+        if !self.log.admits_appends() && !may_use_reserve {
+            return Err(no_room(self.room, self.core));
+        }
+        Ok(())
+    }
+
+    /// Checks that a huge append fits the disks, whose usual margin is one ordinary entry.
+    pub(crate) fn check_huge_room(&self, bytes: usize) -> Result<(), Rejection> {
+        self.check_admission(false)?;
+        let appends = &self.proposer.appends;
+        if self.room.fits_huge(self.log, appends.open_bytes() + bytes) {
+            Ok(())
+        } else if appends.is_idle() {
+            self.room.note_refused(bytes);
+            Err(Rejection::DiskFull)
+        } else {
+            Err(Rejection::Overloaded)
+        }
+    }
+
+    /// A member that is known not to take huge entries.
+    pub(crate) fn member_with_small_segments(&self) -> Option<NodeId> {
+        let own = self.options.log.huge_value_bytes_max().is_none().then_some(self.core.id());
+        let is_small = |id: &NodeId| self.room.with_small_segments.contains(id);
+        own.or_else(|| self.core.config().members.iter().copied().find(is_small))
+    }
+
+    /// Whether no accept quorum has memory for more keys.
+    #[inline]
+    pub(crate) fn quorum_lacks_key_memory(&self) -> bool {
+        self.room.lacks_key_memory()
+    }
+}
+
+/// The rejection of a command for which there is no disk space. Clients retry if only this
+/// leader is full, because it is about to transfer its leadership.
+#[cold]
+fn no_room(room: &QuorumRoom, core: &Core<Batch>) -> Rejection {
+    if room.others_have_room(core) { Rejection::Overloaded } else { Rejection::DiskFull }
+}
