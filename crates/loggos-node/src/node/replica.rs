@@ -10,10 +10,11 @@
 //!
 //! The components are self-contained types in their own files, and this module connects them.
 //! Client requests are handled in [`clients`], and founding and membership in [`cluster`]. Queries
-//! that span several components use read-only views: [`append_gate`],
+//! that span several components use read-only views: [`append_gate`], [`change_planner`],
 //! [`KeptSlots`], [`NodeReport`] and [`NodeProbe`].
 
 mod append_gate;
+mod change_planner;
 mod clients;
 mod cluster;
 mod kept_slots;

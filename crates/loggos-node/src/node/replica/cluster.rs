@@ -7,10 +7,8 @@
 
 use std::time::Duration;
 
-use loggos_base::limits::MIB;
 use loggos_base::{
     Batch, Configuration, Epoch, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, MemberChange,
-    NodeId,
 };
 use loggos_io::Io;
 use loggos_log::{DataDir, IdentityError, SUMMARY_FEATURE_LEVEL};
@@ -19,16 +17,11 @@ use loggos_state::{CommandKind, configuration_of};
 use tracing::info;
 
 use super::Node;
-use crate::node::membership::changes::{
-    ChangeRefusal, ChangeStep, MemberProgress, is_established, next_step,
-};
+use super::change_planner::{AddressStep, ChangePlanner};
+use crate::node::membership::changes::ChangeStep;
 use crate::node::membership::founding::{FOUNDING_SLOT, value_of};
 use crate::node::{NodeFailure, Rejection, RequestHandle};
 use crate::wire::{Hello, HelloRole};
-
-/// Without a paged index, memory and start time grow noticeably from these sizes on. Each is a
-/// number of logs, and the bytes of their segments.
-const PAGED_FROM: [(usize, u64); 2] = [(16, 256 * MIB as u64), (0, 8192 * MIB as u64)];
 
 impl Node {
     // ---- the founding of the cluster --------------------------------------------------------
@@ -131,18 +124,7 @@ impl Node {
         change: &MemberChange,
         if_epoch: Option<Epoch>,
     ) -> Result<ChangeStep, Rejection> {
-        let current = self.options.identity.newest_configuration();
-        if self.role != Role::Leader || current.epoch != self.machine().epoch() {
-            return Err(Rejection::NotLeader { hint: self.core.leader() });
-        }
-        if let MemberChange::SetAddress(node, address) = change
-            && self.options.new_address_of(*node).is_some_and(|given| given != address)
-        {
-            return Err(Rejection::Change(ChangeRefusal::AddressGiven(*node)));
-        }
-        let progress = |node| self.progress_of(now, node);
-        let step = next_step(&current, (change, if_epoch), self.core.id(), &progress);
-        let step = step.map_err(Rejection::Change)?;
+        let step = self.planner().next_step(now, change, if_epoch)?;
         match &step {
             ChangeStep::Done => {}
             ChangeStep::Transfer(to) => self.step(now, Input::TransferTo(*to)),
@@ -171,37 +153,24 @@ impl Node {
     /// The leader writes the addresses that were given at its start to the configuration: each one
     /// as soon as the member answers there.
     pub(super) fn record_new_addresses(&mut self, now: Instant) {
-        let identity = &self.options.identity;
         if self.options.new_addresses.is_empty() || now < self.compare_addresses_at {
             return;
         }
         self.compare_addresses_at = now + self.options.paxos.election_timeout;
-        let is_in_force = !identity.is_blank() && identity.epoch() == self.machine().epoch();
-        if self.awaits_tier_hold() || !self.may_propose() || !is_in_force || !self.log.has_reserve()
-        {
+        if self.awaits_tier_hold() || !self.may_propose() || !self.log.has_reserve() {
             return;
         }
-        let (current, progress) =
-            (identity.newest_configuration(), |node| self.progress_of(now, node));
-        let mut next = current.clone();
-        for member in next.members.iter_mut().filter(|member| progress(member.node).answers) {
-            self.options.new_address_of(member.node).inspect(|new| member.address.clone_from(new));
-        }
-        // In an idle group, a restart would forget the last epoch until another slot follows it.
-        let would_forget = |of: MemberProgress| of.answers && of.held < current.epoch;
-        if next != current && is_established(&current, &progress) {
-            next.epoch.0 += 1;
-            self.propose_configuration(now, &next);
-        } else if current.members.iter().any(|member| would_forget(progress(member.node))) {
-            self.establish_epoch(now);
+        match self.planner().address_step(now) {
+            Some(AddressStep::Propose(next)) => _ = self.propose_configuration(now, &next),
+            Some(AddressStep::EstablishEpoch) => self.establish_epoch(now),
+            None => {}
         }
     }
 
     /// Raises the feature level once the log is large enough to need a paged index. An upgraded
     /// cluster's founders have level 0, so this never prevents a rollback.
     pub(super) fn raise_level_for_paging(&mut self, now: Instant) {
-        let (logs, bytes) = (self.machine().logs().count(), self.log.sealed_bytes());
-        let is_large = PAGED_FROM.iter().any(|from| logs >= from.0 && bytes >= from.1);
+        let is_large = self.planner().needs_paged_index();
         let is_due = is_large && self.feature_level() == 0 && self.role == Role::Leader;
         if is_due && !self.may_propose() {
             // The proposal window is full, so retry in the next turn.
@@ -216,15 +185,11 @@ impl Node {
     /// Raises a group from level 0, if every founder was formatted with the `needed` level.
     pub(crate) fn raise_to_founders_level(&mut self, now: Instant, needed: u16, why: &str) {
         // A silent member may be in the middle of a rollback to an older version.
-        let timeout = self.options.paxos.election_timeout;
-        let answers = |node| node == self.core.id() || self.peers.answers(node, now, timeout);
-        if self.feature_level() > 0 || !self.identity().member_ids().into_iter().all(answers) {
+        if self.feature_level() > 0 || !self.planner().all_members_answer(now) {
             return;
         }
         self.upkeep.request();
-        let founders = self.options.identity.founding.iter().flat_map(|of| &of.members);
-        let level = founders.map(|(_, incarnation)| incarnation.formatted_level()).min();
-        if let Some(level) = level.filter(|level| *level >= needed)
+        if let Some(level) = self.planner().founders_level().filter(|level| *level >= needed)
             && let Ok(ChangeStep::Propose(_)) =
                 self.change_members(now, &MemberChange::RaiseFeatureLevel(level), None)
         {
@@ -266,39 +231,18 @@ impl Node {
 
     /// The first leader after `loggos recover` makes the survivors the members.
     pub(super) fn remove_abandoned(&mut self, now: Instant) {
-        let (decision, identity) = (&self.options.paxos.abandonment, &self.options.identity);
-        if !decision.concerns(&self.core.config().members)
-            || !self.may_propose()
-            || identity.epoch() != self.machine().epoch()
+        if self.options.paxos.abandonment.concerns(&self.core.config().members)
+            && self.may_propose()
+            && let Some(next) = self.planner().survivors()
         {
-            return;
+            self.propose_configuration(now, &next);
         }
-        let mut next = identity.newest_configuration();
-        let known = identity.member_ids().into_iter().chain(decision.abandoned.iter().copied());
-        known.filter(|node| !decision.survivors.contains(node)).for_each(|node| next.remove(node));
-        next.members.iter_mut().for_each(|member| member.votes = true);
-        (next.epoch.0, next.accept_quorum_wanted) = (next.epoch.0 + 1, 0);
-        self.propose_configuration(now, &next);
     }
 
-    fn progress_of(&self, now: Instant, node: NodeId) -> MemberProgress {
-        if node == self.core.id() {
-            return MemberProgress {
-                answers: true,
-                held: self.kept_slots().held_epoch(),
-                lag: Some(0),
-                feature_level_max: FEATURE_LEVEL_MAX,
-                announced_level: Some(FEATURE_LEVEL_MAX),
-            };
-        }
-        let has_vote = self.core.status().peers.iter().any(|peer| peer.id == node && peer.votes);
-        MemberProgress {
-            answers: has_vote && self.peers.answers(node, now, self.options.paxos.election_timeout),
-            held: self.peers.coverage().held_by(node),
-            lag: self.core.lag_of(node),
-            feature_level_max: self.peers.feature_level_max(node),
-            announced_level: self.peers.announced_level(node),
-        }
+    fn planner(&self) -> ChangePlanner<'_> {
+        let Node { options, core, log, peers, .. } = self;
+        let (machine, kept_slots) = (self.machine(), self.kept_slots());
+        ChangePlanner { options, core, log, machine, peers, kept_slots, role: self.role }
     }
 
     // ---- every member follows ---------------------------------------------------------------

@@ -1,0 +1,138 @@
+//! Works out the next configuration from the members' progress: for an operator's change, for new
+//! addresses, after `loggos recover`, and for a higher feature level.
+//!
+//! The planner changes nothing. `cluster.rs` decides when to ask it, and proposes the result.
+
+use loggos_base::limits::MIB;
+use loggos_base::{Batch, Configuration, Epoch, FEATURE_LEVEL_MAX, Instant, MemberChange, NodeId};
+use loggos_log::Log;
+use loggos_paxos::{Core, Role};
+use loggos_state::StateMachine;
+
+use super::kept_slots::KeptSlots;
+use crate::node::membership::changes::{
+    ChangeRefusal, ChangeStep, MemberProgress, is_established, next_step,
+};
+use crate::node::peers::links::Peers;
+use crate::node::{NodeOptions, Rejection};
+
+/// Without a paged index, memory and start time grow noticeably from these sizes on. Each is a
+/// number of logs, and the bytes of their segments.
+const PAGED_FROM: [(usize, u64); 2] = [(16, 256 * MIB as u64), (0, 8192 * MIB as u64)];
+
+/// The leader's next step in recording new addresses.
+pub(super) enum AddressStep {
+    Propose(Configuration),
+    /// A member would forget the current epoch in a restart, so another slot must follow.
+    EstablishEpoch,
+}
+
+/// A view of the parts that a change of the configuration depends on.
+pub(super) struct ChangePlanner<'a> {
+    pub(super) options: &'a NodeOptions,
+    pub(super) core: &'a Core<Batch>,
+    pub(super) log: &'a Log,
+    pub(super) machine: &'a StateMachine,
+    pub(super) peers: &'a Peers,
+    pub(super) kept_slots: KeptSlots<'a>,
+    pub(super) role: Role,
+}
+
+impl ChangePlanner<'_> {
+    /// The next step of a requested change.
+    pub(super) fn next_step(
+        &self,
+        now: Instant,
+        change: &MemberChange,
+        if_epoch: Option<Epoch>,
+    ) -> Result<ChangeStep, Rejection> {
+        let current = self.options.identity.newest_configuration();
+        if self.role != Role::Leader || current.epoch != self.machine.epoch() {
+            return Err(Rejection::NotLeader { hint: self.core.leader() });
+        }
+        if let MemberChange::SetAddress(node, address) = change
+            && self.options.new_address_of(*node).is_some_and(|given| given != address)
+        {
+            return Err(Rejection::Change(ChangeRefusal::AddressGiven(*node)));
+        }
+        let progress = |node| self.progress_of(now, node);
+        let step = next_step(&current, (change, if_epoch), self.core.id(), &progress);
+        step.map_err(Rejection::Change)
+    }
+
+    /// The next step towards [`NodeOptions::new_addresses`], for the members that answer there.
+    pub(super) fn address_step(&self, now: Instant) -> Option<AddressStep> {
+        let identity = &self.options.identity;
+        if identity.is_blank() || identity.epoch() != self.machine.epoch() {
+            return None;
+        }
+        let (current, progress) =
+            (identity.newest_configuration(), |node| self.progress_of(now, node));
+        let mut next = current.clone();
+        for member in next.members.iter_mut().filter(|member| progress(member.node).answers) {
+            self.options.new_address_of(member.node).inspect(|new| member.address.clone_from(new));
+        }
+        // In an idle group, a restart would forget the last epoch until another slot follows it.
+        let would_forget = |of: MemberProgress| of.answers && of.held < current.epoch;
+        if next != current && is_established(&current, &progress) {
+            next.epoch.0 += 1;
+            Some(AddressStep::Propose(next))
+        } else if current.members.iter().any(|member| would_forget(progress(member.node))) {
+            Some(AddressStep::EstablishEpoch)
+        } else {
+            None
+        }
+    }
+
+    /// The configuration in which the survivors of `loggos recover` are the only members. `None`
+    /// until the newest known configuration is in force.
+    pub(super) fn survivors(&self) -> Option<Configuration> {
+        let (decision, identity) = (&self.options.paxos.abandonment, &self.options.identity);
+        if identity.epoch() != self.machine.epoch() {
+            return None;
+        }
+        let mut next = identity.newest_configuration();
+        let known = identity.member_ids().into_iter().chain(decision.abandoned.iter().copied());
+        known.filter(|node| !decision.survivors.contains(node)).for_each(|node| next.remove(node));
+        next.members.iter_mut().for_each(|member| member.votes = true);
+        (next.epoch.0, next.accept_quorum_wanted) = (next.epoch.0 + 1, 0);
+        Some(next)
+    }
+
+    pub(super) fn needs_paged_index(&self) -> bool {
+        let (logs, bytes) = (self.machine.logs().count(), self.log.sealed_bytes());
+        PAGED_FROM.iter().any(|from| logs >= from.0 && bytes >= from.1)
+    }
+
+    pub(super) fn all_members_answer(&self, now: Instant) -> bool {
+        let timeout = self.options.paxos.election_timeout;
+        let answers = |node| node == self.core.id() || self.peers.answers(node, now, timeout);
+        self.options.identity.member_ids().into_iter().all(answers)
+    }
+
+    /// The lowest feature level that any founder was formatted with.
+    pub(super) fn founders_level(&self) -> Option<u16> {
+        let founders = self.options.identity.founding.iter().flat_map(|of| &of.members);
+        founders.map(|(_, incarnation)| incarnation.formatted_level()).min()
+    }
+
+    fn progress_of(&self, now: Instant, node: NodeId) -> MemberProgress {
+        if node == self.core.id() {
+            return MemberProgress {
+                answers: true,
+                held: self.kept_slots.held_epoch(),
+                lag: Some(0),
+                feature_level_max: FEATURE_LEVEL_MAX,
+                announced_level: Some(FEATURE_LEVEL_MAX),
+            };
+        }
+        let has_vote = self.core.status().peers.iter().any(|peer| peer.id == node && peer.votes);
+        MemberProgress {
+            answers: has_vote && self.peers.answers(node, now, self.options.paxos.election_timeout),
+            held: self.peers.coverage().held_by(node),
+            lag: self.core.lag_of(node),
+            feature_level_max: self.peers.feature_level_max(node),
+            announced_level: self.peers.announced_level(node),
+        }
+    }
+}
