@@ -49,7 +49,7 @@ use super::upkeep::schedule::UpkeepSchedule;
 use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, seam};
 use crate::wire::{FrameDecoder, Standing};
 use loggos_base::rng::Rng;
-use loggos_base::{Ballot, Batch, Epoch, Instant, NodeId, Slot};
+use loggos_base::{Ballot, Batch, Instant, NodeId, Slot};
 use loggos_io::{Clock, CloseReason, ConnId, DiskEvent, Io, LookupId, Net, SendPart, Storage};
 use loggos_log::{COMMAND_BYTES_MIN, Entry, Log, LogError, LogEvent, layout_bytes_max};
 use loggos_paxos::{
@@ -75,8 +75,6 @@ pub struct Node {
     peers: Peers,
     founding: ClusterFounding,
     member_file: MemberFile,
-    /// The epoch that a restart would recover.
-    durable_epoch: Epoch,
     proposer: Proposer,
     room: QuorumRoom,
     /// The group has sent an entry that this replica's segments cannot hold.
@@ -137,7 +135,7 @@ impl Node {
         let newest_ms = applier.machine().timestamp_ms();
         let mut node = Node {
             role: core.role(),
-            durable_epoch: core.epoch(),
+            writes: PendingWrites::new(core.epoch()),
             member_file,
             core,
             log,
@@ -156,7 +154,6 @@ impl Node {
             ),
             tier: None,
             transfers: Transfers::default(),
-            writes: PendingWrites::default(),
             latencies: StageLatencies::new(),
             counters: NodeCounters::default(),
             checkpoints: CheckpointSchedule::new(&options, checkpoint),
@@ -342,7 +339,6 @@ impl Node {
                         let took = now.since(then.since);
                         self.latencies.record(CommitStage::Write, took);
                         self.log.note_commit_latency(now, took);
-                        self.durable_epoch = self.durable_epoch.max(then.epoch);
                         self.on_durable(now, then);
                     }
                 }
@@ -368,12 +364,8 @@ impl Node {
 
     /// A write is durable. Its replies are sent now, and not before.
     fn on_durable(&mut self, now: Instant, then: OnDurable) {
-        self.send(then.replies);
+        then.replies.into_iter().for_each(|reply| self.peers.push(reply.to, &reply.message));
         self.step(now, Input::Persisted(then.persist));
-    }
-
-    fn send(&mut self, replies: Vec<Outgoing<Batch>>) {
-        replies.into_iter().for_each(|reply| self.peers.push(reply.to, &reply.message));
     }
 
     // ---- the core ---------------------------------------------------------------------------
@@ -534,7 +526,7 @@ impl Node {
         self.checkpoints.note_snapshot(slot);
         // Batches proposed while this node led may be in the skipped slots.
         self.proposer.appends.fail_proposed(&mut self.replies);
-        self.durable_epoch = self.machine().epoch();
+        self.writes.note_snapshot(self.machine().epoch());
         self.on_configured();
         let membership = self.applier.machine().configuration().map(membership_of);
         self.step(now, Input::SnapshotInstalled { through: slot, membership });

@@ -25,13 +25,30 @@ pub(crate) struct OnDurable {
 }
 
 /// The writes in flight. Entries complete in order, and so do promises.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct PendingWrites {
     entries: VecDeque<(AppendId, OnDurable)>,
     promises: VecDeque<(PromiseId, OnDurable)>,
+    durable_epoch: Epoch,
 }
 
 impl PendingWrites {
+    /// `durable_epoch` is the epoch that startup has recovered.
+    pub(crate) fn new(durable_epoch: Epoch) -> PendingWrites {
+        PendingWrites { entries: VecDeque::new(), promises: VecDeque::new(), durable_epoch }
+    }
+
+    /// The epoch that a restart would recover.
+    #[inline]
+    pub(crate) fn durable_epoch(&self) -> Epoch {
+        self.durable_epoch
+    }
+
+    /// A durable snapshot of this epoch was installed.
+    pub(crate) fn note_snapshot(&mut self, epoch: Epoch) {
+        self.durable_epoch = epoch;
+    }
+
     /// An entry was handed to the log.
     pub(crate) fn push_entry(&mut self, write: AppendId, then: OnDurable) {
         self.entries.push_back((write, then));
@@ -43,8 +60,11 @@ impl PendingWrites {
     }
 
     /// Takes the oldest entry if it is at or below `upto`, the last durable append.
+    #[inline]
     pub(crate) fn next_durable_entry(&mut self, upto: AppendId) -> Option<OnDurable> {
-        pop_durable(&mut self.entries, upto)
+        let then = pop_durable(&mut self.entries, upto)?;
+        self.durable_epoch = self.durable_epoch.max(then.epoch);
+        Some(then)
     }
 
     /// Takes the oldest promise if it is at or below `upto`, the last durable promise.

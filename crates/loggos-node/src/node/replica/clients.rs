@@ -414,7 +414,7 @@ impl Node {
             log: &self.log,
             applier: &self.applier,
             coverage: self.peers.coverage(),
-            durable_epoch: self.durable_epoch,
+            durable_epoch: self.writes.durable_epoch(),
         }
     }
 

@@ -296,7 +296,7 @@ impl Node {
     /// Updates the member information in the data directory, if startup depends on the change.
     pub(super) fn write_members<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
         let identity = &self.options.identity;
-        if self.durable_epoch < identity.epoch() || identity.is_blank() {
+        if self.writes.durable_epoch() < identity.epoch() || identity.is_blank() {
             return Ok(());
         }
         if self.options.group == GroupId(0) {
