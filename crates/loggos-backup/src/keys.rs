@@ -246,8 +246,9 @@ async fn import(
     import.commit(Revision(revision_min.max(saved.revision + margin))).await.map(drop)
 }
 
-/// Raises the revision of `default` when the backup lacks that key space. Clients may have begun to
-/// use it after the backup. This alone does not justify raising the feature level.
+/// Raises the revision of the key space `default` when the backup lacks it, because clients may
+/// have begun to use it after the backup. Does nothing if the cluster's feature level is too low
+/// for imports: this step is not worth an upgrade.
 pub(crate) async fn advance_unused_default(
     client: &Client,
     revision_min: u64,

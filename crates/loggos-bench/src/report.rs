@@ -8,15 +8,15 @@ pub const DURABILITY_NULL: &str = "none (null server)";
 /// Latencies of acknowledged operations in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LatencyReport {
-    /// Half of all are not longer.
+    /// The median of all latencies.
     pub p50: f64,
-    /// 90 in 100 are not longer.
+    /// The 90th percentile of all latencies.
     pub p90: f64,
-    /// 99 in 100 are not longer.
+    /// The 99th percentile of all latencies.
     pub p99: f64,
-    /// 999 in 1000 are not longer.
+    /// The 99.9th percentile of all latencies.
     pub p999: f64,
-    /// 9999 in 10000 are not longer.
+    /// The 99.99th percentile of all latencies.
     pub p9999: f64,
     /// The longest of all latencies.
     pub max: f64,

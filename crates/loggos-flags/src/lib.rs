@@ -25,7 +25,8 @@ pub fn bytes(text: &str) -> Option<u64> {
     let text = text.trim();
     let is_letter = text.ends_with(|last: char| "KMGTP".contains(last.to_ascii_uppercase()));
     let size: ByteSize = format!("{text}{}", if is_letter { "iB" } else { "" }).parse().ok()?;
-    // A product that is too large saturates.
+    // `ByteSize` saturates on overflow, so accept `u64::MAX` only if it was given as a plain
+    // number.
     (size.0 < u64::MAX || text.parse::<u64>().is_ok()).then_some(size.0)
 }
 

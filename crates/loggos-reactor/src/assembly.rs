@@ -55,7 +55,8 @@ pub struct NodePlan {
     pub lock: DirLock,
     pub io: IoBackend,
     pub backend: BackendOptions,
-    /// The cores of the serving threads. If it is empty, there is an unpinned thread for each core.
+    /// The cores to pin the serving threads to. If empty, the threads are unpinned, with one for
+    /// each available core. There are never more threads than groups.
     pub pin: Vec<usize>,
     /// The memory budget. `None` means all memory available to the process.
     pub memory_bytes: Option<u64>,

@@ -34,7 +34,8 @@ impl MemoryBudget {
     pub(crate) fn new(bytes: Option<u64>, group_count: u16) -> MemoryBudget {
         let total = bytes.unwrap_or_else(available_bytes).max(MEMORY_BYTES_MIN) as usize;
         let groups = usize::from(group_count);
-        // With many groups, each one's cap is still a quarter of a single group's.
+        // Divide a cache's useful size by at most 4, so that each group's cap is at least a quarter
+        // of the cap on a node with one group.
         let share =
             |divisor: usize, useful: usize| (total / divisor / groups).min(useful / groups.min(4));
         let slot_cache_bytes = (total / 8 / groups).min(32 * MIB / groups.min(8));

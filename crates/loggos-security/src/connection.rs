@@ -16,7 +16,7 @@ use loggos_tls::{Role, Session};
 /// The most bytes that the other side may send before the handshake is done. A chain of three
 /// certificates with RSA keys has a sixth of that.
 pub(super) const HANDSHAKE_BYTES_MAX: usize = 32 * KIB;
-/// The most buffers, and the largest one, that are kept for reuse.
+/// The limits of the buffer pool: the number of buffers, and the capacity of each.
 const SPARE_BUFFERS_MAX: usize = 16;
 const SPARE_BYTES_MAX: usize = 2 * MIB;
 

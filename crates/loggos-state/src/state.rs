@@ -363,9 +363,9 @@ impl StateMachine {
     #[cold]
     fn backdate(&mut self, batch: &BatchView<'_>) -> u64 {
         for append in batch.commands().filter(|command| command.kind == CommandKind::Append) {
-            // A restored log's timestamps decrease where the source cluster's time was reset. A
-            // repeated append has no effect, so it must not make later records look older to
-            // retention.
+            // A restored log's timestamps go backwards where the source cluster's time was reset,
+            // so cap the log's earlier timestamps at this batch's. Skip an append whose `if_tail`
+            // fails, such as a retry: the cap would make later records look older to retention.
             let tail = self.logs.tail(append.log);
             if append.conditions.if_tail.is_none_or(|expected| Some(expected) == tail) {
                 self.logs.limit_timestamps_of(append.log, batch.timestamp_ms());

@@ -315,7 +315,8 @@ impl<'a> Heads<'a> {
         let owned = writer.check(|| owner::check(objects, head.cluster));
         let (stored, (listed, _), ()) =
             try_join3(writer.get(&name), writer.check(|| list(objects)), owned).await?;
-        // After a long pause, the number may have been used and deleted again.
+        // While this writer was paused, another may have written a head with this number and later
+        // deleted it. The put then succeeds, so also check for heads with higher numbers.
         if stored != bytes || head_numbers(&listed).any(|number| number > head.info.number) {
             return Err(self.overtaken());
         }

@@ -290,7 +290,7 @@ fn write_lost(group: &GroupStatus, text: &mut String) {
     ));
 }
 
-/// The nodes that run without io_uring.
+/// Appends a line to `text` that lists the nodes running without io_uring, if there are any.
 fn write_backends(groups: &[GroupStatus], text: &mut String) {
     let known = groups.iter().flat_map(|group| &group.nodes).filter_map(|n| n.status.as_ref());
     let posix = known.filter(|status| status.resources.io == Some(IoBackend::Posix));

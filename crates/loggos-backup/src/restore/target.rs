@@ -348,7 +348,8 @@ impl RestoreTarget {
             let is_redated =
                 read.iter().take(1).any(|record| record.timestamp_ms != run.timestamp_ms);
             if is_redated && !has_misdated {
-                // The gateways of two clusters may write identical records.
+                // In an internal log, the target's own gateway may have written an identical
+                // record. A different timestamp then means different data, not a lost timestamp.
                 if is_internal(&log.name) {
                     return Err(BackupError::Differs(log.name.clone()));
                 }

@@ -12,7 +12,8 @@ use super::connection::{Connection, HostError, POLL_INTERVAL, SCRIPT, Ssh};
 use super::supervisor::{Outcome, PROGRAM, Request, SILENCE_MAX};
 use super::usage::Job;
 
-/// The part of a file in one request. It has to arrive within [`SILENCE_MAX`].
+/// The maximum number of a file's bytes in one request. Each chunk must arrive within
+/// [`SILENCE_MAX`].
 const CHUNK_BYTES: usize = 1 << 20;
 
 enum Channel {
@@ -70,7 +71,7 @@ impl Session {
         HostError::new(&self.name, why)
     }
 
-    /// Whether the host is no longer in use.
+    /// Whether the connection to the host has failed. Always false in a dry run.
     pub fn has_failed(&self) -> bool {
         self.connection().is_some_and(|connection| connection.borrow().has_failed())
     }

@@ -49,8 +49,8 @@ impl Watch {
         self
     }
 
-    /// Declares that this watch continues an earlier one. Like any running watch, it then still
-    /// gets the most recently compacted events.
+    /// Marks this watch as the continuation of an earlier one. Unlike a new watch, it may then read
+    /// the events that history compaction removed most recently.
     pub fn resumed(self) -> Watch {
         Watch { is_running: true, ..self }
     }

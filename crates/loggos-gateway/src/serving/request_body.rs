@@ -67,7 +67,8 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        // HTTP/1.1 reads its socket only while the body is read.
+        // With HTTP/1.1, wait only after the body has ended. The socket is read only while the body
+        // is polled, so an earlier wait could not reveal a disconnection.
         if self.is_http2 || self.has_ended {
             ready!(self.poll_settled(context));
         }

@@ -98,8 +98,9 @@ impl Lineage {
         }
     }
 
-    /// Whether this group's log chose the head's value. `false` proves a fork only if this lineage
-    /// was obtained after the head was read.
+    /// Whether the head's random value is one that this group committed to its log. `false` proves
+    /// that the cluster's history has forked only if this lineage was obtained after the head was
+    /// read.
     pub fn has_chosen(&self, head: &HeadInfo) -> bool {
         self.head_values.contains(&head.value)
     }

@@ -217,7 +217,8 @@ impl FrameReader {
                 return;
             }
         }
-        // Unread requests hide the end. Callers poll this before each step of their own work.
+        // The buffer is full, so reading cannot reach the end of the stream. Check the socket's
+        // state instead. This registers no waker: callers poll it before each step of their work.
         poll_fn(|_| if self.tcp.has_client_left() { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 }

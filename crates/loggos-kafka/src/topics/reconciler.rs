@@ -183,7 +183,8 @@ impl Reconciler<'_> {
         self.catalog.swap(&row.value.name, Some(row), None).await.map(drop)
     }
 
-    /// Reopens the topics whose local retention has waited for a tier, once there is one.
+    /// Once the cluster has a tier, applies the local retention of topics that were configured
+    /// before it had one.
     async fn adopt_tier(self) -> Result<(), ClientError> {
         let rows = self.catalog.cached();
         let waits = |topic: &Topic| {

@@ -41,7 +41,8 @@ pub(crate) struct Topic {
     /// The local retention that its logs have been given. That has to wait until there is a tier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) applied_local: Option<LocalRetention>,
-    /// It has had a local retention, which its logs may still have.
+    /// Whether the topic has ever had a local retention. If so, its logs may still have that
+    /// setting, and the reconciler must update or clear it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) manages_local: bool,
     /// The replicas that were assigned to partitions by hand. Only their order has an effect.

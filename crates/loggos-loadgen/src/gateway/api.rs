@@ -113,7 +113,7 @@ pub(super) trait Endpoint: Clone + Send + Sync + 'static {
         &self,
         workload: &Workload,
     ) -> impl Future<Output = Result<Self::Link, GatewayError>> + Send;
-    /// Subscribes at its tail.
+    /// Subscribes to the endpoint's log, starting at the log's tail.
     async fn follow(&self) -> Result<Events, GatewayError>;
 }
 

@@ -70,7 +70,7 @@ pub(crate) struct Reader {
     reads: HashMap<ReadHandle, PendingRead>,
     /// The client reads that share one disk read of an entry, by segment and offset.
     shared_entries: HashMap<(u64, u32), Vec<ReadHandle>>,
-    /// The reads that have ended with records instead of an entry.
+    /// The results of completed reads that fetched only the wanted records, not a whole entry.
     pub records: Vec<(ReadHandle, RecordBlock)>,
     footers: FooterCache,
     /// The footers that are partly read, by segment.

@@ -148,7 +148,7 @@ impl Repairs {
         }
     }
 
-    /// Whether the slot waits for a copy.
+    /// Whether the log has lost the slot's value, and needs a copy from a peer.
     pub(crate) fn is_lost(&self, slot: Slot) -> bool {
         self.lost.contains(&slot)
     }

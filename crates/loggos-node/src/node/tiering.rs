@@ -75,7 +75,8 @@ use upkeep::Upkeep;
 
 /// The largest commit. It fits beside the commands of a batch that clients have filled.
 const COMMIT_BYTES_MAX: usize = 768 * KIB;
-/// An upload adds at most one index to the root, whose entry takes less than this.
+/// An upper bound on how much one upload grows the manifest's root: it adds at most one index
+/// entry.
 const ROOT_GROWTH_BYTES_MAX: usize = 80;
 /// Between surveys the leader pauses this long for each log, which is many times their cost.
 const SURVEY_PAUSE_PER_LOG: Duration = Duration::from_micros(10);

@@ -1,7 +1,8 @@
 //! The part of a node's memory budget that the key spaces of all its groups share.
 //!
-//! Only a leader applies the limit, before it proposes a change: both it and an accept quorum must
-//! be below theirs. It is not part of the state, so members with different budgets still agree.
+//! Only the leader enforces the limit, before it proposes a change: the leader and an accept quorum
+//! must each be below their own limit. The limit is not part of the replicated state, so members
+//! with different budgets still agree.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

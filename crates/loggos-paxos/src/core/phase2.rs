@@ -110,8 +110,9 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// How many proposed slots the peer has not acknowledged. `None` unless this replica leads, and
-    /// the peer has no gap and is free to promise.
+    /// How many proposed slots the peer has not acknowledged. `None` if this replica does not lead,
+    /// the peer has a gap, or the peer may still be bound by a leader lease that it granted before
+    /// a restart.
     pub fn lag_of(&self, id: NodeId) -> Option<u64> {
         let RoleState::Leading(leading) = &self.role else { return None };
         let peer = self.replica.view.peer_index(id)?;

@@ -41,7 +41,7 @@ use crate::{
     Write,
 };
 
-/// A step of `run`.
+/// How far the script command `run` advances the clocks in each step.
 const RUN_STEP_MS: usize = 50;
 
 /// `settle` panics if the cluster is still busy after this many rounds.

@@ -169,7 +169,8 @@ pub enum Message<V> {
     ReadIndex {
         /// Chosen by the sender, given back with the answer; never used twice.
         id: u64,
-        /// Whether the leader may answer by its lease instead of a round.
+        /// Whether the leader may rely on its leader lease, instead of confirming its leadership
+        /// with a round of heartbeats.
         lease: bool,
     },
     /// The reply to `ReadIndex`, sent once the leader has confirmed that it still led after the
@@ -194,7 +195,8 @@ pub enum Message<V> {
         ballot: Ballot,
         value: V,
     },
-    /// A candidate lacks the value that a promise reported.
+    /// A candidate's request for an accepted value that a promise reported and the candidate lacks.
+    /// The reply is `AcceptedValue`.
     FetchAccepted { ballot: Ballot, slot: Slot },
     /// The reply to a `Fetch` of trimmed slots. The sender's log may lack any slot up to `through`,
     /// and has every later chosen one.

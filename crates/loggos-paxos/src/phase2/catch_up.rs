@@ -278,8 +278,8 @@ fn live_peer_that_trimmed(slot: Slot, view: &GroupView) -> Option<usize> {
         .filter(|peer| view.was_heard_lately(*peer))
 }
 
-/// Whether more slots may be requested. Half of the disk queue is reserved for replies to earlier
-/// requests. If not, the fetch is retried once a write completes.
+/// Whether more slots may be requested now. If not, the fetch is retried once a write completes.
+/// Half of the disk queue is reserved for replies to earlier requests.
 fn may_fetch<V: Value>(acceptor: &Acceptor<V>, config: &Config) -> bool {
     let learnt = acceptor.persists().learnt();
     learnt.bytes < learnt_bytes_max(config) / 2

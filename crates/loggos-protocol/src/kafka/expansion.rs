@@ -11,7 +11,8 @@ use super::fields::{Header, at};
 use super::{ExpandedSize, INFLATED_BYTES_MAX, KafkaRecord, RecordStream, StoredBatch};
 use crate::{RECORD_PREFIX_SIZE, push_lost_record, push_record_parts};
 
-/// Goes through all records of a batch, including those that its block skips.
+/// Expands a stored Kafka batch into Loggos records, one at a time. It also visits the records that
+/// [`StoredBatch`] marks as skipped.
 pub struct Expansion<'a> {
     /// `None` after the first malformed record.
     records: Option<RecordStream<'a>>,

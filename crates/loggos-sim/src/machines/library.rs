@@ -259,7 +259,7 @@ impl LibraryClients {
         Ok(is_any)
     }
 
-    /// Permits new operations, or ends them.
+    /// Sets whether the clients may start new operations.
     pub(crate) fn set_going(&self, goes_on: bool) {
         self.consumers.iter().for_each(|world| world.set_going(goes_on));
         for client in &self.clients {

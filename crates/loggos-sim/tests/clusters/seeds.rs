@@ -89,8 +89,8 @@ fn reads_are_answered_beside_an_append_that_hangs_on_full_disks() {
     assert!(coverage.get(Check::FullDisksChecked) > 0, "{coverage:?}");
 }
 
-/// An idle node kept eight dead segments for a member that never considered a checkpoint
-/// worthwhile.
+/// Regression test: an idle node could not remove eight unneeded segments, because another member
+/// never wrote the checkpoints that would cover their slots.
 #[test]
 fn idle_members_cover_their_dead_slots() {
     expect_fixed(1014);

@@ -232,8 +232,9 @@ impl History {
         self.compacted = self.compacted.max(revision);
     }
 
-    /// Compacts up to a new, empty revision. History compaction keeps the versions that its own
-    /// revision deleted, for watches, and in a full key space no put can create a later revision.
+    /// Adds an empty revision, and compacts all history before it. Compacting at the current
+    /// revision would keep the versions that this revision deleted, because watches need them. A
+    /// full key space rejects puts, so a put cannot advance the revision instead.
     pub(super) fn compact_all(&mut self) {
         self.skip_to(self.revision.next());
     }

@@ -48,7 +48,8 @@ pub(super) struct Space {
     leases: Leases,
     replies: Replies,
     settings: Settings,
-    /// The alarm of the quota, which clears itself.
+    /// Whether the quota alarm is raised. A `NoSpace` rejection sets it, and it is cleared
+    /// automatically when a change alters the space's size.
     has_alarm: bool,
     raised_alarms: Alarms,
     import: Option<Box<StagedImport>>,

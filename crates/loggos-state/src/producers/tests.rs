@@ -104,7 +104,7 @@ fn new_epoch_starts_at_zero_and_ends_the_old_one() {
 fn overtaken_first_batch_is_not_taken_for_a_repetition() {
     let mut log = Fixture::default();
     assert_eq!([log.send(2, 2), log.send(0, 2)], [Ok(0), rejected(SequenceGap)]);
-    // Empty batches make the row expect the lowest sequence that it has seen.
+    // After empty batches, the producer must continue at the lowest sequence number among them.
     log.producer = 1;
     assert_eq!([log.send(2, 0), log.send(0, 0)], [Ok(2); 2]);
     assert_eq!([log.send(2, 2), log.send(0, 2)], [rejected(SequenceGap), Ok(2)]);

@@ -101,7 +101,7 @@ impl PartResults {
         decode_result(self.0[run].1.get(part)?).ok()
     }
 
-    /// Returns the weight that was removed.
+    /// Drops the results of runs before `wanted`, and returns their total [`weight`].
     #[cold]
     pub(super) fn forget_before(&mut self, wanted: Sequence) -> u64 {
         let known = self.0.partition_point(|(sequence, _)| *sequence < wanted);

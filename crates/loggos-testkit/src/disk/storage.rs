@@ -90,7 +90,8 @@ impl Storage for SimDisk {
         if lies::skips_flush_at_start(self.name(file)) {
             return Ok(());
         }
-        // A start may flush a torn tail, which was never acknowledged.
+        // Do not mark the flushed data as acknowledged: at startup, it may include a torn write at
+        // the end of the log.
         self.flush_now(inode, self.done, false, fault)
     }
 

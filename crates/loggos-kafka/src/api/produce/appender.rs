@@ -26,7 +26,8 @@ use crate::topics::Topic;
 
 /// How long a request waits for its broker to start, or to begin an epoch.
 const TAKE_OVER_TIME_MAX: Duration = Duration::from_secs(5);
-/// At least what a node counts against a quota for an append, besides its records.
+/// An upper bound on the bytes that a node charges to a quota for each append, in addition to its
+/// records.
 const APPEND_OVERHEAD_BYTES: usize = 128;
 /// While more than this is compressed, another thread serves the other connections.
 const INLINE_COMPRESSION_BYTES_MAX: usize = 16 << 10;

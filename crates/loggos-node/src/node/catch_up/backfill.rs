@@ -56,7 +56,8 @@ pub(crate) struct Backfill {
     typical_bytes: usize,
     /// Peers in a row that did not answer.
     attempts: usize,
-    /// The slot from which this round continues. No peer has sent the slot before it.
+    /// The slot at which this pass over the missing slots resumes: just after the last slot that no
+    /// peer could supply. `Slot::NONE` at the start of a pass.
     from: Slot,
     pause_until: Option<Instant>,
     fetched: u64,

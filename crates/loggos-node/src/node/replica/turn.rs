@@ -74,7 +74,8 @@ impl Node {
         self.upkeep.request();
         self.proposer.step_log_time(now);
         self.proposer.time_of_day.watch(now, self.peers.clocks(), &self.options.identity);
-        // A node that stays blank refuses every client, so it must leave the lead to another.
+        // The disk also counts as full if it has no room to record the cluster's founding. Such a
+        // node refuses every client, so another member must lead.
         let is_full = !self.log.has_room() || self.founding.lacks_room();
         let is_silent = self.log.disk_silence(now) >= self.core.config().disk_stall_timeout;
         self.core.set_disk_full(now, is_full);

@@ -45,7 +45,8 @@ pub(crate) struct GarbageCollector {
     /// Garbage, with the time at which it was first found.
     waiting: BTreeMap<ObjectId, Instant>,
     searched_at: Option<Instant>,
-    /// The root of the last search, and the root that it suggested in its place.
+    /// The manifest root that the last garbage search examined, and a replacement root that would
+    /// free more objects.
     roots: Option<(Bytes, Bytes)>,
     /// The first of the `unknown_count` objects that the group cannot account for, sorted.
     unknown: Vec<ObjectId>,

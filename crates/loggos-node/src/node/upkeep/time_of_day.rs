@@ -208,7 +208,8 @@ impl TimeOfDay {
             status.accepted_in_ms = left.as_millis() as u64;
             status.jump_at_start = self.is_jump_at_start;
         }
-        // The later of the two, so that a jump that is still held back does not count as a fault.
+        // Use the larger of the trusted clock offset and that of a pending clock jump, so that a
+        // jump that is not yet accepted does not make the log appear ahead of the clock.
         let offset = self.dating.trusted.max(self.dating.jump.map(|(jump, _)| jump));
         let ahead_ms = offset.map_or(0, |offset| newest_ms.saturating_sub(time_ms_of(now, offset)));
         status.log_ahead_ms = if ahead_ms > 2 * STEP_MS_MAX { ahead_ms } else { 0 };
