@@ -152,7 +152,7 @@ fn a_stop_does_not_wait_for_a_disk_that_hangs() {
     append.kill().and_then(|()| append.wait()).expect("it is our child");
     let said = node.said();
     let last = said.lines().last().expect("it said something");
-    assert!(last.starts_with("loggos: asked to stop") && last.contains("x write"), "{said}");
+    assert!(last.starts_with("loggos: the node exited") && last.contains("x write"), "{said}");
     // The process is gone as soon as the kernel lets go of it.
     disk.thaw().expect("it is frozen");
     assert_eq!(node.wait().code(), Some(HUNG), "{said}");

@@ -26,7 +26,7 @@ const LAG_SLOTS_MAX: u64 = 100;
 /// Why a membership change is rejected. The messages suggest a remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefusal {
-    #[error("the epoch has changed to {0}: check `loggos member list` again")]
+    #[error("the epoch is {0} now: check `loggos member list` again")]
     EpochMoved(Epoch),
     #[error("node {0} is not a member: see `loggos member list`")]
     NoMember(NodeId),
