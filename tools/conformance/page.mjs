@@ -263,7 +263,7 @@ scenario("appends a record once", async (user, page) => {
   await user.fills("Fencing token", "1");
   await user.fills("Only at position", "");
   await user.clicks("Append");
-  await user.sees(`fencing token ${BIG}`);
+  await user.sees(`higher token ${BIG}`);
   await page.context().setOffline(true);
   await user.clicks("Append");
   await user.sees("may have been appended");
