@@ -3,6 +3,8 @@
 mod layout;
 mod nodes;
 
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -35,8 +37,10 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), CliError> {
     if wanted.kafka.is_empty() && !args.no_kafka {
         wanted.kafka.push(KAFKA_DEFAULT.parse().expect("it is valid"));
     }
+    let claim =
+        (args.kafka == KafkaPortArgs::default() && !args.no_kafka).then(claim_kafka_default);
     let kafka = match kafka_ports(&wanted, &planned) {
-        Err(_) if args.kafka == KafkaPortArgs::default() => {
+        ports if claim.as_ref().is_some_and(|claim| claim.is_err() || ports.is_err()) => {
             let none = kafka_ports(&args.kafka, &planned)?;
             note!("Kafka's usual ports are in use. Choose others with --kafka.");
             none
@@ -67,6 +71,12 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), CliError> {
     drop(nodes);
     note!("The cluster has stopped. Its data is in {}.", data.display());
     Ok(())
+}
+
+/// Two clusters that start together would both find Kafka's ports free, and one would then fail.
+/// Like a port, this name is unique in a network namespace, and is released when its process ends.
+fn claim_kafka_default() -> std::io::Result<UnixListener> {
+    UnixListener::bind_addr(&SocketAddr::from_abstract_name("loggos-dev-kafka")?)
 }
 
 /// Returns each node's flags for Kafka, if those ports and all others are free.
