@@ -233,7 +233,8 @@ impl Checker {
                 coverage.add(Branch::EpochBegun, u64::from(is_new));
             }
             let invalid = |text| Violation::new("model", format!("slot {slot}: {text}"));
-            let plain = decompress(applied.batch.value()).map_err(invalid)?;
+            let plain = decompress(applied.batch.value(), |batch| self.values.note_batch(batch))
+                .map_err(invalid)?;
             if plain.is_some() {
                 let is_copy = applied.layout.is_relocated();
                 coverage.hit(if is_copy {

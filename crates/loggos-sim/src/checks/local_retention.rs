@@ -27,9 +27,7 @@ pub(super) fn check(
         let bytes = match own {
             // After a trim, nodes have only an estimate of a log's size.
             Some(_) if tiered.start > Position(0) => 0,
-            Some(_) => {
-                values.log(log)[tiered.end.0 as usize..].iter().map(|of| u64::from(of.size)).sum()
-            }
+            Some(_) => values.bytes_from(log, tiered.end),
             // The size limit is shared among the groups, and enforced to within one segment.
             None => {
                 let needed = agreement.entry_bytes_from(model.lowest_slot(log, tiered.end));

@@ -10,9 +10,10 @@
 
 use std::collections::BTreeMap;
 
-use loggos_base::records::RecordParts;
+use loggos_base::records::{RecordParts, Records};
 use loggos_base::{LogId, Position, SessionId, Slot};
 use loggos_node::node::AppliedSlot;
+use loggos_protocol::kafka::StoredBatch;
 
 use super::Violation;
 use crate::model::batch::{Append, Command};
@@ -35,6 +36,8 @@ pub(super) struct Values {
     /// The id of [`OPAQUE_LOG`], whose contents `consumer_groups` checks indirectly.
     opaque_log: Option<LogId>,
     positions: BTreeMap<ValueId, (LogId, Position)>,
+    /// For the records of Kafka batches: the batch's size for its first record, and 0 for the rest.
+    batch_bytes: BTreeMap<ValueId, u64>,
 }
 
 impl Values {
@@ -51,6 +54,22 @@ impl Values {
     /// The position of a value.
     pub(super) fn position(&self, value: ValueId) -> Option<Position> {
         self.positions.get(&value).map(|(_, position)| *position)
+    }
+
+    pub(super) fn note_batch(&mut self, batch: StoredBatch<'_>) {
+        let (mut plain, mut bytes) = (Vec::new(), batch.bytes().len() as u64);
+        batch.expand(&mut plain);
+        for parts in Records::new(&plain).flatten().flat_map(|record| record.parts()) {
+            self.batch_bytes.insert(Record::identify(&parts).value, std::mem::take(&mut bytes));
+        }
+    }
+
+    /// The size of a log from `first` on. As in retention, Kafka batches count as they were sent.
+    pub(super) fn bytes_from(&self, log: LogId, first: Position) -> u64 {
+        let size = |record: &Record| {
+            self.batch_bytes.get(&record.value).copied().unwrap_or(record.size.into())
+        };
+        self.log(log)[first.0 as usize..].iter().map(size).sum()
     }
 
     fn learn_invocations(&mut self, history: &History) {

@@ -2,6 +2,7 @@
 //! that compression changes neither the state nor any reply.
 
 use loggos_base::records::CompressedBlock;
+use loggos_protocol::kafka::StoredBatch;
 
 use super::batch::{Bytes, PART, read_guard, read_part, read_part_count, read_producer};
 
@@ -9,7 +10,11 @@ const APPEND: u8 = 1;
 const RELOCATE: u8 = 9;
 
 /// The batch with all of its records decompressed, or `None` if it has no compressed ones.
-pub(crate) fn decompress(value: &[u8]) -> Result<Option<Vec<u8>>, String> {
+/// `on_batch` is called with each Kafka batch that is appended.
+pub(crate) fn decompress(
+    value: &[u8],
+    mut on_batch: impl FnMut(StoredBatch<'_>),
+) -> Result<Option<Vec<u8>>, String> {
     let Some((header, commands)) = value.split_at_checked(40) else { return Ok(None) };
     let (mut plain, mut commands, mut has_changed) = (header.to_vec(), Bytes(commands), false);
     while let [kind, flags, ..] = *commands.0 {
@@ -37,6 +42,9 @@ pub(crate) fn decompress(value: &[u8]) -> Result<Option<Vec<u8>>, String> {
             _ => size,
         };
         plain.extend_from_slice(block.take(records_at)?);
+        if let Some(batch) = StoredBatch::parse(block.0).filter(|_| kind == APPEND) {
+            on_batch(batch);
+        }
         has_changed |= decompress_records(block, &mut plain)?;
         set_size(&mut plain, size_at, block_at);
         plain.resize(plain.len().next_multiple_of(8), 0);

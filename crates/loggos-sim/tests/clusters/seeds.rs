@@ -341,6 +341,12 @@ fn snapshot_whose_slots_are_gone_is_replaced() {
     clean(run(9_610_167, &equal_nodes()));
 }
 
+/// The check of local retention counted the records of compressed Kafka batches at their full size.
+#[test]
+fn local_retention_counts_batches_as_sent() {
+    clean(run(32_000_110, &Limits::default()));
+}
+
 #[test]
 fn threads_change_nothing() {
     let run = |threads| {
