@@ -137,8 +137,17 @@ class Hosts(unittest.TestCase):
                 sh(f"./loggos init {target}")
                 before = sh(f"./loggos log list --json {target}")
                 bench.send_signal(signal.SIGCONT)
-                self.assertIn("cannot listen", self.finish(bench, 3))
+                self.assertIn("finds another server", self.finish(bench, 3))
                 self.assertEqual(sh(f"./loggos log list --json {target}"), before)
+            finally:
+                other.kill()
+
+    def test_an_address_that_means_another_server_on_the_load_host_is_refused(self):
+        command = ["ip", "netns", "exec", "f", "./loggos", "bench", "null", "--listen", "127.0.0.1:7410"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as other:
+            try:
+                other.stdout.readline()
+                self.assertIn("f finds another server", self.finish(self.start("--hosts a=127.0.0.1 --load-hosts f"), 3))
             finally:
                 other.kill()
 

@@ -145,6 +145,9 @@ impl Deployment<'_> {
         }
         for host in &self.members {
             host.session.finish(Job::Command)?;
+            self.loaders
+                .iter()
+                .try_for_each(|loader| loader.check_vacant(host, self.setup.port))?;
             self.serve(host)?;
         }
         // Until a node holds its port, that port may belong to a cluster that must not be touched.

@@ -60,6 +60,17 @@ impl Host {
         self.floor.free_bytes
     }
 
+    /// Call this before starting a server on `other`. If one answers already, the address leads
+    /// from here to another machine or another program, which must not get any load.
+    pub(super) fn check_vacant(&self, other: &Host, port: u16) -> Result<(), HostError> {
+        let (name, at) = (&self.session.name, other.at(port));
+        if !self.session.ask::<bool>(&Request::IsTaken(at.clone()))? {
+            return Ok(());
+        }
+        let why = format!("{name} finds another server at {at}; change --port, or use HOST=IP");
+        Err(other.session.fail(why))
+    }
+
     fn json(&self, arguments: &[&str]) -> Result<Value, HostError> {
         serde_json::from_str(&self.session.run(arguments)?)
             .map_err(|error| self.session.error(error))
@@ -81,6 +92,7 @@ impl Host {
     /// Loads a null server on `other`. Each host keeps the best figures of its links, because a
     /// slow one may be the fault of the other end.
     pub fn measure_link(&mut self, other: &mut Host, port: u16) -> Result<Link, HostError> {
+        self.check_vacant(other, port)?;
         let target = other.at(port);
         other.session.start(Job::Server, &["bench", "null", "--listen", &target])?;
         other.session.await_listener(Job::Server)?;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream, ToSocketAddrs};
 use std::os::unix::fs::OpenOptionsExt;
 use std::process::{Child, ExitStatus, Stdio};
 use std::sync::mpsc;
@@ -29,6 +29,8 @@ pub const NODE_DATA: &str = "node";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     CheckPort(String),
+    /// Returns whether a server keeps accepting connections at this address.
+    IsTaken(String),
     /// Appends to an executable file.
     Upload {
         name: String,
@@ -93,6 +95,7 @@ fn serve(request: Request, jobs: &mut BTreeMap<Job, Running>) -> io::Result<Valu
             let mut file = File::options().create(true).append(true).mode(0o700).open(name)?;
             file.write_all(&BASE64_STANDARD.decode(base64).map_err(io::Error::other)?)?;
         }
+        Request::IsTaken(address) => return Ok(json!(is_taken(&address))),
         Request::Kill(job) => drop(jobs.remove(&job)),
         Request::Start { job, program, arguments } => {
             jobs.remove(&job);
@@ -133,6 +136,16 @@ fn serve(request: Request, jobs: &mut BTreeMap<Job, Running>) -> io::Result<Valu
         }
     }
     Ok(Value::Null)
+}
+
+/// The listener of a node that has just been killed may stay open for a moment, so this retries.
+fn is_taken(address: &str) -> bool {
+    let addresses = Vec::from_iter(address.to_socket_addrs().into_iter().flatten());
+    let answers = |address| TcpStream::connect_timeout(address, Duration::from_secs(2)).is_ok();
+    (0..10).all(|attempt| {
+        std::thread::sleep(Duration::from_millis(100) * attempt);
+        addresses.iter().any(answers)
+    })
 }
 
 /// Whether the process holds a listening TCP socket. The columns are those of proc_net(5).
