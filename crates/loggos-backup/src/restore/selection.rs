@@ -7,6 +7,7 @@ use loggos_client::kv::DEFAULT_SPACE;
 
 use super::KAFKA_CATALOG;
 use super::plan::{Contents, RestorePlan, Source};
+use super::size_limits::merge_sizes;
 use crate::error::BackupError;
 use crate::keys::SavedSpace;
 use crate::point::Point;
@@ -60,6 +61,7 @@ impl<'a> Selection<'a> {
             let has_gap = match logs.get_mut(&later.log) {
                 Some(log) if later.first <= log.tail => {
                     (log.tail, log.fence) = (later.tail, later.fence);
+                    merge_sizes(log, later);
                     false
                 }
                 Some(_) => true,
