@@ -215,6 +215,9 @@ pub struct PeersArgs {
     /// Run only 256 in flight at 256 B, this many times on each peer, alternating with Loggos
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub pairs: Option<u32>,
+    /// Skip the hardware baseline before each run of Loggos
+    #[arg(long)]
+    pub no_floor: bool,
     /// The measured phase of a run in seconds
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub duration: f64,

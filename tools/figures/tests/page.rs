@@ -1,4 +1,4 @@
-//! Tests `figures page` end to end, on the repository's history.
+//! Tests `figures page` end to end, on a history that older versions wrote.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 #[test]
 fn kept_history_becomes_a_page() {
     let folder = tempfile::tempdir().unwrap();
-    let history = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../results/history.jsonl");
+    let history = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/history.jsonl");
     std::fs::copy(history, folder.path().join("history.jsonl")).unwrap();
     let figures = |folder: &Path| {
         Command::new(env!("CARGO_BIN_EXE_figures")).arg("page").arg(folder).output().unwrap()

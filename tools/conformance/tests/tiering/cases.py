@@ -6,7 +6,16 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from measurements import appends, backlog, cold, first_record, growth, replacement, scan
+from measurements import (
+    appends,
+    backlog,
+    cold,
+    first_record,
+    growth,
+    print_json,
+    replacement,
+    scan,
+)
 from processes import PROGRAM, run, wait_for
 from tiered_cluster import CURL, RECORD_BYTES, TieredCluster, finished
 
@@ -156,9 +165,12 @@ def main():
     parser.add_argument("--gigabytes", type=float, help="the size of the data")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--minio", action="store_true", help="for `appends`, instead of a store in memory")
+    parser.add_argument("--json", action="store_true", help="end with a line of JSON for each figure")
     args = parser.parse_args()
     cases[args.case](args)
     print("done")
+    if args.json:
+        print_json()
 
 
 if __name__ == "__main__":

@@ -1,18 +1,26 @@
 """Measurements of tiering. The sides of a comparison run in turn."""
 
+import json
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from statistics import median
 
 from delay import delayed
 from processes import PROGRAM
 from tiered_cluster import CURL, ClusterWithMemoryStore, TieredCluster, finished
 
+SHOWN = {}
+
 
 def show(name, values):
+    SHOWN[name] = values
     print(f"  {name:48}{median(values):,.2f} ({min(values):,.2f} to {max(values):,.2f})")
+
+
+def print_json():
+    for name, values in SHOWN.items():
+        print(json.dumps({"name": name, "values": values}))
 
 
 def compare(rounds, **sides):
@@ -92,28 +100,27 @@ def scan(args):
 
 def cold(args):
     """`loggos read` of a local log after a restart, against dd on its segments with O_DIRECT"""
-    def read(sink):
+    def read():
         cluster.restart(1)
-        return {"MB/s": 1000 * gigabytes / seconds_of("bash", "-o", "pipefail", "-c", f'"$@" {sink}', "bash",
+        return {"MB/s": 1000 * gigabytes / seconds_of("bash", "-o", "pipefail", "-c", '"$@" | wc -c', "bash",
                                                       PROGRAM, "read", cluster.target)}
 
-    def disk(readers):
+    def disk():
         files, size = [], 0
         for segment in sorted(cluster.folder.glob("1/*/segment-*.log")):
             if size + segment.stat().st_size <= 1e9 * gigabytes:
                 files.append(segment)
                 size += segment.stat().st_size
         began = time.monotonic()
-        with ThreadPoolExecutor(readers) as pool:
+        with ThreadPoolExecutor(4) as pool:
             list(pool.map(lambda file: seconds_of("dd", f"if={file}", "iflag=direct", "bs=1M", "status=none"), files))
         return {"MB/s": size / 1e6 / (time.monotonic() - began)}
 
     with TieredCluster(1) as cluster:
         cluster.fill(gigabytes := args.gigabytes or 2, logs=1)
         cluster.wait_for_idle_disks()
-        for sink, readers in [("| wc -c", 1), ("| wc -c", 4), (">/dev/null", 4)]:
-            print(f"{gigabytes} GB {sink}, against {readers} dd at a time")
-            compare(args.rounds, read=partial(read, sink), disk=partial(disk, readers))
+        print(f"{gigabytes} GB into wc, against four dd at a time")
+        compare(args.rounds, read=read, disk=disk)
 
 
 def replacement(args):

@@ -184,6 +184,7 @@ impl Session<'_> {
 
     fn settings(&self) -> impl Iterator<Item = Settings> {
         let (duration_s, warmup_s) = (self.args.duration, self.warmup.as_secs_f64());
+        let floor = !self.args.no_floor;
         let count = if self.args.pairs.is_some() { 1 } else { SHAPES.len() };
         SHAPES.into_iter().take(count).map(move |(load, record_bytes)| Settings {
             nodes: NODES,
@@ -191,7 +192,7 @@ impl Session<'_> {
             load,
             duration_s,
             warmup_s,
-            floor: true,
+            floor,
         })
     }
 
@@ -267,6 +268,9 @@ fn command_line(args: &PeersArgs) -> String {
     }
     if let Some(pairs) = args.pairs {
         line.push_str(&format!(" --pairs {pairs}"));
+    }
+    if args.no_floor {
+        line.push_str(" --no-floor");
     }
     if !args.only.is_empty() {
         let names: Vec<_> = args.only.iter().map(|name| name.name()).collect();

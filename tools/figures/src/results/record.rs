@@ -1,8 +1,7 @@
 //! A results directory: `run.json` (how it was measured), `raw/*.json` (one object per run) and
 //! `raw/*.hlog` (its latencies). Everything else in it is generated from these.
 //!
-//! Git keeps `raw/` as one compressed file, [`ARCHIVE`], and ignores the folder, which is unpacked
-//! from the archive if it is missing.
+//! `raw/` is also packed into one file, [`ARCHIVE`], from which it is restored if it is missing.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
