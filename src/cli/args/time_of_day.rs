@@ -3,7 +3,8 @@
 use std::str::FromStr;
 
 use loggos_flags::duration;
-use toml::value::{Date, Datetime, Offset, Time};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// The error message for text in none of the supported forms.
 const FORMS: &str = "expected an age (90s, 30m, 2h, 7d), a date, a time like \
@@ -49,22 +50,15 @@ fn ago(text: &str) -> Option<u64> {
     duration(text)?.as_millis().try_into().ok()
 }
 
-/// A date and a time with its offset, as in RFC 3339 and TOML. A date alone begins at midnight UTC.
+/// Parses RFC 3339, in which the seconds may be omitted. A date alone begins at midnight UTC.
 fn date(text: &str) -> Option<u64> {
-    let Datetime { date, time, offset } =
-        format!("{text}T00:00:00Z").parse().or_else(|_| text.parse()).ok()?;
-    let Time { hour, minute, second, nanosecond } = time?;
-    let offset_minutes = match offset? {
-        Offset::Z => 0,
-        Offset::Custom { minutes } => i64::from(minutes),
+    let complete = match text.split_at_checked("2026-01-31T12:00".len()) {
+        None => format!("{text}T00:00:00Z"),
+        Some((start, offset)) if !offset.starts_with(':') => format!("{start}:00{offset}"),
+        Some(_) => text.to_owned(),
     };
-    let Date { year, month, day } = date?;
-    let date = time::Date::from_calendar_date(year.into(), month.try_into().ok()?, day).ok()?;
-    // A leap second is valid here, so the time is added to midnight.
-    let minutes = i64::from(hour) * 60 + i64::from(minute) - offset_minutes;
-    let seconds = minutes * 60 + i64::from(second.unwrap_or(0));
-    let seconds = date.midnight().as_utc().unix_timestamp() + seconds;
-    u64::try_from(seconds * 1000 + i64::from(nanosecond.unwrap_or(0) / 1_000_000)).ok()
+    let at = OffsetDateTime::parse(&complete, &Rfc3339).ok()?;
+    u64::try_from(at.unix_timestamp_nanos().div_euclid(1_000_000)).ok()
 }
 
 #[cfg(test)]
@@ -82,6 +76,7 @@ mod tests {
             ("2000-02-29T23:59:59Z", 951_868_799),
             ("2000-03-01T00:00:00Z", 951_868_800),
             ("2000-03-01", 951_868_800),
+            ("2000-03-01t01:00+01:00", 951_868_800),
             ("2023-11-14T22:13:20Z", 1_700_000_000),
             ("2023-11-15 00:13:20+02:00", 1_700_000_000),
             ("2100-03-01T00:00:00Z", 4_107_542_400),
