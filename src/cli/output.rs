@@ -108,6 +108,11 @@ fn output_error(error: &io::Error, effect: Option<&str>) -> CliError {
     }
 }
 
+/// Appends `rows` to `text` as a table with left-aligned columns.
+pub(crate) fn write_rows<const N: usize>(rows: &[[String; N]], text: &mut String) {
+    text.push_str(&loggos_bench::table::align(rows, 0..0));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

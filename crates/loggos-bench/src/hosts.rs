@@ -12,7 +12,7 @@ mod usage;
 
 pub use connection::{HostError, Ssh, UNDO};
 pub use deployment::{Deployment, Measured, Setup};
-pub use host::{Host, Link};
+pub use host::{Host, Link, at};
 pub use session::Session;
 pub use supervisor::{NODE_DATA, PROGRAM, supervise};
 pub use usage::{Job, ServerUsage};

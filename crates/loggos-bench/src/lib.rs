@@ -8,3 +8,4 @@ pub mod hosts;
 pub mod plot;
 pub mod process;
 pub mod report;
+pub mod table;

@@ -16,14 +16,13 @@ use loggos_stores::directory::Volatility;
 use serde::Serialize;
 use serde_json::json;
 
-use super::status::write_rows;
 use crate::cli::args::{BackupArgs, RestoreArgs, TargetArgs};
 use crate::cli::client::confirm;
 use crate::cli::client::logs::utc;
 use crate::cli::client::targets::connect;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::node::format::make_folder;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, write_rows};
 
 /// The interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -16,12 +16,11 @@ use serde::Serialize;
 use tracing::{error, info, warn};
 
 use super::members::Member as NamedMember;
-use super::status::write_rows;
 use crate::cli::args::{ChangeArgs, ClusterCommand, MemberCommand};
 use crate::cli::client::targets::connect;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::options::JoinOptions;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, write_rows};
 
 /// The interval between progress lines while a change is pending.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 use loggos_migrate::{MigrateError, Source, Target};
 use serde_json::json;
 
-use super::status::write_rows;
 use crate::cli::args::{MigrateArgs, TargetArgs};
 use crate::cli::client::targets::connect;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::Output;
+use crate::cli::output::{Output, write_rows};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 

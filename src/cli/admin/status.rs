@@ -17,7 +17,7 @@ use crate::cli::client::abandon::{command_for, describe, lost_records};
 use crate::cli::client::targets::connect_to_blank;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::node::backend::POSIX_COST;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, write_rows};
 
 /// Queries every member and prints the cluster's status.
 pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
@@ -377,19 +377,6 @@ fn stages(status: &GroupStatus) -> String {
         text.push('\n');
     }
     text
-}
-
-pub(crate) fn write_rows<const N: usize>(rows: &[[String; N]], text: &mut String) {
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let widths: Vec<_> = (0..N).map(|column| width(column).unwrap_or(0)).collect();
-    for row in rows {
-        let mut line = String::new();
-        for (cell, width) in row.iter().zip(&widths) {
-            write!(line, "{cell:<width$}  ").expect("writing to a string does not fail");
-        }
-        text.push_str(line.trim_end());
-        text.push('\n');
-    }
 }
 
 fn row(node: &MemberReport, cluster: &GroupStatus) -> [String; 12] {

@@ -8,12 +8,11 @@ use loggos_client::{ClientError, ReadLevel, ReadOptions};
 use loggos_security::random_secret;
 use serde_json::{Value, json};
 
-use super::status::write_rows;
 use crate::cli::args::{AuditArgs, CreateTokenArgs, TokenCommand, now_ms};
 use crate::cli::client::logs::utc;
 use crate::cli::client::targets::connect;
 use crate::cli::error::CliError;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, write_rows};
 
 /// Creates, lists or revokes tokens.
 pub(crate) fn run(command: &TokenCommand) -> Result<(), CliError> {

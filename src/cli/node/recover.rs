@@ -23,10 +23,9 @@ use serde_json::json;
 
 use super::ownership::OwnerGuard;
 use super::serve::{describe, identity_exit};
-use crate::cli::admin::status::write_rows;
 use crate::cli::args::RecoverArgs;
 use crate::cli::error::CliError;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, write_rows};
 
 const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps the records below the \
     highest tail listed above, and any later ones that a survivor accepted. Positions after those \

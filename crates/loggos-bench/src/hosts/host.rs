@@ -27,6 +27,11 @@ pub struct Link {
     pub bytes_per_s: f64,
 }
 
+/// Joins a host name or an IP address with a port.
+pub fn at(address: &str, port: u16) -> String {
+    if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
+}
+
 impl Host {
     /// Checks that the host can listen on `port` and the next one.
     pub fn new(session: Session, address: String, port: u16) -> Result<Host, HostError> {
@@ -47,12 +52,7 @@ impl Host {
 
     /// The host's address with this port.
     pub fn at(&self, port: u16) -> String {
-        let address = &self.address;
-        if address.contains(':') {
-            format!("[{address}]:{port}")
-        } else {
-            format!("{address}:{port}")
-        }
+        at(&self.address, port)
     }
 
     /// The free space that [`Host::measure_disk`] has found.

@@ -7,9 +7,9 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::{check_target, connect_to_target, failed, progress, write_plan};
-use crate::cli::admin::status::write_rows;
 use crate::cli::args::RestoreArgs;
 use crate::cli::error::{CliError, Exit};
+use crate::cli::output::write_rows;
 
 #[derive(Serialize)]
 struct LogReport<'a> {

@@ -1,6 +1,6 @@
 //! Formats table cells that contain names chosen by Kafka clients.
 
-use crate::cli::admin::status::write_rows;
+use crate::cli::output::write_rows;
 
 /// Clients choose their own names, of almost any length. `--json` prints them in full.
 const CELL_CHARS_MAX: usize = 1024;

@@ -9,11 +9,10 @@ use loggos_protocol::tier::is_catalog;
 use serde_json::json;
 
 use super::{no_tier, tiered_log};
-use crate::cli::admin::status::write_rows;
 use crate::cli::args::TierArgs;
 use crate::cli::client::targets::{connect, find_log};
 use crate::cli::error::CliError;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, write_rows};
 
 pub(super) fn run(args: &TierArgs) -> Result<(), CliError> {
     let (client, mut output) = (connect(&args.target)?, Output::stdout());

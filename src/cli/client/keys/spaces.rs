@@ -3,12 +3,11 @@
 use loggos_client::kv::{KeySpace, KvError};
 use loggos_client::{Client, GroupId, KeySpaceStatus};
 
-use crate::cli::admin::status::write_rows;
 use crate::cli::args::TargetArgs;
 use crate::cli::client::confirm;
 use crate::cli::client::targets::connect;
 use crate::cli::error::CliError;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, write_rows};
 
 async fn statuses(client: &Client) -> Result<Vec<KeySpaceStatus>, KvError> {
     let mut spaces = Vec::new();

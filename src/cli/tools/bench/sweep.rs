@@ -95,7 +95,8 @@ fn describe(workload: &Workload) -> String {
     )
 }
 
-/// The columns of a sweep's table: width and heading.
+/// The columns of a sweep's table: width and heading. The widths are fixed, so that the tables of
+/// separate sweeps line up.
 const COLUMNS: [(usize, &str); 13] = [
     (8, "bytes"),
     (8, "records"),

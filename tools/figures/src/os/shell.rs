@@ -18,12 +18,6 @@ pub fn quoted(word: &str) -> String {
     }
 }
 
-/// An address with its port.
-#[cfg(feature = "peers")]
-pub fn at(address: &str, port: u16) -> String {
-    if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,7 +1,9 @@
 //! The types through which each of the other systems describes its servers and its client.
 
 use super::drive::Target;
-use crate::os::shell::{at, quoted};
+use loggos_bench::hosts::at;
+
+use crate::os::shell::quoted;
 
 /// Where one server listens.
 #[derive(Clone, Debug)]

@@ -1,4 +1,6 @@
 //! Formats numbers, and Markdown tables that are also readable as plain text.
+//!
+//! `comfy-table` cannot write the `--:` with which Markdown aligns a column to the right.
 
 use std::fmt::Write;
 
