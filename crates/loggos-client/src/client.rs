@@ -16,11 +16,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use loggos_protocol::{
     APPEND_RECORDS_MAX, ClusterId, Compression, ErrorCode, FenceGuard, FenceToken, GROUPS_MAX,
     GroupId, HUGE_FEATURE_LEVEL, HUGE_RECORD_BYTES_MAX, LARGE_APPEND_BYTES_MAX, LogConfig, LogId,
-    LogStatus, NodeId, NodeStatus, Position, ProducerBatch, RECORD_BYTES_MAX, ReadLevel, Retention,
-    is_huge_record, push_record_parts,
+    LogStatus, Position, ProducerBatch, RECORD_BYTES_MAX, ReadLevel, Retention, is_huge_record,
+    push_record_parts,
 };
 
-use crate::admin::member_status::{ask_status, member_status};
 use crate::appending::appends::AppendRequest;
 use crate::appending::block_headers::BlockHeaders;
 use crate::appending::callers::{Job, QueuedAppend};
@@ -87,6 +86,19 @@ impl Inner {
 ///
 /// Requires a `tokio` runtime with I/O and time enabled. Any call may be cancelled by dropping its
 /// future; a cancelled append has an unknown outcome.
+///
+/// | for applications | start with |
+/// |---|---|
+/// | appending | [`append`](Self::append), [`append_if`](Self::append_if), [`fence`](Self::fence) |
+/// | reading | [`read`](Self::read), [`follow`](Self::follow), [`tail`](Self::tail) |
+/// | logs | [`create_log`](Self::create_log), [`of_log`](Self::of_log), [`trim`](Self::trim) |
+///
+/// | for operators | start with |
+/// |---|---|
+/// | status | [`health`](Self::health), [`cluster_status`](Self::cluster_status) |
+/// | members | [`init_at`](Self::init_at), [`change_members`](Self::change_members) |
+/// | access tokens | [`create_token`](Self::create_token), [`revoke_token`](Self::revoke_token) |
+/// | tiering | [`tier`](Self::tier) |
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -101,6 +113,7 @@ enum Failure {
     Unknown(String),
 }
 
+/// # Connecting, and choosing a log
 impl Client {
     /// Connects to one of `targets` (`host:port`), or the leader it points to.
     ///
@@ -239,7 +252,10 @@ impl Client {
     pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.inner.options.operation_timeout
     }
+}
 
+/// # Appending records to a log
+impl Client {
     /// Appends `records` atomically and in order, and returns their positions once they are durable
     /// on a quorum. A record is either plain bytes or a [`NewRecord`](crate::NewRecord) with
     /// headers, a key or a timestamp.
@@ -465,7 +481,10 @@ impl Client {
         };
         QueuedAppend::failed(AppendError::Unavailable(ClientError::Unavailable { why }))
     }
+}
 
+/// # Creating, finding and trimming logs
+impl Client {
     /// Creates a log unless one with that name exists, and returns its id.
     ///
     /// # Errors
@@ -615,7 +634,10 @@ impl Client {
         }
         Ok(all)
     }
+}
 
+/// # Finding positions, and subscribing
+impl Client {
     /// Returns the position of the first record that arrived at or after this time (in milliseconds
     /// since 1970), or the log's tail if there is none. The search uses [`Record::timestamp_ms`],
     /// not client-supplied timestamps.
@@ -653,76 +675,9 @@ impl Client {
             (other, target) => Err(bad_answer(target, &other)),
         }
     }
+}
 
-    /// Returns the status of the connected node, which is the leader of the client's group if there
-    /// is one.
-    ///
-    /// # Errors
-    /// [`ClientError`]
-    pub async fn status(&self) -> Result<NodeStatus, ClientError> {
-        match self.ask(&Operation::Status).await? {
-            (Reply::Status(status), _) => Ok(*status),
-            (other, target) => Err(bad_answer(target, &other)),
-        }
-    }
-
-    /// Transfers leadership of the client's group to the member `to`. On return, that member has
-    /// started its election or is already the leader. If the transfer fails, it is not retried and
-    /// the current leader stays in place.
-    ///
-    /// # Errors
-    /// [`ClientError::Server`] if the member does not exist, or did not take over because it is
-    /// disconnected, is too far behind, or another member took over.
-    ///
-    /// ```no_run
-    /// # use loggos_client::{Client, ClientError, NodeId};
-    /// # async fn example(client: Client) -> Result<(), ClientError> {
-    /// client.transfer_leadership(NodeId(2)).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), ClientError> {
-        match self.ask(&Operation::Lead { node: to }).await? {
-            (Reply::LeadershipTransferred(led), _) if led == to => Ok(()),
-            (other, target) => Err(bad_answer(target, &other)),
-        }
-    }
-
-    /// Returns the status of the client's group on the node at `target`. Uses a separate connection
-    /// and does not retry.
-    ///
-    /// # Errors
-    /// [`ClientError`]
-    pub async fn status_of(&self, target: &str) -> Result<NodeStatus, ClientError> {
-        let deadline = self.deadline();
-        let session = self.link().open(target, deadline).await?;
-        ask_status(&session, deadline).await
-    }
-
-    /// Returns the status of the client's group on a member. If the client cannot reach the
-    /// member's address, another member relays the request. Does not retry.
-    ///
-    /// # Errors
-    /// [`ClientError`]
-    pub async fn status_of_member(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
-        let deadline = self.deadline();
-        let known = &self.link().session(deadline).await?.welcome;
-        let Some((_, address)) = known.members.iter().find(|(member, _)| *member == node) else {
-            let text = format!("there is no node {node}");
-            return Err(ClientError::Server { code: ErrorCode::BadRequest, text });
-        };
-        let status = member_status(self.link(), known, (node, address), deadline).await;
-        status.map_err(|why| ClientError::Unavailable { why: format!("node {node}: {why}") })
-    }
-
-    /// The members and their addresses, as reported by the connected node.
-    ///
-    /// # Errors
-    /// [`ClientError`] when no node can be reached.
-    pub async fn members(&self) -> Result<Vec<(NodeId, String)>, ClientError> {
-        Ok(self.link().session(self.deadline()).await?.welcome.members.clone())
-    }
-
+impl Client {
     /// Performs any operation except an append, and retries until it gets a reply or times out. The
     /// operation must be read-only or safe to repeat.
     pub(crate) async fn ask(&self, operation: &Operation) -> Result<(Reply, String), ClientError> {

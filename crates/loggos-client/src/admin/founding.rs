@@ -22,6 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// after which no backup can be restored to it.
 const UNAUDITED_FEATURE_LEVEL: u16 = 4;
 
+/// # For operators: founding a cluster
 impl Client {
     /// Asks the member at `target` to found the cluster, using a separate connection. Every member
     /// must be running, blank, and configured with the same member list.

@@ -175,6 +175,7 @@ pub struct ClusterHealth {
     pub dangers: Vec<Danger>,
 }
 
+/// # For operators: cluster health
 impl Client {
     /// Adds the dangers to a status that [`Client::cluster_status`] has just returned. Needs no
     /// quorum, and takes at most a few seconds. It skips checks that do not finish in that time,

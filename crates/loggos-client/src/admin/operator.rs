@@ -53,6 +53,7 @@ fn refused(text: String) -> ClientError {
     ClientError::Server { code: ErrorCode::BadRequest, text }
 }
 
+/// # For operators: members, recovery and backups
 impl Client {
     /// Abandons the records in a `slot` of this client's group that the leader's status lists as
     /// lost. Each becomes a record with no body and the header [`crate::LOST_HEADER`].
@@ -381,7 +382,7 @@ impl Client {
     }
 }
 
-/// Trims that cannot drop a whole log by mistake.
+/// # Trims that cannot drop a whole log by mistake
 ///
 /// A tail never shrinks and a log's number is never reused. So a position that is within the tail
 /// at one moment is still within it when the trim is applied, and the nodes need not check it.
@@ -434,7 +435,9 @@ pub(super) fn after_effect(group: u16, error: ClientError) -> ClientError {
     }
 }
 
-/// Access token management. These calls require a token that permits [`crate::Action::Admin`].
+/// # For operators: access tokens
+///
+/// These calls require a token that permits [`crate::Action::Admin`].
 ///
 /// Each group keeps its own copy of the tokens, so that it can authorise commands in its own log
 /// order. These calls update one group at a time.

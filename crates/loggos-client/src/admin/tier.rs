@@ -29,6 +29,7 @@ use crate::error::ClientError;
 pub use crate::error::ReadError;
 use crate::network::session::{NoAnswer, Operation, Reply};
 
+/// # For operators: tiered storage
 impl Client {
     /// Manages the cluster's tier.
     pub fn tier(&self) -> Tier {

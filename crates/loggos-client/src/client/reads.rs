@@ -42,6 +42,7 @@ impl ReadResult for StoredRead {
     }
 }
 
+/// # Reading records from a log
 impl Client {
     /// Reads records starting at `from`. The batch is empty if that position has no record yet.
     ///
