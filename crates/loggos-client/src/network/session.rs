@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use loggos_protocol::kv::{self, Encoded};
-use loggos_protocol::tier::{TierEnvelope, TierReply, TierRequest};
+use loggos_protocol::tier::{TierEnvelope, TierMaintenance, TierReply, TierRequest};
 use loggos_protocol::{
     AccessRequest, AppendConditions, ClusterId, Compression, Epoch, ErrorCode, FenceToken,
     LogConfig, LogId, LogStatus, MemberChange, NodeId, NodeStatus, PAYLOAD_SIZE_MAX, Position,
@@ -118,7 +118,16 @@ impl Operation {
         if let Operation::Tier(asked) = self {
             return matches!(
                 **asked,
-                TierRequest::Configure(_) | TierRequest::SetLocalRetention { .. }
+                TierRequest::Configure(_)
+                    | TierRequest::SetLocalRetention { .. }
+                    | TierRequest::DeleteUnknown(_)
+                    | TierRequest::Claim { takes_over: true, .. }
+                    | TierRequest::Maintain {
+                        task: TierMaintenance::Takeover
+                            | TierMaintenance::Rebuild
+                            | TierMaintenance::Purge,
+                        ..
+                    }
             );
         }
         matches!(
