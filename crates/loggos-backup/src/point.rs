@@ -61,6 +61,9 @@ pub struct Point {
     /// The local retention that each log's Kafka topic requests, by log id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) local_retentions: BTreeMap<u32, LocalRetention>,
+    /// False in points of earlier versions, which saved Kafka's batches uncompressed.
+    #[serde(default)]
+    pub(crate) keeps_batches: bool,
     pub(crate) objects: Vec<Object>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tiered: Vec<TieredObject>,

@@ -7,8 +7,8 @@
 
 mod plan;
 mod read_back;
+mod retention;
 mod selection;
-mod size_limits;
 mod stored_tier;
 mod target;
 mod vacancy;

@@ -45,6 +45,7 @@ pub fn take_point(
     let (number, ended_ms) = last.as_ref().map_or((1, 0), |last| (last.number + 1, last.ended_ms));
     let mut point = Point {
         format: FORMAT_OF_LOGS,
+        keeps_batches: true,
         number,
         cluster_id,
         began_ms: now_ms(),

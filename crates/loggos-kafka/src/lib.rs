@@ -45,4 +45,4 @@ pub use options::{KafkaOptions, TlsOptions};
 pub use pauses::ProcessPauses;
 pub use server::KafkaGateway;
 pub use table::require_no_restore;
-pub use topics::local_retentions;
+pub use topics::{local_retentions, retentions};

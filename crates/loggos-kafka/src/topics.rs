@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::try_join_all;
-use loggos_client::{Client, ClientError, LogId, LogStatus, ReadLevel};
+use loggos_client::{Client, ClientError, LogId, LogStatus, ReadLevel, Retention};
 use loggos_protocol::tier::LocalRetention;
 use tokio::sync::{Notify, OnceCell};
 
@@ -50,6 +50,18 @@ pub async fn local_retentions(
         }
     }
     Ok(found)
+}
+
+/// The retention that its topic's settings give to each partition, by the name of its log.
+///
+/// # Errors
+/// If the cluster is unavailable.
+pub async fn retentions(client: &Client) -> Result<BTreeMap<String, Retention>, ClientError> {
+    let topics = read_all(client).await?;
+    Ok(topics
+        .iter()
+        .flat_map(|topic| topic.log_names().map(|name| (name, topic.retention())))
+        .collect())
 }
 
 /// The partitions of a topic whose logs exist, by their indexes.

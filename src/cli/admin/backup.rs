@@ -152,6 +152,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
         Selection::new(&store, &points, until_ms, args.bump_revision).map_err(failed)?;
     let plan = selection.plan();
     let plan = if args.without_tokens { plan.without_tokens() } else { plan };
+    let plan = if args.without_retention { plan.without_retention() } else { plan };
     let target =
         connect_to_target(args)?.map(|client| check_target(client, &plan, args)).transpose()?;
     let contents = plan.verify(progress("verified", u64::MAX)).map_err(failed)?;

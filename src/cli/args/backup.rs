@@ -96,6 +96,9 @@ pub(crate) struct RestoreArgs {
     /// Omit the access tokens, so that the old cluster's secrets do not work on the new one
     #[arg(long)]
     pub without_tokens: bool,
+    /// Restore the logs without their retention limits, so that no expired record is deleted
+    #[arg(long)]
+    pub without_retention: bool,
     /// Finish an interrupted restore. No other client may have used the cluster in the meantime
     #[arg(long)]
     pub resume: bool,

@@ -17,6 +17,7 @@ use loggos_base::Checksum;
 use loggos_client::blocking::Client;
 use loggos_client::{
     FenceToken, LogConfig, LogId, LogStatus, NewRecord, Position, ReadLevel, ReadOptions, Record,
+    Retention,
 };
 use serde_json::{Value, json};
 
@@ -222,6 +223,27 @@ fn deletion_in_an_idle_cluster_is_undone() {
     let until = before["default"].1[0].timestamp_ms.to_string();
     assert_eq!(restore(&target, &set, &["--until", &until]), Some(0));
     assert!(contents(&target) == before);
+}
+
+#[test]
+fn restore_to_a_time_keeps_the_higher_limits_of_both_points_or_none() {
+    let source = Cluster::start(1);
+    let (set, client) = (folder(&source), source.client());
+    let limits = |age_s, bytes, records| Retention { age_s, bytes, records };
+    client.set_retention(limits(Some(3600), Some(9 << 20), Some(1))).expect("it leads");
+    backup(&source, &set);
+    client.set_retention(limits(Some(7200), Some(8 << 20), None)).expect("it leads");
+    append(&source, 0..3);
+    backup(&source, &set);
+    let until = contents(&source)["default"].1[1].timestamp_ms.to_string();
+    for (flags, expected) in [
+        (&["--until", &until][..], limits(Some(7200), Some(9 << 20), None)),
+        (&["--without-retention"], Retention::default()),
+    ] {
+        let target = Cluster::start(1);
+        assert_eq!(restore(&target, &set, flags), Some(0));
+        assert_eq!(contents(&target)["default"].0.retention, expected);
+    }
 }
 
 #[test]

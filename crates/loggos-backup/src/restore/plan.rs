@@ -1,10 +1,10 @@
 //! Describes a restore independently of its source, and verifies that no record is missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_base::limits::RECORD_BYTES_MAX;
 use loggos_base::records::Records;
-use loggos_client::{LogConfig, LogStatus};
+use loggos_client::{LogConfig, LogStatus, Retention};
 use loggos_protocol::internal_logs::{
     KAFKA_BROKERS_PREFIX, RESTORE_MARKER, fence_max, is_internal,
 };
@@ -83,6 +83,8 @@ pub struct RestorePlan<'a> {
     /// When the plan was made. Records from the future are restored with this timestamp.
     pub(super) now_ms: u64,
     pub(super) until_ms: Option<u64>,
+    /// The partitions with records that an earlier version has saved uncompressed, by source id.
+    pub(super) expanded: BTreeSet<u32>,
     /// The logs' local retentions, by source id.
     pub(super) local_retentions: BTreeMap<u32, LocalRetention>,
 }
@@ -105,6 +107,7 @@ impl<'a> RestorePlan<'a> {
             access_tokens: &[],
             now_ms: now_ms(),
             until_ms: None,
+            expanded: BTreeSet::new(),
         }
     }
 
@@ -115,6 +118,12 @@ impl<'a> RestorePlan<'a> {
     /// Removes the access tokens from the plan.
     pub fn without_tokens(self) -> RestorePlan<'a> {
         RestorePlan { access_tokens: &[], ..self }
+    }
+
+    /// Removes every log's retention from the plan, so that no restored record is deleted.
+    pub fn without_retention(mut self) -> RestorePlan<'a> {
+        self.logs.values_mut().for_each(|log| log.retention = Retention::default());
+        self
     }
 
     /// Reads every object, and checks that no record is missing.

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_client::LogStatus;
 use loggos_client::kv::DEFAULT_SPACE;
+use loggos_client::{LogStatus, Retention};
 
 use super::KAFKA_CATALOG;
 use super::plan::{Contents, RestorePlan, Source};
-use super::size_limits::merge_sizes;
+use super::retention::most_generous;
 use crate::error::BackupError;
 use crate::keys::SavedSpace;
 use crate::point::Point;
@@ -59,14 +59,17 @@ impl<'a> Selection<'a> {
         let mut incomplete = BTreeSet::new();
         for later in points[passed..].iter().flat_map(|point| &point.logs) {
             let has_gap = match logs.get_mut(&later.log) {
-                Some(log) if later.first <= log.tail => {
-                    (log.tail, log.fence) = (later.tail, later.fence);
-                    merge_sizes(log, later);
-                    false
+                Some(log) => {
+                    // Either point's retention may have applied at the target time.
+                    log.retention = most_generous(log.retention, later.retention);
+                    if later.first <= log.tail {
+                        (log.tail, log.fence) = (later.tail, later.fence);
+                    }
+                    later.first > log.tail
                 }
-                Some(_) => true,
                 None if names.insert(&later.name) => {
-                    logs.insert(later.log, later.clone());
+                    // It may still have been empty at the target time.
+                    logs.insert(later.log, LogStatus { bytes: 0, ..later.clone() });
                     later.first > 0
                 }
                 None => false,
@@ -106,8 +109,18 @@ impl<'a> Selection<'a> {
             revision_min: if self.has_revision_bump { 0 } else { plan.revision_min },
             local_retentions: self.last_point().local_retentions.clone(),
             until_ms: self.until_ms,
+            expanded: self.expanded_logs(),
             ..plan
         }
+    }
+
+    fn expanded_logs(&self) -> BTreeSet<u32> {
+        let saved = self.points.iter().filter(|point| !point.keeps_batches).flat_map(|of| &of.logs);
+        let partitions = saved.filter(|log| log.name.starts_with("kafka/"));
+        let is_restored = |log: &&LogStatus| {
+            self.logs.get(&log.log).is_some_and(|planned| planned.first < log.tail)
+        };
+        partitions.filter(is_restored).map(|log| log.log).collect()
     }
 
     /// The last point that the plan uses.
@@ -132,9 +145,15 @@ impl<'a> Selection<'a> {
                 more => format!(" and {more} more"),
             };
             lines.push(format!(
-                "these logs may lack records of the target time, which were trimmed before a \
-                 backup copied them: {names}{more}"
-            ));
+                "these logs may lack records of the target time, because some were trimmed before \
+                 a backup copied them: {names}{more}; --point {} restores the records after the gap",
+ self.last_point().number));
+        }
+        if self.until_ms.is_some()
+            && self.logs.values().any(|log| log.retention != Retention::default())
+        {
+            let why = "a log's retention at the target time may differ from that of any point";
+            lines.push(format!("{why}; --without-retention keeps every restored record"));
         }
         if self.until_ms.is_some() && self.logs.values().any(|log| log.name == KAFKA_CATALOG) {
             let why = "Kafka's topics and offsets may not match their logs between two points";

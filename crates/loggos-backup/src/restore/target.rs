@@ -20,7 +20,7 @@ use loggos_state::{Command, CommandKind};
 
 use super::plan::{Contents, RestorePlan};
 use super::read_back::ExpectedRecords;
-use super::size_limits::{equivalent_retention, raise_topic_limits};
+use super::retention::{Retentions, raise_topic_limits};
 use super::vacancy::{Task, choose_task};
 use super::writer::GroupWriter;
 use super::{KAFKA_CATALOG, KAFKA_GROUPS_PREFIX};
@@ -139,14 +139,14 @@ impl RestoreTarget {
         }
         self.client.block_on(async |to| set_revision_floor(to, plan.revision_min).await)?;
         self.restore_tokens(plan.access_tokens)?;
-        let mut raised = Vec::new();
+        let (retentions, mut raised) = (self.retentions(plan)?, Vec::new());
         for log in logs {
             let client = self.client.of_log(id_of(log.log));
             if log.fence > written[&log.log].fence {
                 client.fence(FenceToken(log.fence))?;
             }
-            let retention = equivalent_retention(log, &written[&log.log]);
-            if retention != log.retention {
+            let retention = retentions.equivalent(log, &written[&log.log]);
+            if retention != retentions.in_source(log) {
                 raised.extend(retention.bytes.map(|limit| (log.name.as_str(), limit)));
             }
             if retention != written[&log.log].retention {
@@ -167,6 +167,19 @@ impl RestoreTarget {
         Ok(())
     }
 
+    /// Reads the topics from the cluster, so their catalog must have been restored.
+    fn retentions(&self, plan: &RestorePlan<'_>) -> Result<Retentions, BackupError> {
+        let mut of_topics = BTreeMap::new();
+        if plan.logs.values().any(|log| log.name == KAFKA_CATALOG) {
+            of_topics = self.client.block_on(async |to| loggos_kafka::retentions(to).await)?;
+        }
+        Ok(Retentions {
+            of_topics,
+            is_between_points: plan.until_ms.is_some(),
+            expanded: plan.expanded.clone(),
+        })
+    }
+
     /// Succeeds if an earlier run has restored the plan.
     fn compare(
         mut self,
@@ -175,12 +188,17 @@ impl RestoreTarget {
         on_read: impl FnMut(u64),
     ) -> Result<(), BackupError> {
         let found = self.flush_and_find(&contents.logs, BackupError::Differs)?;
+        let retentions = self.retentions(plan)?;
         for log in &contents.logs {
             let LogStatus { tail, fence, retention, .. } = found[&log.log];
             if tail < log.tail || fence < log.fence {
                 return Err(BackupError::Differs(log.name.clone()));
             }
-            if ![log.retention, equivalent_retention(log, &found[&log.log])].contains(&retention) {
+            // After a raise, all partitions have their topic's new limit.
+            let expected = [log.retention, retentions.equivalent(log, &found[&log.log])];
+            if !expected.contains(&retention)
+                && retentions.of_topics.get(&log.name) != Some(&retention)
+            {
                 return Err(BackupError::RetentionDiffers(log.name.clone()));
             }
         }
@@ -237,11 +255,12 @@ impl RestoreTarget {
         let written = self.flush_and_find(logs, BackupError::Differs)?;
         for log in logs {
             let found = &written[&log.log];
-            // An earlier attempt may have appended rewound offsets.
-            let is_rewound = self.task != Task::Begin
-                && log.name.starts_with(KAFKA_GROUPS_PREFIX)
-                && found.tail > log.tail;
-            if found.tail != log.tail && !is_rewound {
+            // An earlier attempt may have appended rewound offsets. After a finished restore, the
+            // gateways record the new ids of the topics' logs.
+            let may_have_grown = (self.task != Task::Begin
+                && log.name.starts_with(KAFKA_GROUPS_PREFIX))
+                || (self.only_compares() && log.name == KAFKA_CATALOG);
+            if found.tail < log.tail || (found.tail > log.tail && !may_have_grown) {
                 return Err(BackupError::Differs(log.name.clone()));
             }
             if let Some(expected) = internal.get(&log.log) {

@@ -22,7 +22,7 @@ struct LogReport<'a> {
 
 pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
     let tier = StoredTier::open(url, args.allow_gaps).map_err(failed)?;
-    let plan = tier.plan();
+    let plan = if args.without_retention { tier.plan().without_retention() } else { tier.plan() };
     let target = connect_to_target(args)?.map(|client| {
         tier.check_foreign_to(&client).map_err(failed)?;
         check_target(client, &plan, args)
