@@ -118,6 +118,14 @@ class Hosts(unittest.TestCase):
             self.finish(bench, code)
             wait_for(is_clean, seconds)
 
+    def test_the_load_ends_with_a_supervisor_that_is_killed(self):
+        bench = self.start("--hosts a --load-hosts f --duration 100")
+        self.await_load()
+        [supervisor] = [process for process, words in processes("f").items() if "host" in words]
+        os.kill(supervisor, signal.SIGKILL)
+        self.finish(bench, 3)
+        wait_for(is_clean, 10)
+
     def test_an_unreachable_host_is_replaced_and_other_hosts_are_not_resumed(self):
         sh("ip -n c addr add 10.8.0.3/32 dev lo")
         flags = "--sizes 1 --load-hosts f --rate 500 --duration 1"

@@ -179,6 +179,7 @@ impl Deployment<'_> {
             let agents =
                 Vec::from_iter(self.loaders.iter().map(|host| host.at(self.setup.port + 1)));
             for (host, address) in self.loaders.iter().zip(&agents) {
+                self.loaders[0].check_vacant(host, self.setup.port + 1)?;
                 host.session.start(Job::Agent, &["bench", "agent", "--listen", address])?;
             }
             for host in &self.loaders {

@@ -76,6 +76,11 @@ impl Host {
             .map_err(|error| self.session.error(error))
     }
 
+    /// The free space right now, if the host can tell.
+    pub fn current_free_bytes(&self) -> Result<Option<u64>, HostError> {
+        Ok(self.sample()?.free_bytes)
+    }
+
     /// Returns the report of `loggos doctor`.
     pub fn measure_disk(&mut self) -> Result<Value, HostError> {
         let found = self.json(&["doctor", "--json", "--data=."])?;

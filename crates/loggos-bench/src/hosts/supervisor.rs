@@ -8,11 +8,13 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::{TcpListener, TcpStream, ToSocketAddrs};
 use std::os::unix::fs::OpenOptionsExt;
-use std::process::{Child, ExitStatus, Stdio};
+use std::os::unix::process::{CommandExt, parent_id};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -25,6 +27,9 @@ pub const PROGRAM: &str = "./loggos";
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The node's data directory, within the working directory.
 pub const NODE_DATA: &str = "node";
+
+/// The environment variable that makes a copy of the supervisor call [`launch`].
+const LAUNCH: &str = "BENCH_HOST_LAUNCH";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
@@ -69,6 +74,9 @@ impl Drop for Running {
 
 /// Serves requests until the input ends or falls silent.
 pub fn supervise() -> io::Result<()> {
+    if let Ok(job) = std::env::var(LAUNCH) {
+        return launch(&job);
+    }
     let (sender, lines) = mpsc::channel();
     std::thread::spawn(move || {
         io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
@@ -82,6 +90,17 @@ pub fn supervise() -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Replaces this process with a job that dies with the supervisor, even if that is killed. A load
+/// generator that lived on would write to the next server that takes its target's port.
+fn launch(job: &str) -> io::Result<()> {
+    let (supervisor, program, arguments): (u32, String, Vec<String>) = serde_json::from_str(job)?;
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    if parent_id() != supervisor {
+        return Err(io::Error::other("the supervisor has ended"));
+    }
+    Err(Command::new(program).args(arguments).env_remove(LAUNCH).exec())
 }
 
 fn serve(request: Request, jobs: &mut BTreeMap<Job, Running>) -> io::Result<Value> {
@@ -99,11 +118,9 @@ fn serve(request: Request, jobs: &mut BTreeMap<Job, Running>) -> io::Result<Valu
         Request::Kill(job) => drop(jobs.remove(&job)),
         Request::Start { job, program, arguments } => {
             jobs.remove(&job);
-            let mut command = command_without_settings(program.as_ref());
-            command.args(arguments);
-            if program == PROGRAM && matches!(job, Job::Server | Job::Agent) {
-                command.arg(format!("--exit-with-parent={}", std::process::id()));
-            }
+            let mut command = command_without_settings("/proc/self/exe".as_ref());
+            let launch = json!((std::process::id(), program, arguments));
+            command.args(["bench", "host"]).env(LAUNCH, launch.to_string());
             command
                 .stdout(File::create(format!("{job:?}.out"))?)
                 .stderr(File::create(format!("{job:?}.err"))?);

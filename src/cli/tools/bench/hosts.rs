@@ -176,12 +176,13 @@ fn open(name: &HostName, args: &BenchArgs, stop: &Arc<AtomicBool>) -> Result<Hos
     Host::new(session, address, args.hosts.port)
 }
 
-fn check_disk(host: &mut Host) -> Result<(), HostError> {
-    host.measure_disk()?;
-    if host.free_bytes() >= FREE_BYTES_MIN {
-        return Ok(());
-    }
-    let [free, needed] = [host.free_bytes(), FREE_BYTES_MIN].map(|size| bytes(size as f64));
+/// Checks the free space first, because the measurement itself could fill a shared disk.
+fn check_disk(host: &mut Host, args: &BenchArgs) -> Result<(), HostError> {
+    let needed = FREE_BYTES_MIN.max(args.preallocate_bytes.unwrap_or(0).saturating_mul(2));
+    let Some(free) = host.current_free_bytes()?.filter(|free| *free < needed) else {
+        return host.measure_disk().map(drop);
+    };
+    let [free, needed] = [free, needed].map(|size| bytes(size as f64));
     Err(host.session.fail(format!("its disk has {free} free, but needs {needed}; see --data")))
 }
 
@@ -216,7 +217,7 @@ fn prepare(args: &BenchArgs, stop: &Arc<AtomicBool>) -> Vec<Host> {
             return true;
         }
         note!("measuring the disk of {} …", host.session.name);
-        check_disk(host).map_err(report).is_ok()
+        check_disk(host, args).map_err(report).is_ok()
     });
     for index in (0..hosts.len()).take_while(|_| !stop.load(Ordering::Relaxed)) {
         // A single load host accepts no connections, and may be behind a firewall.
