@@ -7,12 +7,13 @@ use plotters::prelude::*;
 
 const PAGE_SIZE: (u32, u32) = (460, 300);
 const FILE_SIZE: (u32, u32) = (900, 480);
-/// The room to the right of the axes in a file.
+/// The width in pixels of the legend that a standalone SVG has to the right of its axes.
 const LEGEND_WIDTH: u32 = 230;
 const FONT: (&str, u32) = ("sans-serif", 18);
 /// Colours that remain distinct with the common kinds of colour blindness.
 const COLOURS: [u32; 7] = [0x0072b2, 0xd55e00, 0x009e73, 0xcc79a7, 0xe69f00, 0x56b4e9, 0x444444];
-/// No real measurement is larger, and an axis needs a finite range.
+/// Larger values are not plotted: they cannot be real measurements, and would make an axis
+/// infinite.
 const VALUE_MAX: f64 = 1e15;
 
 type Drawn<T> = Result<T, DrawingAreaErrorKind<std::io::Error>>;
@@ -61,7 +62,7 @@ pub struct Plot {
     pub x_axis: XAxis,
     /// The scale and the unit of the vertical axis.
     pub y_axis: YAxis,
-    /// Points that the axes cannot show are left out.
+    /// The series to draw. Points that the axes cannot show are left out.
     pub lines: Vec<Line>,
 }
 
@@ -143,7 +144,7 @@ impl Plot {
         drawn.expect("drawing into a string cannot fail")
     }
 
-    /// The place of a value on the horizontal axis, which is always drawn as a linear one.
+    /// Converts a value to its horizontal coordinate. Logarithmic scales are applied here.
     fn x_position(&self, x: f64) -> f64 {
         if matches!(self.x_axis, XAxis::Logarithmic) { x.log10() } else { x }
     }
@@ -210,7 +211,7 @@ impl Plot {
     }
 }
 
-/// The whole decades around positive values, so that the axis always has labels.
+/// The range between the powers of ten that enclose the values, so that the axis always has labels.
 fn decades(values: impl Iterator<Item = f64>) -> Range<f64> {
     let exponents = Vec::from_iter(values.map(|value| value.log10().floor() as i32));
     let (low, high) = exponents.iter().min().zip(exponents.iter().max()).unwrap_or((&0, &0));

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Nothing was stored: the load generator was measured, not a cluster.
+/// The durability of a run against the null server, which stores nothing.
 pub const DURABILITY_NULL: &str = "none (null server)";
 
 /// Latencies of acknowledged operations in microseconds.
@@ -25,7 +25,7 @@ pub struct LatencyReport {
     pub mean: f64,
 }
 
-/// A count with thousands set apart: `1 234 567`.
+/// Formats a count with spaces between thousands: `1 234 567`.
 pub fn count(value: f64) -> String {
     let digits = format!("{:.0}", value.max(0.0));
     let mut text = String::with_capacity(digits.len() * 4 / 3);
@@ -38,7 +38,7 @@ pub fn count(value: f64) -> String {
     text
 }
 
-/// Bytes in the decimal unit that fits.
+/// Formats a size with a suitable decimal unit, such as MB.
 pub fn bytes(value: f64) -> String {
     bytesize::ByteSize(value.round() as u64).display().si().to_string()
 }

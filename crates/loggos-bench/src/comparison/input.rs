@@ -28,12 +28,12 @@ pub struct Run {
     #[serde(default)]
     pub(super) warnings: Vec<String>,
     agents: Option<Vec<Value>>,
-    /// Only runs with `--hosts` have these three.
+    /// This field and the next two are set only in runs with `--hosts`.
     #[serde(default)]
     pub(super) hosts: Vec<String>,
     pub(super) limited_by: Option<String>,
     data: Option<String>,
-    /// The outcome of the ramp that this run is a step of.
+    /// If this run is a step of a rate search (`--ramp`), the result of that search.
     pub(super) knee: Option<Knee>,
 }
 
@@ -133,7 +133,8 @@ impl Run {
         )
     }
 
-    /// Further differences that keep runs from being averaged. Rows show them only where needed.
+    /// Describes the run's environment. Runs that differ in it are not averaged, and a row's label
+    /// mentions it only if two rows would otherwise look the same.
     pub(super) fn circumstances(&self) -> Vec<String> {
         let Run { host, cluster, workload, .. } = self;
         let phrases = [
@@ -199,7 +200,7 @@ pub fn parse_runs(text: &str, source: &str) -> serde_json::Result<Vec<Run>> {
     Ok(runs)
 }
 
-/// Takes the single reports out of sweeps and ramps.
+/// Flattens the output of a sweep or a ramp into one report for each run.
 pub fn reports_in(mut value: Value) -> Vec<Value> {
     if let Some(criteria) = value.as_object_mut().and_then(|ramp| ramp.remove("ramp")) {
         let found = &value["knee"];

@@ -24,7 +24,7 @@ pub(super) fn of(comparison: &Comparison) -> Vec<(&'static str, Vec<String>)> {
                 runs => format!("{label}, in {runs} runs, for example: {text}"),
             }
         });
-    // A resumed benchmark has measured each host again.
+    // Show each host once, although a resumed benchmark has measured it several times.
     let hosts = group_by(runs().flat_map(|(_, run)| &run.hosts), |line| line.split(';').next());
     let hosts = hosts.into_iter().map(|(_, lines)| lines[0].clone());
     let commands = group_by(runs(), |(_, run)| run.command.clone()).into_iter().filter_map(
@@ -55,7 +55,7 @@ fn describe(knee: &Knee) -> String {
     rate + &limit.unwrap_or_default() + hint
 }
 
-/// Warnings that differ only in their figures are of one kind.
+/// Removes the numbers from a warning, so that warnings which differ only in those can be merged.
 fn without_numbers(text: &str) -> Vec<&str> {
     text.split(' ').filter(|word| word.trim_end_matches('%').parse::<f64>().is_err()).collect()
 }

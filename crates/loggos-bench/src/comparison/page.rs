@@ -4,7 +4,7 @@ use super::rows::{Comparison, LEGEND, Row, group_by};
 use crate::plot::{Line, Plot, XAxis, YAxis, escape};
 
 const HEAD: &str = include_str!("head.html");
-/// In the order of [`Row::latencies_us`].
+/// The labels of the values that [`Row::latencies_us`] returns.
 const PERCENTILES: [&str; 6] = ["50", "90", "99", "99.9", "99.99", "max"];
 const P50: usize = 0;
 const P99: usize = 2;
@@ -51,7 +51,7 @@ fn by_size(rows: &[&Row], unit: &'static str) -> Vec<Plot> {
     let mut sizes: Vec<u8> = rows.iter().map(|row| row.nodes()).collect();
     sizes.sort_unstable();
     sizes.dedup();
-    // A line joins the rows of several files, unless two of them have the same size.
+    // Rows from different files share a plot line, unless two of them have the same cluster size.
     let is_ambiguous =
         group_by(&rows, |row| (&row.load, row.rate(), row.nodes())).len() < rows.len();
     let loads = group_by(&rows, |row| {

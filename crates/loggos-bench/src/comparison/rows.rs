@@ -11,7 +11,7 @@ CPU is the time that all nodes together spend on an append.";
 
 /// Runs of one load on one cluster.
 pub(super) struct Row {
-    /// There is always at least one.
+    /// The repeats of the load, of which there is at least one.
     pub runs: Vec<Run>,
     /// The settings in which the row differs from others.
     pub load: String,
@@ -19,7 +19,7 @@ pub(super) struct Row {
     pub label: String,
 }
 
-/// The rows, in the order of their first runs.
+/// Benchmark results, with one row for each load and cluster, in the order of measurement.
 pub struct Comparison {
     pub(super) rows: Vec<Row>,
     /// Sentences about the machines, and about the settings that all rows share.
@@ -84,7 +84,7 @@ impl Row {
         Some(format!("{low:+.0}% {high:+.0}%"))
     }
 
-    /// The figures that get a ratio.
+    /// The figures that the table also shows as a ratio to another row.
     fn figures(&self) -> [Option<f64>; 5] {
         let [p50, _, p99, p999, ..] = self.latencies_us();
         let cpu = self.median(|run| run.resources.server_cpu_us_per_append);
@@ -108,7 +108,7 @@ impl Row {
 }
 
 impl Comparison {
-    /// Combines the runs that repeat each other.
+    /// Groups runs with the same settings into one row each.
     pub fn new(runs: Vec<Run>) -> Comparison {
         let mut shared = runs.first().map(Run::settings).unwrap_or_default();
         for settings in runs.iter().map(Run::settings) {
@@ -147,7 +147,8 @@ impl Comparison {
         }
     }
 
-    /// The closed loops and the open loops. If all loops are open, they come first.
+    /// Splits the rows into the main ones (closed loops) and the others (runs at a fixed rate). If
+    /// there is no closed loop, all rows are main rows.
     pub(super) fn main_and_other_rows(&self) -> (Vec<&Row>, Vec<&Row>) {
         let are_all_open = self.rows.iter().all(|row| row.rate().is_some());
         let (main, others): (Vec<_>, Vec<_>) =

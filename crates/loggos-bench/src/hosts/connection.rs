@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use super::supervisor::SILENCE_MAX;
 
-/// The only text that the login shell sees. It reads the parent directory and the binary from its
-/// input. The outer quotes are the same in every login shell.
+/// The script that ssh runs. It reads the parent directory and the binary from standard input, so
+/// no user's text passes through a shell. Its single quotes work in every login shell.
 pub(super) const SCRIPT: &str = concat!(
     r#"exec sh -c 'echo; echo loggos-host $(uname -sm) $SSH_CONNECTION; "#,
     r#"IFS= read -r parent && read -r size && cd -- "$parent" >&2 && "#,
@@ -70,7 +70,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Also returns the address at which ssh has arrived, if the host knows it.
+    /// Connects and copies the program. Also returns the host's IP address as sshd sees it, if any.
     pub(super) fn open(
         options: &Ssh,
         name: &str,
@@ -82,7 +82,8 @@ impl Connection {
         let mut ssh = Command::new("ssh");
         ssh.args(options.config.iter().flat_map(|path| [Path::new("-F"), path]));
         ssh.args(["-T", "-oBatchMode=yes", "-oConnectTimeout=10", "-oRemoteCommand=none"]);
-        // The hosts would compete for forwarded ports, and verbose output would hide an error.
+        // Override two of the user's settings: parallel connections would compete for forwarded
+        // ports, and verbose output would hide an error.
         ssh.args(["-oClearAllForwardings=yes", "-oLogLevel=ERROR", "--", name, SCRIPT]);
         // Ctrl-C must not reach ssh, so that this process can wait until the host has cleaned up.
         ssh.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -105,7 +106,7 @@ impl Connection {
         Ok((connection, address))
     }
 
-    /// Checks that the host can run the binary, and returns the address that ssh has arrived at.
+    /// Checks that the host can run the binary, and returns its IP address as sshd sees it.
     fn check_system(&mut self) -> Result<Option<String>, HostError> {
         loop {
             let line = self.line(SILENCE_MAX)?;
@@ -125,7 +126,7 @@ impl Connection {
     }
 
     pub(super) fn send(&self, message: Vec<u8>) {
-        // A lost connection shows in the reply.
+        // Errors are ignored here, because waiting for the reply detects a lost connection.
         _ = self.input.as_ref().map(|input| input.send(message));
     }
 
@@ -177,7 +178,8 @@ impl Drop for Connection {
     }
 }
 
-/// Heartbeats begin after the first message, which is for the shell.
+/// Writes each message to ssh, and an empty line whenever it is idle. No such heartbeat precedes
+/// the first message, which [`SCRIPT`] reads.
 fn write_with_heartbeats(mut input: ChildStdin, messages: &Receiver<Vec<u8>>) -> io::Result<()> {
     input.write_all(&messages.recv().unwrap_or_default())?;
     loop {

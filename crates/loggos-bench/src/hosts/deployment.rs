@@ -23,7 +23,7 @@ pub struct Setup {
     pub preallocate_bytes: u64,
     /// The size limit of the default log, which keeps a long run from filling the disks.
     pub retention_bytes: Option<u64>,
-    /// A majority if it is not set.
+    /// The number of nodes that must flush an append. `None` means a majority.
     pub accept_quorum: Option<usize>,
     /// Further flags for `loggos serve`.
     pub serve_flags: Vec<String>,
@@ -62,7 +62,7 @@ pub struct Deployment<'a> {
 }
 
 impl Deployment<'_> {
-    /// Each host once, beginning with the coordinator.
+    /// All load hosts and members without duplicates, beginning with the coordinating load host.
     fn hosts(&self) -> impl Iterator<Item = &Host> {
         self.loaders
             .iter()
@@ -98,7 +98,7 @@ impl Deployment<'_> {
         self.explain(self.load(flags))
     }
 
-    /// The total of all members.
+    /// The resources that all nodes together have used.
     pub fn usage(&self) -> Result<ServerUsage, HostError> {
         let mut total = ServerUsage::default();
         for host in &self.members {
@@ -109,7 +109,8 @@ impl Deployment<'_> {
         Ok(total)
     }
 
-    /// A host or a node that has died explains more than the errors of its clients.
+    /// Returns `result`, unless a node has died. That failure is then returned, because it is the
+    /// cause of any client's error.
     pub fn explain<T>(&self, result: Result<T, HostError>) -> Result<T, HostError> {
         let was_lost = self.hosts().any(|host| host.session.has_failed());
         match (self.check_processes(), result) {
@@ -162,12 +163,12 @@ impl Deployment<'_> {
         if let Some(size) = self.setup.accept_quorum {
             self.ask(&["cluster", "set", &format!("--accept-quorum={size}")])?;
         }
-        // Otherwise the leaders would spread by themselves in the middle of the run.
+        // Spread the leaders now, so that the cluster does not rebalance them during the run.
         for group in 0..usize::from(self.setup.groups) {
             let (group, to) =
                 (format!("--group={group}"), format!("--to={}", group % self.members.len() + 1));
             let transfer = || self.ask(&["transfer-leader", &group, &to]);
-            // The node may not be connected yet.
+            // Retry, because the new leader may not be connected to the others yet.
             (0..20).fold(transfer(), |done, _| done.or_else(|_| transfer()))?;
         }
         Ok(())
@@ -205,7 +206,7 @@ impl Deployment<'_> {
         };
         let printed = output.lines().map(serde_json::from_str).collect::<Result<_, _>>();
         let mut reports = reports_in(Value::Array(printed.map_err(|why| coordinator.error(why))?));
-        // A search that finds no sustainable rate fails too, but that is a result.
+        // A ramp exits with an error if no rate is sustainable, but its reports are still valid.
         if let Some(why) = error
             && !reports.iter().any(|report| report["knee"].is_object())
         {

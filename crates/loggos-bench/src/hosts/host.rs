@@ -14,7 +14,7 @@ pub struct Host {
     pub session: Session,
     /// The name or IP address at which the other hosts reach this one.
     pub address: String,
-    /// Its processors and kernel.
+    /// A description of the host's processors and kernel, for the report.
     machine: String,
     pub(super) floor: Floor,
 }
@@ -122,7 +122,8 @@ impl Host {
         Ok(Link { round_trip_us: us, bytes_per_s })
     }
 
-    /// Fails once a run has taken most of the space that was free. Other programs may need it.
+    /// Reads the host's counters. Fails if the run has used most of the disk's free space, which
+    /// other programs may need.
     pub(super) fn sample(&self) -> Result<Sample, HostError> {
         let sample: Sample = self.session.ask(&Request::Sample)?;
         if sample.free_bytes.is_some_and(|free| free < self.floor.free_bytes / 8) {

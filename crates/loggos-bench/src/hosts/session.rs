@@ -29,7 +29,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// Creates the directory in `parent`. Also returns the address at which ssh has arrived.
+    /// Connects, and creates the session's directory in `parent`. Also returns the host's IP
+    /// address.
     pub fn open(
         ssh: &Ssh,
         name: &str,
@@ -66,7 +67,7 @@ impl Session {
         }
     }
 
-    /// An error that leaves the host in use.
+    /// Builds an error about this host. Unlike [`Session::fail`], it keeps the connection open.
     pub fn error(&self, why: impl Display) -> HostError {
         HostError::new(&self.name, why)
     }
@@ -76,7 +77,8 @@ impl Session {
         self.connection().is_some_and(|connection| connection.borrow().has_failed())
     }
 
-    /// The inner error is one that the host has reported.
+    /// Sends a request. The outer error is a lost connection, and the inner one is the host's
+    /// reply.
     pub(super) fn try_ask<T: DeserializeOwned + Default>(
         &self,
         request: &Request,

@@ -23,7 +23,7 @@ use crate::process::command_without_settings;
 
 /// The path of `loggos`, within the working directory.
 pub const PROGRAM: &str = "./loggos";
-/// Either side gives the other up after this long without a line.
+/// The supervisor and its client each disconnect after this long without a line from the other.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The node's data directory, within the working directory.
 pub const NODE_DATA: &str = "node";

@@ -32,7 +32,7 @@ pub struct ServerUsage {
     pub written_bytes: u64,
 }
 
-/// A figure is 0 if it was not measured.
+/// A host's hardware baseline. A figure is 0 if it was not measured.
 #[derive(Debug, Default)]
 pub(super) struct Floor {
     pub free_bytes: u64,
@@ -44,12 +44,13 @@ pub(super) struct Floor {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sample {
-    /// By the host's own clock.
+    /// When the sample was taken, by the host's own clock.
     pub at_ms: u64,
     pub free_bytes: Option<u64>,
     busy_ticks: u64,
     all_ticks: u64,
-    /// By interface. A bond counts the same bytes as its members, so they cannot be added up.
+    /// The bytes sent on each network interface. They must not be added up, because a bonded
+    /// interface counts the same bytes as its members.
     sent_bytes: BTreeMap<String, u64>,
     received_bytes: BTreeMap<String, u64>,
     pub server: ServerUsage,
@@ -57,8 +58,8 @@ pub(super) struct Sample {
     threads: BTreeMap<String, (Job, f64)>,
 }
 
-/// In the order in which they are blamed. Nodes poll while they wait for a link or a disk, so a
-/// busy processor proves less than either of those.
+/// The resources that can limit a run. The first exhausted one is reported. Processors come after
+/// links and disks, because nodes also keep them busy by polling while they wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Resource {
@@ -80,7 +81,7 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// The sum of the numbers at these places in a line.
+/// Adds up the numbers in these whitespace-separated columns of a line.
 fn sum(line: &str, places: std::ops::Range<usize>) -> u64 {
     line.split_whitespace()
         .take(places.end)
@@ -95,7 +96,7 @@ fn cpu_s(stat: impl AsRef<Path>) -> f64 {
 }
 
 impl Sample {
-    /// The places of the fields are those of proc(5).
+    /// Reads the counters from /proc. The column numbers come from proc(5).
     pub(super) fn take(processes: impl Iterator<Item = (Job, u32)>) -> Sample {
         let (processors, interfaces) = (read("/proc/stat"), read("/proc/net/dev"));
         let traffic = |at: usize| {
@@ -167,7 +168,7 @@ impl Sample {
     }
 }
 
-/// Names the resource that has limited a run which took all that it could get.
+/// Names the resource that limited a run which was not held back by its offered rate.
 pub(super) fn limit(usages: &[Usage]) -> String {
     let exhausted = usages.iter().filter(|usage| usage.share >= SATURATION);
     let Some(Usage { host, resource, share }) =
