@@ -189,4 +189,20 @@ impl NodeOptions {
             |(id, at): &(NodeId, String)| (*id, self.new_address_of(*id).unwrap_or(at).clone());
         self.identity.members.iter().map(reached).collect()
     }
+
+    /// Whether this is group 0 of a blank node, whose first slot decides the founding.
+    pub(super) fn is_founding_group(&self) -> bool {
+        self.group == GroupId(0) && self.identity.is_blank()
+    }
+
+    /// This replica's priority for the leadership. It is 0 if the node cannot use the tier's store.
+    pub(super) fn priority(&self, lacks_store: bool) -> u8 {
+        if lacks_store {
+            0
+        } else if self.spreads_leaders {
+            u8::from(self.identity.preferred_leader(self.group) == Some(self.identity.node))
+        } else {
+            self.paxos.priority
+        }
+    }
 }

@@ -24,7 +24,6 @@ mod tier;
 mod turn;
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 
 use tracing::{info, warn};
 
@@ -47,10 +46,9 @@ use super::tiering::TierLink;
 use super::upkeep::checkpoints::CheckpointSchedule;
 use super::upkeep::schedule::UpkeepSchedule;
 use super::{CommandFailure, NodeCounters, NodeFailure, NodeOptions, Reply, seam};
-use crate::wire::{FrameDecoder, Standing};
 use loggos_base::rng::Rng;
 use loggos_base::{Ballot, Batch, Instant, NodeId, Slot};
-use loggos_io::{Clock, CloseReason, ConnId, DiskEvent, Io, LookupId, Net, SendPart, Storage};
+use loggos_io::{Clock, CloseReason, ConnId, DiskEvent, Io, SendPart, Storage};
 use loggos_log::{COMMAND_BYTES_MIN, Entry, Log, LogError, LogEvent, layout_bytes_max};
 use loggos_paxos::{
     ConfigError, Core, Effect, Effects, Input, Message, Outgoing, PersistId, Role, SnapshotMessage,
@@ -58,6 +56,7 @@ use loggos_paxos::{
 };
 use loggos_state::{COMMAND_HEADER_SIZE, SlotStateHash, stated_counts};
 
+use change_planner::ChangeTimers;
 pub use clients::Watermarks;
 pub use kept_slots::KeptSlots;
 pub use probe::NodeProbe;
@@ -91,10 +90,7 @@ pub struct Node {
     role: Role,
     checkpoints: CheckpointSchedule,
     upkeep: UpkeepSchedule,
-    /// When the leader next compares the members' addresses with [`NodeOptions::new_addresses`].
-    compare_addresses_at: Instant,
-    /// When a leader at feature level 0 next checks whether its log needs a paged index.
-    check_paging_at: Instant,
+    change_timers: ChangeTimers,
     /// The truncated entries have been repaired, so the truncation record must be removed.
     must_remove_truncation_record: bool,
     /// Inputs queued for the core.
@@ -158,8 +154,7 @@ impl Node {
             counters: NodeCounters::default(),
             checkpoints: CheckpointSchedule::new(&options, checkpoint),
             upkeep: UpkeepSchedule::default(),
-            compare_addresses_at: Instant::default(),
-            check_paging_at: Instant::default(),
+            change_timers: ChangeTimers::default(),
             must_remove_truncation_record: false,
             inputs: VecDeque::new(),
             replies: Vec::new(),
@@ -174,44 +169,6 @@ impl Node {
     }
 
     // ---- events -----------------------------------------------------------------------------
-
-    /// Whether events of this connection belong to the node.
-    pub(crate) fn owns_conn(&self, conn: ConnId) -> bool {
-        self.peers.owns(conn)
-    }
-
-    /// A member has completed the handshake on a connection that the server accepted. `rest`: what
-    /// has arrived after the handshake.
-    pub(crate) fn adopt_peer<I: Io>(
-        &mut self,
-        io: &mut I,
-        conn: ConnId,
-        peer: (NodeId, Standing, u16),
-        decoder: FrameDecoder,
-        rest: &[u8],
-    ) {
-        if let Some(old) = self.peers.adopt(io.now(), conn, peer, decoder) {
-            Net::close(io, old);
-        }
-        if !rest.is_empty() {
-            self.on_received(io, conn, rest);
-        }
-    }
-
-    /// The look-up of a member's name has completed.
-    pub(crate) fn on_looked_up<I: Io>(
-        &mut self,
-        io: &mut I,
-        lookup: LookupId,
-        addresses: std::io::Result<Vec<SocketAddr>>,
-    ) {
-        self.peers.on_looked_up(io, lookup, addresses);
-    }
-
-    /// A connection that the node dialled is open.
-    pub(crate) fn on_connected<I: Io>(&mut self, io: &mut I, conn: ConnId) {
-        self.peers.on_connected(io, conn);
-    }
 
     /// Bytes have arrived on a connection of the node.
     pub(crate) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
@@ -228,28 +185,9 @@ impl Node {
         conn: ConnId,
         parts: Vec<SendPart>,
     ) -> Result<(), Vec<SendPart>> {
-        self.peers.on_sent(conn, parts).map(|peer| self.report_congestion(peer))
-    }
-
-    /// Tells the core whether the peer's send queue holds more than the windows for proposals and
-    /// for catching up together.
-    fn report_congestion(&mut self, peer: NodeId) {
-        let limit = self.options.paxos.peer_bytes_max + self.options.limits.peer_queue_bytes_max;
-        self.core.set_congested(peer, self.peers.queued_memory_bytes(peer) > limit);
-    }
-
-    /// Whether a connected member runs on this host.
-    pub(crate) fn has_peer_at(&self, host: std::net::IpAddr) -> bool {
-        let members = self.identity().member_ids().into_iter();
-        let mut addresses = members.filter_map(|member| self.peers.connected_at(member));
-        addresses.any(|address| address.ip().to_canonical() == host.to_canonical())
-    }
-
-    /// The address of a member that is connected and supports this feature level.
-    pub(crate) fn peer_address(&self, member: NodeId, feature_level: u16) -> Option<SocketAddr> {
-        self.peers
-            .connected_at(member)
-            .filter(|_| self.peers.feature_level_max(member) >= feature_level)
+        let peer = self.peers.on_sent(conn, parts)?;
+        self.core.set_congested(peer, self.peers.is_congested(peer));
+        Ok(())
     }
 
     /// A connection of the node has ended.
@@ -433,7 +371,7 @@ impl Node {
             Effect::Send(out) => {
                 self.peers.push(out.to, &out.message);
                 if let Message::Accept { .. } = out.message {
-                    self.report_congestion(out.to);
+                    self.core.set_congested(out.to, self.peers.is_congested(out.to));
                 }
             }
             Effect::Chosen { slot, ballot, value } => {
@@ -445,7 +383,8 @@ impl Node {
                 self.apply(slot, ballot, value);
             }
             Effect::SendChosen { to, first, last } => {
-                self.send_slots((to, StreamKind::Learn), first, last);
+                let to = (to, StreamKind::Learn);
+                self.log_reader.send_slots(to, (first, last), &self.log, &mut self.peers);
             }
             Effect::ReadReady { first, last } => {
                 self.read_index.settle(first, last, true, &mut self.replies);
@@ -462,21 +401,12 @@ impl Node {
         }
     }
 
-    /// Sends these applied slots, or says that the log does not have them.
-    fn send_slots(&mut self, to: (NodeId, StreamKind), first: Slot, last: Slot) {
-        let through = self.log.trimmed();
-        match self.log.held_from(first) {
-            Some(held) => self.log_reader.start_stream(to, first, last.min(held)),
-            None => self.peers.push(to.0, &Message::SlotsTrimmed { through }),
-        }
-    }
-
     // ---- snapshots --------------------------------------------------------------------------
 
     fn on_snapshot(&mut self, now: Instant, from: NodeId, message: SnapshotMessage<Batch>) {
         let applied = self.applier.machine().applied();
         match message {
-            SnapshotMessage::Founding(founding) if self.is_founding_group() => {
+            SnapshotMessage::Founding(founding) if self.options.is_founding_group() => {
                 self.founding.learn(&self.options.identity, &founding);
             }
             SnapshotMessage::FetchLayouts { first, last } if first > Slot::NONE => {
@@ -484,7 +414,8 @@ impl Node {
                 self.log_reader.start_stream((from, StreamKind::Layouts), first, last);
             }
             SnapshotMessage::FetchCovered { first, last } if first > Slot::NONE => {
-                self.send_slots((from, StreamKind::Covered), first, last.min(applied));
+                let (to, slots) = ((from, StreamKind::Covered), (first, last.min(applied)));
+                self.log_reader.send_slots(to, slots, &self.log, &mut self.peers);
             }
             other => self.snapshots.on_message(now, from, other, applied, &mut self.log),
         }
@@ -547,7 +478,7 @@ impl Node {
                 self.writes.push_promise(write, OnDurable { persist, replies, since: now, epoch });
             }
             Write::Entry { slot, ballot, chosen, value } => {
-                if self.is_founding_group()
+                if self.options.is_founding_group()
                     && self.founding.on_entry(&mut self.options.identity, slot, &value)
                 {
                     self.inputs.push_back(Input::PermitCampaign { soon: false });
@@ -563,7 +494,7 @@ impl Node {
 
     fn apply(&mut self, slot: Slot, ballot: Ballot, value: Batch) {
         self.proposer.tiering.note_applied(value.value_size());
-        let founds = slot == FOUNDING_SLOT && self.is_founding_group();
+        let founds = slot == FOUNDING_SLOT && self.options.is_founding_group();
         let (founding, epoch) = (founds.then(|| value.clone()), self.machine().epoch());
         let Some((layout, hash)) = self.applier.apply(slot, ballot, value) else { return };
         if let Some(founding) = founding {
@@ -592,7 +523,7 @@ impl Node {
             Role::Candidate | Role::Leader => None,
         };
         if role == Role::Candidate {
-            self.warn_of_lost_votes();
+            warn_of_lost_votes(&self.core);
         }
         let failure = CommandFailure::NotLeader { hint };
         let led = std::mem::replace(&mut self.role, role) == Role::Leader;
@@ -622,21 +553,6 @@ impl Node {
         if leads {
             // This replica leads again, and will propose the open batch itself.
             self.transfers.successor_known();
-        }
-    }
-
-    /// Says which members have no vote, when no leader is known.
-    fn warn_of_lost_votes(&self) {
-        let status = self.core.status();
-        let lost = status.peers.iter().filter(|peer| !peer.votes).map(|peer| peer.id.to_string());
-        let lost: Vec<String> = lost.collect();
-        if !lost.is_empty() {
-            let members = lost.join(", ");
-            warn!(
-                %members,
-                "members have no vote after damage to their logs: a quorum of the others must \
-                 elect a leader, which then brings them back"
-            );
         }
     }
 
@@ -710,4 +626,19 @@ impl Node {
 /// The message that reports the hash of the state to a peer.
 fn state_hash(SlotStateHash { slot, hash }: SlotStateHash) -> Message<Batch> {
     Message::StateHash { slot, hash }
+}
+
+/// Says which members have no vote, when no leader is known.
+fn warn_of_lost_votes(core: &Core<Batch>) {
+    let status = core.status();
+    let lost = status.peers.iter().filter(|peer| !peer.votes).map(|peer| peer.id.to_string());
+    let lost: Vec<String> = lost.collect();
+    if !lost.is_empty() {
+        let members = lost.join(", ");
+        warn!(
+            %members,
+            "members have no vote after damage to their logs: a quorum of the others must \
+             elect a leader, which then brings them back"
+        );
+    }
 }

@@ -65,7 +65,7 @@ pub(super) fn check_level(node: &Node, feature: &str, level: u16) -> Result<(), 
     }
     // Only the leader is certain to know the current feature level.
     if !node.leads() {
-        return Err(node.not_leader().into());
+        return Err(node.gate().not_leader().into());
     }
     let remedy = "run `loggos cluster upgrade --finalize`";
     let text = format!("{feature} needs feature level {level}: {remedy}");

@@ -215,7 +215,7 @@ impl Authorizer {
                 return if is_written { Ok(()) } else { Err(full) };
             }
             // Only the leader is certain to know the current feature level.
-            _ if !keeps_tokens && !node.leads() => return Err(node.not_leader().into()),
+            _ if !keeps_tokens && !node.leads() => return Err(node.gate().not_leader().into()),
             AccessRequest::Create(..) if !keeps_tokens => {
                 let text = "tokens need feature level 1: run `loggos cluster upgrade --finalize`";
                 return Err(RequestError::new(ErrorCode::Unsupported, text));

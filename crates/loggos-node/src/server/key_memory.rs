@@ -37,7 +37,7 @@ impl KeyMemory {
         if own.load(Ordering::Relaxed) != bytes {
             own.store(bytes, Ordering::Relaxed);
         }
-        node.set_lacks_key_memory(self.used_bytes() >= self.bytes_max);
+        node.load().set_lacks_key_memory(self.used_bytes() >= self.bytes_max);
     }
 
     /// Whether the caches of records may borrow from this share.

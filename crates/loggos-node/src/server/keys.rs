@@ -69,7 +69,7 @@ pub(super) fn check_change(
     }
     // Only the leader is certain to know the current feature level.
     if !node.leads() {
-        return Err(node.not_leader().into());
+        return Err(node.gate().not_leader().into());
     }
     let needs = if level == FEATURE_LEVEL { "keys need" } else { "this change needs" };
     let text = format!("{needs} feature level {level}: run `loggos cluster upgrade --finalize`");
@@ -138,10 +138,10 @@ impl Replica<'_> {
     /// asks again.
     fn send_events(&mut self, space: &str, Poll { asker, wanted, .. }: Poll) {
         let reply = if self.clients.takes_replies(asker.0, self.limits) {
-            self.node.query_keys(space, &Query::Events(wanted.resumed()))
+            query_keys(self.node, space, &Query::Events(wanted.resumed()))
         } else {
             let page = EventPage { events: Vec::new(), next: wanted.from, skip: wanted.skip };
-            Reply { outcome: Outcome::Events(page), ..self.node.query_keys(space, &Query::Status) }
+            Reply { outcome: Outcome::Events(page), ..query_keys(self.node, space, &Query::Status) }
         };
         self.send(asker, &reply);
     }
@@ -226,7 +226,7 @@ impl KeyService {
         asker: Asker,
         QueryRequest { space, query }: QueryRequest,
     ) {
-        let reply = at.node.query_keys(&space, &query);
+        let reply = query_keys(at.node, &space, &query);
         let (Query::Events(mut wanted), Outcome::Events(page)) = (query, &reply.outcome) else {
             return at.send(asker, &reply);
         };
@@ -285,4 +285,9 @@ impl KeyService {
             at.send_events(&space, poll);
         }
     }
+}
+
+/// Answers a valid query, as of the last applied slot.
+fn query_keys(node: &Node, space: &str, query: &Query) -> Reply {
+    node.machine().keys().query(node.machine().applied(), space, query)
 }

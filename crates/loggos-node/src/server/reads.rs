@@ -28,6 +28,7 @@ use loggos_base::{FairQueue, IdMap, Instant, LogId, Position};
 use loggos_io::tier::RecordBlock;
 use loggos_io::{ConnId, Io};
 use loggos_log::{ReadEntry, ReadError};
+pub(super) use tiered::tiered_range;
 
 use followers::Followers;
 use tiered::TieredReads;
@@ -411,7 +412,7 @@ impl ReadService {
 }
 
 fn is_tiered<I>(at: &Backend<'_, I>, read: &RecordRead) -> bool {
-    at.node.tiered_range(read.log, read.next()).is_some()
+    tiered_range(at.node, read.log, read.next()).is_some()
 }
 
 fn is_at_tail<I>(at: &Backend<'_, I>, read: &RecordRead) -> bool {

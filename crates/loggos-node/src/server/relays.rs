@@ -70,7 +70,7 @@ impl Relays {
             return Some(refusal(RefuseReason::WrongNode, text));
         }
         // An older member would ignore the origin, and judge the client by this node's certificate.
-        let Some(address) = node.peer_address(member, Routing::FEATURE_LEVEL) else {
+        let Some(address) = node.peers().address_of(member, Routing::FEATURE_LEVEL) else {
             let text = format!("node {own} has no connection on which to relay to node {member}");
             return Some(refusal(RefuseReason::WrongNode, text));
         };

@@ -303,12 +303,12 @@ impl Server {
                 self.clients.accept(io, conn, from);
                 self.on_received(io, conn, &received);
             }
-            Event::Connected { conn } if self.node.owns_conn(conn) => {
-                self.node.on_connected(io, conn)
+            Event::Connected { conn } if self.node.peers().owns(conn) => {
+                self.node.peers_mut().on_connected(io, conn)
             }
             Event::Connected { conn } => self.relays.on_connected(io, conn),
             Event::Received { conn, chunk } => {
-                if self.node.owns_conn(conn) {
+                if self.node.peers().owns(conn) {
                     self.node.on_received(io, conn, &chunk);
                 } else {
                     self.on_received(io, conn, &chunk);
@@ -331,7 +331,9 @@ impl Server {
                     self.relays.on_closed(io, conn);
                 }
             }
-            Event::LookedUp { lookup, addresses } => self.node.on_looked_up(io, lookup, addresses),
+            Event::LookedUp { lookup, addresses } => {
+                self.node.peers_mut().on_looked_up(io, lookup, addresses)
+            }
             Event::Woken => {}
         }
         Ok(())
@@ -396,7 +398,7 @@ impl Server {
         }
         self.answer_delayed(io);
         self.clients.expire_handshakes(io);
-        self.node.set_client_count(self.clients.admission().clients());
+        self.node.load().set_client_count(self.clients.admission().clients());
         self.node.update_room(io.now());
         if !self.backpressured.is_empty() {
             self.resume_backpressured(io);

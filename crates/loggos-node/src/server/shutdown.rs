@@ -83,10 +83,11 @@ impl Shutdown {
     pub(super) fn is_stage_done(&self, now: Instant, node: &Node) -> bool {
         match self.stage {
             StopStage::Serving => false,
-            StopStage::Transferring(until) => until <= now || node.has_resigned(),
+            StopStage::Transferring(until) => until <= now || node.gate().has_resigned(),
             // A member that can take over may have appeared meanwhile: it gets the leadership.
             StopStage::Checkpointing(until) => {
-                until <= now || !node.log().has_unfinished_checkpoint() && node.has_resigned()
+                until <= now
+                    || !node.log().has_unfinished_checkpoint() && node.gate().has_resigned()
             }
             StopStage::Leaving => true,
         }

@@ -200,6 +200,20 @@ impl LogReader {
         self.streams.insert(to, Stream { next, last, reads, read_bytes, typical_bytes });
     }
 
+    /// Streams applied slots to a peer, or tells the peer that the log no longer has the first one.
+    pub(crate) fn send_slots(
+        &mut self,
+        to: (NodeId, StreamKind),
+        (first, last): (Slot, Slot),
+        log: &Log,
+        peers: &mut Peers,
+    ) {
+        match log.held_from(first) {
+            Some(held) => self.start_stream(to, first, last.min(held)),
+            None => peers.push(to.0, &Message::SlotsTrimmed { through: log.trimmed() }),
+        }
+    }
+
     /// Begins a read for a client: [`Reply::Read`] follows.
     pub(crate) fn begin_client_read(&mut self, handle: RequestHandle) -> ReadHandle {
         self.begin(Reader::Client(handle))

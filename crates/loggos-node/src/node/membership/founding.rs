@@ -14,7 +14,8 @@
 //! [`may_accept`].
 
 use loggos_base::{Batch, BlockPool, ClusterId, Founding, Instant, LogId, NodeId, Slot};
-use loggos_log::{IdentityError, RESOURCE_RETRY_INTERVAL};
+use loggos_io::Io;
+use loggos_log::{DataDir, IdentityError, RESOURCE_RETRY_INTERVAL};
 use loggos_paxos::Message;
 use loggos_state::{BatchBuilder, BatchView, Command, CommandKind};
 use tracing::{error, info, warn};
@@ -126,21 +127,25 @@ impl ClusterFounding {
         self.chosen = self.chosen.take().or(founding.filter(lists_this_node));
     }
 
-    /// The chosen founding, if it is to be written to the data directory now.
-    pub(crate) fn take_chosen(&mut self, now: Instant) -> Option<Founding> {
-        if self.retry_at.is_some_and(|at| at > now) {
-            return None;
+    /// Writes the chosen founding to the data directory, and returns it once it is durable. If the
+    /// disk is full, the node stays blank and a later call retries.
+    pub(crate) fn store_chosen<I: Io>(
+        &mut self,
+        io: &mut I,
+        now: Instant,
+        identity: &NodeIdentity,
+    ) -> Result<Option<Founding>, IdentityError> {
+        let is_due = self.retry_at.is_none_or(|at| at <= now);
+        let Some(founding) = self.chosen.take_if(|_| is_due) else { return Ok(None) };
+        if !identity.is_listed(&founding, identity.node, identity.incarnation) {
+            let why = "the cluster was founded without this directory".to_owned();
+            return Err(IdentityError::FoundingDamaged(why));
         }
-        self.chosen.take()
-    }
-
-    /// Whether the founding is chosen, and there is no room to write it down.
-    pub(crate) fn lacks_room(&self) -> bool {
-        self.retry_at.is_some()
-    }
-
-    /// There was no room for the founding: the node stays blank, and tries again.
-    pub(crate) fn retry_later(&mut self, now: Instant, founding: Founding, error: &IdentityError) {
+        let error = match DataDir::adopt(io, &founding) {
+            Ok(()) => return Ok(Some(founding)),
+            Err(error) if error.is_shortage() => error,
+            Err(error) => return Err(error),
+        };
         self.chosen = Some(founding);
         if self.retry_at.replace(now + RESOURCE_RETRY_INTERVAL).is_none() {
             warn!(
@@ -148,6 +153,12 @@ impl ClusterFounding {
                 "failed to store the founding record; this node stays blank and will retry"
             );
         }
+        Ok(None)
+    }
+
+    /// Whether the founding is chosen, and there is no room to write it down.
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.retry_at.is_some()
     }
 
     /// Whether a chosen founding is not written yet. Until it is, only the first slot of the log

@@ -3,7 +3,7 @@
 //!
 //! Only the node of group 0 writes the file. The write blocks, so other membership changes skip it.
 
-use loggos_base::{Configuration, GroupId, Instant};
+use loggos_base::{Configuration, Epoch, GroupId, Instant};
 use loggos_io::Io;
 use loggos_log::{DataDir, IdentityError, RESOURCE_RETRY_INTERVAL, Reachability};
 use tracing::{info, warn};
@@ -42,23 +42,34 @@ impl MemberFile {
         self.due_at = (reachability(identity) != self.written).then_some(Instant(0));
     }
 
-    /// Logs once that a start no longer needs `--addresses`. To be called only when the log holds
-    /// these members durably.
-    pub(crate) fn report_addresses(&mut self, options: &NodeOptions) {
-        let group = options.group;
+    /// Rewrites the file if necessary, and logs once that startup no longer needs `--addresses`.
+    /// Both wait until the log holds the newest configuration durably. Otherwise, after a crash,
+    /// the file could claim that a node has no peers while its log still lists some.
+    ///
+    /// # Errors
+    /// When the disk fails. If the disk is only full, a later call retries.
+    pub(crate) fn update<I: Io>(
+        &mut self,
+        io: &mut I,
+        options: &NodeOptions,
+        durable_epoch: Epoch,
+    ) -> Result<(), IdentityError> {
+        let (identity, group) = (&options.identity, options.group);
+        if durable_epoch < identity.epoch() || identity.is_blank() {
+            return Ok(());
+        }
+        if group == GroupId(0) {
+            self.write_if_due(io, identity)?;
+        }
         let is_written = group != GroupId(0) || self.due_at.is_none();
-        if self.awaits_addresses && is_written && options.addresses() == options.identity.members {
+        if self.awaits_addresses && is_written && options.addresses() == identity.members {
             self.awaits_addresses = false;
             info!(%group, "the new addresses are recorded");
         }
+        Ok(())
     }
 
-    /// Writes the file if that is due. To be called only when the log holds these members durably:
-    /// else a crash could leave a voter of three that knows no peer.
-    ///
-    /// # Errors
-    /// When the disk fails. Without room it is tried again later.
-    pub(crate) fn write_if_due<I: Io>(
+    fn write_if_due<I: Io>(
         &mut self,
         io: &mut I,
         identity: &NodeIdentity,

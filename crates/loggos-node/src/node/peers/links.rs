@@ -8,7 +8,7 @@
 //! A message to a peer that is not connected is dropped. The core resends the necessary messages
 //! once the connection is established ([`loggos_paxos::Input::PeerConnected`]).
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use loggos_base::rng::Rng;
@@ -62,6 +62,8 @@ pub(crate) struct Peers {
     coverage: MemberCoverage,
     clocks: MemberClocks,
     own_resources: Resources,
+    /// The limit of one send queue: the limits for proposals and for catch-up data, added up.
+    queue_bytes_max: usize,
 }
 
 impl Peers {
@@ -91,6 +93,7 @@ impl Peers {
             coverage,
             clocks,
             own_resources: Resources::default(),
+            queue_bytes_max: options.paxos.peer_bytes_max + options.limits.peer_queue_bytes_max,
         }
     }
 
@@ -210,9 +213,15 @@ impl Peers {
         self.peer(id).is_some_and(Outbound::is_open)
     }
 
-    /// The address at which the member is connected.
-    pub(crate) fn connected_at(&self, id: NodeId) -> Option<SocketAddr> {
-        self.peer(id)?.connected_at()
+    /// The address of member `id`, if it is connected and supports `feature_level`.
+    pub(crate) fn address_of(&self, id: NodeId, feature_level: u16) -> Option<SocketAddr> {
+        self.peer(id)?.connected_at().filter(|_| self.feature_level_max(id) >= feature_level)
+    }
+
+    /// Whether a connected member runs on `host`.
+    pub(crate) fn has_peer_at(&self, host: IpAddr) -> bool {
+        let mut addresses = self.outbound.iter().filter_map(Outbound::connected_at);
+        addresses.any(|address| address.ip().to_canonical() == host.to_canonical())
     }
 
     /// How many other members there are.
@@ -242,6 +251,11 @@ impl Peers {
     pub(crate) fn queued_memory_bytes(&self, id: NodeId) -> usize {
         let queue = self.peer(id).and_then(Outbound::queue);
         queue.map_or(0, |queue| queue.memory_bytes())
+    }
+
+    /// Whether the peer's send queue uses so much memory that the core must stop sending values.
+    pub(crate) fn is_congested(&self, id: NodeId) -> bool {
+        self.queued_memory_bytes(id) > self.queue_bytes_max
     }
 
     /// What is known of the member since it was last dialled.

@@ -4,13 +4,14 @@
 //! The server asks before it reads a client's input, and the node before it batches a command. The
 //! methods that every append calls are inlined, so that the view need not be built in memory.
 
-use loggos_base::{Batch, NodeId};
+use loggos_base::{Batch, Instant, NodeId};
 use loggos_log::Log;
 use loggos_paxos::{Core, Role};
 
 use crate::node::commit::transfers::Transfers;
 use crate::node::proposer::Proposer;
 use crate::node::room::QuorumRoom;
+use crate::node::upkeep::schedule::UpkeepSchedule;
 use crate::node::{NodeOptions, Rejection};
 
 /// A view of the parts that limit a replica's appends.
@@ -28,6 +29,21 @@ impl AppendGate<'_> {
     #[inline]
     pub(crate) fn takes_appends(&self) -> bool {
         self.role == Role::Leader || self.transfers.awaits_successor()
+    }
+
+    /// The error that a follower returns for a leader-only request.
+    pub(crate) fn not_leader(&self) -> Rejection {
+        Rejection::NotLeader { hint: self.core.leader() }
+    }
+
+    pub(super) fn check_leader(&self) -> Result<(), Rejection> {
+        if self.role == Role::Leader { Ok(()) } else { Err(self.not_leader()) }
+    }
+
+    /// Whether a stopping node has transferred its leadership, if any member can take it, and has
+    /// redirected the waiting clients to the new leader.
+    pub(crate) fn has_resigned(&self) -> bool {
+        !self.core.can_transfer() && !self.transfers.awaits_successor()
     }
 
     /// Whether any ordinary append would be accepted now, or rejected for a reason that
@@ -110,4 +126,44 @@ impl AppendGate<'_> {
 #[cold]
 fn no_room(room: &QuorumRoom, core: &Core<Batch>) -> Rejection {
     if room.others_have_room(core) { Rejection::Overloaded } else { Rejection::DiskFull }
+}
+
+/// Takes the server's reports about its clients, and adjusts the limits that [`AppendGate`] checks.
+pub(crate) struct ClientLoad<'a> {
+    pub(super) proposer: &'a mut Proposer,
+    pub(super) room: &'a mut QuorumRoom,
+    pub(super) upkeep: &'a mut UpkeepSchedule,
+    pub(super) role: Role,
+}
+
+impl ClientLoad<'_> {
+    /// Trades a little throughput for latency, because small appends are waiting behind bulk data.
+    #[inline]
+    pub(crate) fn keep_queue_short(self, now: Instant) {
+        self.proposer.window.keep_short(now);
+    }
+
+    #[inline]
+    pub(crate) fn set_client_count(self, count: usize) {
+        self.room.set_has_no_clients(count == 0 && self.role != Role::Leader);
+    }
+
+    /// Reports whether this node's key spaces have used their share of its memory.
+    #[inline]
+    pub(crate) fn set_lacks_key_memory(self, lacks: bool) {
+        self.room.set_lacks_own_key_memory(lacks);
+    }
+
+    /// Counts admitted bytes against the rate limit that applies while uploads to the tier lag.
+    #[cold]
+    pub(crate) fn charge_throttle(self, now: Instant, bytes: usize) {
+        self.proposer.tiering.throttle.charge(now, bytes);
+        if self.proposer.tiering.throttle.is_pausing() {
+            self.upkeep.request();
+        }
+    }
+
+    pub(crate) fn set_paused_connections(self, count: usize) {
+        self.proposer.tiering.throttle.waiting = count;
+    }
 }

@@ -27,6 +27,32 @@ pub(super) enum AddressStep {
     EstablishEpoch,
 }
 
+/// Limits each check for an automatic configuration change to once per election timeout.
+#[derive(Default)]
+pub(super) struct ChangeTimers {
+    compare_addresses_at: Instant,
+    check_paging_at: Instant,
+}
+
+impl ChangeTimers {
+    /// Whether to call [`ChangePlanner::address_step`] now. If so, the timer restarts.
+    pub(super) fn take_address_check(&mut self, now: Instant, options: &NodeOptions) -> bool {
+        let is_due = !options.new_addresses.is_empty() && now >= self.compare_addresses_at;
+        if is_due {
+            self.compare_addresses_at = now + options.paxos.election_timeout;
+        }
+        is_due
+    }
+
+    pub(super) fn is_paging_check_due(&self, now: Instant) -> bool {
+        now >= self.check_paging_at
+    }
+
+    pub(super) fn on_paging_checked(&mut self, now: Instant, options: &NodeOptions) {
+        self.check_paging_at = now + options.paxos.election_timeout;
+    }
+}
+
 /// A view of the parts that a change of the configuration depends on.
 pub(super) struct ChangePlanner<'a> {
     pub(super) options: &'a NodeOptions,

@@ -9,19 +9,18 @@ use loggos_base::{Ballot, Batch, Instant, LogId, NodeId, Position, Slot, Span};
 use loggos_io::Io;
 use loggos_log::{Log, LogError};
 use loggos_paxos::{Core, Input, Role};
-use loggos_protocol::kv;
 use loggos_state::{BatchView, Command, CommandKind, StateMachine};
 
 use super::Node;
-use super::append_gate::AppendGate;
+use super::append_gate::{AppendGate, ClientLoad};
 use super::kept_slots::KeptSlots;
 use super::probe::NodeProbe;
 use super::report::NodeReport;
 use crate::node::apply::audit::Audit;
 use crate::node::apply::cache::SlotCache;
 use crate::node::commit::stage_latency::StageLatencies;
+use crate::node::peers::links::Peers;
 use crate::node::{Gaps, NodeIdentity, NodeOptions, Rejection, Reply, RequestHandle};
-use crate::wire::{Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION};
 
 /// A node's ballot and slot watermarks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,9 +52,10 @@ impl Node {
         AppendGate { options, core, log, proposer, room, transfers, role: self.role }
     }
 
-    /// Gives up a little throughput for latency, because a light client waits behind bulk data.
-    pub(crate) fn keep_queue_short(&mut self, now: Instant) {
-        self.proposer.window.keep_short(now);
+    #[inline(always)]
+    pub(crate) fn load(&mut self) -> ClientLoad<'_> {
+        let Node { proposer, room, upkeep, .. } = self;
+        ClientLoad { proposer, room, upkeep, role: self.role }
     }
 
     /// Proposes the open batch once it has reached the commit window's batch size.
@@ -66,31 +66,14 @@ impl Node {
         }
     }
 
-    /// Reports how many clients are connected.
-    #[inline]
-    pub(crate) fn set_client_count(&mut self, count: usize) {
-        self.room.set_has_no_clients(count == 0 && !self.leads());
-    }
-
     /// Whether [`Node::take_replies`] or [`Node::take_changed_logs`] would return anything.
     #[inline]
     pub(crate) fn has_results(&self) -> bool {
         !self.replies.is_empty() || self.applier.has_changed_logs()
     }
 
-    /// Reports whether this node's key spaces have used their share of its memory.
-    #[inline]
-    pub(crate) fn set_lacks_key_memory(&mut self, lacks: bool) {
-        self.room.set_lacks_own_key_memory(lacks);
-    }
-
     pub fn leads(&self) -> bool {
         self.role == Role::Leader
-    }
-
-    /// The error that a follower returns for a leader-only request.
-    pub(crate) fn not_leader(&self) -> Rejection {
-        Rejection::NotLeader { hint: self.core.leader() }
     }
 
     /// Adds a command to the open batch: [`Reply::Command`] follows. The caller has checked the
@@ -177,9 +160,7 @@ impl Node {
         handle: RequestHandle,
         values: &[&[u8]],
     ) -> Result<(), Rejection> {
-        if self.role != Role::Leader {
-            return Err(self.not_leader());
-        }
+        self.gate().check_leader()?;
         self.gate().check_admission(false)?;
         let pool = self.options.pool.clone();
         let is_proposed = self.proposer.appends.is_empty()
@@ -213,7 +194,7 @@ impl Node {
     ) -> Result<(), Rejection> {
         if self.role != Role::Leader {
             self.counters.transfers_not_leading += 1;
-            return Err(self.not_leader());
+            return Err(self.gate().not_leader());
         }
         if self.transfers.len() >= self.options.limits.transfers_max {
             self.counters.transfers_refused += 1;
@@ -230,9 +211,7 @@ impl Node {
     /// # Errors
     /// When this replica does not lead.
     pub fn abandon(&mut self, slot: Slot) -> Result<bool, Rejection> {
-        if self.role != Role::Leader {
-            return Err(self.not_leader());
-        }
+        self.gate().check_leader()?;
         let is_lost = self.log.unavailable().contains_key(&slot)
             || self.snapshots.backfill().lost().is_some_and(|gaps| gaps.last_slot() == slot);
         if is_lost {
@@ -255,9 +234,7 @@ impl Node {
     /// # Errors
     /// When this replica does not lead, or has not heard a majority's clocks yet.
     pub(crate) fn confirm_clock(&mut self, now: Instant) -> Result<bool, Rejection> {
-        if self.role != Role::Leader {
-            return Err(self.not_leader());
-        }
+        self.gate().check_leader()?;
         let time_of_day = &mut self.proposer.time_of_day;
         if !time_of_day.confirm(now, self.peers.clocks(), &self.options.identity) {
             return Err(Rejection::Overloaded);
@@ -268,12 +245,6 @@ impl Node {
     /// Prepares to stop by transferring the leadership, including any that the node wins later.
     pub(crate) fn resign(&mut self) {
         self.core.retire();
-    }
-
-    /// Whether a stopping node has transferred its leadership, if any member can take it, and has
-    /// redirected the waiting clients to the new leader.
-    pub(crate) fn has_resigned(&self) -> bool {
-        !self.core.can_transfer() && !self.transfers.awaits_successor()
     }
 
     /// Whether a linearizable read that has arrived by `now` may be served at once. Otherwise
@@ -325,12 +296,6 @@ impl Node {
         })
     }
 
-    /// Answers a valid query, as of the last applied slot.
-    pub(crate) fn query_keys(&self, space: &str, query: &kv::Query) -> kv::Reply {
-        let machine = self.machine();
-        machine.keys().query(machine.applied(), space, query)
-    }
-
     /// The feature level that is in force.
     pub fn feature_level(&self) -> u16 {
         self.applier.machine().configuration().map_or(0, |in_force| in_force.feature_level)
@@ -345,28 +310,6 @@ impl Node {
     /// log may appear more than once.
     pub(crate) fn take_changed_logs(&mut self, logs: &mut Vec<LogId>) {
         self.applier.take_changed_logs(logs);
-    }
-
-    /// The reply to a handshake.
-    pub(crate) fn reply_to(&self, hello: &Hello) -> HelloReply {
-        let append_bytes_max = self.options.large_append_bytes_max() as u32;
-        let limits = Limits { append_bytes_max, ..Limits::default() };
-        let identity = &self.options.identity;
-        let mut reply = identity.reply_to(hello, self.options.group, self.core.leader(), limits);
-        if let HelloReply::Welcome(welcome) = &mut reply {
-            welcome.members = self.options.addresses();
-        }
-        if let HelloReply::Welcome(welcome) = &mut reply
-            && let HelloRole::Peer { node, standing, .. } = &hello.role
-        {
-            let durability = self.peers.durability();
-            if let Err((reason, text)) = durability.check(*node, standing) {
-                let protocol_version = PROTOCOL_VERSION;
-                return HelloReply::Refused { protocol_version, reason, text };
-            }
-            durability.fill(*node, &mut welcome.standing);
-        }
-        reply
     }
 
     // ---- the parts, for the server and the simulator ----------------------------------------
@@ -389,6 +332,15 @@ impl Node {
     /// The durable log. Only the node writes to it.
     pub fn log(&self) -> &Log {
         &self.log
+    }
+
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    /// For connection events that do not concern the core, such as a completed DNS lookup.
+    pub(crate) fn peers_mut(&mut self) -> &mut Peers {
+        &mut self.peers
     }
 
     /// Limits the memory of the log's cached footers and summaries.

@@ -11,8 +11,8 @@ use loggos_base::{
     Batch, Configuration, Epoch, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, MemberChange,
 };
 use loggos_io::Io;
-use loggos_log::{DataDir, IdentityError, SUMMARY_FEATURE_LEVEL};
-use loggos_paxos::{Input, Role};
+use loggos_log::SUMMARY_FEATURE_LEVEL;
+use loggos_paxos::Input;
 use loggos_state::{CommandKind, configuration_of};
 use tracing::info;
 
@@ -40,19 +40,11 @@ impl Node {
     /// process must end.
     pub(crate) fn settle_founding<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
         let now = io.now();
-        if let Some(founding) = self.founding.take_chosen(now) {
-            let identity = &self.options.identity;
-            if !identity.is_listed(&founding, identity.node, identity.incarnation) {
-                let why = "the cluster was founded without this directory".to_owned();
-                return Err(NodeFailure::Founding(IdentityError::FoundingDamaged(why)));
-            }
+        if self.founding.is_unwritten() {
             // Persist first: once the node acts as a member, it must still be one after a crash.
-            match DataDir::adopt(io, &founding) {
-                Ok(()) => self.adopt_founding(io, founding),
-                Err(error) if error.is_shortage() => {
-                    self.founding.retry_later(now, founding, &error);
-                }
-                Err(error) => return Err(NodeFailure::Founding(error)),
+            let stored = self.founding.store_chosen(io, now, &self.options.identity);
+            if let Some(founding) = stored.map_err(NodeFailure::Founding)? {
+                self.adopt_founding(io, founding);
             }
         }
         if !self.identity().is_blank() {
@@ -68,7 +60,15 @@ impl Node {
         if self.founding.take_enforce() {
             self.enforce_identity(io);
         }
-        self.propose_founding(now);
+        // If the next slot is a later one, phase 1 has already proposed an accepted founding again.
+        if let Some(founding) = &self.options.identity.pending
+            && self.leads()
+            && self.core.can_propose()
+            && self.core.next_slot() == FOUNDING_SLOT
+        {
+            let value = value_of(CommandKind::Found, &founding.encode(), &self.options.pool);
+            self.step(now, Input::Propose(value));
+        }
         self.founding.expire(now, &self.options.identity, &self.peers, &mut self.replies);
         Ok(())
     }
@@ -90,24 +90,6 @@ impl Node {
     fn enforce_identity<I: Io>(&mut self, io: &mut I) {
         let identity = self.options.identity.clone();
         self.with_peer_events(io.now(), |peers, events| peers.enforce(io, identity, events));
-    }
-
-    fn propose_founding(&mut self, now: Instant) {
-        let Some(founding) = &self.options.identity.pending else { return };
-        // If the next slot is a later one, phase 1 has found an accepted founding and proposed it
-        // again.
-        if self.role == Role::Leader
-            && self.core.can_propose()
-            && self.core.next_slot() == FOUNDING_SLOT
-        {
-            let value = value_of(CommandKind::Found, &founding.encode(), &self.options.pool);
-            self.step(now, Input::Propose(value));
-        }
-    }
-
-    /// Whether this is group 0 of a blank node, whose first slot decides the founding.
-    pub(super) fn is_founding_group(&self) -> bool {
-        self.options.group == GroupId(0) && self.identity().is_blank()
     }
 
     // ---- the leader changes the members -----------------------------------------------------
@@ -150,35 +132,39 @@ impl Node {
         }
     }
 
-    /// The leader writes the addresses that were given at its start to the configuration: each one
-    /// as soon as the member answers there.
-    pub(super) fn record_new_addresses(&mut self, now: Instant) {
-        if self.options.new_addresses.is_empty() || now < self.compare_addresses_at {
-            return;
+    /// Proposes the configuration changes that a leader makes without a request.
+    pub(super) fn make_automatic_changes(&mut self, now: Instant) {
+        // The first leader after `loggos recover` removes all members but the survivors.
+        if self.options.paxos.abandonment.concerns(&self.core.config().members)
+            && self.may_propose()
+            && let Some(next) = self.planner().survivors()
+        {
+            self.propose_configuration(now, &next);
         }
-        self.compare_addresses_at = now + self.options.paxos.election_timeout;
-        if self.awaits_tier_hold() || !self.may_propose() || !self.log.has_reserve() {
-            return;
+        if self.change_timers.take_address_check(now, &self.options)
+            && !self.tier().awaits_hold()
+            && self.may_propose()
+            && self.log.has_reserve()
+        {
+            match self.planner().address_step(now) {
+                Some(AddressStep::Propose(next)) => _ = self.propose_configuration(now, &next),
+                Some(AddressStep::EstablishEpoch) => self.establish_epoch(now),
+                None => {}
+            }
         }
-        match self.planner().address_step(now) {
-            Some(AddressStep::Propose(next)) => _ = self.propose_configuration(now, &next),
-            Some(AddressStep::EstablishEpoch) => self.establish_epoch(now),
-            None => {}
-        }
-    }
-
-    /// Raises the feature level once the log is large enough to need a paged index. An upgraded
-    /// cluster's founders have level 0, so this never prevents a rollback.
-    pub(super) fn raise_level_for_paging(&mut self, now: Instant) {
-        let is_large = self.planner().needs_paged_index();
-        let is_due = is_large && self.feature_level() == 0 && self.role == Role::Leader;
-        if is_due && !self.may_propose() {
-            // The proposal window is full, so retry in the next turn.
-            return;
-        }
-        self.check_paging_at = now + self.options.paxos.election_timeout;
-        if is_due {
-            self.raise_to_founders_level(now, SUMMARY_FEATURE_LEVEL, "the log needs a paged index");
+        if self.change_timers.is_paging_check_due(now) {
+            let must_raise =
+                self.leads() && self.feature_level() == 0 && self.planner().needs_paged_index();
+            if must_raise && !self.may_propose() {
+                // The proposal window is full, so retry in the next turn.
+                return;
+            }
+            self.change_timers.on_paging_checked(now, &self.options);
+            if must_raise {
+                // An upgraded cluster's founders have level 0, so this never prevents a rollback.
+                let why = "the log needs a paged index";
+                self.raise_to_founders_level(now, SUMMARY_FEATURE_LEVEL, why);
+            }
         }
     }
 
@@ -197,21 +183,6 @@ impl Node {
         }
     }
 
-    /// A member that cannot use the tier's store does not ask for the leadership.
-    pub(super) fn update_priority(&mut self) {
-        let options = &self.options;
-        let priority = if self.room.lacks_store() {
-            0
-        } else if options.spreads_leaders {
-            u8::from(
-                options.identity.preferred_leader(options.group) == Some(options.identity.node),
-            )
-        } else {
-            options.paxos.priority
-        };
-        self.core.set_priority(priority);
-    }
-
     fn propose_configuration(&mut self, now: Instant, next: &Configuration) -> bool {
         self.propose_value(
             now,
@@ -227,16 +198,6 @@ impl Node {
         let accepted = values.filter_map(|value| configuration_of(value.value()));
         let later = accepted.filter(|next| next.epoch > self.machine().epoch());
         self.machine().configuration().cloned().into_iter().chain(later).collect()
-    }
-
-    /// The first leader after `loggos recover` makes the survivors the members.
-    pub(super) fn remove_abandoned(&mut self, now: Instant) {
-        if self.options.paxos.abandonment.concerns(&self.core.config().members)
-            && self.may_propose()
-            && let Some(next) = self.planner().survivors()
-        {
-            self.propose_configuration(now, &next);
-        }
     }
 
     fn planner(&self) -> ChangePlanner<'_> {
@@ -290,20 +251,7 @@ impl Node {
         self.checkpoints.set_members(identity.node, &members);
         self.log.set_has_peers(identity.has_had_peers());
         self.member_file.on_members_changed(identity);
-        self.update_priority();
-    }
-
-    /// Updates the member information in the data directory, if startup depends on the change.
-    pub(super) fn write_members<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
-        let identity = &self.options.identity;
-        if self.writes.durable_epoch() < identity.epoch() || identity.is_blank() {
-            return Ok(());
-        }
-        if self.options.group == GroupId(0) {
-            self.member_file.write_if_due(io, identity).map_err(NodeFailure::Members)?;
-        }
-        self.member_file.report_addresses(&self.options);
-        Ok(())
+        self.core.set_priority(self.options.priority(self.room.lacks_store()));
     }
 }
 

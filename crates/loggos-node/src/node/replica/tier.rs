@@ -1,17 +1,21 @@
 //! Connects a replica to its tier: runs the leader's tiering, and routes the worker's results.
 
-use loggos_base::{Instant, LogId, NodeId, Position, Slot};
+use loggos_base::{Batch, Instant, NodeId, Slot};
 use loggos_io::Io;
-use loggos_io::tier::{TierPort, TierTask, TieredRange};
-use loggos_paxos::Input;
+use loggos_io::tier::{TierPort, TierTask};
+use loggos_log::Log;
+use loggos_paxos::Core;
 use loggos_protocol::tier::{MaintenanceReport, TierMaintenance, TierStatus};
 use tracing::warn;
 
 use super::Node;
+use crate::node::apply::applier::Applier;
+use crate::node::catch_up::log_reader::LogReader;
+use crate::node::room::QuorumRoom;
 use crate::node::tiering::{
     JobOwner, Submitted, TierLink, Tiering, TieringContext, TieringOptions, unrecorded_hold,
 };
-use crate::node::{Rejection, Reply};
+use crate::node::{NodeOptions, Rejection, Reply};
 
 /// The most operators' requests that wait for the store.
 const REQUESTS_MAX: usize = 8;
@@ -21,35 +25,6 @@ impl Node {
     /// commands, but uploads nothing and serves no tiered records.
     pub fn connect_tier(&mut self, port: Box<dyn TierPort>, options: TieringOptions) {
         (self.tier, self.proposer.tiering.options) = (Some(TierLink::new(port)), options);
-    }
-
-    /// The tiered records of `log` from `position` on, if the record there is not local.
-    pub(crate) fn tiered_range(&self, log: LogId, position: Position) -> Option<TieredRange> {
-        let root = self.machine().tier()?.root();
-        let end = self.machine().logs().first_local(log).filter(|end| position < *end)?;
-        Some(TieredRange { root: root.clone(), log, positions: position..end })
-    }
-
-    /// Starts a client's job in the store at `url`, or else in the cluster's tier.
-    /// [`Reply::TierRead`] or [`Reply::TierRequest`] follows.
-    ///
-    /// # Errors
-    /// When the replica has no store, or too many requests wait for it.
-    pub(crate) fn start_tier_job(
-        &mut self,
-        owner: JobOwner,
-        url: Option<&str>,
-        task: TierTask,
-    ) -> Result<(), Rejection> {
-        let url = url.or(self.applier.machine().tier().map(|tier| tier.settings().url.as_str()));
-        let Some((link, url)) = self.tier.as_mut().zip(url) else {
-            return Err(Rejection::NotStored("this node has no access to a tier".to_owned()));
-        };
-        if matches!(owner, JobOwner::Request(_)) && link.requests() >= REQUESTS_MAX {
-            return Err(Rejection::Overloaded);
-        }
-        link.submit(&self.options, owner, url, task);
-        Ok(())
     }
 
     /// The tier's settings, and this replica's work for it.
@@ -74,28 +49,7 @@ impl Node {
         id: Option<u64>,
         task: TierMaintenance,
     ) -> Result<Result<MaintenanceReport, String>, Rejection> {
-        Ok(self.leading_tiering()?.upkeep.maintenance.poll(now, id, task))
-    }
-
-    pub(crate) fn leading_tiering(&mut self) -> Result<&mut Tiering, Rejection> {
-        if self.runs_tiering() { Ok(&mut self.proposer.tiering) } else { Err(self.not_leader()) }
-    }
-
-    fn has_tier_heads(&self) -> bool {
-        self.feature_level() >= self.proposer.tiering.options.heads_feature_level
-    }
-
-    /// New addresses are recorded only after the hold on the tier. Otherwise a restart in between
-    /// would forget that this cluster may be a copy.
-    pub(super) fn awaits_tier_hold(&self) -> bool {
-        let Some(tier) = self.machine().tier().filter(|_| self.runs_tiering()) else {
-            return false;
-        };
-        if self.has_tier_heads() {
-            unrecorded_hold(&self.options, tier).is_some()
-        } else {
-            !tier.root().is_empty() && !self.proposer.tiering.upkeep.is_restrained_by_store()
-        }
+        Ok(self.tier().into_leading()?.upkeep.maintenance.poll(now, id, task))
     }
 
     #[inline]
@@ -107,39 +61,98 @@ impl Node {
     }
 
     #[inline]
-    pub(super) fn has_tier_work(&self) -> bool {
-        self.tier.as_ref().is_some_and(|link| !link.is_idle() || self.machine().tier().is_some())
-            || self.gate().is_paused_by_tier()
-            || self.gate().is_limited_by_tier()
+    pub(crate) fn tier(&mut self) -> TierDriver<'_> {
+        TierDriver {
+            runs_tiering: self.runs_tiering(),
+            has_heads: self.feature_level() >= self.proposer.tiering.options.heads_feature_level,
+            link: &mut self.tier,
+            tiering: &mut self.proposer.tiering,
+            options: &self.options,
+            applier: &self.applier,
+            core: &mut self.core,
+            log: &mut self.log,
+            log_reader: &mut self.log_reader,
+            room: &mut self.room,
+            replies: &mut self.replies,
+        }
+    }
+}
+
+/// Submits jobs to the object store's worker, and delivers each result to the job's owner.
+pub(crate) struct TierDriver<'a> {
+    runs_tiering: bool,
+    has_heads: bool,
+    link: &'a mut Option<TierLink>,
+    tiering: &'a mut Tiering,
+    options: &'a NodeOptions,
+    applier: &'a Applier,
+    core: &'a mut Core<Batch>,
+    log: &'a mut Log,
+    log_reader: &'a mut LogReader,
+    room: &'a mut QuorumRoom,
+    replies: &'a mut Vec<Reply>,
+}
+
+impl<'a> TierDriver<'a> {
+    /// Starts a client's job in the store at `url`, or else in the cluster's tier.
+    /// [`Reply::TierRead`] or [`Reply::TierRequest`] follows.
+    ///
+    /// # Errors
+    /// When the replica has no store, or too many requests wait for it.
+    pub(crate) fn start_job(
+        &mut self,
+        owner: JobOwner,
+        url: Option<&str>,
+        task: TierTask,
+    ) -> Result<(), Rejection> {
+        let url = url.or(self.applier.machine().tier().map(|tier| tier.settings().url.as_str()));
+        let Some((link, url)) = self.link.as_mut().zip(url) else {
+            return Err(Rejection::NotStored("this node has no access to a tier".to_owned()));
+        };
+        if matches!(owner, JobOwner::Request(_)) && link.requests() >= REQUESTS_MAX {
+            return Err(Rejection::Overloaded);
+        }
+        link.submit(self.options, owner, url, task);
+        Ok(())
     }
 
-    /// Charges the throttle for the bytes admitted from one connection. `before` is the earlier
-    /// value of `AppendGate::admitted_bytes`.
-    #[cold]
-    pub(crate) fn charge_tier_limit(&mut self, now: Instant, before: usize) {
-        let bytes = self.gate().admitted_bytes().saturating_sub(before);
-        self.proposer.tiering.throttle.charge(now, bytes);
-        if self.gate().is_paused_by_tier() {
-            self.upkeep.request();
+    /// The tiering state, for requests that only the leader can serve.
+    pub(crate) fn into_leading(self) -> Result<&'a mut Tiering, Rejection> {
+        self.runs_tiering
+            .then_some(self.tiering)
+            .ok_or(Rejection::NotLeader { hint: self.core.leader() })
+    }
+
+    /// New addresses are recorded only after the hold on the tier. Otherwise a restart in between
+    /// would forget that this cluster may be a copy.
+    pub(super) fn awaits_hold(&self) -> bool {
+        let Some(tier) = self.applier.machine().tier().filter(|_| self.runs_tiering) else {
+            return false;
+        };
+        if self.has_heads {
+            unrecorded_hold(self.options, tier).is_some()
+        } else {
+            !tier.root().is_empty() && !self.tiering.upkeep.is_restrained_by_store()
         }
     }
 
-    pub(crate) fn set_paused_connections(&mut self, count: usize) {
-        self.proposer.tiering.throttle.waiting = count;
+    #[inline]
+    pub(super) fn has_work(&self) -> bool {
+        let has_tier = self.applier.machine().tier().is_some();
+        self.link.as_ref().is_some_and(|link| !link.is_idle() || has_tier)
+            || self.tiering.throttle.is_pausing()
+            || self.tiering.throttle.has_limit()
     }
 
+    /// Handles finished jobs and starts new ones. If this leader cannot use the store, returns a
+    /// member that can, to which the caller must transfer the leadership.
     #[inline(never)]
-    pub(super) fn advance_tier<I: Io>(&mut self, io: &mut I) {
-        let (now, runs_tiering) = (io.now(), self.runs_tiering());
-        let has_heads = self.has_tier_heads();
+    pub(super) fn advance<I: Io>(&mut self, io: &mut I, now: Instant) -> Option<NodeId> {
+        let runs_tiering = self.runs_tiering;
+        let TierDriver { link, tiering, replies, applier, log, log_reader, options, .. } = self;
+        let link = link.as_mut()?;
         let next_slot = if runs_tiering { self.core.next_slot() } else { Slot::NONE };
-        let uses_store = !self.identity().is_blank() && !self.identity().is_witness();
-        let Node { tier: Some(link), proposer, replies, applier, log, log_reader, options, .. } =
-            self
-        else {
-            return;
-        };
-        let tiering = &mut proposer.tiering;
+        let uses_store = !options.identity.is_blank() && !options.identity.is_witness();
         tiering.throttle.begin_turn(now, runs_tiering && self.core.is_current_leader());
         while let Some((Submitted { owner, from }, result)) = link.poll() {
             from.into_iter().for_each(|from| tiering.monitor.on_read(from, &result));
@@ -171,7 +184,7 @@ impl Node {
                 log,
                 reader: log_reader,
                 link,
-                has_heads,
+                has_heads: self.has_heads,
                 next_slot,
             };
             tiering.monitor.probe_if_due(now, at);
@@ -182,22 +195,20 @@ impl Node {
                 tiering.advance(io, at);
             }
         }
-        if self.room.set_lacks_store(self.proposer.tiering.monitor.lacks_store()) {
-            self.update_priority();
+        if self.room.set_lacks_store(tiering.monitor.lacks_store()) {
+            self.core.set_priority(self.options.priority(self.room.lacks_store()));
         }
-        if runs_tiering && self.proposer.tiering.monitor.take_transfer() {
-            self.transfer_to_member_with_store(now);
-        }
+        let must_transfer =
+            runs_tiering && tiering.monitor.take_transfer() && self.room.lacks_store();
+        if must_transfer { self.successor() } else { None }
     }
 
-    fn transfer_to_member_with_store(&mut self, now: Instant) {
-        let members = self.identity().newest_configuration();
+    fn successor(&self) -> Option<NodeId> {
+        let members = self.options.identity.newest_configuration();
         let may_lead = |id: &NodeId| members.member(*id).is_some_and(|member| member.may_lead());
-        let target =
-            self.room.members_with_store().filter(|id| *id != self.core.id()).find(may_lead);
-        if let Some(to) = target.filter(|_| self.room.lacks_store()) {
-            warn!(%to, "transferring the leadership, because this node cannot use the tier");
-            self.step(now, Input::TransferTo(to));
-        }
+        let to =
+            self.room.members_with_store().filter(|id| *id != self.core.id()).find(may_lead)?;
+        warn!(%to, "transferring the leadership, because this node cannot use the tier");
+        Some(to)
     }
 }

@@ -87,12 +87,9 @@ impl Node {
             // leader.
             self.change_role(now, Role::Candidate);
         }
-        self.remove_abandoned(now);
-        self.record_new_addresses(now);
-        if now >= self.check_paging_at {
-            self.raise_level_for_paging(now);
-        }
-        self.write_members(io)?;
+        self.make_automatic_changes(now);
+        let durable_epoch = self.writes.durable_epoch();
+        self.member_file.update(io, &self.options, durable_epoch).map_err(NodeFailure::Members)?;
         let extent = self.log.extent(self.peers.durability().initial().life);
         self.peers.advance(extent, self.kept_slots().holdings());
         let keep_from = self.snapshots.keep_from(self.kept_slots().keep_from());
@@ -109,8 +106,11 @@ impl Node {
             }
         }
         self.log_reader.poll(io, &mut self.log, &mut self.replies);
-        if self.has_tier_work() {
-            self.advance_tier(io);
+        if self.tier().has_work() {
+            let now = io.now();
+            if let Some(to) = self.tier().advance(io, now) {
+                self.step(now, Input::TransferTo(to));
+            }
         }
         if self.may_propose() {
             self.compact(io);

@@ -3,12 +3,12 @@
 //! Part of [`super`]. They have their own limit and queue, so a slow store never delays a read of
 //! local records.
 
-use loggos_base::{FairQueue, IdMap};
-use loggos_io::tier::{TierErrorKind, TierOutput, TierResult, TierTask};
+use loggos_base::{FairQueue, IdMap, LogId, Position};
+use loggos_io::tier::{TierErrorKind, TierOutput, TierResult, TierTask, TieredRange};
 use loggos_io::{ConnId, Io};
 
 use super::{Backend, ReadService, is_at_tail};
-use crate::node::JobOwner;
+use crate::node::{JobOwner, Node};
 use crate::server::error::RequestError;
 use crate::server::record_read::RecordRead;
 use crate::wire::ErrorCode;
@@ -42,14 +42,14 @@ impl ReadService {
 
     fn start_tier_read<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
         // The log may have been trimmed or deleted while the read was queued.
-        let range = at.node.tiered_range(read.log, read.from);
+        let range = tiered_range(at.node, read.log, read.from);
         let Some(range) = range.filter(|_| at.check_trimmed(read.log, read.from).is_none()) else {
             return self.finish(at, read);
         };
         self.tiered.started += 1;
         let (number, (records_max, bytes_max)) = (self.tiered.started, read.limits());
         let task = TierTask::Read { range, records_max, bytes_max };
-        match at.node.start_tier_job(JobOwner::Read(number), None, task) {
+        match at.node.tier().start_job(JobOwner::Read(number), None, task) {
             Ok(()) => drop(self.tiered.running.insert(number, read)),
             Err(rejection) => self.fail(at, &read, rejection.into()),
         }
@@ -94,4 +94,11 @@ impl ReadService {
             }
         }
     }
+}
+
+/// The tiered records of `log` from `position` on, if the record there is not local.
+pub(crate) fn tiered_range(node: &Node, log: LogId, position: Position) -> Option<TieredRange> {
+    let root = node.machine().tier()?.root();
+    let end = node.machine().logs().first_local(log).filter(|end| position < *end)?;
+    Some(TieredRange { root: root.clone(), log, positions: position..end })
 }

@@ -14,12 +14,13 @@ use loggos_io::{Channel, ConnId, Io, Net, Source};
 use loggos_protocol::decode_routed_hello;
 
 use super::Server;
+use crate::node::Node;
 use crate::server::accounts::Principal;
 use crate::server::client_hello::ClientHello;
 use crate::server::clients::{Input, NextFrame, Phase};
 use crate::server::error::{RequestError, refusal};
 use crate::wire::{
-    ErrorCode, Frame, Hello, HelloReply, HelloRole, PAYLOAD_SIZE_MAX, PROTOCOL_VERSION,
+    ErrorCode, Frame, Hello, HelloReply, HelloRole, Limits, PAYLOAD_SIZE_MAX, PROTOCOL_VERSION,
     RefuseReason, Standing, WireError,
 };
 
@@ -68,14 +69,15 @@ impl Server {
             Input::Done => return self.relays.on_received(io, conn, bytes),
         };
         if self.node.gate().is_limited_by_tier() {
-            self.node.charge_tier_limit(io.now(), admitted);
+            let bytes = self.node.gate().admitted_bytes().saturating_sub(admitted);
+            self.node.load().charge_throttle(io.now(), bytes);
         }
         if bytes.len() > SMALL_INPUT_BYTES_MAX {
             self.clients.note_bulk(io.now(), conn);
         } else if self.clients.is_light_beside_bulk(io.now(), conn)
             && (!rest.is_empty() || self.node.gate().admitted_bytes() > admitted)
         {
-            self.node.keep_queue_short(io.now());
+            self.node.load().keep_queue_short(io.now());
         }
         if !rest.is_empty() {
             self.clients.pause(io, conn, rest);
@@ -136,7 +138,8 @@ impl Server {
             let limit = admitted + QUANTUM_BYTES;
             let decoded = end - self.decode(io, conn, &backlog[start..end], limit).len();
             if self.node.gate().is_limited_by_tier() {
-                self.node.charge_tier_limit(io.now(), admitted);
+                let bytes = self.node.gate().admitted_bytes().saturating_sub(admitted);
+                self.node.load().charge_throttle(io.now(), bytes);
             }
             self.overtaking_bytes = 0;
             self.node.propose_if_large(io.now());
@@ -146,7 +149,7 @@ impl Server {
         }
         self.is_contended = !self.backpressured.is_empty();
         if self.node.gate().is_paused_by_tier() {
-            self.node.set_paused_connections(self.backpressured.iter().count());
+            self.node.load().set_paused_connections(self.backpressured.iter().count());
         }
         blocked.into_iter().for_each(|conn| self.hold_back(conn));
     }
@@ -204,7 +207,12 @@ impl Server {
                 Ok(Some(HandshakeOutcome::Peer(peer))) => {
                     self.clients.remove(conn);
                     decoder.accept_huge_payloads();
-                    self.node.adopt_peer(io, conn, peer, *decoder, rest);
+                    if let Some(old) = self.node.peers_mut().adopt(io.now(), conn, peer, *decoder) {
+                        Net::close(io, old);
+                    }
+                    if !rest.is_empty() {
+                        self.node.on_received(io, conn, rest);
+                    }
                     return &[];
                 }
                 Err(error) => {
@@ -261,7 +269,7 @@ impl Server {
         }
         let HelloRole::Peer { node, standing, feature_level_max, .. } = hello.role else {
             let (from, subject) = (self.clients.address(conn), io.client_name(conn));
-            let from = (from, routing.origin.is_some() && self.node.has_peer_at(from.ip()));
+            let from = (from, routing.origin.is_some() && self.node.peers().has_peer_at(from.ip()));
             let client =
                 ClientHello::new((hello, codecs, routing), from, io.channel(conn), subject);
             self.clients.on_hello(conn, &client);
@@ -277,7 +285,7 @@ impl Server {
             return HandshakeOutcome::Stays;
         };
         self.node.learn_members(io.now(), &hello);
-        let reply = self.node.reply_to(&hello);
+        let reply = hello_reply(&self.node, &hello);
         self.clients.reply_to_handshake(io, conn, &reply);
         match reply {
             HelloReply::Welcome(_) => HandshakeOutcome::Peer((node, standing, feature_level_max)),
@@ -314,7 +322,7 @@ impl Server {
         };
         let onward = client.to.filter(|to| *to != node.identity().node);
         let relayed = self.relays.connections() + usize::from(onward.is_some());
-        let reply = match node.reply_to(&client.hello) {
+        let reply = match hello_reply(node, &client.hello) {
             welcome @ HelloReply::Welcome(_) => {
                 self.clients.check_room(principal, &quota, relayed).unwrap_or(welcome)
             }
@@ -365,4 +373,22 @@ impl Server {
         let text = format!("the node is starting: group {} is still opening its log", hello.group);
         Some(refusal(RefuseReason::Starting, text))
     }
+}
+
+/// Welcomes or refuses the client or peer that has sent `hello`.
+fn hello_reply(node: &Node, hello: &Hello) -> HelloReply {
+    let options = node.options();
+    let append_bytes_max = options.large_append_bytes_max() as u32;
+    let limits = Limits { append_bytes_max, ..Limits::default() };
+    let mut reply = options.identity.reply_to(hello, options.group, node.core().leader(), limits);
+    let HelloReply::Welcome(welcome) = &mut reply else { return reply };
+    welcome.members = options.addresses();
+    if let HelloRole::Peer { node: peer, standing, .. } = &hello.role {
+        let durability = node.peers().durability();
+        if let Err((reason, text)) = durability.check(*peer, standing) {
+            return HelloReply::Refused { protocol_version: PROTOCOL_VERSION, reason, text };
+        }
+        durability.fill(*peer, &mut welcome.standing);
+    }
+    reply
 }

@@ -19,6 +19,7 @@ use crate::server::authorizer::Caller;
 use crate::server::commands::invalid_argument;
 use crate::server::error::RequestError;
 use crate::server::read_index::AwaitingReadIndex;
+use crate::server::reads::tiered_range;
 use crate::wire::{ErrorCode, ReadLevel, RequestId, Response};
 
 fn unknown_request() -> RequestError {
@@ -72,11 +73,11 @@ impl Server {
             }
             TierRequest::Check(url) => {
                 check_url(&url).map_err(invalid_argument)?;
-                self.node.start_tier_job(owner, Some(&url), TierTask::Check)?;
+                self.node.tier().start_job(owner, Some(&url), TierTask::Check)?;
             }
             TierRequest::Claim { url, takes_over: false } => {
                 check_url(&url).map_err(invalid_argument)?;
-                self.node.start_tier_job(owner, Some(&url), TierTask::Claim)?;
+                self.node.tier().start_job(owner, Some(&url), TierTask::Claim)?;
             }
             TierRequest::Claim { url, takes_over: true } => self.take_over_tier(caller, &url)?,
             TierRequest::Maintain { id, task } => {
@@ -86,7 +87,7 @@ impl Server {
             TierRequest::UnknownObjects { after } => {
                 self.tier_url()?;
                 let after = after.as_deref().and_then(ObjectId::parse);
-                let unknown = self.node.leading_tiering()?.upkeep.garbage.unknown();
+                let unknown = self.node.tier().into_leading()?.upkeep.garbage.unknown();
                 let rest = &unknown[unknown.partition_point(|object| Some(*object) <= after)..];
                 let names = rest.iter().take(TierRequest::OBJECTS_MAX).map(|of| of.file_name());
                 let reply = TierReply::Objects(names.collect());
@@ -106,8 +107,8 @@ impl Server {
             TierRequest::Verify { log, from, clears_cache } => {
                 let (log, _) = self.existing_log(log)?;
                 let first = self.node.machine().logs().first(log).unwrap_or_default();
-                match self.node.tiered_range(log, first.max(Position(from))) {
-                    Some(range) => self.node.start_tier_job(
+                match tiered_range(&self.node, log, first.max(Position(from))) {
+                    Some(range) => self.node.tier().start_job(
                         owner,
                         None,
                         TierTask::Verify { range, clears_cache },
@@ -139,7 +140,7 @@ impl Server {
     ) -> Result<MaintenanceReport, RequestError> {
         let url = self.tier_url()?;
         let action = match task {
-            _ if !self.node.leading_tiering()?.upkeep.maintenance.would_start(id) => None,
+            _ if !self.node.tier().into_leading()?.upkeep.maintenance.would_start(id) => None,
             TierMaintenance::Takeover => Some("take-over-tier"),
             TierMaintenance::Rebuild => Some("rebuild-tier"),
             TierMaintenance::Purge => Some("purge-tier"),
@@ -177,7 +178,7 @@ impl Server {
         let objects = objects.ok_or_else(|| invalid_argument("an object's name is invalid"))?;
         let details = json!({"objects": names.len(), "first": names.first()});
         self.audit_tier(caller, &AuditEntry::new("clean-tier", &self.tier_url()?, details))?;
-        self.node.leading_tiering()?.upkeep.discard(caller.now, &objects).map_err(refusal)?;
+        self.node.tier().into_leading()?.upkeep.discard(caller.now, &objects).map_err(refusal)?;
         self.on_tier_result(caller.handle, Ok(TierOutput::Done));
         Ok(())
     }
