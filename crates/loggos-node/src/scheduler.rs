@@ -26,7 +26,7 @@ pub use group_io::GroupIo;
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// A timer may be late by this fraction of its length, so that groups wake up together.
 const TIMER_SLACK_DIVISOR: u32 = 8;
-/// The most connections that wait for a group to open its log, and the most bytes of each.
+/// The maximum number of connections that may wait for a group to open its log.
 const WAITING_MAX: usize = 64;
 const WAITING_BYTES_MAX: usize = 16 * KIB;
 
@@ -75,7 +75,7 @@ enum Stage {
 struct Lane<C> {
     group: GroupId,
     stage: Stage,
-    /// The group's pending events. While it opens its log, these are only migrated connections.
+    /// The group's pending events. Until its log is open, they are only handed-over connections.
     inbox: Vec<Event<C>>,
     /// From this time on, the group gets a turn whenever the thread is awake.
     due_at: Instant,
@@ -86,7 +86,7 @@ struct Lane<C> {
 #[derive(Clone, Copy)]
 struct Owner {
     lane: usize,
-    /// The other side of an accepted connection.
+    /// The remote address, if the connection was accepted rather than dialled.
     from: Option<SocketAddr>,
 }
 
@@ -97,7 +97,7 @@ pub struct Scheduler<C> {
     lanes: Vec<Lane<C>>,
     owners: IdMap<ConnId, Owner>,
     lookups: IdMap<LookupId, usize>,
-    /// The lanes before this one have had their turn since the last wait.
+    /// The index in `lanes` of the next group to consider. Reset after each wait.
     next_lane: usize,
     is_stopping: bool,
     /// A scratch buffer, empty between turns.
@@ -122,14 +122,14 @@ impl<C: Deref<Target = [u8]>> Scheduler<C> {
         }
     }
 
-    /// The group has opened its log, and gets a turn after the next wait.
+    /// Marks the group as serving, once its log is open. It gets a turn after the next wait.
     pub fn start(&mut self, group: GroupId) {
         self.lanes[self.layout.index_of(group)].stage = Stage::Serving;
         self.layout.is_serving[usize::from(group.0)].store(true, Ordering::Release);
         self.schedule(group, Instant::default(), Wait::No, false);
     }
 
-    /// The group has finished its shutdown. Its events are dropped from now on.
+    /// Marks the group as stopped. Its events are dropped from now on.
     pub fn stop(&mut self, group: GroupId) {
         self.lanes[self.layout.index_of(group)].stage = Stage::Stopped;
     }
@@ -139,7 +139,7 @@ impl<C: Deref<Target = [u8]>> Scheduler<C> {
         self.is_stopping
     }
 
-    /// Whether it was asked to stop, and no group is serving any more.
+    /// Whether the thread was asked to stop, and no group is serving any more.
     pub fn has_stopped(&self) -> bool {
         self.is_stopping && self.lanes.iter().all(|lane| lane.stage != Stage::Serving)
     }
@@ -180,7 +180,7 @@ impl<C: Deref<Target = [u8]>> Scheduler<C> {
         Some(self.lanes[self.next_lane - 1].group)
     }
 
-    /// The group's share of `io`.
+    /// Wraps `io` so that the group sees only its own events and connections.
     pub fn io_of<'a, I: Io<Chunk = C>>(
         &'a mut self,
         group: GroupId,
@@ -249,8 +249,8 @@ impl<C: Deref<Target = [u8]>> Scheduler<C> {
         }
     }
 
-    /// Passes an accepted connection on to its group. The backend knows each thread by its first
-    /// group, so the real destination travels in front of the received bytes.
+    /// Hands an accepted connection over to `group`. The backend can only address threads, so the
+    /// group's id is prepended to the received bytes.
     fn migrate(&mut self, net: &mut impl Net, conn: ConnId, group: GroupId, received: Vec<u8>) {
         let Some(Owner { from: Some(from), .. }) = self.owners.remove(&conn) else { return };
         match self.layout.thread_of(group) {

@@ -14,10 +14,10 @@ pub enum NodeFailure {
     /// A write or flush of the log failed while serving.
     #[error(transparent)]
     Disk(#[from] LogFailure),
-    /// The ring itself has failed.
+    /// The I/O backend, such as io_uring, has failed.
     #[error("io_uring has failed: {0}")]
     Ring(std::io::Error),
-    /// A chosen value is of a newer version. Neither it nor anything after it has been applied.
+    /// A chosen slot needs a newer Loggos version. It and all later slots remain unapplied.
     #[error(
         "slot {slot} of group {group} needs a newer version: {error}; the slot is kept and nothing \
          of it has been applied: start the node with the version that its peers run"
@@ -30,7 +30,7 @@ pub enum NodeFailure {
         /// The part of the value that this version does not understand.
         error: BatchError,
     },
-    /// The chosen founding cannot be written to the data directory, or contradicts it.
+    /// The cluster's founding record cannot be stored, or does not match this data directory.
     #[error("cluster founding: {0}")]
     Founding(#[source] IdentityError),
     /// The state differs from that of a majority of the members.
@@ -56,10 +56,10 @@ pub enum NodeFailure {
         /// The group that first learned of the removal.
         group: GroupId,
     },
-    /// New members cannot be written to the data directory.
+    /// The new member list cannot be written to the data directory.
     #[error("cluster membership: {0}")]
     Members(#[source] IdentityError),
-    /// The parameters do not fit together.
+    /// The configuration is invalid.
     #[error("invalid configuration: {0}")]
     Config(#[from] ConfigError),
 }

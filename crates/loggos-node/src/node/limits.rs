@@ -8,14 +8,14 @@ use loggos_base::limits::{KIB, MIB};
 /// The limits of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeLimits {
-    /// The most linearizable reads that wait for their read index.
+    /// The maximum number of linearizable reads that wait for their read index.
     pub confirming_reads_max: usize,
-    /// The most requests for a leadership transfer that wait.
+    /// The maximum number of pending requests for a leadership transfer.
     pub transfers_max: usize,
-    /// A peer that catches up is sent no further slot while its send queue keeps this many bytes of
-    /// memory alive.
+    /// Sending to a lagging peer pauses while its send queue uses this many bytes of memory.
     pub peer_queue_bytes_max: usize,
-    /// The most reads for one peer that are in flight, or complete and waiting for an earlier one.
+    /// The maximum number of reads for one peer that are in flight, or complete and waiting for an
+    /// earlier one.
     pub peer_reads_max: usize,
     /// Read-ahead for a peer pauses while this many bytes are read but unsent. A read in flight is
     /// assumed to be as large as the last completed one.
@@ -39,8 +39,8 @@ impl Default for NodeLimits {
 }
 
 impl NodeLimits {
-    /// The most bytes that are read ahead for one peer, where an entry has up to `entry_bytes_max`:
-    /// reads that were expected to be small may turn out large.
+    /// The worst-case read-ahead for one peer. It exceeds `peer_read_bytes_max`, because each read
+    /// in flight may turn out to be as large as `entry_bytes_max`.
     pub fn read_ahead_bytes_max(&self, entry_bytes_max: usize) -> usize {
         self.peer_read_bytes_max + self.peer_reads_max * entry_bytes_max
     }
@@ -49,17 +49,17 @@ impl NodeLimits {
 /// Snapshot counters since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotCounters {
-    /// States that were sent completely.
+    /// Snapshots that were sent completely.
     pub sent: u64,
     /// Snapshots that have replaced the state of this node.
     pub installed: u64,
-    /// Accepted slots that such a snapshot covers, and whose value in the log is the chosen one.
+    /// Slots skipped by a snapshot whose locally accepted value proved to be the chosen one.
     pub confirmed: u64,
-    /// Chunks asked for again after a part of the state had come.
+    /// Chunk requests that were repeated in the middle of a transfer.
     pub resumed: u64,
-    /// States that another one has replaced before they were complete.
+    /// Incoming snapshots that were abandoned for another snapshot.
     pub given_up: u64,
-    /// States that were not newer than what was applied.
+    /// Incoming snapshots that were dropped because the node had already caught up.
     pub outdated: u64,
     /// Slots that were backfilled from peers.
     pub backfilled: u64,
@@ -68,17 +68,17 @@ pub struct SnapshotCounters {
 /// Counters of the segment compactions that this node has led since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionCounters {
-    /// Passes that ran to completion.
+    /// Compaction passes that ran to completion.
     pub passes: u64,
     /// Passes interrupted by a loss of leadership.
     pub interrupted: u64,
-    /// Rounds that ended before a slot that could not be read.
+    /// Times that compaction stopped early because a slot was unreadable.
     pub waits: u64,
-    /// Records that were proposed again.
+    /// Records that were copied to new slots.
     pub records: u64,
-    /// Bytes of their entries.
+    /// The total size of the log entries that hold the copied records.
     pub bytes: u64,
-    /// The highest slot that a round has read.
+    /// The highest slot that compaction has read.
     pub slot_read_max: u64,
 }
 
@@ -93,7 +93,7 @@ pub struct NodeCounters {
     pub transfers_refused: u64,
     /// Leadership transfers rejected: this replica does not lead.
     pub transfers_not_leading: u64,
-    /// Times that a peer that catches up was sent no more because its send queue was full.
+    /// Times that sending to a lagging peer paused because its send queue was full.
     pub peer_queue_full: u64,
     /// Times that read-ahead for a peer reached its limit.
     pub peer_reads_full: u64,

@@ -24,7 +24,8 @@ pub const CLOCK_JUMP_HOLD: Duration = Duration::from_secs(3600);
 /// The default of [`NodeOptions::compaction_round_bytes`].
 const COMPACTION_ROUND_BYTES: usize = 8 * MIB;
 
-/// An upper bound on the bytes that a relocation, or a guard and a producer, add to a record block.
+/// The largest overhead that a command adds to its records: either a relocation header, or a fence
+/// guard plus a producer header.
 const BLOCK_OVERHEAD_BYTES: usize =
     Relocation::OVERHEAD_BYTES + FenceGuard::ENCODED_SIZE + ProducerBatch::ENCODED_SIZE;
 
@@ -33,10 +34,10 @@ const BLOCK_OVERHEAD_BYTES: usize =
 pub struct NodeOptions {
     /// The cluster, this node, and the members.
     pub identity: NodeIdentity,
-    /// The address and peer flags that the data directory stores after a membership change.
+    /// This node's address and whether it has peers, if the data directory has recorded a change.
     pub reachability: Option<Reachability>,
-    /// Addresses that the operator has given at the start. They take precedence over those in
-    /// `identity`, and the leader writes them to the configuration.
+    /// Member addresses from `--addresses`. They take precedence over those in `identity`, and the
+    /// leader writes them to the configuration.
     pub new_addresses: Vec<(NodeId, String)>,
     /// The group that this replica belongs to.
     pub group: GroupId,
@@ -47,20 +48,19 @@ pub struct NodeOptions {
     pub spreads_leaders: bool,
     /// The parameters of the durable log.
     pub log: LogOptions,
-    /// Where the memory of all batches comes from.
+    /// The pool from which all batches are allocated.
     pub pool: BlockPool,
     /// Memory that the cache of recently applied slots may keep alive, in bytes.
     pub cache_bytes_max: usize,
-    /// The largest record block of an ordinary append, in bytes: the open batch keeps room for one.
-    /// Must be the same on every replica, because a client retries a run unchanged at the next
-    /// leader.
+    /// The size limit in bytes of an ordinary append, for which the open batch always keeps room.
+    /// Must be the same on every replica, because clients retry unchanged at the next leader.
     pub append_bytes_max: usize,
     /// The number of slots between comparisons of the state hash. Must be the same on every
     /// replica.
     pub state_hash_interval: u64,
     /// The bounds of the session table. Must be the same on every replica.
     pub session_limits: SessionLimits,
-    /// The most logs of the group. Must be the same on every replica.
+    /// The maximum number of logs of the group. Must be the same on every replica.
     pub logs_max: usize,
     /// The log is compacted when it exceeds 1.5 times the size of its retained records by this many
     /// bytes.
@@ -77,12 +77,12 @@ pub struct NodeOptions {
     /// Records all applied slots and the recovered state in the [`super::Audit`], for the
     /// simulator's checkers.
     pub audit: bool,
-    /// Takes a checkpoint at every stop, even if that saves the next start little. For the
-    /// simulator, whose logs are small.
+    /// Whether every shutdown takes a checkpoint, even if it barely speeds up the next start. The
+    /// simulator sets this, because its logs are small.
     pub checkpoint_at_every_stop: bool,
     /// The seed of election jitter and reconnect back-off.
     pub seed: u64,
-    /// A random id: the cluster gets it if it is founded from this node.
+    /// The random id that the cluster gets if this node founds it.
     pub fresh_cluster: ClusterId,
 }
 
@@ -124,7 +124,7 @@ impl NodeOptions {
             NodeOptions::new(NodeIdentity::of_disk(disk), pool, seed).for_group(group);
         options.log.segment_bytes = disk.segment_bytes;
         if let Some(reachability) = &disk.reachability {
-            // Older versions forgot the peers of a recovery's only survivor.
+            // Older versions cleared `has_peers` if `loggos recover` left only one member.
             let has_lost_peers = !reachability.has_peers && !disk.abandonment.abandoned.is_empty();
             options.log.has_peers = reachability.has_peers || has_lost_peers;
             options.log.has_only_learners = reachability.has_only_learners || has_lost_peers;
@@ -146,15 +146,16 @@ impl NodeOptions {
         value_bytes_max(self.log.entry_bytes_max)
     }
 
-    /// The largest block of any command, in bytes. Clients learn it at the handshake. A node whose
-    /// limits were lowered accepts only ordinary appends.
+    /// The payload limit in bytes that clients are told in the handshake. It exceeds
+    /// `append_bytes_max` only if the node runs with the default limits.
     pub(crate) fn large_append_bytes_max(&self) -> usize {
         let has_default_limits = self.append_bytes_max == APPEND_BYTES_MAX
             && self.log.entry_bytes_max == BUFFER_BYTES_MAX;
         if has_default_limits { LARGE_APPEND_BYTES_MAX } else { self.append_bytes_max }
     }
 
-    /// The largest block of a huge append. It must also fit with its headers, or when relocated.
+    /// The payload limit of a huge append (one oversized record or Kafka batch). It leaves room for
+    /// the headers that a command may add.
     pub(crate) fn huge_append_bytes_max(&self) -> usize {
         self.log
             .huge_value_bytes_max()
@@ -162,7 +163,7 @@ impl NodeOptions {
     }
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
-        // The largest record must also fit when it is relocated, or has a guard and a producer.
+        // An entry must hold the largest append plus the largest headers that a command may add.
         let block_bytes = self.append_bytes_max
             + Relocation::OVERHEAD_BYTES
                 .max(FenceGuard::ENCODED_SIZE + ProducerBatch::ENCODED_SIZE);

@@ -37,7 +37,7 @@ pub(super) struct Proposer {
     pub(super) window: CommitWindow,
     pub(super) compaction: Compaction,
     pub(super) tiering: Tiering,
-    /// Advances while this replica leads.
+    /// The total time for which the group has had a leader. It advances while this replica leads.
     log_time: LogTime,
     ticker: Ticker,
     retention: RetentionSchedule,
@@ -69,14 +69,13 @@ impl Proposer {
         }
     }
 
-    /// The number of retention trims proposed so far.
     pub(super) fn retention_trims(&self) -> u64 {
         self.retention_trims
     }
 
     // ---- time -------------------------------------------------------------------------------
 
-    /// This replica leads now. Log time continues from `time_ms`, where the last leader left it.
+    /// Called on becoming leader. Resumes the group's clock at the previous leader's `time_ms`.
     pub(super) fn begin_leading(&mut self, now: Instant, time_ms: u64, step_max: Duration) {
         self.log_time = LogTime::begin(now, time_ms, step_max);
         self.ticker = Ticker::default();
@@ -86,14 +85,15 @@ impl Proposer {
         self.log_time.step(now);
     }
 
-    /// When a leader must step its log time, even if it cannot propose.
+    /// The deadline for [`Proposer::step_log_time`], which a leader must call even when idle.
     pub(super) fn log_time_deadline(&self) -> Instant {
         self.log_time.next_step()
     }
 
     // ---- only while the node may propose ----------------------------------------------------
 
-    /// Adds the due retention trims, tick and commit of an upload to the open batch.
+    /// Adds the leader's own commands to the open batch when they are due: retention trims, a clock
+    /// tick for key leases, and the commit of an upload to the tier.
     pub(super) fn add_due_commands(&mut self, now: Instant, context: &BatchContext<'_>) {
         if self.retention.is_due(now) && context.log.has_reserve() {
             self.trim_expired(now, context);
@@ -129,7 +129,7 @@ impl Proposer {
         (self.appends.seal(slot, self.log_time.ms(), timestamp_ms), opened_at)
     }
 
-    /// When a step of the compaction or a tick is due.
+    /// When segment compaction or the next clock tick for key leases is due.
     pub(super) fn next_deadline(&self, log: &Log, machine: &StateMachine) -> Option<Instant> {
         let compaction = self.compaction.next_deadline(machine.applied());
         let tick = self.ticker.due_at_ms(machine.keys()).filter(|_| self.has_room_for_tick(log));
@@ -137,10 +137,10 @@ impl Proposer {
         Instant::earliest([compaction, tick])
     }
 
-    /// The deadline for proposing the open batch even though the log is busy. It is reached once
-    /// the accept quorum is waiting for the batch and the local disk is far behind the quorum's.
-    /// The log may also be stuck on a write that the core does not know about. So the deadline is
-    /// at most half the stall timeout away, and the proposal lets the core detect the stall.
+    /// When to propose the open batch even though the local log is still busy. Normally that is
+    /// once the rest of the quorum is idle and the local disk lags far behind it. The wait is
+    /// capped at half the stall timeout, because the core detects a hung disk only through its own
+    /// writes.
     pub(super) fn open_deadline(&self, core: &Core<Batch>) -> Instant {
         let open_since = self.appends.open_since();
         let latest = open_since + self.disk_stall_timeout / 2;
@@ -151,8 +151,8 @@ impl Proposer {
     fn trim_expired(&mut self, now: Instant, context: &BatchContext<'_>) {
         let clocks = (context.clocks, context.identity.clock_quorum());
         let mut ageing_ms = self.time_of_day.ageing_ms(now, clocks);
-        // Only the first round can reveal a clock jump. Later, a log is overdue because its
-        // retention was shortened or it was restored.
+        // In the first check since startup, long-expired records suggest a clock jump. In later
+        // checks they only mean that a retention was shortened or a log was restored.
         let is_first_round = !self.retention.has_finished_a_round();
         let now_ms = |log| {
             if is_first_round {
@@ -175,7 +175,8 @@ impl Proposer {
         }
     }
 
-    /// False on a full disk: key leases cannot be renewed then, so they must not expire either.
+    /// Whether a clock tick may be proposed. A full disk stops ticks, because key leases must not
+    /// expire while clients cannot renew them.
     fn has_room_for_tick(&self, log: &Log) -> bool {
         log.admits_appends() && self.appends.fits(size_of::<Tick>())
     }

@@ -1,4 +1,4 @@
-//! The node: one replica of one group, driven turn by turn.
+//! The node: one replica of one group, driven in *turns* (iterations of the event loop).
 //!
 //! `server/` hands it every event that is not a client's, and every append and read of a client;
 //! results come back through [`Node::take_replies`]. One turn:
@@ -62,7 +62,7 @@ pub use kept_slots::KeptSlots;
 pub use probe::NodeProbe;
 pub use report::NodeReport;
 
-// The log's bound on the size of layouts relies on it.
+// `layout_bytes_max` assumes that every command takes at least `COMMAND_BYTES_MIN` bytes.
 const _: () = assert!(COMMAND_HEADER_SIZE >= COMMAND_BYTES_MIN);
 
 /// One replica of one group.
@@ -76,7 +76,7 @@ pub struct Node {
     member_file: MemberFile,
     proposer: Proposer,
     room: QuorumRoom,
-    /// The group has sent an entry that this replica's segments cannot hold.
+    /// Set when a peer sends an entry too large for the local segments. The node must then stop.
     has_outgrown_segments: bool,
     read_index: ReadIndexQueue,
     log_reader: LogReader,
@@ -91,9 +91,9 @@ pub struct Node {
     checkpoints: CheckpointSchedule,
     upkeep: UpkeepSchedule,
     change_timers: ChangeTimers,
-    /// The truncated entries have been repaired, so the truncation record must be removed.
+    /// Set once the entries that recovery truncated have been fetched again. The on-disk record of
+    /// that truncation must then be removed.
     must_remove_truncation_record: bool,
-    /// Inputs queued for the core.
     inputs: VecDeque<Input<Batch>>,
     /// Replies waiting for [`Node::take_replies`] to collect them.
     replies: Vec<Reply>,
@@ -170,7 +170,7 @@ impl Node {
 
     // ---- events -----------------------------------------------------------------------------
 
-    /// Bytes have arrived on a connection of the node.
+    /// Handles bytes that have arrived on a peer connection.
     pub(crate) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
         if !self.peers.is_inbound(conn) {
             self.upkeep.request();
@@ -178,7 +178,7 @@ impl Node {
         self.with_peer_events(io.now(), |peers, events| peers.on_received(io, conn, bytes, events));
     }
 
-    /// A send has completed. Gives the parts back if the connection is not the node's.
+    /// Handles a completed send. Gives `parts` back if `conn` is not a peer connection.
     #[inline]
     pub(crate) fn on_sent(
         &mut self,
@@ -190,7 +190,7 @@ impl Node {
         Ok(())
     }
 
-    /// A connection of the node has ended.
+    /// Handles the end of a peer connection.
     pub(crate) fn on_closed(&mut self, now: Instant, conn: ConnId, reason: &CloseReason) {
         self.with_peer_events(now, |peers, events| peers.on_closed(now, conn, reason, events));
     }
@@ -252,7 +252,7 @@ impl Node {
         self.step(now, input);
     }
 
-    /// A disk operation has completed.
+    /// Called when a disk operation has completed.
     ///
     /// # Errors
     /// When a write or flush has failed: the process must end without replying to anything more.
@@ -294,13 +294,13 @@ impl Node {
         }
         self.log_events = events;
         match damaged {
-            // Handled like damage found at startup.
+            // Stop the node with the same error as for damage found at startup.
             Some(damage) => Err(NodeFailure::Open(LogError::Corrupt(damage))),
             None => Ok(result?),
         }
     }
 
-    /// A write is durable. Its replies are sent now, and not before.
+    /// Sends the replies that were waiting for a write to become durable, and notifies the core.
     fn on_durable(&mut self, now: Instant, then: OnDurable) {
         then.replies.into_iter().for_each(|reply| self.peers.push(reply.to, &reply.message));
         self.step(now, Input::Persisted(then.persist));
@@ -329,8 +329,8 @@ impl Node {
 
     fn step_once(&mut self, now: Instant, input: Input<Batch>) {
         if self.applier.is_halted() {
-            // Some chosen slots are not applied, so a read that the core permitted now would miss
-            // them.
+            // A halted node has stopped applying slots, so the core must not confirm any more
+            // reads.
             return;
         }
         seam::step(&mut self.core, now, input, &mut self.effects);
@@ -455,7 +455,7 @@ impl Node {
         self.log.skip_through(slot, &state.confirmed);
         self.applier.install(state.machine, state.layouts);
         self.checkpoints.note_snapshot(slot);
-        // Batches proposed while this node led may be in the skipped slots.
+        // The snapshot may skip this node's own proposals, whose outcomes are then unknown.
         self.proposer.appends.fail_proposed(&mut self.replies);
         self.writes.note_snapshot(self.machine().epoch());
         self.on_configured();
@@ -539,8 +539,8 @@ impl Node {
             self.proposer.begin_leading(now, self.applier.machine().time_ms(), step_max);
         }
         if led && role == Role::Candidate {
-            // The epoch has ended, and all proposals are applied. The open batch waits for the next
-            // epoch.
+            // A membership change requires a new election. All proposals are already applied, so
+            // keep the open batch until the result is known.
             return self.transfers.on_epoch_ended();
         }
         let awaits_successor = self.transfers.awaits_successor();
@@ -556,8 +556,8 @@ impl Node {
         }
     }
 
-    /// Removes the truncation record once the truncated entries are repaired. This blocks briefly,
-    /// but happens only once after a crash.
+    /// Removes the on-disk note that recovery truncated the log, once the lost entries have been
+    /// fetched again. This blocks briefly, but happens only once after a crash.
     ///
     /// # Errors
     /// When the record may still be there: the process must end.
@@ -623,7 +623,6 @@ impl Node {
     }
 }
 
-/// The message that reports the hash of the state to a peer.
 fn state_hash(SlotStateHash { slot, hash }: SlotStateHash) -> Message<Batch> {
     Message::StateHash { slot, hash }
 }

@@ -11,7 +11,7 @@ use loggos_state::CommandOutcome;
 
 use super::membership::changes::ChangeRefusal;
 
-/// Names a client's request while the node works on it.
+/// Identifies a client's request, so that its reply can be matched to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestHandle {
     pub conn: ConnId,
@@ -29,27 +29,27 @@ impl RequestHandle {
 pub enum Reply {
     /// A command was applied, or this replica cannot tell its outcome.
     Command { handle: RequestHandle, result: Result<CommandOutcome, CommandFailure> },
-    /// A spanning run was applied.
+    /// An append to several logs was applied, with one outcome for each of its parts.
     Parts { handle: RequestHandle, outcomes: Box<[CommandOutcome]> },
-    /// A key space has replied to a change, with these bytes.
+    /// A change to a key space was applied. `reply` is its encoded result.
     Keys { handle: RequestHandle, reply: Bytes },
     /// A disk read has returned just the requested records instead of a whole slot.
     Records { handle: RequestHandle, block: Box<RecordBlock> },
-    /// The read index of a linearizable read is settled.
+    /// The leadership check for a linearizable read has succeeded or failed.
     ReadIndex {
         handle: RequestHandle,
-        /// The read may be served from this replica now. `false`: no leader has confirmed it.
+        /// Whether this replica may serve the read now. False if no leader has confirmed it.
         confirmed: bool,
     },
     /// A leadership transfer has ended.
     Transfer {
         handle: RequestHandle,
-        /// The member that was to lead.
+        /// The target of the transfer.
         to: NodeId,
-        /// Whether that member has begun to lead.
+        /// Whether the target has become the leader.
         taken_over: bool,
     },
-    /// The cluster is founded, or was not by the deadline of the request.
+    /// The result of `loggos init`.
     Founded {
         handle: RequestHandle,
         /// The id of the cluster.
@@ -70,7 +70,7 @@ pub enum Reply {
 /// Why the cluster was not founded by the deadline of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitFailure {
-    /// The founding has been proposed and may still be finished.
+    /// Whether the founding has been proposed and may still be finished.
     pub is_under_way: bool,
     /// The reason in human-readable form.
     pub text: String,
@@ -91,7 +91,7 @@ pub enum CommandFailure {
 /// Why a request is not accepted. A rejected request certainly has no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// Only the leader appends.
+    /// The request needs the leader, and this replica does not lead.
     NotLeader {
         /// The leader, if known.
         hint: Option<NodeId>,

@@ -1,4 +1,4 @@
-//! Admission by the disk space and memory of an accept quorum, since members need not be alike.
+//! Limits appends to the disk space and memory that an accept quorum of members has available.
 //!
 //! Each member reports its [`Resources`] in keepalives. From these reports the node derives what
 //! the leader may admit, and passes the limits on to the log and the core.
@@ -25,20 +25,20 @@ use crate::wire::Resources;
 /// The free disk space and memory of a group's members, as seen by one member.
 #[derive(Debug, Default)]
 pub(super) struct QuorumRoom {
-    /// This member, and the others that answer.
+    /// The resources of this member and of every responsive peer.
     members: Vec<(NodeId, Resources)>,
-    /// Some member is short of something, or a new report has arrived.
+    /// Set when a report arrives, and for as long as any member is short of resources.
     needs_update: bool,
-    /// The quorum has room until [`Log::appended_bytes`] reaches this. `None`: requests need not
+    /// The quorum has room until [`Log::appended_bytes`] reaches this. `None` if requests need not
     /// wait, because there is plenty of room, or none at all.
     append_limit: Option<u64>,
-    /// The size of the last huge append, for as long as it does not fit.
+    /// The size of the last oversized append that was refused, until there is space for it.
     refused_bytes: Cell<Option<usize>>,
     lacks_own_key_memory: bool,
     lacks_key_memory: bool,
     lacks_store: bool,
     has_no_clients: bool,
-    /// The members that have reported small segments, even if they are down now.
+    /// The members, running or not, whose segments are too small for oversized appends.
     pub(super) with_small_segments: BTreeSet<NodeId>,
 }
 
@@ -57,7 +57,7 @@ impl QuorumRoom {
         self.needs_update |= std::mem::replace(&mut self.has_no_clients, has_none) != has_none;
     }
 
-    /// Returns whether the value changed.
+    /// Records whether this node cannot use the object store. Returns whether that has changed.
     pub(super) fn set_lacks_store(&mut self, lacks: bool) -> bool {
         let has_changed = std::mem::replace(&mut self.lacks_store, lacks) != lacks;
         self.needs_update |= has_changed;
@@ -105,11 +105,11 @@ impl QuorumRoom {
         let is_small = |id: &&NodeId| peers.resources(**id).is_some_and(|of| of.has_small_segments);
         self.with_small_segments.extend(config.members.iter().filter(is_small));
 
-        // Without a quorum of members that answer, the lack of room is not the problem.
+        // If too few members respond, assume that there is room: "disk full" would be misleading.
         let quorum = self.of_quorum(core, |of| of.level).unwrap_or_default();
         self.lacks_key_memory = self.of_quorum(core, |of| !of.lacks_key_memory) == Some(false);
         let has_full_member = self.members.iter().any(|(_, of)| of.level < RoomLevel::Appends);
-        // Space is reclaimed as urgently as on a full disk, or the refused append would never fit.
+        // After refusing an oversized append, reclaim space as on a full disk, so that it can fit.
         let is_refusing = self.refused_bytes.get().is_some();
         log.set_group_room(GroupRoom { quorum, has_full_member, refuses_huge: is_refusing });
 
@@ -142,7 +142,7 @@ impl QuorumRoom {
             left.is_some() || is_refusing || has_any_full || self.members.iter().any(is_short);
     }
 
-    /// Collects the reports, less the proposals that are still on their way to each member.
+    /// Collects the members' reports, and subtracts the proposals in flight from their free space.
     fn collect(&mut self, now: Instant, own: Resources, core: &Core<Batch>, peers: &Peers) {
         let config = core.config();
         let answers = |id: &NodeId| {
@@ -190,7 +190,7 @@ impl QuorumRoom {
         self.append_limit.is_some_and(|limit| is_over(limit, open_bytes(), core, log))
     }
 
-    /// Whether a huge entry fits, together with the end of a segment that it may leave unused.
+    /// Whether an oversized entry fits. It counts twice, since it may waste the rest of a segment.
     pub(super) fn fits_huge(&self, log: &Log, bytes: usize) -> bool {
         self.append_limit.is_none_or(|limit| log.appended_bytes() + 2 * bytes as u64 <= limit)
     }
@@ -250,7 +250,8 @@ fn is_over(limit: u64, open_bytes: Option<usize>, core: &Core<Batch>, log: &Log)
     log.has_room() && admitted >= limit && !(is_idle && log.takes_any_entry())
 }
 
-/// The log allows for one ordinary entry of waste at the end of a segment. A huge one wastes more.
+/// The disk space that a value may use. An entry that does not fit wastes the rest of its segment,
+/// and the log budgets for that only up to the size of an ordinary entry.
 fn cost_with_waste(value: &Batch) -> u64 {
     cost(value) + value.entry_size().saturating_sub(BUFFER_BYTES_MAX) as u64
 }

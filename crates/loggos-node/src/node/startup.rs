@@ -164,7 +164,8 @@ pub(super) fn core_state(
     let members = config.membership.as_ref().map_or(&config.members, |of| &of.members);
     let truncation = truncation.map(|truncation| match truncation.kind {
         TruncationKind::Torn => Truncation::Torn,
-        // The operator has accepted losses, and nobody else could give the vote back.
+        // After `loggos recover`, treat damage like a torn write, so that the replica keeps its
+        // vote. The operator has accepted data loss, and no other quorum could repair it.
         TruncationKind::Damaged if config.abandonment.concerns(members) => Truncation::Torn,
         TruncationKind::Damaged => Truncation::Damaged,
     });

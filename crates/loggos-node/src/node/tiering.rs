@@ -73,33 +73,35 @@ use survey::{DueLog, Findings, Survey};
 use throttle::Throttle;
 use upkeep::Upkeep;
 
-/// The largest commit. It fits beside the commands of a batch that clients have filled.
+/// The size limit of the command that commits an upload. It fits even a batch full of appends.
 const COMMIT_BYTES_MAX: usize = 768 * KIB;
 /// An upper bound on how much one upload grows the manifest's root: it adds at most one index
 /// entry.
 const ROOT_GROWTH_BYTES_MAX: usize = 80;
-/// Between surveys the leader pauses this long for each log, which is many times their cost.
+/// The pause between surveys, per log. It is far longer than surveying one log takes.
 const SURVEY_PAUSE_PER_LOG: Duration = Duration::from_micros(10);
-/// After failures the pause doubles at most this often.
+/// The maximum number of times that the retry delay doubles.
 const BACKOFF_DOUBLINGS_MAX: u32 = 4;
-/// Rounds overlap only if one takes at most this long. Otherwise their requests would time out.
+/// Two rounds are uploaded in parallel only if one takes at most this many seconds. On a slower
+/// link, their requests would time out.
 const OVERLAPPED_ROUND_S_MAX: u64 = 10;
 const THROTTLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The throttle keeps room for this many segments, and for the appends during one upload.
 const FREE_SEGMENTS: u64 = 4;
-/// An idle leader adds this many heads in each grace period, and more in a long one. A take-over
-/// waits for several of these intervals.
+/// An idle leader writes a head (an object that shows that it still owns the store) at least this
+/// often per grace period. Another cluster may take over only after several missed heads.
 const HEADS_PER_GRACE: u32 = 4;
 const HEAD_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// The sizes in which a leader moves records.
+/// The sizes of a leader's uploads to the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TieringOptions {
     /// About this many bytes of records are sorted in memory and uploaded together.
     pub round_bytes: usize,
     /// A block ends once it has this many bytes. Reading one record downloads its block.
     pub block_bytes: usize,
-    /// The feature level from which the tier has heads. Only the simulator changes it.
+    /// The feature level from which the leader writes heads, the objects that record which cluster
+    /// owns the store. Only the simulator changes it.
     pub heads_feature_level: u16,
 }
 
@@ -122,7 +124,7 @@ pub(crate) struct TieringContext<'a> {
     pub log: &'a mut Log,
     pub reader: &'a mut LogReader,
     pub link: &'a mut TierLink,
-    /// Whether the feature level permits heads and a lineage.
+    /// Whether the feature level allows tracking who owns the store; see [`custody`].
     pub has_heads: bool,
     /// The slot of the leader's next proposal.
     pub next_slot: Slot,
@@ -158,12 +160,14 @@ enum Step {
     /// Waits for a job that [`Upkeep`] has asked for.
     Checking,
     Uploading {
-        /// The commit, still without its root. `None` if only a head is written.
+        /// The command to propose after the upload, which supplies its manifest root. `None` if the
+        /// manifest does not change.
         commit: Option<TierCommit>,
         is_rebuild: bool,
         began_at: Instant,
     },
-    /// Waits until the tier's version is no longer `base_version`. `block` is `None` once proposed.
+    /// Waits until a command is applied, which changes the tier's version from `base_version`.
+    /// `block` holds the encoded command until it is proposed.
     Committing {
         base_version: u64,
         block: Option<Vec<u8>>,
@@ -175,7 +179,7 @@ enum Step {
 enum Proposed {
     Commit,
     Lineage,
-    /// Announces an upload. The draft's view already reflects this command.
+    /// Records an upload in the log before it starts. The draft assumes that this is applied.
     Announcement(Box<Draft>),
 }
 
@@ -204,24 +208,24 @@ pub(crate) struct Tiering {
     pub(crate) throttle: Throttle,
     /// The disk space that appends may still use under the throttle, and when to measure it again.
     spare_bytes: (i64, Instant),
-    /// When the step continues, unless it waits for a completion.
+    /// When to continue `step`. `None` while it waits for a read or a job.
     resume_at: Option<Instant>,
     /// When the last round began, if it moved everything that was due.
     drained_at: Option<Instant>,
-    /// When the last round began, and how fast it is uploaded.
+    /// When the last round began.
     began_at: Instant,
     pace: Pace,
     /// The bytes of the slots that were applied since the last round began.
     applied_bytes: usize,
     /// Since when the leader has had records to upload, if it has any.
     behind_since: Option<Instant>,
-    /// The present round covers everything that was due at this time.
+    /// If set, the current round includes all records that were due for upload at this time.
     drains_as_of: Option<Instant>,
     failures: u32,
     progress: TierProgress,
     copies: CatalogCopies,
     pub(crate) upkeep: Upkeep,
-    /// Unlike the rest, it also runs while this replica does not lead.
+    /// Checks the health of the store. Unlike the other fields, it is also used on followers.
     pub(crate) monitor: StoreMonitor,
 }
 
@@ -281,14 +285,14 @@ impl Tiering {
         Instant::earliest([self.resume_at, self.throttle.resume_at])
     }
 
-    /// The block of the command that is to be proposed now, if there is one and its size `fits`.
+    /// Takes the encoded tier command that waits to be proposed, if any, provided that it `fits`.
     #[inline]
     pub(crate) fn take_commit(&mut self, fits: impl FnOnce(usize) -> bool) -> Option<Vec<u8>> {
         let Step::Committing { block, .. } = &mut self.step else { return None };
         block.take_if(|block| fits(block.len()))
     }
 
-    /// To be called in every turn, whether or not this replica leads.
+    /// Closes an upload that will get no more rounds. Call this in every turn, even on a follower.
     pub(crate) fn close_abandoned_upload(&mut self, at: &mut TieringContext<'_>) {
         self.pipeline.close_if_abandoned(at);
     }
@@ -314,7 +318,7 @@ impl Tiering {
             let kept = FREE_SEGMENTS * at.options.log.segment_bytes
                 + (ROUNDS_MAX * self.options.round_bytes) as u64;
             let spare = (-(kept as i64)).saturating_add_unsigned(room);
-            // Spare space is divided among the groups, but each group reacts to the whole of a
+            // The groups share the disk, so each gets a share of any spare space, but a whole
             // deficit.
             let share = spare.min(spare / i64::from(at.options.identity.group_count));
             self.spare_bytes = (share, now + THROTTLE_INTERVAL);
@@ -322,7 +326,7 @@ impl Tiering {
         self.throttle.limit(now, self.options.round_bytes as u64, self.spare_bytes.0);
     }
 
-    /// Takes one short step. To be called in every turn of a leader whose group has a tier.
+    /// Takes one short step. Call this in every turn of a leader whose group has a tier.
     pub(crate) fn advance<I: Io>(&mut self, io: &mut I, at: &mut TieringContext<'_>) {
         let now = io.now();
         self.update_throttle(io, at);
@@ -357,7 +361,7 @@ impl Tiering {
                     }
                 }
             }
-            // The disk has filled up since the round began. A smaller one fits its reserve.
+            // The disk has filled up, and this command no longer fits. Retry with a smaller round.
             Step::Committing { block: Some(block), .. }
                 if block.len() > commit_bytes_max(at.log) =>
             {
@@ -384,7 +388,8 @@ impl Tiering {
         (self.progress.local_bytes, self.progress.tiered_bytes) = (local_bytes, tiered_bytes);
         self.behind_since = (!due.is_empty()).then(|| self.behind_since.unwrap_or(now));
         let view = Arc::new(view);
-        // A tier without records must be able to leave a store that is gone.
+        // If the store is unusable and holds no retained records, clear the manifest, so that the
+        // tier's URL can be changed.
         let is_cut_off = self.monitor.lacks_store() || self.upkeep.custody.obstacle().is_some();
         let action = if is_cut_off && view.firsts.is_empty() && !view.root.is_empty() {
             Some(Action::Commit(Bytes::new()))
@@ -435,8 +440,8 @@ impl Tiering {
         if begun.is_none() {
             at.reader.end_scan();
         }
-        // An upload also advances the version, so a separate commit is needed only if none is due,
-        // or if uploads keep failing and leaving orphans.
+        // Commit the garbage collector's new root, so that more objects can be deleted. A
+        // successful upload has the same effect, so skip this if one is expected.
         let expects_upload = !due.is_empty() && self.failures == 0;
         if let Some(root) = self.upkeep.garbage.take_root(&view.root).filter(|_| !expects_upload) {
             let commit = TierCommit { base_version: view.version, root, evictions: Vec::new() };
@@ -461,7 +466,7 @@ impl Tiering {
             let base = view.version;
             return (Step::record(base, base + 1, &lineage, Proposed::Lineage), Some(now));
         }
-        // A round that has already begun lacks the records that have become due since.
+        // The round covers everything due now only if it includes all logs and starts afresh.
         self.drains_as_of = (due.len() <= logs_max && begun.is_none()).then_some(now);
         let has_caught_up = self.drained_at.is_some() || self.behind_since == Some(now);
         self.pace = if at.log.is_space_short() {
@@ -481,8 +486,8 @@ impl Tiering {
         (Step::Scanning(view, due, scan), Some(now))
     }
 
-    /// `obstacle` says why the scan could not read its next slot. The log repairs damage by itself,
-    /// so the round ends before that slot, and a later one tries again.
+    /// Finishes collecting a round. `obstacle` is set if the scan met an unreadable slot. The log
+    /// repairs such damage by itself, and a later round tries the slot again.
     fn end_round(
         &mut self,
         now: Instant,
@@ -506,7 +511,7 @@ impl Tiering {
             let round = UploadRound { blocks, spread, is_continued: false };
             let mut draft = Draft::new(view, ManifestChange::Add(round), at);
             draft.evictions = evictions;
-            // While the store is failing, the next round would most likely be collected in vain.
+            // Collect the next round during this upload, unless uploads are failing anyway.
             if is_full && self.failures == 0 {
                 draft.backlog = due;
             }
@@ -539,7 +544,7 @@ impl Tiering {
     fn upload(&mut self, now: Instant, draft: Draft, at: &mut TieringContext<'_>) -> Next {
         let adds_objects = draft.adds_objects();
         let Draft { view, mut change, evictions, backlog, logs, .. } = draft;
-        // A command of an earlier leader may have taken the version.
+        // Start over if an earlier leader's command has changed the tier in the meantime.
         if view.version != at.tier.version() || view.lineage != Lineage::decode(at.tier.lineage()) {
             self.drains_as_of = None;
             return (Step::Idle, Some(now));
@@ -550,7 +555,7 @@ impl Tiering {
             logs,
             copies: self.copies.copies(),
         });
-        // One commit must be able to name the logs of all rounds.
+        // Allow more rounds in this upload only if all their logs fit into one commit command.
         let may_continue = backlog.len() + evictions.len() <= evictions_max(at, &view.root)
             && self.spare_bytes.0 >= 0
             && self.throttle.upload_bytes_per_s * OVERLAPPED_ROUND_S_MAX
@@ -572,13 +577,13 @@ impl Tiering {
         (step, self.pipeline.next_round.is_some().then_some(now))
     }
 
-    /// The job that the step waits for has ended.
+    /// Called when the job that the step waits for has ended.
     pub(crate) fn on_completed(&mut self, now: Instant, result: TierResult) {
         self.pipeline.rounds_left = 0;
         if let Step::Uploading { .. } = self.step {
             self.monitor.on_written(now, &result);
         } else if self.upkeep.maintenance.stage().is_none() {
-            // A transfer would interrupt the operator's task.
+            // Skipped during an operator's task, which a leadership transfer would interrupt.
             self.monitor.on_inspected(now, &result);
         }
         if let Step::Uploading { is_rebuild: true, began_at, .. } = self.step {
@@ -598,7 +603,7 @@ impl Tiering {
                 }
                 let step =
                     commit.map_or(Step::Idle, |commit| Step::commit(TierCommit { root, ..commit }));
-                // The proposer takes a commit in the next turn, which must not wait for an event.
+                // Ask for another turn at once, in which the proposer picks up the commit.
                 (step, Some(now + Duration::from_nanos(1)))
             }
             (_, Ok(output)) => {
@@ -630,13 +635,13 @@ impl Tiering {
     }
 }
 
-/// The largest commit block that the log currently accepts. It is smaller on a full disk, where
-/// tiering must still work.
+/// The current size limit of a commit command. On a full disk, the command must fit the space that
+/// the log keeps in reserve.
 pub(crate) fn commit_bytes_max(log: &Log) -> usize {
     if log.has_room_for_copies() { COMMIT_BYTES_MAX } else { loggos_log::RESERVED_ENTRY_BYTES / 2 }
 }
 
-/// How many logs one commit can name.
+/// The maximum number of logs that fit into one commit command.
 fn evictions_max(at: &TieringContext<'_>, root: &Bytes) -> usize {
     let block = TierCommit::OVERHEAD_BYTES_MAX + root.len() + ROOT_GROWTH_BYTES_MAX;
     let fixed = BATCH_HEADER_SIZE + command_size_max(block);

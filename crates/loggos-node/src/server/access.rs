@@ -25,11 +25,11 @@ pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(250);
 /// The server's requirements for incoming connections. By default there are none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessOptions {
-    /// The hashes of the root tokens. With one, every client needs a token.
+    /// The hashes of the root tokens. If there are any, every client must present a token.
     pub root: Vec<SecretHash>,
-    /// Connections without TLS are refused.
+    /// Whether connections without TLS are refused.
     pub requires_tls: bool,
-    /// Clients need a certificate that names this cluster.
+    /// Whether clients need a certificate that names this cluster.
     pub requires_client_certificate: bool,
     /// The default quota. It applies to each address without a token, and wherever a token sets no
     /// limit of its own.
@@ -47,7 +47,7 @@ impl AccessOptions {
         !self.root.is_empty()
     }
 
-    /// Returns a rejection unless the channel proves the role that the hello claims.
+    /// Returns a refusal if the connection lacks the TLS or certificate that `role` requires.
     pub(super) fn check_channel(&self, channel: Channel, role: &HelloRole) -> Option<HelloReply> {
         let (reason, text) = match (channel, role) {
             (Channel::Plain, _) if self.requires_tls => {
@@ -125,7 +125,7 @@ pub(super) fn check_request(
         }
         Request::CreateLog { name, .. } => (token.permits(Action::Manage, name), "create this log"),
         Request::FindLog { name, .. } => (token.sees(name), "use this log"),
-        // A backup listing displaces any other, so it needs read access to every log.
+        // A backup's listing cancels any other backup's, so it needs read access to every log.
         Request::ListLogs { logs_max: u32::MAX, .. } => {
             (token.permits(Action::Read, "*"), "read every log")
         }

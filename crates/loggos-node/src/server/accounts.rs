@@ -12,7 +12,7 @@ use std::time::Duration;
 use loggos_base::{Instant, Meter, Quota, TokenId};
 use loggos_io::{ConnId, Source};
 
-/// The shortest pause. To stop and to resume a socket costs more than a small request does.
+/// The shortest throttling pause. Pausing and resuming a socket costs more than a small request.
 const THROTTLE_TIME_MIN: Duration = Duration::from_millis(2);
 
 /// The identity that a client's connection is accounted to.
@@ -59,7 +59,7 @@ struct Account {
 pub(super) struct Accounts {
     all: BTreeMap<Principal, Account>,
     throttled: BTreeSet<(Instant, Principal)>,
-    /// The beginning of the turn.
+    /// The time at which the current turn began.
     now: Instant,
     throttles: u64,
 }

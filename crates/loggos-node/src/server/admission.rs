@@ -24,20 +24,19 @@ use super::{CLIENTS_MAX, CONNECTIONS_MAX, HANDSHAKES_MAX, PEER_CONNECTIONS_RESER
 
 /// The period over which [`LOGGED_MAX`] counts.
 const LOG_PERIOD: Duration = Duration::from_secs(1);
-/// The most refused connections that are logged in one period.
+/// The maximum number of refused connections that are logged in one period.
 const LOGGED_MAX: u32 = 8;
 
-/// Each peer has a connection to this node, this node has one to the peer, and a third is made
-/// beside that when it falls silent. (A new one from the peer is a pending handshake until it
-/// replaces the old one.)
+/// One incoming connection, one outgoing, and one being dialled to replace the outgoing one. A
+/// replacement for the incoming one counts as a pending handshake instead.
 const CONNECTIONS_PER_PEER: usize = 3;
 
-/// The most connections of a server, by kind.
+/// The maximum number of connections of a server, by kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
-    /// The most clients at a time.
+    /// The maximum number of clients at a time.
     pub clients_max: usize,
-    /// The most connections whose handshake is pending.
+    /// The maximum number of connections whose handshake is pending.
     pub handshakes_max: usize,
 }
 
@@ -59,8 +58,8 @@ impl ConnectionLimits {
 #[derive(Debug)]
 pub(super) struct Admission {
     limits: ConnectionLimits,
-    /// Connections that are neither clients' nor peers', by the deadline of their handshake: the
-    /// first is the oldest. A refused connection stays among them until it is closed.
+    /// The connections without a successful handshake, ordered by deadline and therefore by age. A
+    /// refused connection stays here until it is closed.
     pending: BTreeSet<(Instant, ConnId)>,
     clients: usize,
 }
@@ -80,7 +79,6 @@ impl Admission {
         self.limits = limits;
     }
 
-    /// The number of clients.
     pub(super) fn clients(&self) -> usize {
         self.clients
     }
@@ -89,7 +87,6 @@ impl Admission {
         self.limits.clients_max
     }
 
-    /// The number of pending handshakes.
     pub(super) fn pending_handshakes(&self) -> usize {
         self.pending.len()
     }
@@ -112,18 +109,18 @@ impl Admission {
         self.pending.first().filter(|(deadline, _)| *deadline <= now).map(|(_, conn)| *conn)
     }
 
-    /// A connection was accepted.
+    /// Counts a newly accepted connection as a pending handshake.
     pub(super) fn add(&mut self, deadline: Instant, conn: ConnId) {
         self.pending.insert((deadline, conn));
     }
 
-    /// The connection is a client's from now on.
+    /// Counts a connection as a client instead of a pending handshake.
     pub(super) fn promote(&mut self, deadline: Instant, conn: ConnId) {
         self.pending.remove(&(deadline, conn));
         self.clients += 1;
     }
 
-    /// The connection has ended, or belongs to the node or to another thread from now on.
+    /// Stops counting a connection that has closed or has been handed over.
     pub(super) fn remove(&mut self, deadline: Instant, conn: ConnId, is_client: bool) {
         if is_client {
             self.clients -= 1;

@@ -28,7 +28,7 @@ pub(super) fn check_append(append: &Command<'_>, bytes_max: usize) -> Result<(),
     check_size(append.block.len(), bytes_max)
 }
 
-/// Checks an append that may have a guard or a producer, or be compressed.
+/// Checks an append whose block has a header: for a fence guard, a producer or compression.
 pub(super) fn check_append_with_header(
     node: &Node,
     limits: &ServerLimits,
@@ -63,7 +63,7 @@ pub(super) fn check_level(node: &Node, feature: &str, level: u16) -> Result<(), 
     if node.feature_level() >= level {
         return Ok(());
     }
-    // Only the leader is certain to know the current feature level.
+    // Redirect to the leader, because a follower's feature level may be out of date.
     if !node.leads() {
         return Err(node.gate().not_leader().into());
     }
@@ -72,7 +72,7 @@ pub(super) fn check_level(node: &Node, feature: &str, level: u16) -> Result<(), 
     Err(RequestError::new(ErrorCode::Unsupported, text))
 }
 
-/// Replicas and readers trust the header of a compressed block, so it is decompressed once here.
+/// Checks a compressed block by decompressing it, because replicas and readers trust its header.
 fn check_compressed_append(
     append: &Command<'_>,
     blocks_max: usize,
@@ -117,7 +117,7 @@ fn invalid_records(error: CompressionError) -> RequestError {
     RequestError::new(code, error.to_string())
 }
 
-/// Whether the append is one Kafka batch or one huge record. The usual limits exempt those.
+/// Whether the append is one Kafka batch or one huge record, which may exceed the usual size limit.
 pub(super) fn is_indivisible(append: &Command<'_>) -> bool {
     match StoredBatch::parse(append.block) {
         Some(batch) => batch.block.records == append.records,
@@ -144,7 +144,7 @@ pub(super) fn check_huge_record(
     check_huge_size(node, append.block.len())
 }
 
-/// Checks that the members can store an indivisible append of this size.
+/// Checks that all members can store a single record or Kafka batch of this size.
 pub(super) fn check_huge_size(node: &Node, bytes: usize) -> Result<(), RequestError> {
     let ordinary_bytes_max = node.options().large_append_bytes_max();
     if bytes <= ordinary_bytes_max {

@@ -37,8 +37,8 @@ impl AuditEntry {
         AuditEntry { action, subject, detail, frees_space: true }
     }
 
-    /// Marks the entry as belonging to a command that a full disk rejects, so that it does not use
-    /// up the reserve.
+    /// Makes a full disk reject this entry, as it rejects the audited command. Otherwise entries
+    /// for failed commands would use up the disk's reserve.
     pub(super) fn needing_space(self) -> AuditEntry {
         AuditEntry { frees_space: false, ..self }
     }
@@ -92,7 +92,7 @@ impl AuditEntry {
 }
 
 /// Whether `init` or a restore is raising the feature level of a group that has no timestamp yet.
-/// This is not audited: timestamps never go back, so the audit record would force the present time
+/// This is not audited: timestamps never go back, so the audit record would force the current time
 /// on every restored record.
 pub(super) fn prepares_new_group(node: &Node, request: &Request<'_>) -> bool {
     let Request::ChangeMembers { change, .. } = *request else { return false };
@@ -162,7 +162,7 @@ impl AuditLog {
                 warn!(by, %from, action, subject, "there is no room for the audit log");
                 return Ok(false);
             }
-            // Create the log lazily, because a restore needs an untouched cluster.
+            // Create the audit log only now, because a restore needs a cluster without logs.
             let config =
                 LogConfig { retention: RETENTION, ..LogConfig::named(&self.name) }.encode();
             let create = Command::new(CommandKind::CreateLog, LogId(0), &config);

@@ -22,7 +22,7 @@ use super::error::RequestError;
 use crate::node::{Node, RequestHandle};
 use crate::wire::{ErrorCode, Request};
 
-/// The most tokens in one reply.
+/// The maximum number of tokens in one reply.
 const TOKENS_LISTED_MAX: usize = 256;
 
 /// The client of a request that is audited.
@@ -40,9 +40,9 @@ pub(super) struct Authorizer {
     audit_log: AuditLog,
     /// This host's time of day at the beginning of the turn.
     now_ms: u64,
-    /// The version of the tokens for which the connections were checked last.
+    /// The version of the token table against which the connections were last checked.
     checked: (TokenId, usize),
-    /// No connection's token expires before then.
+    /// A lower bound on the time at which any connected client's token expires.
     next_expiry_ms: u64,
 }
 
@@ -79,8 +79,8 @@ impl Authorizer {
         token.is_some_and(|token| token.is_none_or(|token| token.has(Action::Admin)))
     }
 
-    /// Looks up a valid secret. This also matches the secret derived from a certificate subject,
-    /// which proves nothing by itself.
+    /// Returns the principal that owns `secret`. This is not authentication: it also matches
+    /// secrets derived from certificate subjects, which anyone can compute.
     fn identify(&self, node: &Node, secret: &Secret) -> Option<Principal> {
         self.options.identify(secret, node.machine().tokens(), self.now_ms)
     }
@@ -148,7 +148,7 @@ impl Authorizer {
     /// Writes a request to the audit log, if it belongs there.
     ///
     /// # Errors
-    /// When that fails. The request must then fail too.
+    /// When the audit record cannot be proposed. The request must then fail too.
     pub(super) fn audit(
         &mut self,
         (node, clients): (&mut Node, &mut Clients),
@@ -162,7 +162,7 @@ impl Authorizer {
         if prepares_new_group(node, request) {
             return Ok(());
         }
-        // Compare the ballot too, because a change of leader may have lost the earlier record.
+        // Skip a repeated entry only under the same ballot: a leader change may have lost it.
         let (conn, written) = (caller.handle.conn, (node.watermarks().promised, entry));
         if written.1.comes_repeatedly() && clients.last_audited(conn).as_deref() == Some(&written) {
             return Ok(());
@@ -193,7 +193,7 @@ impl Authorizer {
 
     // ---- requests about tokens --------------------------------------------------------------
 
-    /// Hands the node a request that changes something. Its reply follows once that is applied.
+    /// Submits a command that changes the tokens. The reply follows once it is applied.
     pub(super) fn submit(
         &mut self,
         node: &mut Node,
@@ -214,7 +214,7 @@ impl Authorizer {
                 let full = RequestError::new(ErrorCode::LimitReached, "there is no audit log");
                 return if is_written { Ok(()) } else { Err(full) };
             }
-            // Only the leader is certain to know the current feature level.
+            // Redirect to the leader, because a follower's feature level may be out of date.
             _ if !keeps_tokens && !node.leads() => return Err(node.gate().not_leader().into()),
             AccessRequest::Create(..) if !keeps_tokens => {
                 let text = "tokens need feature level 1: run `loggos cluster upgrade --finalize`";
@@ -245,7 +245,7 @@ impl Authorizer {
         Ok(node.submit(caller.now, caller.handle, &command)?)
     }
 
-    /// The tokens that a list or a check asks for, encoded.
+    /// The encoded reply to a request that lists tokens or checks a secret.
     pub(super) fn read(&self, node: &Node, asked: &AccessRequest) -> Vec<u8> {
         match asked {
             AccessRequest::List(after) => {

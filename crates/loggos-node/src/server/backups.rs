@@ -15,17 +15,17 @@ use super::commands::invalid_argument;
 use super::error::RequestError;
 use crate::wire::status::LogStatus;
 
-/// The logs after one slot, kept while a client pages through them. There is one at a time.
+/// A consistent list of all logs, kept while one backup client pages through it.
 #[derive(Debug, Default)]
 pub(super) struct Listing(Option<(ConnId, Vec<LogStatus>)>);
 
 impl Listing {
-    /// `logs` are sorted by name.
+    /// Starts a listing for `conn`, replacing any other. `logs` must be sorted by name.
     pub(super) fn begin(&mut self, conn: ConnId, logs: Vec<LogStatus>) {
         self.0 = Some((conn, logs));
     }
 
-    /// The next logs of this connection's listing. The empty page ends it.
+    /// Returns the next page of this connection's listing. An empty page ends the listing.
     pub(super) fn page(
         &mut self,
         conn: ConnId,
@@ -56,7 +56,7 @@ pub(super) struct RestoreLimits {
     pub time_of_day_ms: u64,
     pub feature_level: u16,
     pub backdating_feature_level: u16,
-    /// The feature level permits Kafka batches and huge records.
+    /// Whether the feature level permits Kafka batches and huge records.
     pub has_batches: bool,
 }
 

@@ -1,4 +1,4 @@
-//! A client's hello, together with what its connection has proved.
+//! A client's handshake message, with the address and TLS identity of its connection.
 //!
 //! Built by the [`super::Server`] at each handshake. Guarantee: a relayed client is judged by its
 //! own address, certificate and token, never by those of the member that relays it.
@@ -20,7 +20,7 @@ pub(super) struct ClientHello {
     /// The member that the client wants to reach, if it has named one.
     pub to: Option<NodeId>,
     pub origin: Origin,
-    /// Another member has relayed the connection.
+    /// Whether another member has relayed the connection.
     pub is_relayed: bool,
 }
 
@@ -41,8 +41,8 @@ impl ClientHello {
         };
         let origin = match (routing.origin, channel) {
             (Some(origin), Channel::Node(_)) => origin,
-            // Without TLS, a member is known only by its host. Other clients could otherwise evade
-            // the quota of their address, and forge it in the audit log.
+            // Without TLS, trust a relayed address only if it comes from a member's host. Otherwise
+            // clients could forge their address to evade quotas and mislead the audit log.
             (Some(origin), Channel::Plain) if is_member_host => {
                 Origin { address: origin.address, ..own }
             }
@@ -51,7 +51,7 @@ impl ClientHello {
         ClientHello { hello, codecs, to: routing.to, origin, is_relayed }
     }
 
-    /// The channel that the client itself has proved, regardless of any relay.
+    /// The TLS status of the client's own connection, even if a member relays it.
     pub(super) fn channel(&self) -> Channel {
         match self.origin {
             Origin { is_encrypted: false, .. } => Channel::Plain,
@@ -60,7 +60,7 @@ impl ClientHello {
         }
     }
 
-    /// Whether the client has presented a secret, or a certificate that may stand for one.
+    /// Whether the client has presented a token's secret or a certificate.
     pub(super) fn has_credentials(&self) -> bool {
         self.hello.token.is_some() || self.origin.subject.is_some()
     }

@@ -31,16 +31,16 @@ use crate::wire::{
     ErrorCode, FrameDecoder, FrameEncoder, HelloReply, RefuseReason, RequestId, Response,
 };
 
-/// A client counts as light again once it has sent no bulk data for this long.
+/// How long a client counts as a bulk sender after it last sent a large amount of data.
 const BULK_TIME: Duration = Duration::from_millis(200);
 
-/// The most huge requests that are received at a time. The others wait in their sockets.
+/// The maximum number of huge requests that are received at a time. The others wait in their
+/// sockets.
 const HUGE_UPLOADS_MAX: usize = 8;
 const HUGE_QUEUE_BYTES_MAX: usize = 32 << 20;
-/// An upload that receives nothing for this long gives its place to a waiting one.
+/// A huge request that makes no progress for this long yields its place to a waiting one.
 const UPLOAD_STALL_MAX: Duration = Duration::from_millis(500);
 
-/// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// The handshake is pending.
@@ -62,7 +62,7 @@ pub(super) enum Input {
     Decode,
     /// Do nothing: the bytes are buffered for later, or the connection is closing.
     Done,
-    /// More has arrived than may follow a hello before its reply: the connection must be closed.
+    /// Close the connection: it has sent too much before its handshake was answered.
     TooMuch,
 }
 
@@ -83,11 +83,11 @@ pub(super) enum NextFrame {
     Ignored,
 }
 
-/// A connection that has not turned out to be a peer's.
+/// A client's connection, or a connection whose handshake is still pending.
 #[derive(Debug)]
 struct Client {
     phase: Phase,
-    /// `None` while its input is being decoded.
+    /// `None` while [`Clients::take_decoder`] has lent the decoder out.
     decoder: Option<Box<FrameDecoder>>,
     encoder: FrameEncoder,
     queue: SendQueue,
@@ -95,11 +95,11 @@ struct Client {
     handshake_deadline: Instant,
     /// Set once the connection is admitted as a client, and kept while it closes.
     principal: Option<Principal>,
-    /// Its principal has a limit on requests or bytes.
+    /// Whether a quota limits this client's requests or bytes.
     is_metered: bool,
-    /// The codecs that it can decompress.
+    /// The codecs that the client can decompress.
     codecs: Codecs,
-    /// Its hello, while the reply is delayed.
+    /// The client's hello, kept during [`Phase::Delayed`].
     delayed: Option<Box<ClientHello>>,
     last_audited: Option<Box<(Ballot, AuditEntry)>>,
     /// Everything received so far, as long as the connection may be for another group's thread.
@@ -113,18 +113,18 @@ struct Client {
     is_paused: bool,
     /// The client has begun a huge request, and waits for its turn in [`Clients::huge_uploads`].
     awaits_upload: bool,
-    /// Its huge request has grown since the uploads were last checked.
+    /// Whether more of the client's huge request has arrived since the last check for stalls.
     has_uploaded: bool,
-    /// When it last sent bulk data. At first this is when it connected, since nothing is known yet.
+    /// When the client last sent bulk data. A new client is assumed to be a bulk sender.
     bulk_at: Instant,
-    /// The connection is listed in [`Clients::dirty`].
+    /// Whether the connection is listed in [`Clients::dirty`].
     is_dirty: bool,
 }
 
 impl Client {
     fn new(from: SocketAddr, now: Instant, handshake_deadline: Instant) -> Client {
         let mut decoder = FrameDecoder::new();
-        // A handshake has no payload. So nobody can make the node allocate memory for one.
+        // Handshakes have no payload, so forbid one: strangers must not make the node allocate.
         decoder.limit_payload(0);
         Client {
             phase: Phase::Handshake,
@@ -183,12 +183,12 @@ pub(super) struct Clients {
     /// Connections with replies to flush.
     dirty: Vec<ConnId>,
     buffers: ReplyBuffers,
-    /// The connections that are inside a huge frame, in the order in which they began.
+    /// The connections that are partway through sending a huge request, oldest first.
     huge_uploads: Vec<ConnId>,
     uploads_checked_at: Instant,
     /// The largest reply queue, in bytes, that any client had while its input was decoded.
     bytes_at_request_max: usize,
-    /// Until then, some client counts as a sender of bulk data.
+    /// The time until which at least one client counts as a bulk sender.
     bulk_until: Instant,
 }
 
@@ -288,7 +288,7 @@ impl Clients {
 
     // ---- handshakes -------------------------------------------------------------------------
 
-    /// A connection was accepted: its handshake is pending.
+    /// Registers a newly accepted connection, whose handshake is pending.
     pub(super) fn accept<I: Io>(&mut self, io: &mut I, conn: ConnId, from: SocketAddr) {
         debug!(?conn, %from, "accepted");
         if let Some(oldest) = self.admission.to_evict() {
@@ -317,7 +317,7 @@ impl Clients {
         }
     }
 
-    /// The refusal of a client, if there is no room for it beside the `relayed` connections.
+    /// Returns a refusal if a connection limit is reached. `relayed` connections count as clients.
     pub(super) fn check_room(
         &self,
         principal: Principal,
@@ -343,7 +343,7 @@ impl Clients {
         self.delayed.push_back((now + REFUSAL_DELAY, conn));
     }
 
-    /// A hello whose delay is over.
+    /// Takes the next hello whose delayed reply is now due.
     pub(super) fn take_delayed(&mut self, now: Instant) -> Option<(ConnId, Box<ClientHello>)> {
         while self.delayed.front().is_some_and(|(until, _)| *until <= now) {
             let (_, conn) = self.delayed.pop_front()?;
@@ -383,7 +383,7 @@ impl Clients {
         self.mark_dirty(conn);
     }
 
-    /// The handshake is done, and the connection is a client's.
+    /// Admits the connection as a client of `principal`, after a successful handshake.
     pub(super) fn promote(&mut self, conn: ConnId, principal: Principal, quota: &Quota) {
         self.accounts.connect(principal, quota, conn);
         let client = self.client_mut(conn);
@@ -400,7 +400,7 @@ impl Clients {
     }
 
     /// Removes a connection that is for another group; returns that group and what was received.
-    /// `None`: the connection has ended meanwhile.
+    /// `None` if the connection has ended meanwhile.
     pub(super) fn take_migrating(&mut self, conn: ConnId) -> Option<(GroupId, Vec<u8>)> {
         let Phase::Migrating(group) = self.phase(conn)? else { return None };
         let received = std::mem::take(&mut self.client_mut(conn).to_migrate);
@@ -435,7 +435,8 @@ impl Clients {
 
     // ---- input ------------------------------------------------------------------------------
 
-    /// Bytes have arrived. `may_migrate`: the connection may be for another group's thread.
+    /// Decides what to do with received bytes. If `may_migrate`, handshake bytes are also saved, in
+    /// case the connection must be handed over to another group.
     #[inline]
     pub(super) fn on_received(&mut self, conn: ConnId, bytes: &[u8], may_migrate: bool) -> Input {
         // Ignore input from a connection that has already been removed.
@@ -457,7 +458,7 @@ impl Clients {
         if is_migrating { Input::Done } else { Input::Decode }
     }
 
-    /// The connection has delivered a lot at once, or has a backlog.
+    /// Marks the client as a bulk sender for the next [`BULK_TIME`].
     pub(super) fn note_bulk(&mut self, now: Instant, conn: ConnId) {
         if let Some(client) = self.conns.get_mut(&conn) {
             (client.bulk_at, self.bulk_until) = (now, now + BULK_TIME);
@@ -471,13 +472,13 @@ impl Clients {
             && self.conns.get(&conn).is_some_and(|of| of.bulk_at + BULK_TIME < now)
     }
 
-    /// Takes the decoder out, because the frames borrow it. `None`: the connection has ended.
+    /// Takes the decoder out, because the frames borrow it. `None` if the connection has ended.
     #[inline]
     pub(super) fn take_decoder(&mut self, conn: ConnId) -> Option<Box<FrameDecoder>> {
         self.conns.get_mut(&conn)?.decoder.take()
     }
 
-    /// Decides about the next frame with a single lookup. `has_room`: the node takes appends.
+    /// Decides how to treat the next frame. `has_room` says whether the node accepts appends.
     #[inline]
     pub(super) fn next_frame(
         &mut self,
@@ -532,7 +533,7 @@ impl Clients {
         }
     }
 
-    /// Records whether the connection is inside a huge frame.
+    /// Records whether the connection is partway through sending a huge request.
     #[cold]
     pub(super) fn note_upload(&mut self, conn: ConnId, is_uploading: bool) {
         if is_uploading == self.huge_uploads.contains(&conn) {
@@ -594,7 +595,8 @@ impl Clients {
         self.conns.get(&conn).is_some_and(|client| client.takes_replies(&self.accounts, limits))
     }
 
-    /// Whether a huge reply may be queued. Many waiting reads may all be due at once.
+    /// Whether the client's queue has room for a huge reply. Without this check, many waiting reads
+    /// could each queue one at the same time.
     pub(super) fn takes_huge_reply(&self, conn: ConnId) -> bool {
         self.conns
             .get(&conn)
@@ -667,7 +669,7 @@ impl Clients {
         self.respond(conn, &error.into().response(request));
     }
 
-    /// The request is about a log that does not exist. `log`: its number within the group.
+    /// Replies that `log`, a number within this group, does not exist.
     pub(super) fn fail_no_log(&mut self, conn: ConnId, request: RequestId, log: LogId) {
         self.fail(conn, request, self.numbers.no_such_log(log));
     }
@@ -733,8 +735,7 @@ impl Clients {
         self.remove(conn).is_some()
     }
 
-    /// Removes a connection that has ended, or belongs to the node from now on. Returns where it
-    /// came from.
+    /// Removes a connection that has closed or been handed over. Returns its remote address.
     pub(super) fn remove(&mut self, conn: ConnId) -> Option<SocketAddr> {
         let client = self.conns.remove(&conn)?;
         self.note_upload(conn, false);
@@ -743,7 +744,7 @@ impl Clients {
         Some(client.from)
     }
 
-    /// The most bytes of replies, and of backpressured input, of any one client.
+    /// The largest reply queue and the largest input backlog among all clients, in bytes.
     pub(super) fn bytes_max(&self) -> (usize, usize) {
         let clients = self.conns.values();
         let replies = clients.clone().map(|client| client.queue.queued_bytes()).max();

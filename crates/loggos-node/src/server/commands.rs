@@ -17,7 +17,6 @@ use super::log_numbers::LogNumbers;
 use crate::node::{ChangeStep, CommandFailure, Rejection};
 use crate::wire::{ErrorCode, RequestId, Response};
 
-/// The error for invalid arguments of a command.
 pub(super) fn invalid_argument(fault: &'static str) -> RequestError {
     RequestError::new(ErrorCode::BadRequest, fault)
 }
@@ -25,7 +24,7 @@ pub(super) fn invalid_argument(fault: &'static str) -> RequestError {
 const LOGS_FULL: &str = "the limit `logs` is reached: a group holds at most 65,536 logs, or \
     1,048,576 after `loggos cluster upgrade --finalize`";
 
-/// Why a log was not created.
+/// The error for a log that was not created because the group has reached a limit.
 pub(super) fn no_room_for_log(machine: &StateMachine) -> RequestError {
     let text = if machine.logs().numbers_used() >= LogId::WITHIN_GROUP_MAX {
         "the limit `log_numbers` is reached: this group has created 67,108,863 logs, and deleted \
@@ -36,7 +35,6 @@ pub(super) fn no_room_for_log(machine: &StateMachine) -> RequestError {
     RequestError::new(ErrorCode::LimitReached, text)
 }
 
-/// The reply to an applied command.
 pub(super) fn outcome_response(
     request: RequestId,
     outcome: CommandOutcome,
@@ -86,7 +84,7 @@ pub(super) fn outcome_response(
     }
 }
 
-/// Why the state machine has refused a command.
+/// Converts the state machine's rejection of a command into an error for the client.
 pub(super) fn append_error(refusal: AppendRejection, numbers: LogNumbers) -> RequestError {
     let (code, detail, text): (ErrorCode, u64, Cow<'static, str>) = match refusal {
         AppendRejection::NoSuchLog(log) => return numbers.no_such_log(log),
@@ -147,7 +145,7 @@ pub(super) fn change_response(
     Err(RequestError::new(ErrorCode::ChangePending, text).with_detail(u64::from(is_proposed)))
 }
 
-/// Why a command has no outcome.
+/// The error for a command that was interrupted by a change of leader.
 pub(super) fn failure_error(failure: CommandFailure, leader: Option<NodeId>) -> RequestError {
     match failure {
         CommandFailure::NotLeader { hint } => Rejection::NotLeader { hint }.into(),

@@ -9,7 +9,6 @@ use loggos_protocol::tier::ERROR_DETAIL;
 use crate::node::{InitFailure, Rejection};
 use crate::wire::{ErrorCode, HelloReply, PROTOCOL_VERSION, RefuseReason, RequestId, Response};
 
-/// The reply that refuses a handshake.
 pub(super) fn refusal(reason: RefuseReason, text: String) -> HelloReply {
     HelloReply::Refused { protocol_version: PROTOCOL_VERSION, reason, text }
 }
@@ -20,7 +19,7 @@ pub(super) struct RequestError {
     code: ErrorCode,
     /// The node to ask instead.
     leader: Option<NodeId>,
-    /// A number that belongs to the code, such as the tail of the log.
+    /// A number whose meaning depends on `code`, such as the tail of the log.
     detail: u64,
     text: Cow<'static, str>,
 }
@@ -38,7 +37,7 @@ impl RequestError {
         RequestError { detail, ..self }
     }
 
-    /// `log`: the number that clients use.
+    /// The error for an unknown log. `log` is the cluster-wide number that clients use.
     pub(super) fn no_such_log(log: LogId) -> RequestError {
         RequestError::new(ErrorCode::NoSuchLog, format!("there is no log {log}"))
     }
@@ -51,18 +50,16 @@ impl RequestError {
         RequestError::new(ErrorCode::NoSuchToken, "there is no such token")
     }
 
-    /// The records asked for were trimmed: the log's oldest one is at `first`.
+    /// The error for a read of trimmed records. `first` is the log's oldest remaining position.
     pub(super) fn trimmed(first: Position) -> RequestError {
         let text = format!("the log keeps its records from position {first} on");
         RequestError::new(ErrorCode::Trimmed, text).with_detail(first.0)
     }
 
-    /// The reason, for people.
     pub(super) fn text(&self) -> &str {
         &self.text
     }
 
-    /// The reply to `request`.
     pub(super) fn response(&self, request: RequestId) -> Response<'_> {
         let RequestError { code, leader, detail, ref text } = *self;
         Response::Failed { request, error: code, leader, detail, text }

@@ -17,16 +17,16 @@ use super::error::RequestError;
 use crate::node::Node;
 use crate::wire::{ErrorCode, Request};
 
-/// How many of the newest records are searched for a snapshot. A gateway trims right after writing
-/// one.
+/// How many of a log's newest records are searched for the gateway's snapshot of its state. A
+/// gateway trims its log right after writing such a snapshot.
 const RECENT_RECORDS: u64 = 1024;
 
-/// Checks any request but an append.
+/// Rejects a request that would damage an internal log. Appends are checked separately.
 pub(super) fn protect_internal_logs(
     node: &Node,
     request: &Request<'_>,
 ) -> Result<(), RequestError> {
-    // Other replicas may lag, and redirect the request anyway.
+    // Only the leader rejects. A follower may have stale state, and redirects the client anyway.
     let refused = refused_action(node, request).filter(|_| node.gate().takes_appends());
     refused.map_or(Ok(()), |(name, action)| {
         Err(RequestError::new(ErrorCode::BadRequest, refusal(name, action)))
@@ -68,8 +68,8 @@ fn refused_action<'a>(node: &'a Node, request: &Request<'a>) -> Option<(&'a str,
     }
 }
 
-/// Whether the log lists another cluster's brokers, or was made unusable while an older version
-/// lacked these checks.
+/// Whether an internal log needs no protection: it lists another cluster's Kafka brokers, or was
+/// already made unusable under an older version.
 fn is_useless(node: &Node, log: &LogState<'_>) -> bool {
     let name = &log.config.name;
     let own = node.identity().cluster_id().map(|id| id.to_string());
@@ -80,8 +80,8 @@ fn is_useless(node: &Node, log: &LogState<'_>) -> bool {
     is_foreign || is_cut || log.fence.0 > fence_max(name)
 }
 
-/// Whether a recent record belongs to a snapshot of everything before `before`. If that record has
-/// already left the cache, the gateway takes another snapshot after its next change.
+/// Whether the gateway has recently appended a snapshot of all records below `before`. Only cached
+/// records are searched. After a miss, the gateway writes a new snapshot with its next change.
 fn has_snapshot(node: &Node, log: LogId, before: Position, tail: Position) -> bool {
     let covers = |(name, value): (&str, &[u8])| {
         name == SNAPSHOT_HEADER && covered_by_snapshot(value) >= Some(before.0)

@@ -28,19 +28,20 @@ impl KeyMemory {
         KeyMemory { bytes_max, used: (0..group_count).map(|_| AtomicU64::new(0)).collect() }
     }
 
-    /// Reports the size of this replica's keys to the other groups, and the result to the peers.
+    /// Shares this replica's key memory usage with the other groups, and tells the node whether the
+    /// total has reached the limit.
     #[inline]
     pub(super) fn publish(&self, node: &mut Node) {
         let (own, bytes) =
             (&self.used[usize::from(node.options().group.0)], node.machine().keys().bytes());
-        // The threads share a cache line, which stays clean while no keys change.
+        // Write only on a change, to avoid invalidating a cache line that other threads read.
         if own.load(Ordering::Relaxed) != bytes {
             own.store(bytes, Ordering::Relaxed);
         }
         node.load().set_lacks_key_memory(self.used_bytes() >= self.bytes_max);
     }
 
-    /// Whether the caches of records may borrow from this share.
+    /// Whether keys use so little of their budget that the record caches may borrow from it.
     pub(super) fn has_spare(&self) -> bool {
         self.used_bytes() < self.bytes_max / 2
     }
@@ -63,7 +64,7 @@ impl KeyMemory {
         block: &[u8],
     ) -> Result<(), RequestError> {
         let grows = |request: SpaceRequest| match request.change {
-            // A retry only fetches its stored reply.
+            // Allow a retry, which stores nothing and only gets its earlier reply.
             _ if node.machine().keys().is_repeated(owner, &request) => false,
             SpaceChange::Keys(Change::Txn(txn)) => has_put(&txn),
             change => matches!(change, SpaceChange::Stage(_)),

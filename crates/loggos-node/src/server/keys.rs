@@ -25,7 +25,7 @@ use crate::wire::{ErrorCode, RequestId, Response};
 
 /// The longest that a query may wait for an event.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// A larger reply is not queued for a client that does not take its replies.
+/// The largest reply that is still queued for a client whose reply queue is full.
 const SMALL_REPLY_BYTES: usize = 4096;
 
 /// Roughly how many changes the woken queries may scan in one turn. This takes a few milliseconds.
@@ -67,7 +67,7 @@ pub(super) fn check_change(
     if node.feature_level() >= level {
         return if node.leads() { check_room(node, owner, &request) } else { Ok(()) };
     }
-    // Only the leader is certain to know the current feature level.
+    // Redirect to the leader, because a follower's feature level may be out of date.
     if !node.leads() {
         return Err(node.gate().not_leader().into());
     }
@@ -76,7 +76,7 @@ pub(super) fn check_change(
     Err(RequestError::new(ErrorCode::Unsupported, text))
 }
 
-/// Refuses a change that would pass a limit, with an error that names it.
+/// Rejects a change that would exceed a limit. The error names the limit.
 fn check_room(node: &Node, owner: TokenId, request: &SpaceRequest) -> Result<(), RequestError> {
     let keys = node.machine().keys();
     if !keys.has_room_for_space(request) {
@@ -134,8 +134,8 @@ impl Replica<'_> {
         respond(self.node, self.clients, asker, &encoded);
     }
 
-    /// Answers a query that has waited. A client that does not take its replies gets no event, and
-    /// asks again.
+    /// Answers a watch query. If the client's reply queue is full, the reply has no events, and the
+    /// client asks again.
     fn send_events(&mut self, space: &str, Poll { asker, wanted, .. }: Poll) {
         let reply = if self.clients.takes_replies(asker.0, self.limits) {
             query_keys(self.node, space, &Query::Events(wanted.resumed()))
@@ -154,17 +154,17 @@ struct Poll {
     deadline: Instant,
 }
 
-/// A query that has waited, and is answered next.
+/// A watch query that has finished waiting, and is ready to be answered.
 #[derive(Debug)]
 struct Woken {
     space: String,
     poll: Poll,
-    /// About how many changes it has to look at.
+    /// An estimate of how many changes must be scanned to answer the query.
     changes: usize,
 }
 
 impl Woken {
-    /// The query has no events up to revision `seen`, so it resumes after that.
+    /// Wakes a query, skipping the revisions up to `seen`, which have no events for it.
     fn new(space: &str, mut poll: Poll, seen: Revision, changes: usize) -> Woken {
         if poll.wanted.from <= seen {
             (poll.wanted.from, poll.wanted.skip) = (seen.next(), 0);
@@ -176,7 +176,7 @@ impl Woken {
 /// The queries that wait in one key space.
 #[derive(Debug)]
 struct Polls {
-    /// No waiting query has an event up to this revision.
+    /// The revision up to which changes have been checked, and matched no waiting query.
     seen: Revision,
     /// Keyed by a number that increases with each query.
     waiting: BTreeMap<u64, Poll>,
@@ -208,7 +208,7 @@ impl KeyService {
         !self.spaces.is_empty() || self.has_work()
     }
 
-    /// The connection has ended.
+    /// Drops the waiting queries of a closed connection.
     pub(super) fn drop_conn(&mut self, conn: ConnId) {
         for (space, polls) in &mut self.spaces {
             polls.waiting.retain(|number, poll| {

@@ -9,15 +9,15 @@ use loggos_base::limits::MIB;
 /// The limits of one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerLimits {
-    /// The most reads that wait for new records, over all clients.
+    /// The maximum number of reads that wait for new records, over all clients.
     pub waiting_reads_max: usize,
-    /// The most subscribers, over all clients.
+    /// The maximum number of subscribers, over all clients.
     pub followers_max: usize,
-    /// The most reads of the log's files in flight for clients. As many more may wait on each
-    /// connection.
+    /// The maximum number of disk reads in flight for clients. Each connection may also queue this
+    /// many.
     pub disk_reads_max: usize,
-    /// The most bytes of records in one reply to a read. A single larger record is still sent,
-    /// alone.
+    /// The maximum number of bytes of records in one reply to a read. A single larger record is
+    /// still sent, alone.
     pub read_bytes_max: usize,
     /// A client is not read from while more than this many bytes of replies wait for it.
     pub client_queue_bytes_max: usize,
@@ -30,11 +30,11 @@ pub struct ServerLimits {
     pub compression_feature_level: u16,
     /// The feature level required for the batches of idempotent producers.
     pub producers_feature_level: u16,
-    /// The feature level required for guarded appends.
+    /// The feature level required for appends that are conditional on another log's fencing token.
     pub guards_feature_level: u16,
-    /// The feature level required for runs that span logs.
+    /// The feature level required for requests that append to several logs.
     pub spanning_feature_level: u16,
-    /// The feature level required for the backdated batches of a restore.
+    /// The feature level required for restored batches that keep their original timestamps.
     pub backdating_feature_level: u16,
     /// The feature level required for stored Kafka batches and huge records.
     pub batches_feature_level: u16,
@@ -76,7 +76,7 @@ impl ServerLimits {
 pub struct ServerCounters {
     /// Reads that were answered with records, or with the tail.
     pub reads: u64,
-    /// Reads that the cache has completed.
+    /// Reads that were served from the cache.
     pub(crate) cache_hits: u64,
     /// Reads of the log's files.
     pub(crate) cache_misses: u64,
@@ -86,23 +86,23 @@ pub struct ServerCounters {
     pub followers_refused: u64,
     /// Disk or tier reads rejected because the connection's queue was full.
     pub disk_reads_refused: u64,
-    /// Times that a client was not read from because it did not take its replies.
+    /// Times that a client's input was paused because it was not reading its replies.
     pub clients_held_back: u64,
 }
 
 /// A server's current resource usage. Each value is bounded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
-    /// Block memory in use, in bytes.
+    /// The bytes of pooled batch buffers that are in use.
     pub block_bytes: usize,
-    /// The most bytes that wait to be sent to one peer.
+    /// The size of the longest send queue to a peer, in bytes.
     pub peer_bytes_max: usize,
-    /// The most bytes that wait to be sent to one client.
+    /// The size of the longest send queue to a client, in bytes.
     pub client_bytes_max: usize,
     /// The largest reply queue, in bytes, that any client had while its requests were still being
     /// decoded.
     pub client_bytes_at_request_max: usize,
-    /// The most bytes of input that are held back for one client.
+    /// The largest backlog of undecoded input of any client, in bytes.
     pub backpressured_bytes_max: usize,
     /// Clients whose input is held back.
     pub backpressured_clients: usize,

@@ -9,7 +9,7 @@ use loggos_base::{GroupId, LogId};
 use super::error::RequestError;
 use crate::wire::{ErrorCode, Request};
 
-/// No log ever has this number within its group.
+/// A log number that never exists. The state machine rejects appends that are redirected to it.
 pub(super) const NO_LOG: LogId = LogId(u32::MAX);
 
 const _: () = assert!(NO_LOG.0 > LogId::WITHIN_GROUP_MAX);
@@ -33,7 +33,7 @@ impl LogNumbers {
         (log.group() == self.group && exists).then_some(log.within_group())
     }
 
-    /// The number under which the state machine looks for the log of an append.
+    /// Converts an append's log number for the state machine. Another group's log is [`NO_LOG`].
     ///
     /// An append to another group's log must be rejected by the state machine, like one to a
     /// deleted log. It must consume its sequence number, or the session's later appends would be

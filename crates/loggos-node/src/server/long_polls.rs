@@ -38,7 +38,6 @@ fn remove_from<K: Ord>(sets: &mut BTreeMap<K, BTreeSet<u64>>, key: &K, number: u
 }
 
 impl LongPolls {
-    /// The number of waiting reads.
     pub(super) fn count(&self) -> usize {
         self.all.len()
     }

@@ -42,14 +42,14 @@ pub use service::Turn;
 pub use service::{Server, run};
 pub use shutdown::StopStage;
 
-/// The most connections that the thread of a group holds.
+/// The maximum number of connections that the thread of a group holds.
 pub const CONNECTIONS_MAX: usize = CLIENTS_MAX + HANDSHAKES_MAX + PEER_CONNECTIONS_RESERVED;
-/// The most clients of a group at a time; one more is refused.
+/// The maximum number of clients of a group at a time; one more is refused.
 const CLIENTS_MAX: usize = 4096;
-/// The most connections at a time whose handshake is pending.
+/// The maximum number of connections at a time whose handshake is pending.
 const HANDSHAKES_MAX: usize = 512;
-/// Reserved for the members: two connections for each, and as many again that are being replaced or
-/// migrated to another group's thread.
+/// The connections reserved for peers: two per member, doubled to allow for connections that are
+/// being replaced or handed over to another thread.
 const PEER_CONNECTIONS_RESERVED: usize = 64;
 /// A connection is closed if its handshake takes longer than this. It exceeds the peers' own
 /// handshake timeout.

@@ -33,12 +33,11 @@ pub(super) enum AwaitingReadIndex {
     Keys { conn: ConnId, request: RequestId, query: Box<QueryRequest> },
     /// A membership change, which must be based on the newest configuration.
     Change { conn: ConnId, request: RequestId, change: MemberChange, if_epoch: Option<Epoch> },
-    /// A change whose permission depends on the newest state.
+    /// A trim or history compaction whose permission check must be repeated on the newest state.
     Held { conn: ConnId, request: RequestId, held: HeldRequest },
 }
 
 impl AwaitingReadIndex {
-    /// The connection and the number of the request.
     pub(super) fn client(&self) -> (ConnId, RequestId) {
         match self {
             AwaitingReadIndex::Read(read, _) => (read.conn, read.request),
@@ -54,7 +53,7 @@ impl AwaitingReadIndex {
     }
 }
 
-/// The waiting requests, by the number that the node knows them by.
+/// The waiting requests, keyed by the request number that was passed to the node.
 #[derive(Debug, Default)]
 pub(super) struct ReadIndexWaits {
     waiting: BTreeMap<u64, AwaitingReadIndex>,
@@ -62,7 +61,6 @@ pub(super) struct ReadIndexWaits {
 }
 
 impl ReadIndexWaits {
-    /// The number for the next request.
     pub(super) fn next_number(&mut self) -> u64 {
         self.last += 1;
         self.last

@@ -39,8 +39,8 @@ const READ_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Otherwise the client would close the silent connection (after 4 s by default) and repeat the
 /// whole read.
 const COLLECT_TIME_MAX: Duration = Duration::from_millis(500);
-/// The same limit while other reads wait for the disk. The queue shares out turns and not time, so
-/// long reads would otherwise leave almost nothing to a client that reads little in each turn.
+/// Replaces [`COLLECT_TIME_MAX`] while other reads wait for the disk. Clients take turns read by
+/// read, so long reads would otherwise starve a client that makes short ones.
 const CONTENDED_COLLECT_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// The parts of the server that reads need: the I/O, the replica and the client connections.
@@ -51,7 +51,7 @@ pub(super) struct Backend<'a, I> {
 }
 
 impl<I> Backend<'_, I> {
-    /// The next position of a log, as far as this node has applied. `None`: there is no such log.
+    /// The next position of a log, as far as this node has applied. `None` if there is no such log.
     pub(super) fn tail(&self, log: LogId) -> Option<Position> {
         self.node.machine().logs().tail(log)
     }
@@ -99,7 +99,7 @@ impl ReadService {
         self.expansions.has_work(now) || self.cache.is_idle(now)
     }
 
-    /// Does one step of the work that is spread over several turns.
+    /// Does one step of background work: shrinking an idle cache, or expanding a Kafka batch.
     #[cold]
     pub(super) fn work<I: Io>(&mut self, at: &mut Backend<'_, I>) {
         if self.cache.is_idle(at.io.now()) {
@@ -127,7 +127,7 @@ impl ReadService {
         self.long_polls.next_deadline()
     }
 
-    /// The connection has ended.
+    /// Drops the reads and subscriptions of a closed connection.
     pub(super) fn drop_conn(&mut self, conn: ConnId) {
         self.long_polls.drop_conn(conn);
         self.expansions.drop_conn(conn);
@@ -175,7 +175,8 @@ impl ReadService {
         }
     }
 
-    /// Collects from both caches. Returns whether the read is complete.
+    /// Collects records from the caches of applied and read slots. Returns whether the read is
+    /// done.
     fn collect_cached<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &mut RecordRead) -> bool {
         let kept_from = at.node.machine().logs().first(read.log).unwrap_or(read.from);
         read.set_bounds(kept_from, self.limits.read_bytes_max);
@@ -245,7 +246,7 @@ impl ReadService {
         }
     }
 
-    /// A read of the log's files has completed.
+    /// Called when a read of the log's files has completed.
     pub(super) fn on_disk_read<I: Io>(
         &mut self,
         at: &mut Backend<'_, I>,
@@ -257,7 +258,7 @@ impl ReadService {
         self.start_queued(at);
     }
 
-    /// A read of the log's files has found its records through a record index.
+    /// Handles a completed disk read that returned only the wanted records, not a whole slot.
     pub(super) fn on_disk_records<I: Io>(
         &mut self,
         at: &mut Backend<'_, I>,
@@ -294,12 +295,11 @@ impl ReadService {
     ) {
         let entry = match result {
             Ok(entry) => entry,
-            // Its segment may have been reclaimed since the read began.
+            // The record has moved to the tier since the read began, so read it there.
             Err(_) if is_tiered(at, &read) => return self.read_tier(at, read),
             Err(error) => {
                 warn!(position = %read.next(), %error, "cannot read a stored record");
-                // After a snapshot, it may take an index footer to reveal that a record is not yet
-                // backfilled.
+                // A missing record is not corruption: it may still be on its way after a snapshot.
                 let is_missing = matches!(error, ReadError::Missing);
                 let code = if is_missing { ErrorCode::Unavailable } else { ErrorCode::Corrupted };
                 return self.fail(at, &read, RequestError::new(code, error.to_string()));
@@ -310,8 +310,7 @@ impl ReadService {
         let can_continue = read.collect(&layout, entry.batch.value());
         at.node.cache_mut().note_miss(entry.slot, read.bytes() - bytes_before);
         self.cache.insert(at.io.now(), entry.slot, layout, entry.batch);
-        // The next record may be over the byte limit of the read. But the first one is always
-        // collected.
+        // The byte limit may prevent progress, but never for a read's first record.
         let has_progressed = read.next() > before || read.obstacle.is_some();
         assert!(has_progressed || !read.is_empty(), "the slot that was found has the position");
         // Stop after a large slot. Another one like it would hardly fit the reply, so the next read
@@ -360,7 +359,7 @@ impl ReadService {
     }
 
     fn fail<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &RecordRead, error: RequestError) {
-        // A record that was trimmed meanwhile may be gone from the disk.
+        // If the record was trimmed in the meantime, report that instead of the read error.
         let error = at.check_trimmed(read.log, read.from).unwrap_or(error);
         match read.purpose {
             ReadPurpose::Request => at.clients.fail(read.conn, read.request, error),
@@ -368,9 +367,8 @@ impl ReadService {
         }
     }
 
-    /// Sends what has been collected, unless it was trimmed meanwhile. If the log was deleted
-    /// meanwhile, the read fails: there is no tail to report, and one lower than before would make
-    /// this a stale read.
+    /// Sends the collected records. Fails if they were trimmed in the meantime, or if the log was
+    /// deleted and so has no tail to report.
     pub(super) fn reply<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
         if let Some(error) = at.check_trimmed(read.log, read.from) {
             return at.clients.fail(read.conn, read.request, error);

@@ -16,10 +16,9 @@ use loggos_state::{StoredRecords, visit_records};
 use super::reply_buffers::ReplyBuffers;
 use crate::wire::{RequestId, Response, Timestamps, push_timestamp};
 
-/// The most bytes of timestamps in one reply; records that arrived together share one.
+/// The maximum number of bytes of timestamps in one reply; records that arrived together share one.
 const TIMESTAMPS_BYTES_MAX: usize = 4096 * Timestamps::RUN_SIZE;
 
-/// The consumer of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadPurpose {
     /// A request, which gets one reply.
@@ -44,7 +43,6 @@ pub(super) struct LargeBatch {
     pub(super) block: Vec<u8>,
 }
 
-/// A read in progress.
 #[derive(Debug)]
 pub(super) struct RecordRead {
     pub(super) conn: ConnId,
@@ -53,15 +51,16 @@ pub(super) struct RecordRead {
     pub(super) log: LogId,
     /// The first position asked for.
     pub(super) from: Position,
-    /// Room for the head of the reply, and then the records from `from` on. Empty at first.
+    /// The reply being built: space for its header, then the records. Empty until the first record.
     frame: Vec<u8>,
-    /// The size of the records as the client will hold them. Limits and credit count this size.
+    /// The uncompressed size of the records, which counts against limits and subscribers' credit.
     bytes: usize,
-    /// Blocks in these codecs are sent as they are stored, where all their records are wanted.
+    /// The codecs that the client supports. A block that is wanted in full is sent still
+    /// compressed.
     codecs: Codecs,
-    /// The client wants Kafka batches whole, and does not expand them.
+    /// Whether the client wants Kafka batches whole, and does not expand them.
     wants_batches: bool,
-    /// The log's first position. Only a backup gets a batch with records below it.
+    /// The log's first retained position. Only backups get a Kafka batch that starts below it.
     kept_from: Position,
     /// The node's own limit on a reply. A batch that expands to more is an [`Obstacle`].
     reply_bytes_max: usize,
@@ -137,7 +136,7 @@ impl RecordRead {
         self.from.plus(u64::from(self.records))
     }
 
-    /// The records before `tail` that it may still collect.
+    /// The range of records before `tail` that the read may still collect.
     pub(super) fn wanted(&self, tail: Position) -> Span {
         let stored = u32::try_from(tail.0.saturating_sub(self.next().0)).unwrap_or(u32::MAX);
         let records = stored.min(self.records_max - self.records);
@@ -149,7 +148,6 @@ impl RecordRead {
         (self.records_max, self.bytes_max)
     }
 
-    /// Whether nothing has been collected.
     pub(super) fn is_empty(&self) -> bool {
         self.records == 0
     }
@@ -167,14 +165,14 @@ impl RecordRead {
         self.bytes
     }
 
-    /// The reply with the collected records. `tail`: the tail of the log.
+    /// The reply with the collected records. `tail` is the tail of the log.
     pub(super) fn response(&self, tail: Position) -> Response<'_> {
         let RecordRead { request, from, records, .. } = *self;
         let timestamps = Timestamps::new(&self.timestamps);
         Response::Records { request, first: from, records, tail, block: self.block(), timestamps }
     }
 
-    /// The same reply as a whole frame. The read must have records.
+    /// Encodes the reply as a complete frame in the read's own buffer. The read must not be empty.
     pub(super) fn into_frame(
         mut self,
         tail: Position,
@@ -193,7 +191,7 @@ impl RecordRead {
         self.frame
     }
 
-    /// The records that it has collected so far.
+    /// The encoded records collected so far.
     pub(super) fn block(&self) -> &[u8] {
         self.frame.get(RecordsHead::FRAMED_SIZE..).unwrap_or_default()
     }

@@ -18,12 +18,11 @@ use super::error::refusal;
 use crate::node::{Node, SendQueue};
 use crate::wire::{HelloReply, RefuseReason};
 
-/// The most clients that one group relays at a time.
+/// The maximum number of clients that one group relays at a time.
 const RELAYS_MAX: usize = 512;
 /// While this many bytes wait to be sent to one side, the other side is not read.
 const QUEUED_BYTES_MAX: usize = 256 * KIB;
 
-/// One of the two connections of a relayed client.
 #[derive(Debug)]
 struct Side {
     /// `None` once the other side has ended. This one is closed when its queue is empty.
@@ -51,12 +50,12 @@ pub(super) struct Relays {
 }
 
 impl Relays {
-    /// The number of open connections, each of which takes the place of a client.
+    /// The number of open relay connections. They count against the limit on clients.
     pub(super) fn connections(&self) -> usize {
         self.sides.len()
     }
 
-    /// Takes over the connection of an authenticated client, or returns its refusal.
+    /// Starts relaying an authenticated client, or returns the refusal to send to it.
     pub(super) fn start(
         &mut self,
         net: &mut impl Net,
@@ -69,7 +68,7 @@ impl Relays {
             let text = format!("node {own} answers at the address of node {member}");
             return Some(refusal(RefuseReason::WrongNode, text));
         }
-        // An older member would ignore the origin, and judge the client by this node's certificate.
+        // Do not relay to an older version, which would grant the client this node's identity.
         let Some(address) = node.peers().address_of(member, Routing::FEATURE_LEVEL) else {
             let text = format!("node {own} has no connection on which to relay to node {member}");
             return Some(refusal(RefuseReason::WrongNode, text));
@@ -102,7 +101,7 @@ impl Relays {
         self.update(net, conn, |side| side.queue.on_sent(parts));
     }
 
-    /// The other side still gets the queued bytes, which may explain a refusal.
+    /// Handles a closed side. The other side still gets its queued bytes, which may hold an error.
     #[cold]
     pub(super) fn on_closed(&mut self, net: &mut impl Net, conn: ConnId) {
         let Some(Side { other: Some(other), has_paused_other, .. }) = self.sides.remove(&conn)
@@ -110,8 +109,7 @@ impl Relays {
             return;
         };
         if has_paused_other {
-            // The other side may not read the last bytes until its own send has completed, so
-            // unblock that send.
+            // Resume reading: the other side may be blocked in a send, and not read until it ends.
             net.resume(other);
         }
         self.update(net, other, |side| side.other = None);

@@ -9,18 +9,18 @@ use loggos_base::limits::MIB;
 
 use crate::node::SPARE_BUFFER_BYTES_MAX;
 
-/// Two for each of four scans: one collects records while the other is sent.
+/// Enough for four concurrent readers, each filling one buffer while another is being sent.
 const BUFFERS_MAX: usize = 8;
 const BUFFER_BYTES_MAX: usize = 2 * MIB;
 
-/// Empty buffers that are too large for a connection to keep.
+/// A shared pool of empty buffers that are too large to keep for each connection.
 #[derive(Debug, Default)]
 pub(super) struct ReplyBuffers {
     spare: Vec<Vec<u8>>,
 }
 
 impl ReplyBuffers {
-    /// An empty buffer, with memory if some is kept.
+    /// Returns an empty buffer, reusing a pooled allocation if there is one.
     pub(super) fn take(&mut self) -> Vec<u8> {
         self.spare.pop().unwrap_or_default()
     }

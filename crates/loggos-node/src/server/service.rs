@@ -47,11 +47,10 @@ pub struct Server {
     listing: Listing,
     shutdown: Shutdown,
     limits: ServerLimits,
-    /// Times that a client was not read from because it did not take its replies.
+    /// Times that a client's input was paused because it was not reading its replies.
     clients_held_back: u64,
-    /// Where the memory of received values comes from.
     pool: BlockPool,
-    /// Clients whose input is held back. Their principals take turns.
+    /// The clients whose input is paused, served round-robin by principal (token or address).
     backpressured: FairQueue<Principal, ConnId>,
     /// Some held-back clients are waiting for room in the node, so new input must not overtake
     /// them.
@@ -61,7 +60,7 @@ pub struct Server {
     overtaking_bytes: usize,
     /// Connections that are migrated to other groups' threads at the end of the turn.
     migrating: Vec<ConnId>,
-    /// A change of the members was handled after the node had ended its turn.
+    /// Set if a request gave the node work after [`Node::end_turn`], so the loop must not sleep.
     needs_turn: bool,
     started: Instant,
     resources: Resources,
@@ -70,14 +69,14 @@ pub struct Server {
     replies: Vec<Reply>,
 }
 
-/// Called once, with the founding of the cluster.
+/// A callback that runs once, when the result of `loggos init` is known.
 type WhenFounded = Box<dyn FnOnce(&Founding)>;
 
 /// Reports the process's CPU and memory usage. Supplied by the code that starts the server.
 pub(crate) type Resources = fn() -> ResourceStatus;
 
-/// Drives the server until [`Event::Woken`] asks it to stop and the shutdown is done
-/// ([`super::shutdown`]), or it is asked again.
+/// Runs the server's event loop. The first [`Event::Woken`] starts a graceful shutdown
+/// ([`super::shutdown`]), and a second one stops the loop at once.
 ///
 /// # Errors
 /// When the log or the ring has failed. Nothing has been sent since: the process must end.
@@ -102,7 +101,7 @@ pub enum Turn {
 }
 
 impl Server {
-    /// Serves clients and peers with `node`. `io` must listen, now or later.
+    /// Creates a server for `node`. The caller is responsible for listening on the node's port.
     pub fn new(node: Node, pool: BlockPool, now: Instant, resources: Resources) -> Server {
         let numbers = LogNumbers::new(node.options().group, node.identity().group_count);
         Server {
@@ -144,7 +143,7 @@ impl Server {
         Server { authorizer: Authorizer::new(options, &self.node), ..self }
     }
 
-    /// Sets the most connections by kind.
+    /// Sets the limits on clients and pending handshakes.
     pub fn limit_connections(&mut self, limits: ConnectionLimits) {
         self.clients.set_limits(limits);
     }
@@ -243,7 +242,7 @@ impl Server {
         Wait::AtMost(deadline.map_or(SLEEP_MAX, |deadline| deadline.since(now).min(SLEEP_MAX)))
     }
 
-    /// Whether another thread may end the loop's sleep with a result, and without an event.
+    /// Whether a worker thread has a job in progress. Its result wakes the loop without an event.
     pub fn awaits_threads(&self) -> bool {
         self.node.has_tier_jobs()
     }
@@ -263,7 +262,7 @@ impl Server {
         io.turn(wait, events).map_err(NodeFailure::Ring)?;
         let woken_at = io.now();
         if self.shutdown.stage() == StopStage::Leaving {
-            // The last replies have been submitted.
+            // The last replies have now been submitted, so the loop can stop.
             events.clear();
             return Ok(Turn::Stop);
         }

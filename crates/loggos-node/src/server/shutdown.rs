@@ -34,7 +34,6 @@ pub enum StopStage {
     Leaving,
 }
 
-/// The shutdown of one server.
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
     stage: StopStage,
@@ -45,7 +44,7 @@ impl Shutdown {
         self.stage
     }
 
-    /// When the present stage ends, whatever happens.
+    /// The time at which the current stage times out.
     pub(super) fn deadline(&self) -> Option<Instant> {
         match self.stage {
             StopStage::Transferring(until) | StopStage::Checkpointing(until) => Some(until),
@@ -63,7 +62,7 @@ impl Shutdown {
         false
     }
 
-    /// Begins the next stage, if the present one is done.
+    /// Begins the next stage, if the current one is done.
     pub(super) fn advance(&mut self, now: Instant, node: &mut Node) {
         if !self.is_stage_done(now, node) {
             return;
@@ -84,7 +83,7 @@ impl Shutdown {
         match self.stage {
             StopStage::Serving => false,
             StopStage::Transferring(until) => until <= now || node.gate().has_resigned(),
-            // A member that can take over may have appeared meanwhile: it gets the leadership.
+            // Check the leadership again, because a successor may have connected in the meantime.
             StopStage::Checkpointing(until) => {
                 until <= now
                     || !node.log().has_unfinished_checkpoint() && node.gate().has_resigned()

@@ -30,7 +30,7 @@ pub(super) fn check_side_effects(
     let what = match *request {
         Request::Trim { log, fence: Some(fence), .. } => {
             match node.machine().logs().get(log.within_group()) {
-                // An unapplied slot may still create the log.
+                // Fail, so that the check is repeated: an unapplied slot may create the log.
                 None => return Err(RequestError::no_such_log(log)),
                 Some(log) if fence > log.fence && token.sees(&log.config.name) => {
                     "raise the fence of this log, which needs `append`"

@@ -9,8 +9,8 @@ pub(crate) type Frame<'a, B = BlockBuf> = loggos_protocol::Frame<'a, B>;
 /// Decodes the frames of one connection of a node.
 pub type FrameDecoder<B = BlockBuf> = loggos_protocol::FrameDecoder<B>;
 
-/// The payload as a sealed batch; the no-op when there is none. Copies it once if it lay in the
-/// received chunk, not at all if it was assembled.
+/// Converts the payload into a batch, or into the no-op if it is empty. Copies the bytes only if
+/// the frame borrows them from the receive buffer.
 ///
 /// # Errors
 /// The payload's checksum does not match.

@@ -67,7 +67,7 @@ pub fn decode_fields(bytes: &[u8]) -> bool {
         | decode_message(frame, &pool).is_ok()
 }
 
-/// Reads the records of a block, with their envelopes. Each has one encoding only.
+/// Decodes each record of a block, and checks that encoding it again gives the same bytes.
 fn read_records(block: &[u8]) {
     let fits = Records::new(block).flatten().filter(|record| record.size() <= RECORD_BYTES_MAX);
     for record in fits {

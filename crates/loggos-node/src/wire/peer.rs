@@ -18,21 +18,21 @@ use loggos_protocol::{
 
 use super::buffers::{Frame, into_batch, stamp_of};
 
-/// Values smaller than this are copied after the frame's head, because a separate part in a
+/// Values smaller than this are copied into the frame's buffer, because a separate part in a
 /// vectored send costs more than the copy.
 pub(crate) const INLINE_VALUE_BYTES_MAX: usize = 2 * KIB;
-/// The most slots that one promise can report.
+/// The maximum number of slots that one promise can report.
 pub(crate) const PROMISE_SLOTS_MAX: usize = 64 * KIB;
 
 // A promise must be able to report every slot that a replica may have accepted ahead.
 const _: () = assert!(ACCEPT_AHEAD_SLOTS_LIMIT as usize <= PROMISE_SLOTS_MAX);
 
-/// Slot, ballot (round, node) and checksum.
+/// The encoded size of an accepted slot: slot, ballot round, ballot node and checksum.
 const ACCEPTED_SLOT_SIZE: usize = 8 + 8 + 2 + 4;
 
 const _: () = assert!(PROMISE_SLOTS_MAX * ACCEPTED_SLOT_SIZE <= PAYLOAD_SIZE_MAX);
 
-/// Fields that only nodes send.
+/// Decodes the field types that appear only in messages between nodes.
 trait PeerFields {
     fn ballot(&mut self) -> Result<Ballot, WireError>;
     fn slot(&mut self) -> Result<Slot, WireError>;
@@ -285,22 +285,21 @@ fn put_snapshot_meta<'m>(
 pub struct Alive {
     /// The sender's number for the connection that carries this keepalive.
     pub line: u64,
-    /// The number that the receiver last announced for the connection that it dialled; 0 if
-    /// unknown.
+    /// The `line` of the connection in the opposite direction, or 0 if the sender does not know it.
     pub heard_line: u64,
-    /// Bytes that have arrived on that connection.
+    /// The bytes that the sender has received on the connection `heard_line`.
     pub heard_bytes: u64,
     /// The durable progress of all members as known to the sender, including its own. Relaying it
     /// spreads reports that only one member has seen.
     pub extents: Vec<(NodeId, Extent)>,
-    /// Both checkpoints of the sender cover the slots up to here: it will never ask for them.
+    /// The sender has checkpointed all slots up to this one, and will never request them again.
     pub covered: Slot,
     /// The sender durably holds the start of this epoch and every retained record before it. 0
     /// while the sender lacks any of them.
     pub held: Epoch,
     /// The sender's time of day, in milliseconds since 1970.
     pub time_of_day_ms: u64,
-    /// Left out for peers whose handshake shows that they do not know feature level 7.
+    /// The sender's free capacity. Omitted for receivers that do not support feature level 7.
     pub resources: Option<Resources>,
 }
 
@@ -308,17 +307,17 @@ pub struct Alive {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
     pub level: RoomLevel,
-    /// How many bytes of appends fit before its reserve. `None`: more than can be in flight.
+    /// The disk space left for appends. `None` if it exceeds all that can be in flight.
     pub append_bytes: Option<u64>,
-    /// The member's key spaces have used up their share of its memory.
+    /// Whether the member's key spaces have used up their share of its memory.
     pub lacks_key_memory: bool,
-    /// The member cannot use the tier's store.
+    /// Whether the member cannot use the tier's store.
     pub lacks_store: bool,
-    /// The member has no clients, so it does not need to learn of chosen slots promptly.
+    /// Whether the member has no clients, so it does not need to learn of chosen slots promptly.
     pub has_no_clients: bool,
-    /// The member's segments are too small for huge entries.
+    /// Whether the member's segments are too small for huge entries.
     pub has_small_segments: bool,
-    /// The first slot with a record that its state retains.
+    /// The first slot that holds a record which the member still retains.
     pub first_needed: Slot,
 }
 
@@ -339,7 +338,7 @@ impl Resources {
         })
     }
 
-    /// Whether the leader must learn of the change before it admits more.
+    /// Whether any field but `first_needed` has changed, so that peers must be told at once.
     pub(crate) fn differs_urgently(&self, earlier: &Resources) -> bool {
         *self != Resources { first_needed: self.first_needed, ..*earlier }
     }
@@ -564,7 +563,7 @@ fn snapshot_message(
     })
 }
 
-/// Fills in the value, now that the fields have been read.
+/// Moves the frame's payload into the value field of the decoded `message`.
 fn with_value(
     mut message: Message<Batch>,
     frame: Frame<'_>,

@@ -79,7 +79,7 @@ fn snapshot_message() -> impl Strategy<Value = SnapshotMessage<Vec<u8>>> {
     ]
 }
 
-/// Every message, with bytes for its value.
+/// Generates every kind of message, with plain bytes as the value type.
 fn message() -> impl Strategy<Value = Message<Vec<u8>>> {
     prop_oneof![
         (ballot(), slot()).prop_map(|(ballot, chosen)| Message::PreVote { ballot, chosen }),
@@ -451,7 +451,7 @@ fn unknown_kinds_and_kinds_out_of_place_are_told_apart() {
         decode_message(frame, &pool).err(),
         Some(WireError::UnexpectedKind { kind, expected: "a peer message" })
     );
-    // A kind of a later version, with a good checksum.
+    // Patch in an unknown frame kind, as a newer version might send, and fix the checksum.
     out[4..6].copy_from_slice(&999u16.to_le_bytes());
     let checksum = Checksum::of_parts(&[&out[..28], &out[32..]]);
     out[28..32].copy_from_slice(&checksum.0.to_le_bytes());

@@ -23,12 +23,12 @@ use crate::node::catch_up::layout_table::LayoutTable;
 use crate::node::catch_up::log_reader::AppliedSlots;
 use crate::node::{NodeFailure, NodeOptions, seam};
 
-/// Why nothing more is applied.
+/// The reason why the applier has halted.
 #[derive(Debug)]
 enum Halt {
-    /// The slot was written by a newer version.
+    /// The slot was written by a newer version of Loggos.
     NewerVersion(Slot, BatchError),
-    /// After the slot, the state differs from that of these members, a majority.
+    /// After this slot, the local state differs from the state of these members, a majority.
     Diverged(Slot, Vec<NodeId>),
     /// The node was removed from the cluster.
     Removed,
@@ -43,13 +43,12 @@ pub(crate) struct Applier {
     session_limits: SessionLimits,
     logs_max: usize,
     machine: StateMachine,
-    /// The incremental encoding of an earlier state, for a checkpoint.
+    /// The checkpoint that is being encoded, a slice at a time, while newer slots are applied.
     encoding: Option<StateEncoding>,
-    /// The incremental encoding of an earlier state, for a peer that needs a snapshot.
+    /// The snapshot for a peer that is being encoded, a slice at a time.
     snapshot_encoding: Option<StateEncoding>,
-    /// The layouts of slots that the last snapshot covers and the log lacks.
+    /// The record positions of slots that were skipped by a snapshot and are not yet fetched.
     layouts: LayoutTable,
-    /// The outcomes of the last slot.
     outcomes: Vec<CommandOutcome>,
     cache: SlotCache,
     /// Logs that have grown or were deleted since [`Applier::take_changed_logs`].
@@ -63,7 +62,7 @@ pub(crate) struct Applier {
 }
 
 impl Applier {
-    /// The state before the first slot.
+    /// Creates an applier with an empty state machine.
     pub(crate) fn new(options: &NodeOptions) -> Applier {
         let own = options.identity.node;
         let peers = options.identity.member_ids().into_iter().filter(|id| *id != own);
@@ -142,8 +141,8 @@ impl Applier {
 
     // ---- service ----------------------------------------------------------------------------
 
-    /// Installs the state of a newer snapshot while the node is serving. `layouts` describes the
-    /// covered slots that the log lacks.
+    /// Installs the state of a newer snapshot while the node is serving. `layouts` holds the record
+    /// positions of the slots that the snapshot skips.
     pub(crate) fn install(&mut self, machine: StateMachine, layouts: LayoutTable) {
         assert!(!self.is_encoding(), "the log writes a snapshot or a checkpoint, not both");
         (self.layouts, self.snapshot_encoding) = (layouts, None);
@@ -193,15 +192,15 @@ impl Applier {
         Some((layout, hash))
     }
 
-    /// Adds the slot just applied to the hash of the state, and compares that with the peers' if it
-    /// is time for it.
+    /// Adds the slot just applied to the state hash. Every `state_hash_interval` slots, compares
+    /// the hash with the peers' and returns it.
     fn hash_state(&mut self, value: Checksum) -> Option<SlotStateHash> {
         let hash = self.machine.hash_applied(value, &self.outcomes, self.state_hash_interval)?;
         self.compare(hash);
         Some(hash)
     }
 
-    /// A peer reports the hash of its state after a slot.
+    /// Called when a peer reports the hash of its state after a slot.
     pub(crate) fn on_peer_state(&mut self, peer: NodeId, hash: SlotStateHash) {
         self.divergence.record(peer, hash);
         let own = self.machine.state_hashes();
@@ -220,7 +219,7 @@ impl Applier {
         }
     }
 
-    /// The states are compared among these members from now on.
+    /// Sets the members with which this replica compares its state hash.
     pub(crate) fn set_members(&mut self, members: &[NodeId]) {
         let peers = members.iter().copied().filter(|id| *id != self.node);
         self.divergence = DivergenceDetector::new(peers);
@@ -234,7 +233,7 @@ impl Applier {
         ));
     }
 
-    /// The node was removed from the cluster, and must stop.
+    /// Halts because this node was removed from the cluster.
     pub(crate) fn halt_removed(&mut self) {
         self.halt = Some(Halt::Removed);
     }
@@ -245,7 +244,7 @@ impl Applier {
     }
 
     /// # Errors
-    /// Why nothing more is applied.
+    /// The reason why the applier has halted.
     pub(crate) fn check(&self) -> Result<(), NodeFailure> {
         let group = self.group;
         match &self.halt {
@@ -280,7 +279,7 @@ impl Applier {
         AppliedSlots { cache: &self.cache, layouts: &self.layouts }
     }
 
-    /// The layouts that came with a snapshot, for slots that the log lacks.
+    /// The record positions of slots that were skipped by a snapshot and are not yet fetched.
     pub(crate) fn layouts(&self) -> &LayoutTable {
         &self.layouts
     }
@@ -326,7 +325,7 @@ impl Applier {
         self.machine.state_hashes().back().copied()
     }
 
-    /// Peers whose state differed at the last comparison, with its slot.
+    /// The peers whose state hash differed at the last comparison, each with the slot compared.
     pub(crate) fn differing_peers(&self) -> &[(NodeId, Slot)] {
         self.divergence.differing()
     }

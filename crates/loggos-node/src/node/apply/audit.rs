@@ -21,7 +21,7 @@ pub struct RecoveredState {
     pub accepted: Vec<(Slot, Ballot, Checksum)>,
     /// The number of entries in the log.
     pub entries: u64,
-    /// Bytes of a torn tail that were cut.
+    /// The bytes of an incomplete last write that recovery truncated.
     pub torn_bytes: u64,
     /// Whether the replica may vote, which requires that no damaged entries were truncated.
     pub votes: bool,
@@ -29,9 +29,9 @@ pub struct RecoveredState {
     pub cut: bool,
     /// The number of damaged index footers.
     pub footers_damaged: u32,
-    /// Whether one copy of the promise was repaired from the other.
+    /// Whether one of the two on-disk copies of the promised ballot was restored from the other.
     pub promise_repaired: bool,
-    /// The slot of the restored checkpoint (0: none), and its state, encoded.
+    /// The slot and encoded state of the restored checkpoint. The slot is 0 if there was none.
     pub checkpoint: (Slot, Vec<u8>),
 }
 
@@ -40,9 +40,9 @@ pub struct RecoveredState {
 pub struct Audit {
     is_on: bool,
     recovered: RecoveredState,
-    /// Applied since the last [`Audit::take_applied`].
+    /// The slots applied since the last [`Audit::take_applied`].
     applied: Vec<AppliedSlot>,
-    /// The snapshots installed since then: the slot and the state after it, encoded.
+    /// The slot and encoded state of each snapshot since the last [`Audit::take_installed`].
     installed: Vec<(Slot, Vec<u8>)>,
 }
 
@@ -51,21 +51,20 @@ impl Audit {
         Audit { is_on, ..Audit::default() }
     }
 
-    /// A slot was applied.
     pub(crate) fn on_applied(&mut self, applied: impl FnOnce() -> AppliedSlot) {
         if self.is_on {
             self.applied.push(applied());
         }
     }
 
-    /// A checkpoint was restored, and nothing has been replayed yet.
+    /// Called when a checkpoint was restored, and nothing has been replayed yet.
     pub(crate) fn on_restored(&mut self, machine: &StateMachine) {
         if self.is_on && machine.applied() > Slot::NONE {
             self.recovered.checkpoint = (machine.applied(), machine.encode());
         }
     }
 
-    /// A snapshot has replaced the state.
+    /// Called when a snapshot has replaced the state.
     pub(crate) fn on_installed(&mut self, machine: &StateMachine) {
         if self.is_on {
             self.installed.push((machine.applied(), machine.encode()));
@@ -95,7 +94,6 @@ impl Audit {
         };
     }
 
-    /// The state that startup recovered.
     pub(crate) fn recovered(&self) -> &RecoveredState {
         &self.recovered
     }

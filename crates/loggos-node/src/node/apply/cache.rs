@@ -9,9 +9,9 @@ use std::rc::Rc;
 
 use loggos_base::{Ballot, Batch, LogId, Position, PositionIndex, Slot, SlotLayout};
 
-/// What a span costs in memory, its entry in the position index included, in bytes.
+/// The estimated bytes of bookkeeping for each span, which is one log's records in one slot.
 const SPAN_COST: usize = 48;
-/// A cache that has grown shrinks this many times more slowly.
+/// The cache gives up extra capacity this many times more slowly than it gains it.
 const SHRINK_DIVISOR: usize = 16;
 
 /// A slot that was applied to the state machine.
@@ -21,23 +21,23 @@ pub struct AppliedSlot {
     pub slot: Slot,
     /// The ballot of the value in this replica's log.
     pub ballot: Ballot,
-    /// The positions of its records, and which of its commands had no effect.
+    /// The positions of the slot's records, and which of its commands had no effect.
     pub layout: Rc<SlotLayout>,
     /// The value of the slot.
     pub batch: Batch,
 }
 
-/// Consecutive slots, up to the last applied one.
+/// A cache of consecutive slots that ends with the last applied one.
 #[derive(Debug)]
 pub(crate) struct SlotCache {
     slots: VecDeque<AppliedSlot>,
     positions: PositionIndex,
     bytes: usize,
     bytes_max: usize,
-    /// The cache exceeds `bytes_max` by this much while readers lag behind it.
+    /// Capacity in addition to `bytes_max`, granted when slow readers miss the cache.
     extra_bytes: usize,
     extra_bytes_max: usize,
-    /// The bytes of recent cache misses for which the cache has yet to grow.
+    /// Bytes that readers had to fetch from disk, and that are not yet added to `extra_bytes`.
     missed_bytes: usize,
 }
 

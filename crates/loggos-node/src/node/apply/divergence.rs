@@ -21,14 +21,12 @@ pub(crate) enum Comparison {
     Equal,
     /// Some peers differ from this replica, but no majority agrees on another state.
     PeersDiffer {
-        /// The slot after which they were compared.
         slot: Slot,
         /// The peers that differ from this replica.
         peers: Vec<NodeId>,
     },
     /// A majority of the members agrees on another state than this replica's.
     Minority {
-        /// The slot after which they were compared.
         slot: Slot,
         /// The members of that majority.
         peers: Vec<NodeId>,
@@ -41,7 +39,7 @@ pub(crate) struct DivergenceDetector {
     /// The number of members, this replica included.
     members: usize,
     peers: Vec<(NodeId, VecDeque<SlotStateHash>)>,
-    /// Peers that differed at the last comparison, with its slot.
+    /// The peers whose state hash differed at the last comparison, each with the slot compared.
     differing: Vec<(NodeId, Slot)>,
 }
 
@@ -92,7 +90,6 @@ impl DivergenceDetector {
         Comparison::PeersDiffer { slot, peers }
     }
 
-    /// Peers that differed when they were last compared, with the slot.
     pub(crate) fn differing(&self) -> &[(NodeId, Slot)] {
         &self.differing
     }

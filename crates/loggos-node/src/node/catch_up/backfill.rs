@@ -22,10 +22,10 @@ use crate::node::peers::links::Peers;
 
 /// The approximate size of the values in one request.
 const FETCH_BYTES: usize = MIB;
-/// The most slots that are asked for at a time.
+/// The maximum number of slots that are asked for at a time.
 const FETCH_SLOTS_MAX: u64 = 256;
 
-/// The minimum number of attempts before a slot is skipped until the next round. With more peers
+/// The minimum number of attempts before a slot is skipped until the next pass. With more peers
 /// than this, there is one attempt per peer.
 const ATTEMPTS_MIN: usize = 4;
 /// The pause before slots that no peer had are asked for again.
@@ -37,33 +37,33 @@ struct Asked {
     last: Slot,
     /// When to give up and ask another peer.
     deadline: Instant,
-    /// The peer has answered that it lacks the slot.
+    /// Whether the peer has answered that it lacks the slot.
     is_refused: bool,
 }
 
-/// The fetching of slots that a snapshot covers.
+/// Fetches the applied slots that are missing from the local log.
 #[derive(Debug)]
 pub(crate) struct Backfill {
     answer_timeout: Duration,
     /// The peer that is asked, or was asked last.
     source: Option<NodeId>,
     asked: Option<Asked>,
-    /// The layout of the slot whose value comes next.
+    /// The record positions of the next slot. A peer sends them just before the slot's value.
     layout: Option<(Slot, Rc<SlotLayout>)>,
     /// The last append that is not yet durable. The next request waits for it.
     unwritten: Option<AppendId>,
-    /// Bytes of the last value.
+    /// The size of the last fetched value, used to estimate how many slots to request.
     typical_bytes: usize,
-    /// Peers in a row that did not answer.
+    /// The number of consecutive requests that failed to deliver a slot.
     attempts: usize,
     /// The slot at which this pass over the missing slots resumes: just after the last slot that no
     /// peer could supply. `Slot::NONE` at the start of a pass.
     from: Slot,
     pause_until: Option<Instant>,
     fetched: u64,
-    /// In this round over the missing slots, some peer was away or silent.
+    /// Whether a peer was disconnected or timed out during this pass over the missing slots.
     has_silent_peer: bool,
-    /// In the last round, every peer has refused every slot that is still missing.
+    /// Whether, in the last pass, every peer replied that it lacks all of the missing slots.
     is_exhausted: bool,
     /// The records in the missing slots, if they were computed at startup.
     gaps: Option<Gaps>,
@@ -88,7 +88,6 @@ impl Backfill {
         }
     }
 
-    /// How many slots were fetched since the node started.
     pub(crate) fn fetched(&self) -> u64 {
         self.fetched
     }
@@ -98,7 +97,7 @@ impl Backfill {
         self.gaps.as_ref().filter(|_| self.is_exhausted)
     }
 
-    /// A slot was applied, and may hold copies of missing records.
+    /// Updates the gaps after a slot is applied, because it may hold copies of missing records.
     pub(crate) fn on_applied(&mut self, layout: &SlotLayout) {
         self.gaps.iter_mut().for_each(|gaps| gaps.note_applied(layout));
     }
@@ -176,7 +175,7 @@ impl Backfill {
         self.layout = decode_layout(layout.value()).ok().map(|layout| (slot, Rc::new(layout)));
     }
 
-    /// The layout of this slot, if its value comes next.
+    /// Returns the layout stored by [`Backfill::on_layout`], if it belongs to `slot`.
     pub(crate) fn layout_of(&self, slot: Slot) -> Option<Rc<SlotLayout>> {
         self.layout.as_ref().filter(|(of, _)| *of == slot).map(|(_, layout)| layout.clone())
     }
@@ -192,12 +191,13 @@ impl Backfill {
     ) {
         let Some((_, layout)) = self.layout.take().filter(|(of, _)| *of == slot) else { return };
         if !log.takes_any_entry() {
-            // The rest is requested again when there is room.
+            // Drop the request. The remaining slots are requested again when there is room.
             self.asked = None;
             return;
         }
         if !log.has_room_for_copy(value.value_size()) {
-            // The source has the slot, so it is not unavailable. It is requested after the timeout.
+            // The peer does have the slot, so reset the failure count. The request is repeated
+            // after its timeout.
             self.attempts = 0;
             return;
         }
@@ -224,7 +224,7 @@ impl Backfill {
         }
     }
 
-    /// Every append up to `upto` is durable.
+    /// Called when every append up to `upto` is durable.
     pub(crate) fn on_written(&mut self, upto: AppendId) {
         _ = self.unwritten.take_if(|append| *append <= upto);
     }

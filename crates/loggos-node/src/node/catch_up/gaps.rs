@@ -14,13 +14,13 @@ use loggos_io::Storage;
 use loggos_log::{Log, LogError};
 use loggos_state::{KeptRun, Logs};
 
-/// The kept records that a log on disk lacks.
+/// The retained records that are missing from this replica's disk.
 #[derive(Debug)]
 pub struct Gaps {
-    /// The highest slot that the log lacked. It stands for all of them in the status, and in a
-    /// request to abandon them.
+    /// The highest missing slot. The status, and an operator's request to give up the lost records,
+    /// use this one number to refer to all missing slots.
     last_slot: Slot,
-    /// The parts of each log's runs that no slot holds, by position.
+    /// The missing ranges of records of each log, sorted by position.
     by_log: BTreeMap<LogId, Vec<KeptRun>>,
 }
 
@@ -51,7 +51,7 @@ impl Gaps {
         self.close(layout, |gap| gap.is_original != layout.is_relocated() && gap.slot <= slot);
     }
 
-    /// A slot was applied after the gaps were worked out. Any copies in it are the newest ones.
+    /// Closes the gaps that a newly applied slot fills with records copied by segment compaction.
     pub(crate) fn note_applied(&mut self, layout: &SlotLayout) {
         self.close(layout, |_| layout.is_relocated());
     }
@@ -81,7 +81,7 @@ impl Gaps {
         gaps.iter().find(|gap| (gap.first..gap.end).contains(&position)).map(|gap| gap.end)
     }
 
-    /// The missing positions that `logs` still keeps on disk, by log and position.
+    /// The ranges of missing positions that `logs` has neither trimmed nor moved to the tier.
     pub fn kept<'a>(&'a self, logs: &'a Logs) -> impl Iterator<Item = (LogId, Range<u64>)> + 'a {
         let gaps =
             self.by_log.iter().flat_map(|(log, gaps)| gaps.iter().map(move |gap| (log, gap)));

@@ -1,4 +1,4 @@
-//! Decides which layouts a replica asks for before it installs a snapshot.
+//! Decides which slot layouts (record positions) a replica asks for before it installs a snapshot.
 //!
 //! The table has room for the newest slots only, and the size of their layouts is not known in
 //! advance. So they are fetched in windows, from the snapshot's slot downwards, and each window is
@@ -21,9 +21,9 @@ pub(super) struct LayoutFetch {
     /// The slot of the snapshot.
     highest: Slot,
     bytes_max: usize,
-    /// The first slot of the present window.
+    /// The first slot of the current window.
     window_first: Slot,
-    /// The slots of that window that are still awaited. `None`: the fetch is done.
+    /// The first and last slot still awaited in the current window. `None` once the fetch is done.
     awaited: Option<(Slot, Slot)>,
 }
 
@@ -36,18 +36,18 @@ impl LayoutFetch {
         fetch
     }
 
-    /// The first and the last slot to ask for. `None`: the fetch is done.
+    /// The first and the last slot to ask for. `None` if the fetch is done.
     pub(super) fn awaited(&self) -> Option<(Slot, Slot)> {
         self.awaited
     }
 
-    /// Whether an answer that begins with `first` is the awaited one.
+    /// Whether a reply that starts at slot `first` answers the outstanding request.
     pub(super) fn awaits(&self, first: Slot) -> bool {
         self.awaited.is_some_and(|(awaited, _)| awaited == first)
     }
 
-    /// The awaited rows up to `last` have been added to `table`. Returns whether that completes the
-    /// window.
+    /// Advances the fetch after the rows up to slot `last` were added to `table`. Returns whether
+    /// the current window is complete.
     pub(super) fn on_rows(&mut self, last: Slot, table: &mut LayoutTable) -> bool {
         if table.shrink_to(self.bytes_max) {
             self.lowest = self.window_first;

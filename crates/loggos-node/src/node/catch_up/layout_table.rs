@@ -33,9 +33,9 @@ use loggos_base::{Ballot, Checksum, NodeId, Slot, SlotLayout};
 use loggos_log::{decode_layout, encode_layout, encoded_layout_bytes};
 use loggos_protocol::FieldWriter;
 
-/// The most bytes of rows in a table: about 300,000 slots of one log, or 250 that each have records
-/// of 4,000 logs. It covers what a replica that is behind may have accepted: 32 MiB of values,
-/// whose layouts take less than half of that. On a full disk, a replica keeps fewer rows.
+/// The size limit of a table: about 300,000 slots with one log each, or 250 with 4,000 logs each. A
+/// lagging replica accepts at most 32 MiB of values, whose layouts are less than half as large, so
+/// they always fit. On a full disk, a replica keeps fewer rows.
 pub(crate) const TABLE_BYTES_MAX: usize = 16 * MIB;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgT1");
@@ -60,7 +60,6 @@ impl ChosenSlot {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LayoutTable {
     slots: BTreeMap<Slot, ChosenSlot>,
-    /// The size of all rows.
     bytes: usize,
 }
 
@@ -107,7 +106,7 @@ impl LayoutTable {
         self.shrink_to(TABLE_BYTES_MAX);
     }
 
-    /// Forgets the slots that the log holds, or that nobody needs.
+    /// Keeps only the rows of the slots for which `is_missing` returns true.
     pub(crate) fn retain(&mut self, is_missing: impl Fn(Slot) -> bool) {
         self.slots.retain(|slot, _| is_missing(*slot));
         self.bytes = self.slots.values().map(ChosenSlot::row_bytes).sum();
@@ -115,8 +114,8 @@ impl LayoutTable {
 
     // ---- in checkpoints ---------------------------------------------------------------------
 
-    /// Puts the table before the encoded state machine, if it is not empty: magic, u32 bytes of the
-    /// rows, the rows, and a checksum of all that.
+    /// Prepends the table to the encoded state `machine`, unless the table is empty. The format is
+    /// a magic number, the size of the rows as a u32, the rows, and a checksum.
     pub(crate) fn encode_before(&self, machine: Vec<u8>) -> Vec<u8> {
         if self.slots.is_empty() {
             return machine;

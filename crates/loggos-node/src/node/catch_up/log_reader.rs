@@ -27,9 +27,9 @@ use crate::node::{NodeLimits, Reply, RequestHandle};
 enum Reader {
     Client(RequestHandle),
     Peer(StreamKey),
-    /// The node itself, for its compaction.
+    /// This node's segment compaction.
     Own,
-    /// The node itself, for a round of tiering.
+    /// This node's scan for records to upload to the object store.
     Scan,
 }
 
@@ -38,9 +38,9 @@ enum Reader {
 pub(crate) enum StreamKind {
     /// Chosen slots, which the peer applies.
     Learn,
-    /// Slots that its snapshot covers, each with its layout.
+    /// Old slots that the peer skipped by installing a snapshot, each with its record positions.
     Covered,
-    /// The layouts of slots, without their values.
+    /// Only the record positions of slots, without their values.
     Layouts,
 }
 
@@ -67,15 +67,13 @@ struct StreamRead {
 /// The slots that are being sent to a peer.
 #[derive(Debug)]
 struct Stream {
-    /// The next slot to send.
     next: Slot,
-    /// The last slot to send.
     last: Slot,
     /// The reads of `next` and of the slots after it, without a gap.
     reads: VecDeque<StreamRead>,
     /// Bytes that have been read and wait to be sent.
     read_bytes: usize,
-    /// Bytes of the last read that completed.
+    /// The size of the last completed read, used as an estimate for the reads in flight.
     typical_bytes: usize,
 }
 
@@ -85,8 +83,8 @@ impl Stream {
         self.reads.back().map_or(self.next, |read| read.slot.next())
     }
 
-    /// Whether another read may start. `in_flight`: reads for the peer, those of its earlier
-    /// streams included.
+    /// Whether the limits allow another read. `in_flight` counts all reads for the peer, including
+    /// those of replaced streams.
     fn has_room(&self, in_flight: usize, limits: &NodeLimits) -> bool {
         let done = self.reads.iter().filter(|read| read.content.is_some()).count();
         done + in_flight < limits.peer_reads_max
@@ -105,7 +103,7 @@ impl Stream {
 /// A message of layouts is filled to at least this size, if enough layouts are ready.
 const LAYOUTS_BYTES: usize = 16 * KIB;
 
-/// Where the slots for a peer come from, besides the disk.
+/// The in-memory sources of the slots that are sent to peers.
 #[derive(Clone, Copy)]
 pub(crate) struct AppliedSlots<'a> {
     pub cache: &'a SlotCache,
@@ -139,7 +137,6 @@ impl Stream {
     }
 }
 
-/// Queues a slot for a peer.
 fn push_slot(peers: &mut Peers, (to, kind): StreamKey, slot: Slot, content: SlotContent) {
     let SlotContent { ballot, layout, batch: value } = content;
     if kind == StreamKind::Learn {
@@ -162,9 +159,9 @@ pub(crate) struct LogReader {
     /// The number of reads in flight for each peer.
     in_flight: BTreeMap<StreamKey, usize>,
     last_handle: u64,
-    /// The node's own latest read, and its result once it has completed.
+    /// The latest read for segment compaction, and its result once it has completed.
     own: Option<(ReadHandle, Option<Result<ReadEntry, ReadError>>)>,
-    /// The reads of a round of tiering, in order, each with its result once it has completed.
+    /// The reads for an upload to the object store, in order, each with its result once known.
     scan: VecDeque<(ReadHandle, Slot, Option<ReadResult>)>,
     /// An ordered map, so that peers are served in a deterministic order and simulations are
     /// reproducible.
@@ -214,7 +211,7 @@ impl LogReader {
         }
     }
 
-    /// Begins a read for a client: [`Reply::Read`] follows.
+    /// Registers a client's read. Its result is delivered as a [`Reply::Read`].
     pub(crate) fn begin_client_read(&mut self, handle: RequestHandle) -> ReadHandle {
         self.begin(Reader::Client(handle))
     }
@@ -237,7 +234,7 @@ impl LogReader {
         self.own.as_mut()?.1.take()
     }
 
-    /// Reads a slot for a round of tiering: [`LogReader::take_scanned`] has the results in order.
+    /// Starts reading a slot for an upload. [`LogReader::take_scanned`] returns results in order.
     pub(crate) fn read_for_scan<I: Io>(
         &mut self,
         io: &mut I,
@@ -265,7 +262,7 @@ impl LogReader {
         self.scan.clear();
     }
 
-    /// The log has rejected the read: it will not complete.
+    /// Forgets a read that the log has rejected, and that will therefore never complete.
     pub(crate) fn abort(&mut self, handle: ReadHandle) {
         self.end(handle);
     }
@@ -288,7 +285,7 @@ impl LogReader {
         reader
     }
 
-    /// A read has completed. What was read for a peer is sent by the next [`LogReader::pump`].
+    /// Handles a completed read. A slot read for a peer is sent by the next [`LogReader::pump`].
     pub(crate) fn on_read(
         &mut self,
         handle: ReadHandle,
@@ -459,7 +456,7 @@ impl LogReader {
             }
             let has_reads = !stream.reads.is_empty();
             if has_reads && to.1 == StreamKind::Layouts {
-                // The read in flight also loads the layouts of the following slots.
+                // Wait for the read in flight, which also loads the following slots' layouts.
                 return Ok(());
             }
             let handle = self.begin(Reader::Peer(to));
@@ -495,7 +492,7 @@ mod tests {
         (reader, handles)
     }
 
-    /// Begins a read of the slot for the present stream.
+    /// Begins a read of the slot for the current stream.
     fn read(reader: &mut LogReader, slot: u64) -> ReadHandle {
         let handle = reader.begin(Reader::Peer(PEER));
         let read = StreamRead { slot: Slot(slot), handle, content: None };
@@ -570,7 +567,7 @@ mod tests {
         assert!(!has_room(&reader), "the number of reads is bounded, too");
     }
 
-    /// A peer that asks for other slots each time has no more reads in flight than any other.
+    /// A peer cannot exceed its limit of reads in flight by requesting different slots each time.
     #[test]
     fn reads_of_replaced_streams_are_counted() {
         let mut reader = LogReader::default();

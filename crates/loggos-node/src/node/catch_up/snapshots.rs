@@ -39,7 +39,7 @@ use crate::node::peers::links::Peers;
 
 /// The pause between two chunks: about 64 MB/s at most.
 const CHUNK_PAUSE: Duration = Duration::from_millis(1);
-/// A state that nobody asks for is dropped after this time.
+/// An outgoing snapshot is dropped once no peer has requested a chunk for this long.
 const STATE_KEPT: Duration = Duration::from_secs(10);
 /// After this many unanswered requests in a row, a received state is abandoned for a newer one.
 const QUESTIONS_MAX: u32 = 16;
@@ -48,9 +48,9 @@ const QUESTIONS_MAX: u32 = 16;
 #[derive(Debug)]
 struct SentState {
     slot: Slot,
-    /// The first slot with a record that this state keeps.
+    /// The first slot that holds a record which is still retained in this state.
     first_needed: Slot,
-    /// `None` while it is being encoded.
+    /// The encoded state. `None` until the encoding is complete.
     bytes: Option<Vec<u8>>,
     until: Instant,
 }
@@ -70,9 +70,9 @@ enum Stage {
     Idle,
     /// The next chunk is requested at `ask_at`. If `is_asked`, that request is a retry.
     Receiving { state: Option<ReceivedState>, ask_at: Instant, is_asked: bool },
-    /// The state has come, and waits until it can be written.
+    /// The whole state has arrived, and waits to be written to disk.
     Received { state: Box<CompleteState>, bytes: Vec<u8> },
-    /// The state is being written to both checkpoints.
+    /// The state is being written to both of the log's checkpoint files.
     Writing(Box<CompleteState>),
 }
 
@@ -80,12 +80,12 @@ enum Stage {
 #[derive(Clone, Copy)]
 pub(crate) struct OwnState<'a> {
     pub applier: &'a Applier,
-    /// The slots that are accepted but not applied. Only filled while a complete state waits.
+    /// The slots that are accepted but not applied. Empty unless [`Snapshots::has_state`].
     pub accepted: &'a [AcceptedSlot],
     pub is_founded: bool,
-    /// Slots that the log lacks are fetched from here on.
+    /// The first slot to fetch from peers if it is missing locally.
     pub fetch_from: Slot,
-    /// How large a layout table may be for its checkpoints to fit the disk, if that is known.
+    /// The largest layout table with which a checkpoint still fits on the disk, if known.
     pub table_bytes_max: Option<usize>,
 }
 
@@ -94,9 +94,9 @@ pub(crate) struct OwnState<'a> {
 pub(crate) struct CompleteState {
     pub slot: Slot,
     pub machine: StateMachine,
-    /// The layouts of the covered slots that the node has not applied.
+    /// The record positions of the slots that this node will skip by installing the state.
     pub layouts: LayoutTable,
-    /// Which of those layouts are still awaited.
+    /// Tracks which rows of `layouts` have yet to arrive.
     fetch: LayoutFetch,
     /// The unapplied slots for which the log is known to hold the chosen value.
     pub confirmed: ConfirmedSlots,
@@ -139,9 +139,8 @@ impl CompleteState {
         false
     }
 
-    /// The peer to ask next: first the `source` of the state, then the peer that answered the last
-    /// request. Each peer that cannot answer costs a timeout, and there may be one request per
-    /// slot.
+    /// The peer that is known to respond: initially the snapshot's `source`, and later the peer
+    /// that answered the last request. Preferring it avoids a timeout for each slot.
     fn known_to_answer(&self, source: Option<NodeId>) -> Option<NodeId> {
         self.asked.map_or(source, |asked| (self.questions == 0).then_some(asked))
     }
@@ -165,8 +164,8 @@ impl CompleteState {
         None
     }
 
-    /// Handles a peer's layouts for the slots from `first` to `last`. If the window is incomplete,
-    /// waits up to `timeout` for the rest.
+    /// Handles a peer's layouts for the slots from `first` to `last`. If more were requested, waits
+    /// up to `timeout` for them.
     fn on_layouts(
         &mut self,
         (now, timeout): (Instant, Duration),
@@ -193,7 +192,7 @@ pub(crate) struct Snapshots {
     /// The pending chunk requests: peer, snapshot slot and byte offset.
     requests: Vec<(NodeId, Slot, u64)>,
     stage: Stage,
-    /// Some peer can be asked for the next chunk.
+    /// Whether some peer can be asked for the next chunk.
     has_source: bool,
     backfill: Backfill,
     counters: SnapshotCounters,
@@ -239,9 +238,9 @@ impl Snapshots {
 
     // ---- sending ----------------------------------------------------------------------------
 
-    /// The first slot that must stay in the log: the first one that is `needed`, or the one after
-    /// the state that is being sent. Without the latter the receiver could need another snapshot
-    /// as soon as it has this one, for ever.
+    /// The first slot that must stay in the log. This is `needed`, or lower while a snapshot is
+    /// being sent: the receiver must fetch the slots after the snapshot, and would need another
+    /// snapshot if they were gone.
     pub(crate) fn keep_from(&self, needed: Slot) -> Slot {
         self.sent.as_ref().map_or(needed, |sent| needed.min(sent.slot.next()))
     }
@@ -266,9 +265,9 @@ impl Snapshots {
         for (to, slot, offset) in std::mem::take(&mut self.requests) {
             let first_needed = applier.machine().first_needed_slot();
             let has_wanted = self.sent.as_ref().is_some_and(|sent| match slot {
-                // The state can be reused only if the log still holds all later slots. The log must
-                // also hold the state's records, unless a newer state needs the same ones: the
-                // receiver may have to ask about them.
+                // A new transfer can reuse the encoded state only if the log still holds all later
+                // slots. The receiver may also ask about the state's records, so they must be in
+                // the log too, unless a newer state would need the same slots.
                 Slot::NONE => {
                     sent.slot >= log.trimmed()
                         && (sent.first_needed > log.trimmed() || sent.first_needed == first_needed)
@@ -283,7 +282,8 @@ impl Snapshots {
                 is_fresh = true;
             }
             let sent = self.sent.as_mut().expect("it was just made");
-            // A member that keeps asking for a newer state must not keep this one alive.
+            // Repeated requests to start over do not extend an old state's lifetime, because the
+            // peer may need a newer state.
             if is_fresh || slot != Slot::NONE {
                 sent.until = now + STATE_KEPT;
             }
@@ -300,7 +300,7 @@ impl Snapshots {
             let chunk = &chunk[..chunk.len().min(self.chunk_bytes)];
             self.counters.sent += u64::from(offset + chunk.len() as u64 == size);
             if let Some(founding) = founding.filter(|_| offset == 0) {
-                // The receiver may have been away since before the cluster was founded.
+                // Send the cluster's founding record too, because the receiver may have missed it.
                 let founding = Batch::copy_of(peers.pool(), &founding.encode());
                 peers.push(to, &Message::Snapshot(SnapshotMessage::Founding(founding)));
             }
@@ -312,7 +312,7 @@ impl Snapshots {
 
     // ---- receiving --------------------------------------------------------------------------
 
-    /// A peer asks for a chunk, or sends a part of a snapshot. `applied`: the last applied slot.
+    /// Handles a peer's chunk request or snapshot data. `applied` is the last applied slot.
     pub(crate) fn on_message(
         &mut self,
         now: Instant,
@@ -349,11 +349,11 @@ impl Snapshots {
         }
     }
 
-    /// A peer lacks slots that it was asked for.
+    /// Handles a peer's reply that it does not have the requested slots.
     pub(crate) fn on_refused(&mut self, now: Instant, from: NodeId) {
         self.backfill.on_refused(now, from);
-        // All peers may have reclaimed the slot since the state was made. Finding that out should
-        // take one timeout in all, not one for each question.
+        // All peers may have deleted the slot since the snapshot was taken. Move on quickly, so
+        // that finding this out takes one timeout in total instead of one per request.
         if let Stage::Received { state, .. } = &mut self.stage
             && state.asked == Some(from)
         {
@@ -390,7 +390,7 @@ impl Snapshots {
         let bytes = std::mem::take(&mut received.bytes);
         self.stage = match Applier::decode(slot, &bytes) {
             Ok(machine) => {
-                // Only slots with a kept record, that this node has not applied, are of interest.
+                // Fetch layouts only for unapplied slots that still hold retained records.
                 let lowest = machine.first_needed_slot().max(applied.next());
                 let state = CompleteState {
                     slot,
@@ -435,7 +435,8 @@ impl Snapshots {
                 self.stage = Stage::Receiving { state: None, ask_at: now, is_asked: false };
             }
             (Stage::Receiving { state, .. }, None) => {
-                // The source is away, or the slots have come from somebody else.
+                // There is no peer to ask. Stop, unless the partial state is still newer than the
+                // applied one.
                 if state.as_ref().is_none_or(|state| state.slot <= applied) {
                     self.counters.outdated += u64::from(state.is_some());
                     self.stage = Stage::Idle;
@@ -489,7 +490,6 @@ impl Snapshots {
         };
     }
 
-    /// The fetching of the slots that a snapshot covers.
     pub(crate) fn backfill(&self) -> &Backfill {
         &self.backfill
     }
@@ -499,7 +499,7 @@ impl Snapshots {
         matches!(self.stage, Stage::Received { .. })
     }
 
-    /// Appends up to `upto` are durable.
+    /// Called when appends up to `upto` are durable.
     pub(crate) fn on_written(&mut self, upto: AppendId) {
         self.backfill.on_written(upto);
     }
@@ -556,7 +556,7 @@ mod tests {
         Ballot { round, node: NodeId(1) }
     }
 
-    /// A state after slot 4, of which nothing else is known.
+    /// A received snapshot of slot 4, without any layouts yet.
     fn complete() -> CompleteState {
         CompleteState {
             slot: Slot(4),
@@ -571,8 +571,8 @@ mod tests {
         }
     }
 
-    /// A copy counts as the chosen value only if that is proven: by its ballot, or by the value
-    /// that another replica has sent. While neither is, the snapshot waits.
+    /// A locally accepted value counts as chosen only if its ballot proves that, or a peer sends
+    /// the same value. Until then, the snapshot is not installed.
     #[test]
     fn accepted_copies_are_confirmed_or_asked_for() {
         let mut rows = Vec::new();
@@ -612,7 +612,8 @@ mod tests {
         assert_eq!(state.known_to_answer(source), Some(NodeId(3)));
     }
 
-    /// The missing slots may come from a peer while the checkpoints are written.
+    /// The node may catch up from a peer while it writes a snapshot, which makes the snapshot
+    /// stale.
     #[test]
     fn state_that_is_not_newer_is_dropped() {
         let mut snapshots = Snapshots::new(512, Duration::from_secs(1), None);

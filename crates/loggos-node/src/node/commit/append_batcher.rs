@@ -11,7 +11,7 @@ use loggos_state::{BatchBuilder, Command, CommandOutcome, command_size_max};
 
 use crate::node::{CommandFailure, Reply, RequestHandle};
 
-/// Lists of handles kept for reuse.
+/// The maximum number of empty handle vectors that are kept for reuse.
 const SPARE_LISTS_MAX: usize = 16;
 
 /// A batch that was proposed and is not applied yet.
@@ -21,13 +21,13 @@ struct Proposed {
     handles: Vec<RequestHandle>,
 }
 
-/// The open batch and the proposed ones.
+/// Collects commands into the open batch, and tracks proposed batches until they are applied.
 #[derive(Debug)]
 pub(crate) struct AppendBatcher {
     builder: BatchBuilder,
     /// Holds a command that did not fit the open batch, and becomes the next open batch.
     next_builder: BatchBuilder,
-    /// That command's request, and when it arrived.
+    /// The request whose command is in `next_builder`, and its arrival time.
     overflowed: Option<(RequestHandle, Instant)>,
     /// The space that the open batch must have left to accept client commands. Normally this is the
     /// size of an ordinary append. After an overflow it is too large to ever fit, so that nothing
@@ -70,20 +70,19 @@ impl AppendBatcher {
         self.fits(self.headroom_bytes)
     }
 
-    /// As [`AppendBatcher::has_room`], for a command that may be larger than an ordinary append.
-    /// Always keeping room for the largest one would leave none for batching.
+    /// Like [`AppendBatcher::has_room`], but also checks the size of `command`, which may exceed
+    /// the headroom. Headroom for the largest possible command would leave no space for batching.
     #[inline]
     pub(crate) fn has_room_for(&self, command: &Command<'_>) -> bool {
         self.fits(self.headroom_bytes.max(command.block.len()))
     }
 
-    /// Whether the open batch takes a command with a block of this size.
+    /// Whether a command with a payload of `block_bytes` fits into the open batch.
     pub(crate) fn fits(&self, block_bytes: usize) -> bool {
         self.builder.size() + command_size_max(block_bytes) <= self.value_bytes_max
             && self.builder.fits(block_bytes)
     }
 
-    /// Whether the open batch is empty.
     pub(crate) fn is_empty(&self) -> bool {
         self.builder.is_empty()
     }
@@ -98,7 +97,7 @@ impl AppendBatcher {
         self.builder.size()
     }
 
-    /// When the first command entered the open batch. Meaningless while that is empty.
+    /// When the first command entered the open batch. Meaningless if the batch is empty.
     pub(crate) fn open_since(&self) -> Instant {
         self.open_since
     }
@@ -113,7 +112,7 @@ impl AppendBatcher {
         self.handles.push(handle);
     }
 
-    /// As [`AppendBatcher::push`], for a command that may be a spanning run, and may not fit.
+    /// Like [`AppendBatcher::push`], but the command may append to several logs, and may not fit.
     /// Returns whether it was added.
     pub(crate) fn try_push(
         &mut self,
@@ -121,7 +120,7 @@ impl AppendBatcher {
         handle: RequestHandle,
         command: &Command<'_>,
     ) -> bool {
-        // A huge command fits only an empty batch, and leaves no room in it.
+        // An empty batch accepts any command, even one that exceeds the usual batch size.
         let fits = self.is_empty() || (self.has_room_for(command) && self.builder.fits_parts());
         if fits {
             if self.builder.is_empty() {
@@ -154,7 +153,7 @@ impl AppendBatcher {
         }
     }
 
-    /// Seals the open batch, which is to be proposed for `slot`, at this log time and time of day.
+    /// Finishes the open batch with the given times, and returns it for proposal in `slot`.
     pub(crate) fn seal(&mut self, slot: Slot, log_time_ms: u64, timestamp_ms: u64) -> Batch {
         if let Some(last) = self.proposed.back() {
             assert!(slot > last.slot, "slots are proposed in order");
@@ -203,9 +202,8 @@ impl AppendBatcher {
         }
     }
 
-    /// This replica has stopped leading. Commands in the open batch were never proposed, so they
-    /// certainly have no effect (`failure`). Proposed ones may still be chosen under another
-    /// leader.
+    /// Fails all waiting requests, because this replica has stopped leading. Commands in the open
+    /// batch were never proposed, and get `failure`. Proposed ones have an unknown outcome.
     pub(crate) fn fail_all(&mut self, failure: CommandFailure, replies: &mut Vec<Reply>) {
         self.fail_proposed(replies);
         self.builder.clear();
@@ -219,7 +217,7 @@ impl AppendBatcher {
         self.builder.clear();
     }
 
-    /// As [`AppendBatcher::fail_all`], but keeps the open batch.
+    /// Like [`AppendBatcher::fail_all`], but keeps the open batch.
     pub(crate) fn fail_proposed(&mut self, replies: &mut Vec<Reply>) {
         for proposed in self.proposed.drain(..) {
             let asked = |handle: &RequestHandle| *handle != RequestHandle::NOBODY;

@@ -15,12 +15,11 @@ use loggos_paxos::{Outgoing, PersistId};
 pub(crate) struct OnDurable {
     /// The id to report to the core as durable.
     pub(crate) persist: PersistId,
-    /// The replies to send.
     pub(crate) replies: Vec<Outgoing<Batch>>,
-    /// When the log got the write.
+    /// When the write was handed to the log.
     pub(crate) since: Instant,
-    /// The epoch at the time of the write. After a restart, the entry's chosen watermark shows that
-    /// this epoch has begun.
+    /// The membership epoch at the time of the write. Once the entry is durable, a restart recovers
+    /// at least this epoch.
     pub(crate) epoch: Epoch,
 }
 
@@ -44,17 +43,17 @@ impl PendingWrites {
         self.durable_epoch
     }
 
-    /// A durable snapshot of this epoch was installed.
+    /// Called when a durable snapshot of this epoch was installed.
     pub(crate) fn note_snapshot(&mut self, epoch: Epoch) {
         self.durable_epoch = epoch;
     }
 
-    /// An entry was handed to the log.
+    /// Called when an entry was handed to the log.
     pub(crate) fn push_entry(&mut self, write: AppendId, then: OnDurable) {
         self.entries.push_back((write, then));
     }
 
-    /// A promise was handed to the log.
+    /// Called when a promise was handed to the log.
     pub(crate) fn push_promise(&mut self, write: PromiseId, then: OnDurable) {
         self.promises.push_back((write, then));
     }

@@ -8,7 +8,6 @@ use loggos_paxos::ReadId;
 
 use crate::node::{Reply, RequestHandle};
 
-/// The waiting reads, by id.
 #[derive(Debug, Default)]
 pub(crate) struct ReadIndexQueue {
     last: ReadId,
@@ -23,12 +22,11 @@ impl ReadIndexQueue {
         self.last
     }
 
-    /// The number of waiting reads.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// The core has confirmed the reads from `first` to `last`, or has given them up.
+    /// Replies to the reads from `first` to `last`, which the core has confirmed or failed.
     pub(crate) fn settle(
         &mut self,
         first: ReadId,

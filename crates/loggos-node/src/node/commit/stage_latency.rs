@@ -11,7 +11,7 @@ use loggos_base::{Instant, Slot};
 
 use crate::wire::status::StageStatus;
 
-/// The longest latency in nanoseconds; a longer one counts as this.
+/// Latencies are clamped to this many nanoseconds.
 const STAGE_NS_MAX: u64 = 60 * 1_000_000_000;
 /// The histograms are accurate to 1%.
 const SIGNIFICANT_DIGITS: u8 = 2;
@@ -19,22 +19,20 @@ const SIGNIFICANT_DIGITS: u8 = 2;
 const BUCKETS_US: [u32; 13] =
     [50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
-/// A stage of a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CommitStage {
-    /// Leader: from the first command in the open batch until the batch is sealed.
+    /// Leader: from the first command of a batch until the batch is proposed.
     Batch,
     /// From handing an entry to the log until it is durable here.
     Write,
-    /// Leader: from the sealing until the first peer's acceptance arrives: a network round trip and
-    /// the peer's write.
+    /// Leader: from the proposal until the first peer's acceptance arrives: a network round trip
+    /// and the peer's write.
     Peer,
-    /// Leader: from the sealing until the slot is chosen: a quorum has accepted it and all before
-    /// it.
+    /// Leader: from the proposal until a quorum has accepted the slot and all earlier ones.
     Quorum,
     /// From choosing the slot until the replies are queued to be sent, applying included.
     Reply,
-    /// A turn of the group's thread that had work to do, from waking to sleeping.
+    /// One iteration of the event loop that had work to do, from waking up to sleeping.
     Turn,
 }
 
@@ -65,17 +63,17 @@ impl CommitStage {
 struct Proposed {
     slot: Slot,
     sealed_at: Instant,
-    /// A peer has accepted it.
+    /// Whether any peer has accepted the slot.
     is_accepted: bool,
 }
 
-/// The histograms, and the slots that are between two stages.
+/// A latency histogram for each stage, and the start times of the commits in progress.
 #[derive(Debug)]
 pub(crate) struct StageLatencies {
     histograms: [Histogram<u64>; CommitStage::ALL.len()],
     /// The proposed slots, consecutive and in order. The core's window bounds their number.
     proposed: VecDeque<Proposed>,
-    /// When the oldest slot with unqueued replies was chosen.
+    /// When the oldest slot whose replies are not yet queued was chosen.
     chosen_at: Option<Instant>,
 }
 
@@ -87,19 +85,18 @@ impl StageLatencies {
         StageLatencies { histograms, proposed: VecDeque::new(), chosen_at: None }
     }
 
-    /// Records the latency of one stage.
     pub(crate) fn record(&mut self, stage: CommitStage, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         self.histograms[stage as usize].saturating_record(nanos);
     }
 
-    /// The open batch, begun at `since`, is sealed and proposed for `slot`.
+    /// Called when the open batch, begun at `since`, is sealed and proposed for `slot`.
     pub(crate) fn on_sealed(&mut self, slot: Slot, since: Instant, now: Instant) {
         self.record(CommitStage::Batch, now.since(since));
         self.proposed.push_back(Proposed { slot, sealed_at: now, is_accepted: false });
     }
 
-    /// A peer has accepted `slot`.
+    /// Called when a peer has accepted `slot`.
     pub(crate) fn on_accepted(&mut self, slot: Slot, now: Instant) {
         let Some(first) = self.proposed.front() else { return };
         let index = slot.0.checked_sub(first.slot.0).map(|index| index as usize);
@@ -113,8 +110,7 @@ impl StageLatencies {
     /// Ends the quorum stage of a chosen slot. Returns its duration if this node proposed the slot.
     pub(crate) fn on_chosen(&mut self, slot: Slot, now: Instant) -> Option<Duration> {
         self.chosen_at.get_or_insert(now);
-        // Slots are chosen in order. Earlier leaders have proposed the slots before the first one
-        // here.
+        // Slots are chosen in order, so a slot that is not at the front was another leader's.
         let proposed = self.proposed.front().filter(|proposed| proposed.slot == slot)?;
         let took = now.since(proposed.sealed_at);
         self.proposed.pop_front();
@@ -122,7 +118,7 @@ impl StageLatencies {
         Some(took)
     }
 
-    /// The replies to everything chosen so far are queued to be sent.
+    /// Called when the replies to everything chosen so far are queued to be sent.
     pub(crate) fn on_replied(&mut self, now: Instant) {
         if let Some(chosen_at) = self.chosen_at.take() {
             self.record(CommitStage::Reply, now.since(chosen_at));

@@ -16,12 +16,10 @@ pub(crate) struct Transfers {
 }
 
 impl Transfers {
-    /// The number of waiting requests.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Adds a request for a transfer to `to`.
     pub(crate) fn push(&mut self, to: NodeId, handle: RequestHandle) {
         self.waiting.push((to, handle));
     }
@@ -49,12 +47,13 @@ impl Transfers {
         self.awaits_successor
     }
 
-    /// This replica has ended its epoch, and campaigns to be its own successor.
+    /// Called when a membership change forces this leader to campaign again. Clients wait for the
+    /// result, as they do after a transfer.
     pub(crate) fn on_epoch_ended(&mut self) {
         self.awaits_successor = true;
     }
 
-    /// The new leader is known, or this replica leads again.
+    /// Called when the new leader is known, or this replica leads again.
     pub(crate) fn successor_known(&mut self) {
         self.awaits_successor = false;
     }

@@ -13,18 +13,17 @@ use loggos_base::{Instant, Slot};
 
 const LIMIT_MIN: usize = 64 * KIB;
 const LIMIT_INITIAL: usize = 256 * KIB;
-/// The queueing delay allowed while light traffic shares the group with bulk data.
+/// The target queueing delay while clients with small requests compete with bulk writers.
 const QUEUEING_MIN: Duration = Duration::from_millis(4);
-/// The queueing delay allowed otherwise. Larger writes are faster, and a writer only waits for its
-/// own backlog.
+/// The target queueing delay when there are only bulk writers, who gain from larger writes.
 const QUEUEING_MAX: Duration = Duration::from_millis(50);
-/// How long the queue stays short after the last light request.
+/// How long [`QUEUEING_MIN`] applies after a small request last waited behind bulk data.
 const SHORT_QUEUE_TIME: Duration = Duration::from_secs(10);
-/// A write may wait for the flush before it, which is assumed to take no longer than this.
+/// An upper bound on one disk flush. The target allows for a write that waits for a flush.
 const FLUSH_MAX: Duration = Duration::from_millis(10);
-/// The base time is a mean of this many commits, because single ones vary widely.
+/// [`BaseTime`] averages this many commits, because single measurements vary widely.
 const SAMPLES: u32 = 8;
-/// How often the queue is drained to find out whether a long base time has become shorter.
+/// How often the queue is drained in order to measure a high [`BaseTime`] again.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -32,23 +31,23 @@ struct Proposed {
     slot: Slot,
     bytes: usize,
     at: Instant,
-    /// The bytes in flight, including its own.
+    /// The bytes that were in flight when this batch was proposed, including the batch itself.
     inflight_bytes: usize,
 }
 
-/// The commit time without a queue.
+/// An estimate of how long a commit takes when nothing is queued ahead of it.
 #[derive(Debug, Default)]
 struct BaseTime {
     known: Option<Duration>,
     sum: Duration,
     count: u32,
-    /// Some of the samples in `sum` may include queueing.
+    /// Whether some of the samples in `sum` may include queueing.
     has_queued: bool,
 }
 
 impl BaseTime {
-    /// Samples without a queue may raise the base time. Others can only lower it: otherwise the
-    /// queue would raise the target, and the target the queue.
+    /// Adds a sample. Samples that include queueing may only lower the estimate. Otherwise a long
+    /// queue would raise the latency target, which would allow an even longer queue.
     fn record(&mut self, took: Duration, has_queued: bool) {
         self.sum += took;
         self.count += 1;
@@ -69,7 +68,8 @@ pub(crate) struct CommitWindow {
     inflight_bytes: usize,
     base: BaseTime,
     probe_at: Instant,
-    /// A probe drains the queue through this slot. The window keeps its size until then.
+    /// Set while the queue drains for a new [`BaseTime`] measurement. The window is not resized
+    /// until this slot is chosen.
     draining_through: Option<Slot>,
     short_until: Instant,
 }
@@ -106,7 +106,7 @@ impl CommitWindow {
         (self.limit / 2).max(LIMIT_MIN)
     }
 
-    /// A light client has had to queue behind bulk data.
+    /// Lowers the latency target for a while, because a small request has waited behind bulk data.
     pub(crate) fn keep_short(&mut self, now: Instant) {
         self.short_until = now + SHORT_QUEUE_TIME;
     }
@@ -131,7 +131,7 @@ impl CommitWindow {
             Some(_) => (self.base.known, self.draining_through) = (Some(base.min(took)), None),
             None => {}
         }
-        // A window that is hardly used says nothing about a larger one.
+        // Fast commits in a mostly empty window are no reason to grow the window.
         let is_used = batch.inflight_bytes * 3 >= self.limit;
         if !is_used && took < QUEUEING_MIN {
             return;
@@ -162,7 +162,7 @@ mod tests {
         Duration::from_millis(count)
     }
 
-    /// A leader with an endless backlog.
+    /// A simulated leader that always has more data to propose.
     #[derive(Default)]
     struct Backlog {
         window: CommitWindow,
@@ -174,8 +174,8 @@ mod tests {
     }
 
     impl Backlog {
-        /// Commits over a link for half a minute. Returns the share of its capacity that was used,
-        /// and the longest commit.
+        /// Simulates 30 seconds of commits over a link. Returns the link's utilization and the
+        /// highest commit latency.
         fn run(&mut self, delay: Duration, bytes_per_s: f64) -> (f64, Duration) {
             let (end, mut total, mut longest) = (self.now + ms(30_000), 0, Duration::ZERO);
             while self.now < end {

@@ -69,11 +69,12 @@ pub enum ChangeRefusal {
 /// What the leader knows of a member, itself included.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberProgress {
-    /// The member is connected, was heard from recently, and has not lost its vote to damage.
+    /// Whether the member is connected, was heard from recently, and has not lost its vote to
+    /// damage.
     pub answers: bool,
-    /// The member's latest [`crate::wire::Alive::held`].
+    /// The newest epoch for which the member has reported that it holds all earlier records.
     pub held: Epoch,
-    /// How many slots it is behind, once it has nothing to fetch.
+    /// How many slots the member is behind. `None` while it is still fetching missing slots.
     pub lag: Option<u64>,
     /// The highest feature level announced on the current connection; 0 if disconnected.
     pub feature_level_max: u16,
@@ -93,12 +94,12 @@ impl MemberProgress {
 /// The leader's next step in a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeStep {
-    /// The change is in force, and the epoch is established.
+    /// The change is applied, and a quorum of the new voters holds all earlier records.
     Done,
     Propose(Configuration),
-    /// The leader is to lose its vote, so this member must lead first.
+    /// The change takes away the leader's vote, so this member must become the leader first.
     Transfer(NodeId),
-    /// The present epoch is not established yet.
+    /// Wait until a quorum of the current voters holds all records from before this epoch.
     AwaitQuorum,
     /// This learner must catch up.
     AwaitLearner(NodeId),
@@ -116,7 +117,7 @@ pub(crate) fn is_established(
 /// Decides the next step of a change, for the `leader` of the `current` configuration.
 ///
 /// # Errors
-/// The change cannot be made as things are.
+/// When the change is invalid, or unsafe in the members' current state.
 pub(crate) fn next_step(
     current: &Configuration,
     (change, if_epoch): (&MemberChange, Option<Epoch>),
@@ -205,7 +206,7 @@ fn changed(current: &Configuration, change: &MemberChange) -> Result<Configurati
         MemberChange::Remove(node) => match current.member(*node) {
             Some(member) if member.votes => return Err(ChangeRefusal::StillVotes(*node)),
             Some(_) => next.remove(*node),
-            // The node is already removed, or was only added to other groups.
+            // Nothing to do: the node is already removed, or was only added to other groups.
             None => {}
         },
         MemberChange::SetAddress(node, address) => {
@@ -217,7 +218,7 @@ fn changed(current: &Configuration, change: &MemberChange) -> Result<Configurati
         }
         MemberChange::SetAcceptQuorum(size) => {
             let voters = current.voters().count();
-            // With one copy of an acknowledged record, the loss of one disk would lose it.
+            // Reject a quorum of 1, with which one failed disk could lose acknowledged records.
             if *size == 1 || usize::from(*size) > voters {
                 return Err(ChangeRefusal::QuorumSize(voters));
             }
@@ -264,7 +265,7 @@ mod tests {
 
     const EPOCH: Epoch = Epoch(5);
 
-    /// `role`: Voter, Learner, Witness, or a witness that has no vote yet (w).
+    /// Builds a member. `role` is V (voter), L (learner), W (witness) or w (non-voting witness).
     fn member(node: u16, role: char) -> Member {
         Member {
             node: NodeId(node),

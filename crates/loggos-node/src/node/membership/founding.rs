@@ -27,29 +27,29 @@ use crate::node::{InitFailure, Reply, RequestHandle};
 
 /// The slot whose value founds the cluster.
 pub(crate) const FOUNDING_SLOT: Slot = Slot(1);
-/// The most requests to found the cluster that wait.
+/// The maximum number of pending `loggos init` requests.
 const WAITING_MAX: usize = 64;
 
 /// One node's state in the founding of its cluster.
 #[derive(Debug)]
 pub(crate) struct ClusterFounding {
-    /// The cluster gets this id if it is founded from here.
+    /// The id that the cluster gets if this node founds it.
     fresh: ClusterId,
-    /// A founding request is waiting for every member's handshake.
+    /// Whether a founding request is waiting for every member's handshake.
     is_asking: bool,
     /// The members' earlier handshakes may be outdated, so all members must be dialled again.
     must_redial: bool,
     /// The identity has changed: connections that it no longer permits must be closed.
     must_enforce: bool,
     waiting: Vec<(RequestHandle, Instant)>,
-    /// Chosen, and not yet written to the data directory.
+    /// A founding that is chosen but not yet written to the data directory.
     chosen: Option<Founding>,
-    /// The disk was full, or no file could be opened: when to write it again.
+    /// When to retry writing `chosen`, after running out of disk space or file descriptors.
     retry_at: Option<Instant>,
 }
 
 impl ClusterFounding {
-    /// `chosen`: a founding that the log holds and the data directory lacks.
+    /// `chosen` is a founding that startup found in the log but not in the data directory.
     pub(crate) fn new(fresh: ClusterId, chosen: Option<Founding>) -> ClusterFounding {
         ClusterFounding {
             fresh,
@@ -68,7 +68,7 @@ impl ClusterFounding {
         requests.chain(self.retry_at).min()
     }
 
-    /// Founds the cluster, or finishes its founding: [`Reply::Founded`] follows by the deadline.
+    /// Handles a `loggos init` request. It is answered with [`Reply::Founded`] by the deadline.
     pub(crate) fn request(
         &mut self,
         identity: &NodeIdentity,
@@ -110,7 +110,7 @@ impl ClusterFounding {
         true
     }
 
-    /// The value of [`FOUNDING_SLOT`] is chosen, and this node was blank.
+    /// Records the founding in the chosen value of [`FOUNDING_SLOT`], so that it gets stored.
     pub(crate) fn on_chosen(&mut self, value: &Batch) {
         self.chosen = founding_of(value.value());
         if self.chosen.is_none() {
@@ -156,13 +156,13 @@ impl ClusterFounding {
         Ok(None)
     }
 
-    /// Whether the founding is chosen, and there is no room to write it down.
+    /// Whether storing the chosen founding has failed for lack of resources, and awaits a retry.
     pub(crate) fn lacks_room(&self) -> bool {
         self.retry_at.is_some()
     }
 
-    /// Whether a chosen founding is not written yet. Until it is, only the first slot of the log
-    /// holds it: no checkpoint may replace that.
+    /// Whether a chosen founding has yet to be stored. Until then its only copy is in the log's
+    /// first slot, so no checkpoint may replace that slot.
     pub(crate) fn is_unwritten(&self) -> bool {
         self.chosen.is_some()
     }
@@ -177,7 +177,7 @@ impl ClusterFounding {
         std::mem::take(&mut self.must_enforce)
     }
 
-    /// The cluster is founded, and that is durable.
+    /// Answers all waiting requests with success. Call this once the founding is durable.
     pub(crate) fn on_founded(&mut self, cluster: ClusterId, replies: &mut Vec<Reply>) {
         (self.is_asking, self.retry_at) = (false, None);
         let waiting = self.waiting.drain(..);
@@ -226,7 +226,7 @@ impl ClusterFounding {
                 // Keep checking, so that another member's rejection is reported at once.
                 PeerState::Waiting(_) => is_complete = false,
                 PeerState::Refused(why) => return Err(format!("{member}: {why}")),
-                // The peer is already founded, so this node will learn the founding from it.
+                // The peer knows of an existing founding, which this node will learn from it.
                 PeerState::Open(standing, _) if standing.cluster.is_some() => return Ok(None),
                 PeerState::Open(standing, _) if standing.is_used => {
                     return Err(format!(
@@ -282,7 +282,7 @@ impl ClusterFounding {
         self.is_asking &= !self.waiting.is_empty();
     }
 
-    /// The founding cannot begin: nothing has been proposed.
+    /// Fails all waiting requests with `text`, before any founding has been proposed.
     fn fail_waiting(&mut self, text: &str, replies: &mut Vec<Reply>) {
         warn!("the cluster is not founded: {text}");
         self.is_asking = false;
@@ -316,7 +316,7 @@ fn missing_members(identity: &NodeIdentity, peers: &Peers) -> String {
     }
 }
 
-/// The founding in a value, if it is one.
+/// Decodes the founding in a slot's value. Returns `None` if the value contains none.
 pub(crate) fn founding_of(value: &[u8]) -> Option<Founding> {
     let batch = BatchView::parse(value).ok()?;
     let found = batch.commands().find(|command| command.kind == CommandKind::Found)?;
@@ -341,7 +341,7 @@ pub(crate) fn check_founding(
     replayed: Option<&Founding>,
 ) -> Result<(), IdentityError> {
     let why = match (&identity.founding, replayed) {
-        // Compare incarnations rather than cluster ids, because `loggos recover` changes the id.
+        // Compare the members rather than the cluster ids, which `loggos recover` changes.
         (Some(known), Some(replayed)) if known.members != replayed.members => {
             "it is not the one in the log"
         }
@@ -351,8 +351,8 @@ pub(crate) fn check_founding(
     Err(IdentityError::FoundingDamaged(why.to_owned()))
 }
 
-/// Whether a message of a peer may reach the core. This decides whose promises and acceptances
-/// count: those of the directories that the founding or a configuration lists, and no others.
+/// Whether to pass a peer's message to the core. Promises and acceptances count only if the peer
+/// runs from the data directory that the founding or a later configuration lists for it.
 ///
 /// # Panics
 /// When the cluster is founded and a connection from another directory is open: the handshake, or
@@ -364,7 +364,7 @@ pub(crate) fn may_accept(
     message: &Message<Batch>,
 ) -> bool {
     if !identity.is_member(from) {
-        // An earlier message that arrived together with this one has removed the sender.
+        // The sender was removed from the cluster by a message that arrived just before this one.
         return false;
     }
     if identity.founding.is_some() {

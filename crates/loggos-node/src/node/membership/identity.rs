@@ -15,7 +15,7 @@ use crate::wire::{
     Hello, HelloReply, HelloRole, Limits, PROTOCOL_VERSION, RefuseReason, Standing, Welcome,
 };
 
-/// The remedy for a member that runs from another directory than the one it was founded with.
+/// The advice in the error for a member that does not run from its original data directory.
 const REMEDY: &str = "it was formatted again, or another disk is in its place: put back the disk \
     that it was founded with, or replace the node with `loggos member replace`";
 
@@ -25,7 +25,7 @@ const REMEDY: &str = "it was formatted again, or another disk is in its place: p
 pub struct NodeIdentity {
     /// The name of the cluster.
     pub cluster_name: String,
-    /// The digest of that name.
+    /// The digest of `cluster_name`.
     pub cluster: ClusterDigest,
     /// The random id that `format` gave this data directory.
     pub incarnation: Incarnation,
@@ -35,13 +35,13 @@ pub struct NodeIdentity {
     pub members: Vec<(NodeId, String)>,
     /// The number of groups of the cluster.
     pub group_count: u16,
-    /// The founding of the cluster; `None` while the node is blank.
+    /// The cluster's id and initial members, as fixed by `loggos init`. `None` until known.
     pub founding: Option<Founding>,
     /// A founding that the node has accepted or is proposing, and that is not yet known to be
     /// chosen.
     pub pending: Option<Founding>,
-    /// The node is blank but holds entries after slot 1, which members of a founded cluster have
-    /// sent it.
+    /// Whether the node holds entries of an existing cluster, although it does not know that
+    /// cluster's founding yet. Such a node must not found a new cluster.
     pub is_used: bool,
     /// The newest chosen configuration that includes this node, learned from the local log or from
     /// a peer. `None` in epoch 0, and before the node has joined.
@@ -88,7 +88,7 @@ impl NodeIdentity {
         self.founding.is_none()
     }
 
-    /// Whether the newest known members include this very directory.
+    /// Whether the newest known member list includes this node with its current data directory.
     pub fn is_admitted(&self) -> bool {
         self.incarnation_of(self.node) == Some(self.incarnation)
     }
@@ -108,7 +108,7 @@ impl NodeIdentity {
         self.members.iter().any(|(id, _)| *id == node)
     }
 
-    /// The epoch of the newest known members.
+    /// The epoch of the newest known configuration.
     pub(crate) fn epoch(&self) -> Epoch {
         self.configuration.as_ref().map_or(Epoch(0), |configuration| configuration.epoch)
     }
@@ -128,7 +128,7 @@ impl NodeIdentity {
         })
     }
 
-    /// Adopts a chosen configuration if it is newer and lists this node's incarnation. Returns
+    /// Adopts a chosen configuration if it is newer and lists this node's data directory. Returns
     /// whether it was adopted.
     pub(crate) fn adopt(&mut self, chosen: &Configuration) -> bool {
         let own = chosen.member(self.node).map(|member| member.incarnation);
@@ -141,7 +141,7 @@ impl NodeIdentity {
         is_newer
     }
 
-    /// The directory that a member must run from, as far as this node knows.
+    /// The id of the data directory that `node` must run from, as far as this node knows.
     pub(crate) fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
         match &self.configuration {
             Some(configuration) => configuration.member(node).map(|member| member.incarnation),
@@ -149,7 +149,7 @@ impl NodeIdentity {
         }
     }
 
-    /// Whether this node drops the records that the voters hold, and so serves none.
+    /// Whether this node is a witness, which keeps records only until the full voters have them.
     pub fn is_witness(&self) -> bool {
         self.own_member().is_some_and(|member| member.is_witness)
     }
@@ -159,12 +159,13 @@ impl NodeIdentity {
         self.configuration.as_ref()?.member(self.node)
     }
 
-    /// Whether the founding lists the directory `at` as that of the member `node`.
+    /// Whether the founding lists `at` as the id of `node`'s data directory.
     pub(crate) fn is_listed(&self, founding: &Founding, node: NodeId, at: Incarnation) -> bool {
         founding.incarnation_of(node) == Some(at)
     }
 
-    /// This node's standing, for a handshake with a member or, if `peer` is `None`, a client.
+    /// The cluster and directory ids to send in a handshake with `peer`, or with a client if
+    /// `None`.
     fn standing_to(&self, peer: Option<NodeId>) -> Standing {
         Standing {
             cluster: self.cluster_id(),
@@ -183,7 +184,7 @@ impl NodeIdentity {
         able.get(usize::from(group.0) % able.len().max(1)).map(|member| member.node)
     }
 
-    /// The first frame to a peer, for its `group`.
+    /// The handshake message that opens a connection to `peer` for `group`.
     pub fn hello_to(&self, peer: NodeId, group: GroupId) -> Hello {
         Hello {
             protocol_version: PROTOCOL_VERSION,
@@ -261,8 +262,8 @@ impl NodeIdentity {
                 ..
             } => {
                 self.check_not_removed(*node, standing)?;
-                // Only founders compare member lists. Later changes come from the log, where either
-                // side may be ahead.
+                // Compare member lists only if neither side has seen a membership change. After a
+                // change, one side may simply be ahead.
                 let are_founders = self.configuration.is_none() && configuration.is_none();
                 self.check_peer(*node, *to, are_founders.then_some(*members_digest), *group_count)?;
                 self.check_standing(*node, standing)?;
@@ -280,7 +281,7 @@ impl NodeIdentity {
             return Err((RefuseReason::NotFounded, self.not_founded()));
         }
         if hello.group != group {
-            // A connection for an existing group would have migrated to that group.
+            // If the requested group existed, the connection would have been handed over to it.
             let text = format!("there is no group {}, of {}", hello.group, self.group_count);
             return Err((RefuseReason::NoSuchGroup, text));
         }
@@ -322,8 +323,7 @@ impl NodeIdentity {
         {
             return refused(self.node, listed, self.incarnation);
         }
-        // Blank peers are checked against the pending founding. Peers that are already founded are
-        // not.
+        // A peer that has no cluster id yet must match the founding that is being proposed.
         let list = self.pending.as_ref().filter(|_| cluster.is_none());
         if let Some(listed) = self.incarnation_of(node).or_else(|| list?.incarnation_of(node))
             && listed != incarnation

@@ -11,12 +11,11 @@ use tracing::{info, warn};
 use super::identity::NodeIdentity;
 use crate::node::options::NodeOptions;
 
-/// The file's current contents, and when it must be rewritten.
 #[derive(Debug)]
 pub(crate) struct MemberFile {
     written: Reachability,
     due_at: Option<Instant>,
-    /// The operator has given new addresses, and the confirmation has not been logged yet.
+    /// Whether the operator has given new addresses, and the confirmation has not been logged yet.
     awaits_addresses: bool,
 }
 

@@ -1,11 +1,10 @@
 //! An established connection that this node dialled to a peer, and whether it still works.
 //!
 //! Owned by [`super::dial`]. A connection can die without notice: a firewall forgets it, and each
-//! side sends into the void until its kernel gives up after many seconds, while a new connection
-//! would work at once. So each side reports to the other, four times per election timeout, how many
-//! bytes it has received on the connection that the other one dialled ([`Alive`]). A connection
-//! works as long as that count grows; one whose count has not grown for an election timeout is
-//! *silent*.
+//! side keeps sending until its kernel gives up after many seconds, while a new connection would
+//! work at once. So each side reports to the other, four times per election timeout, how many bytes
+//! it has received on the connection that the other one dialled ([`Alive`]). A connection works as
+//! long as that count grows; one whose count has not grown for an election timeout is *silent*.
 
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use crate::wire::{
     encode_message,
 };
 
-/// Extra keepalives are not added to a send queue of this size.
+/// An urgent keepalive is queued behind an unsent one only if the queue is smaller than this.
 const NEWS_QUEUED_BYTES_MAX: usize = 16 << 10;
 /// The bounds of the timeout for a dial or a handshake.
 const HANDSHAKE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
@@ -34,7 +33,7 @@ pub(crate) struct OwnReport<'a> {
     pub(crate) group: GroupId,
     pub(crate) durability: &'a PeerDurability,
     pub(crate) holdings: Holdings,
-    /// `None` for a peer that could not decode them.
+    /// This node's free disk space and memory. `None` if the peer is too old to decode them.
     pub(crate) resources: Option<&'a Resources>,
 }
 
@@ -72,26 +71,25 @@ impl Timing {
 /// The progress of the connection that the peer dialled. Keepalives report it back to the peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Received {
-    /// The peer's number for the connection, or 0 until the peer has sent it.
+    /// The id that the peer gave the connection, or 0 until the peer has sent it.
     pub(crate) conn: u64,
-    /// The bytes received on it.
+    /// The bytes received on the connection.
     pub(crate) bytes: u64,
 }
 
-/// A connection that was dialled from here.
+/// An outgoing connection to a peer.
 #[derive(Debug)]
 pub(crate) struct PeerConnection {
     id: ConnId,
     encoder: FrameEncoder,
     decoder: FrameDecoder,
     queue: SendQueue,
-    /// Bytes that the peer reports to have received on it.
+    /// The bytes that the peer reports to have received on this connection.
     received_bytes: u64,
-    /// When that count has grown last.
+    /// When `received_bytes` last increased.
     progress_at: Instant,
-    /// When the peer last reported a count that had not grown, if it has not grown since.
+    /// When the peer last reported an unchanged `received_bytes`. Cleared by any progress.
     no_progress_at: Option<Instant>,
-    /// When the next keepalive is due.
     keepalive_at: Instant,
     /// The offset in the sent stream at which the last keepalive ends. Used to avoid queueing one
     /// keepalive behind another.
@@ -101,7 +99,7 @@ pub(crate) struct PeerConnection {
 }
 
 impl PeerConnection {
-    /// The connection is open: begins the handshake.
+    /// Starts the handshake on a newly opened connection.
     pub(crate) fn begin_handshake<N: Net>(
         net: &mut N,
         id: ConnId,
@@ -134,12 +132,12 @@ impl PeerConnection {
         &self.queue
     }
 
-    /// The handshake is done: silence counts from now on.
+    /// Starts the silence and keepalive timers, once the handshake is complete.
     pub(crate) fn established(&mut self, now: Instant) {
         (self.progress_at, self.keepalive_at) = (now, now);
     }
 
-    /// The reply to the handshake, once it is here. A peer sends nothing else on this connection.
+    /// Decodes the peer's handshake reply, the only data that a peer sends on this connection.
     pub(crate) fn receive(
         &mut self,
         bytes: &[u8],
@@ -171,7 +169,6 @@ impl PeerConnection {
         self.queue.flush(net, self.id);
     }
 
-    /// A send has completed.
     pub(crate) fn on_sent(&mut self, parts: Vec<SendPart>) {
         self.queue.on_sent(parts);
     }
@@ -201,7 +198,6 @@ impl PeerConnection {
         }
     }
 
-    /// When the next keepalive is due.
     pub(crate) fn keepalive_at(&self) -> Instant {
         self.keepalive_at
     }

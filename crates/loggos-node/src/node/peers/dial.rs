@@ -36,9 +36,9 @@ use crate::wire::{Alive, Hello, HelloReply, RefuseReason, Standing, Welcome};
 const REDIAL_MIN: Duration = Duration::from_millis(20);
 /// The longest pause before a member is dialled again.
 const REDIAL_MAX: Duration = Duration::from_millis(1000);
-/// The most addresses of one name that are tried.
+/// The maximum number of addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 16;
-/// The most different failures in a row that are logged. A repeated one is not logged again.
+/// The maximum number of distinct failures that are logged until a connection succeeds.
 const FAILURES_LOGGED_MAX: usize = 8;
 
 /// The longest time to replace a connection that died silently, provided that both nodes are
@@ -47,7 +47,6 @@ pub fn redial_time_max(election_timeout: Duration) -> Duration {
     Timing::of(election_timeout).replacement_max(REDIAL_MAX)
 }
 
-/// A connection that is being made.
 #[derive(Debug)]
 enum Dial {
     /// No attempt is in progress, and none starts before `retry_at`.
@@ -68,7 +67,7 @@ pub(crate) struct Outbound {
     address: String,
     /// The parsed address, if it is a literal that needs no lookup.
     literal: Option<SocketAddr>,
-    /// The look-up in flight: there is one at a time.
+    /// The DNS lookup in flight, if any.
     lookup: Option<LookupId>,
     /// The addresses that the last look-up found.
     found: Vec<SocketAddr>,
@@ -85,12 +84,12 @@ pub(crate) struct Outbound {
     /// Failures logged since a connection was last established.
     failures_logged: Vec<String>,
     last_failure: Option<String>,
-    /// The last failure is a refusal, by the member or by this node.
+    /// Whether the last attempt failed because either side rejected the other's handshake.
     is_refused: bool,
-    /// The member's standing and pending founding, from its handshake.
+    /// The cluster and directory ids from the member's handshake.
     standing: Standing,
     pending: Option<Founding>,
-    /// The present silence has been logged.
+    /// Whether it has been logged that the current connection is silent.
     silence_logged: bool,
 }
 
@@ -123,7 +122,7 @@ impl Outbound {
         self.id
     }
 
-    /// Whether the member is still among these, at the same address.
+    /// Whether `members` still lists this peer at the same address.
     pub(crate) fn is_among(&self, members: &[(NodeId, String)]) -> bool {
         members.iter().any(|(id, address)| (*id, address) == (self.id, &self.address))
     }
@@ -133,7 +132,6 @@ impl Outbound {
         self.current.iter().map(|current| current.id()).chain(self.dial.conn())
     }
 
-    /// When data last arrived from the member.
     pub(crate) fn heard_at(&self) -> Instant {
         self.heard_at
     }
@@ -157,7 +155,7 @@ impl Outbound {
         self.reached.filter(|_| self.is_open())
     }
 
-    /// What is known of the member since it was last dialled.
+    /// Whether the member is connected and, if not, why.
     pub(crate) fn state(&self) -> PeerState<'_> {
         match &self.last_failure {
             _ if self.is_open() => PeerState::Open(self.standing, self.pending.as_ref()),
@@ -192,7 +190,7 @@ impl Outbound {
         Some(PeerEvent::Disconnected(self.id))
     }
 
-    /// Closes the connection if the node's identity no longer permits it.
+    /// Closes the connection if the member's handshake conflicts with this node's new identity.
     pub(crate) fn enforce<I: Io>(
         &mut self,
         io: &mut I,
@@ -207,8 +205,8 @@ impl Outbound {
         event
     }
 
-    /// Closes the connection if reports since the handshake show that either side's disk may be
-    /// outdated. The next handshake determines which.
+    /// Closes the connection if reports since the handshake show that either node may be running
+    /// from an old copy of its disk. The next handshake determines which node.
     pub(crate) fn close_outdated<I: Io>(
         &mut self,
         io: &mut I,
@@ -243,7 +241,6 @@ impl Outbound {
         }
     }
 
-    /// A send has completed.
     pub(crate) fn on_sent(&mut self, conn: ConnId, parts: Vec<SendPart>) {
         let connection = match &mut self.dial {
             Dial::Handshake { connection, .. } if connection.id() == conn => Some(connection),
@@ -275,7 +272,7 @@ impl Outbound {
                 self.start_dial(io);
             }
             Dial::LookingUp { .. } if !is_needed => self.dial = Dial::Idle { retry_at: now },
-            // The connection in use works again, and nothing was sent on the new one.
+            // The current connection has recovered, so drop its unused replacement.
             Dial::Connecting { conn, .. } if !is_needed => {
                 Net::close(io, *conn);
                 self.dial = Dial::Idle { retry_at: now };
@@ -340,7 +337,6 @@ impl Outbound {
         self.lookup == Some(lookup)
     }
 
-    /// The look-up of the member's name has completed.
     pub(crate) fn on_looked_up<I: Io>(
         &mut self,
         io: &mut I,
@@ -361,12 +357,12 @@ impl Outbound {
             Err(error) if is_awaited => {
                 self.on_not_found(io, format!("its name cannot be resolved: {error}"), rng);
             }
-            // The addresses of the last look-up are being tried already.
+            // Ignore the failure: the previous lookup's addresses are already being tried.
             Err(_) => {}
         }
     }
 
-    /// The look-up has failed or hangs: the member may still be at its last addresses.
+    /// Handles a failed or timed-out DNS lookup by trying the previous addresses, if any.
     fn on_not_found<I: Io>(&mut self, io: &mut I, failure: String, rng: &mut Rng) {
         if self.found.is_empty() {
             return self.fail(io.now(), rng, failure);
@@ -376,7 +372,7 @@ impl Outbound {
         self.start_dial(io);
     }
 
-    /// The connection that was dialled is open: begins the handshake.
+    /// Starts the handshake once the dialled connection is open.
     pub(crate) fn on_connected<I: Io>(&mut self, io: &mut I, conn: ConnId, hello: &Hello) {
         if !matches!(self.dial, Dial::Connecting { conn: dialled, .. } if dialled == conn) {
             return;
@@ -386,7 +382,7 @@ impl Outbound {
         self.dial = Dial::Handshake { connection, since: now };
     }
 
-    /// The reply to the handshake has arrived, or a part of it.
+    /// Handles incoming bytes of the member's handshake reply.
     pub(crate) fn on_received<I: Io>(
         &mut self,
         io: &mut I,
@@ -436,7 +432,7 @@ impl Outbound {
         event
     }
 
-    /// The handshake is done: the new connection replaces the one in use.
+    /// Switches to the new connection after a successful handshake.
     fn on_welcome<I: Io>(&mut self, io: &mut I, welcome: Welcome) -> Option<PeerEvent> {
         let now = io.now();
         let Dial::Handshake { mut connection, .. } =
@@ -458,7 +454,7 @@ impl Outbound {
         Some(PeerEvent::Connected(self.id))
     }
 
-    /// A connection to this member was closed, or has failed.
+    /// Called when a connection to this member was closed, or has failed.
     pub(crate) fn on_closed(
         &mut self,
         now: Instant,
@@ -484,7 +480,7 @@ impl Outbound {
         self.current = None;
         match self.dial {
             Dial::Idle { .. } => self.fail(now, rng, failure),
-            // A new connection is being made already.
+            // No redial is needed, because a replacement is already being dialled.
             _ => info!(peer = %self.id, "the silent connection has ended: {failure}"),
         }
         Some(PeerEvent::Disconnected(self.id))
@@ -515,7 +511,6 @@ impl Outbound {
 
     // ---- what arrives on the connection that the member dialled -----------------------------
 
-    /// Data has arrived from the member.
     pub(crate) fn on_heard(&mut self, now: Instant) {
         self.heard_at = now;
     }

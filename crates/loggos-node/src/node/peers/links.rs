@@ -30,10 +30,10 @@ use crate::wire::{
     decode_alive, decode_message,
 };
 
-/// This many bytes must include part of a value: the heartbeats between two keepalives are smaller.
+/// If at least this many bytes arrive between two keepalives, a slot's value is being transferred.
+/// Heartbeats alone add up to less.
 const VALUE_PART_BYTES_MIN: u64 = 1024;
 
-/// A connection that a member dialled.
 #[derive(Debug)]
 struct Inbound {
     node: NodeId,
@@ -97,12 +97,11 @@ impl Peers {
         }
     }
 
-    /// Where the memory of messages comes from.
     pub(crate) fn pool(&self) -> &BlockPool {
         &self.pool
     }
 
-    /// Whether events of this connection belong here.
+    /// Whether `conn` is a connection to or from a peer.
     pub(crate) fn owns(&self, conn: ConnId) -> bool {
         self.is_inbound(conn)
             || self.outbound.iter().any(|peer| peer.owns(conn))
@@ -155,7 +154,7 @@ impl Peers {
         self.peer(id).is_some_and(|peer| peer.is_open() && now.since(peer.heard_at()) < within)
     }
 
-    /// The members' durable progress, as known to this node.
+    /// How much each member is known to have written durably.
     pub(crate) fn durability(&self) -> &PeerDurability {
         &self.durability
     }
@@ -170,7 +169,7 @@ impl Peers {
         &self.coverage
     }
 
-    /// Updates the durable progress and the holdings that this node reports.
+    /// Updates the state of the local disk that keepalives report to the peers.
     pub(crate) fn advance(&mut self, extent: Extent, holdings: Holdings) {
         self.durability.advance(extent);
         self.coverage.set_own(holdings);
@@ -186,8 +185,8 @@ impl Peers {
         self.inbound.values().any(|from| from.node == id)
     }
 
-    /// Sets what keepalives report. An urgent change is sent by the next [`Peers::tick`], so it
-    /// arrives before the acknowledgements of the writes that caused it.
+    /// Sets the free space that keepalives report. An urgent change is sent by the next
+    /// [`Peers::tick`], so it arrives before the acknowledgements of the writes that caused it.
     pub(crate) fn set_own_resources(&mut self, now: Instant, resources: Resources) {
         if resources.differs_urgently(&self.own_resources) {
             self.outbound.iter_mut().for_each(|peer| peer.report_now(now));
@@ -224,7 +223,6 @@ impl Peers {
         addresses.any(|address| address.ip().to_canonical() == host.to_canonical())
     }
 
-    /// How many other members there are.
     pub(crate) fn count(&self) -> usize {
         self.outbound.len()
     }
@@ -258,12 +256,12 @@ impl Peers {
         self.queued_memory_bytes(id) > self.queue_bytes_max
     }
 
-    /// What is known of the member since it was last dialled.
+    /// Whether the member is connected and, if not, why.
     pub(crate) fn state(&self, id: NodeId) -> PeerState<'_> {
         self.peer(id).map_or(PeerState::Waiting("it is not dialled"), Outbound::state)
     }
 
-    /// Why the member and this node refuse each other, if they do.
+    /// The reason why either side rejected the last handshake with this member, if one did.
     pub(crate) fn refusal(&self, id: NodeId) -> Option<&str> {
         match self.state(id) {
             PeerState::Refused(why) => Some(why),
@@ -293,7 +291,7 @@ impl Peers {
         close_inbound_unless(io, inbound, permits, events);
     }
 
-    /// Closes the connections on which either side may be running from an outdated disk.
+    /// Closes the connections on which either node may be running from an old copy of its disk.
     fn close_outdated<I: Io>(&mut self, io: &mut I, events: &mut Vec<PeerEvent>) {
         if !self.durability.take_changed() {
             return;
@@ -341,8 +339,8 @@ impl Peers {
 
     // ---- events -----------------------------------------------------------------------------
 
-    /// The member has completed the handshake on a connection that it dialled, and sends on no
-    /// other from now on. Returns the connection that this one replaces: it must be closed.
+    /// Takes over a connection that a member dialled, after its handshake. Returns the member's
+    /// previous connection, which the caller must close.
     pub(crate) fn adopt(
         &mut self,
         now: Instant,
@@ -370,7 +368,7 @@ impl Peers {
         replaced
     }
 
-    /// A look-up that [`Peers::tick`] asked for has completed.
+    /// Called when a look-up that [`Peers::tick`] asked for has completed.
     pub(crate) fn on_looked_up<I: Io>(
         &mut self,
         io: &mut I,
@@ -382,7 +380,7 @@ impl Peers {
         }
     }
 
-    /// A connection that [`Peers::tick`] asked for is open: begins the handshake.
+    /// Starts the handshake on a newly opened connection that [`Peers::tick`] dialled.
     pub(crate) fn on_connected<I: Io>(&mut self, io: &mut I, conn: ConnId) {
         if let Some(peer) = self.outbound.iter_mut().find(|peer| peer.owns(conn)) {
             let mut hello = self.identity.hello_to(peer.id(), self.group);
@@ -393,7 +391,7 @@ impl Peers {
         }
     }
 
-    /// A send has completed. Returns the member, or the parts if the connection is not a member's.
+    /// Handles a completed send. Returns the peer, or gives `parts` back if `conn` is not a peer's.
     #[inline]
     pub(crate) fn on_sent(
         &mut self,
@@ -405,7 +403,7 @@ impl Peers {
         Ok(peer.id())
     }
 
-    /// Bytes have arrived on a connection that belongs here.
+    /// Handles bytes that have arrived on a peer connection.
     pub(crate) fn on_received<I: Io>(
         &mut self,
         io: &mut I,
@@ -421,7 +419,8 @@ impl Peers {
                 let known = (&*pool, &*identity, durability);
                 let event = peer.on_received(io, conn, bytes, known, rng);
                 if let Some(PeerEvent::Connected(_)) = event {
-                    // The first keepalive must precede all other messages.
+                    // Queue a keepalive now, because it must be the first message on a new
+                    // connection.
                     self.tick(io);
                 }
                 events.extend(event);
@@ -430,7 +429,7 @@ impl Peers {
         self.close_outdated(io, events);
     }
 
-    /// Bytes have arrived on a connection that a member dialled.
+    /// Called when bytes have arrived on a connection that a member dialled.
     fn on_messages<I: Io>(
         &mut self,
         io: &mut I,
@@ -470,7 +469,7 @@ impl Peers {
         }
     }
 
-    /// A connection that belongs here has ended.
+    /// Handles the end of a peer connection.
     pub(crate) fn on_closed(
         &mut self,
         now: Instant,

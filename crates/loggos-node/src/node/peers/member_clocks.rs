@@ -14,7 +14,6 @@ use loggos_base::{Instant, NodeId};
 /// A report that is older than this does not count: the member's clock may have been set since.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// What time of day a member has reported.
 #[derive(Clone, Copy, Debug)]
 struct Report {
     node: NodeId,
@@ -29,7 +28,7 @@ pub(crate) struct MemberClocks {
 }
 
 impl MemberClocks {
-    /// A member reports its time of day.
+    /// Called when a member reports its time of day.
     pub(crate) fn record(&mut self, now: Instant, node: NodeId, time_of_day_ms: u64) {
         self.reports.retain(|report| report.node != node);
         self.reports.push(Report { node, time_of_day_ms, heard_at: now });
@@ -47,7 +46,7 @@ impl MemberClocks {
         let recent = self.reports.iter().filter(|report| age(report) <= REPORT_AGE_MAX);
         let present = recent
             .map(|report| report.time_of_day_ms.saturating_add(age(report).as_millis() as u64));
-        // This runs for every batch. With few members, counting is cheaper than allocating.
+        // This runs for every batch. With few members, counting is cheaper than sorting a `Vec`.
         let clocks = present.chain([own_ms]);
         let reached_by = |time_ms: u64| clocks.clone().filter(|clock| *clock >= time_ms).count();
         clocks.clone().filter(|clock| reached_by(*clock) >= quorum).max()

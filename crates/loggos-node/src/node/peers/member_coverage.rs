@@ -11,7 +11,7 @@
 
 use loggos_base::{Epoch, Incarnation, NodeId, Slot};
 
-/// What a member reports of its disk; see [`crate::wire::Alive`].
+/// A member's report of which slots are safe on its disk; see [`crate::wire::Alive`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Holdings {
     pub covered: Slot,
@@ -22,10 +22,10 @@ pub struct Holdings {
 #[derive(Clone, Copy, Debug, Default)]
 struct Covered {
     node: NodeId,
-    /// The directory that it runs from; `None`: it was not heard since this node started.
+    /// The id of the member's data directory. `None` until the member's first report.
     incarnation: Option<Incarnation>,
     through: Slot,
-    /// The held epoch in the member's latest report.
+    /// The newest epoch for which the member reports that it holds all earlier records.
     held: Epoch,
     /// The value of `through` when the member last reported that it held every record.
     whole_through: Slot,
@@ -63,7 +63,7 @@ impl MemberCoverage {
         self.own
     }
 
-    /// A member reports what its checkpoints cover.
+    /// Called when a member reports what its checkpoints cover.
     pub(crate) fn learn(&mut self, node: NodeId, incarnation: Incarnation, through: Slot) {
         let Some(known) = self.others.iter_mut().find(|known| known.node == node) else { return };
         if known.incarnation != Some(incarnation) {
@@ -72,7 +72,7 @@ impl MemberCoverage {
         known.through = known.through.max(through);
     }
 
-    /// Records the held epoch from the same keepalive.
+    /// Records the [`crate::wire::Alive::held`] of a keepalive. Call this after `learn`.
     pub(crate) fn learn_held(&mut self, node: NodeId, held: Epoch) {
         let Some(known) = self.others.iter_mut().find(|known| known.node == node) else { return };
         known.held = held;

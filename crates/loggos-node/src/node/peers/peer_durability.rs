@@ -31,7 +31,7 @@ use tracing::error;
 
 use crate::wire::{RefuseReason, Standing};
 
-/// The remedy for a member that runs from an older copy.
+/// The advice in the error for a member that runs from an older copy of its disk.
 const REMEDY: &str = "it runs from an older copy of its disk, or the disk has lost writes: put \
     back the latest disk, or replace the node with `loggos member replace`";
 
@@ -39,14 +39,14 @@ const REMEDY: &str = "it runs from an older copy of its disk, or the disk has lo
 #[derive(Debug)]
 pub(crate) struct PeerDurability {
     node: NodeId,
-    /// This node's extent when the process started. `current` is its extent now.
+    /// This node's durable progress when the process started.
     initial: Extent,
     current: Extent,
-    /// The last known extents of the other members.
+    /// The last known durable progress of each other member.
     others: Vec<(NodeId, Extent)>,
-    /// A peer remembers more progress by this node than its disk holds.
+    /// Whether a peer remembers more progress by this node than its disk holds.
     runs_from_older_copy: bool,
-    /// New information may require closing a connection.
+    /// Whether a new report may have made [`PeerDurability::is_outdated`] true for some member.
     has_changed: bool,
 }
 
@@ -83,12 +83,12 @@ impl PeerDurability {
         known.map_or(Extent::default(), |(_, extent)| *extent)
     }
 
-    /// Adds the extents to this node's standing, for a handshake with a member.
+    /// Adds to a handshake this node's progress at startup, and the last known progress of `to`.
     pub(crate) fn fill(&self, to: NodeId, standing: &mut Standing) {
         (standing.holds, standing.remembers) = (self.initial, self.known(to));
     }
 
-    /// Whether a member with this standing may be let in, and whether this node may talk to it.
+    /// Checks a member's handshake. Fails if either node runs from an older copy of its disk.
     pub(crate) fn check(
         &self,
         node: NodeId,
@@ -114,12 +114,12 @@ impl PeerDurability {
         Ok(())
     }
 
-    /// A connection with the member is established; it had this standing.
+    /// Records the durable progress that a member stated in its handshake.
     pub(crate) fn on_handshake(&mut self, node: NodeId, theirs: &Standing) {
         self.learn_one(node, theirs.holds);
     }
 
-    /// A member reports the extents that it knows.
+    /// Records the durable progress that a member reports for itself and for others.
     pub(crate) fn learn(&mut self, extents: &[(NodeId, Extent)]) {
         extents.iter().for_each(|(node, extent)| self.learn_one(*node, *extent));
     }
@@ -163,14 +163,14 @@ impl PeerDurability {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Whether a connection to a member with this standing must be closed. Either this node runs
+    /// Whether a connection to the member that sent `theirs` must be closed. Either this node runs
     /// from an older copy, or the member has restarted or runs from one. The next handshake tells
     /// which.
     pub(crate) fn is_outdated(&self, node: NodeId, theirs: &Standing) -> bool {
         self.runs_from_older_copy || is_overtaken(&theirs.holds, &self.known(node))
     }
 
-    /// The extents that this node reports to the members.
+    /// The known durable progress of all members, including this node, to send in keepalives.
     pub(crate) fn report(&self) -> Vec<(NodeId, Extent)> {
         self.others.iter().copied().chain([(self.node, self.current)]).collect()
     }
@@ -206,7 +206,7 @@ mod tests {
         let older = standing(at(21, 129));
         assert_eq!(reason(&durability, 2, &older), Some(RefuseReason::OlderCopy));
         assert_eq!(reason(&durability, 3, &standing(at(31, 60))), Some(RefuseReason::OlderCopy));
-        // The member recorded a loss before it truncated damaged entries.
+        // A member may have less than before if it has recorded a truncation of damaged entries.
         let cut = Extent { losses: 1, ..at(21, 90) };
         assert_eq!(reason(&durability, 2, &standing(cut)), None);
     }
@@ -233,7 +233,7 @@ mod tests {
         durability.take_changed();
         durability.learn(&[(NodeId(2), at(21, 45)), (NodeId(2), at(20, 90))]);
         assert!(durability.take_changed() && durability.is_outdated(NodeId(2), &older));
-        // An outdated report of the copy does not replace what is known.
+        // A later report from the older copy must not lower the known progress.
         durability.learn(&[(NodeId(2), at(21, 60))]);
         assert_eq!(durability.known(NodeId(2)), at(20, 90));
     }

@@ -6,51 +6,48 @@ use loggos_paxos::Message;
 
 use crate::wire::Standing;
 
-/// An event on a connection to or from a peer.
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
     /// Messages can be sent to the peer. What was sent before may be lost.
     Connected(NodeId),
     /// The connection on which messages were sent to the peer has ended.
     Disconnected(NodeId),
-    /// The connection on which the peer sent has ended.
+    /// The incoming connection from the peer has ended.
     Lost(NodeId),
     /// A keepalive has arrived, which may have changed what is known of the peer's resources.
     Reported,
-    /// A part of a value has arrived from the member.
+    /// Part of a slot's value has arrived from the peer, which shows that the peer is alive.
     Receiving(NodeId),
-    /// The member reports that values, or parts of one, have arrived there.
+    /// The peer reports progress in receiving the values that this node is sending.
     Sending(NodeId),
     /// A peer says that this node was removed from the cluster.
     Removed,
-    /// A message has arrived.
     Message(NodeId, PeerOrigin, Message<Batch>),
-    /// A message with a value that small segments cannot hold.
+    /// A message whose value is so large that only a log with large segments can store it.
     HugeMessage(NodeId, PeerOrigin, Message<Batch>),
 }
 
 /// The data directory from which a member runs, as it said in the handshake.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerOrigin {
-    /// The incarnation of the directory.
     pub(crate) incarnation: Incarnation,
-    /// The member knows the founding of its cluster.
+    /// Whether the member knows the founding of its cluster.
     pub(crate) is_founded: bool,
 }
 
-/// What is known of a member since it was last dialled.
+/// The result of the latest attempt to connect to a member.
 #[derive(Debug)]
 pub(crate) enum PeerState<'a> {
     /// No reply yet, with the reason as far as it is known.
     Waiting(&'a str),
-    /// The member refuses this node, or this node the member: why.
+    /// One side has rejected the other's handshake, for this reason.
     Refused(&'a str),
-    /// Connected. Holds the member's standing and its pending founding.
+    /// Connected. Holds the ids from the member's handshake, and any founding it is proposing.
     Open(Standing, Option<&'a Founding>),
 }
 
 impl PeerEvent {
-    /// Whether it is part of an ordinary commit, and so calls for no upkeep.
+    /// Whether the event belongs to an ordinary commit, so that background work can be skipped.
     #[inline]
     pub(crate) fn is_routine(&self) -> bool {
         use Message::{Accept, Accepted, Heartbeat, HeartbeatReply};

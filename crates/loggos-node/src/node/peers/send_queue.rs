@@ -11,14 +11,14 @@ use loggos_base::Batch;
 use loggos_base::limits::{KIB, MIB};
 use loggos_io::{ConnId, Net, SendPart};
 
-/// Buffers kept for reuse by each connection.
+/// The maximum number of buffers that each connection keeps for reuse.
 const SPARE_BUFFERS_MAX: usize = 4;
 /// A buffer that has grown beyond this is not kept.
 pub(crate) const SPARE_BUFFER_BYTES_MAX: usize = 256 * KIB;
 /// Encoded bytes are gathered in one buffer up to about this size. Then the next one starts, so
 /// that a long queue is not copied when it grows.
 const BUFFER_BYTES_TARGET: usize = 64 * KIB;
-/// The most bytes of one send. A single part may be larger.
+/// The maximum number of bytes of one send. A single part may be larger.
 const SEND_BYTES_MAX: usize = 4 * MIB;
 
 /// The bytes and values that are queued for one connection.
@@ -30,7 +30,7 @@ pub(crate) struct SendQueue {
     in_flight_bytes: usize,
     /// Bytes of all completed sends.
     sent_bytes: u64,
-    /// Memory that queued values keep alive beyond their bytes.
+    /// The unused bytes in the memory blocks of the queued values.
     padding_bytes: usize,
     in_flight_padding_bytes: usize,
     spare_buffers: Vec<Vec<u8>>,
@@ -43,12 +43,11 @@ impl SendQueue {
         self.queued_bytes + self.in_flight_bytes
     }
 
-    /// Bytes of all completed sends.
     pub(crate) fn sent_bytes(&self) -> u64 {
         self.sent_bytes
     }
 
-    /// Bytes of memory that the queue keeps alive: a small value takes a whole block.
+    /// The memory that the queue uses, including the padding of each value to whole blocks.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.queued_bytes() + self.padding_bytes + self.in_flight_padding_bytes
     }
@@ -79,7 +78,7 @@ impl SendQueue {
         result
     }
 
-    /// Queues a value without copying it: the same bytes go to the disk.
+    /// Queues a value without copying it. Its buffer is shared with the disk write.
     pub(crate) fn push_value(&mut self, batch: Batch) {
         let part = SendPart::Value(batch);
         self.queued_bytes += part.bytes().len();
@@ -115,7 +114,7 @@ impl SendQueue {
         net.send(conn, parts);
     }
 
-    /// The send in flight has completed. Its parts are reused.
+    /// Handles the completion of the send in flight, and keeps its buffers for reuse.
     #[inline]
     pub(crate) fn on_sent(&mut self, mut parts: Vec<SendPart>) {
         assert!(self.in_flight, "a completion belongs to a send");

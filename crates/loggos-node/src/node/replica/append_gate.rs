@@ -46,8 +46,8 @@ impl AppendGate<'_> {
         !self.core.can_transfer() && !self.transfers.awaits_successor()
     }
 
-    /// Whether any ordinary append would be accepted now, or rejected for a reason that
-    /// waiting does not change. Otherwise the client sockets are not read: back-pressure.
+    /// Whether the server should read more requests from its clients. True if an ordinary append
+    /// would be accepted now, or would be rejected for a reason that waiting does not fix.
     #[inline(always)]
     pub(crate) fn has_append_room(&self) -> bool {
         let appends = &self.proposer.appends;
@@ -63,13 +63,13 @@ impl AppendGate<'_> {
         self.proposer.window.inflight_bytes() + self.proposer.appends.open_bytes()
     }
 
-    /// Beyond this many admitted bytes, more would only make every commit take longer.
+    /// The limit for [`AppendGate::admitted_bytes`]. Admitting more would only add latency.
     #[inline]
     pub(crate) fn admitted_bytes_max(&self) -> usize {
         if self.is_paused_by_tier() { 0 } else { self.proposer.window.limit() }
     }
 
-    /// Whether writers have outrun the tier, so that their input must be charged.
+    /// Whether appends are rate-limited because uploads to the object store cannot keep up.
     #[inline]
     pub(crate) fn is_limited_by_tier(&self) -> bool {
         self.proposer.tiering.throttle.has_limit()
@@ -93,7 +93,8 @@ impl AppendGate<'_> {
         Ok(())
     }
 
-    /// Checks that a huge append fits the disks, whose usual margin is one ordinary entry.
+    /// Checks that the disks have space for an oversized append. The usual admission check only
+    /// guarantees space for an entry of ordinary size.
     pub(crate) fn check_huge_room(&self, bytes: usize) -> Result<(), Rejection> {
         self.check_admission(false)?;
         let appends = &self.proposer.appends;
@@ -107,14 +108,14 @@ impl AppendGate<'_> {
         }
     }
 
-    /// A member that is known not to take huge entries.
+    /// A member whose segments are known to be too small for oversized appends, if there is one.
     pub(crate) fn member_with_small_segments(&self) -> Option<NodeId> {
         let own = self.options.log.huge_value_bytes_max().is_none().then_some(self.core.id());
         let is_small = |id: &NodeId| self.room.with_small_segments.contains(id);
         own.or_else(|| self.core.config().members.iter().copied().find(is_small))
     }
 
-    /// Whether no accept quorum has memory for more keys.
+    /// Whether too few members to form an accept quorum have memory for more keys.
     #[inline]
     pub(crate) fn quorum_lacks_key_memory(&self) -> bool {
         self.room.lacks_key_memory()

@@ -16,14 +16,14 @@ use crate::node::membership::changes::{
 use crate::node::peers::links::Peers;
 use crate::node::{NodeOptions, Rejection};
 
-/// Without a paged index, memory and start time grow noticeably from these sizes on. Each is a
-/// number of logs, and the bytes of their segments.
+/// Thresholds of (number of logs, bytes of segments) from which the index should be loaded on
+/// demand. Beyond either pair, keeping all of it in memory noticeably costs memory and start time.
 const PAGED_FROM: [(usize, u64); 2] = [(16, 256 * MIB as u64), (0, 8192 * MIB as u64)];
 
 /// The leader's next step in recording new addresses.
 pub(super) enum AddressStep {
     Propose(Configuration),
-    /// A member would forget the current epoch in a restart, so another slot must follow.
+    /// Propose a no-op, so that every member durably records that the current epoch has begun.
     EstablishEpoch,
 }
 
@@ -86,7 +86,8 @@ impl ChangePlanner<'_> {
         step.map_err(Rejection::Change)
     }
 
-    /// The next step towards [`NodeOptions::new_addresses`], for the members that answer there.
+    /// The next step in writing [`NodeOptions::new_addresses`] to the configuration. An address is
+    /// written only once its member responds there.
     pub(super) fn address_step(&self, now: Instant) -> Option<AddressStep> {
         let identity = &self.options.identity;
         if identity.is_blank() || identity.epoch() != self.machine.epoch() {
@@ -98,7 +99,7 @@ impl ChangePlanner<'_> {
         for member in next.members.iter_mut().filter(|member| progress(member.node).answers) {
             self.options.new_address_of(member.node).inspect(|new| member.address.clone_from(new));
         }
-        // In an idle group, a restart would forget the last epoch until another slot follows it.
+        // A member records durably that an epoch has begun only when it writes a later slot.
         let would_forget = |of: MemberProgress| of.answers && of.held < current.epoch;
         if next != current && is_established(&current, &progress) {
             next.epoch.0 += 1;
@@ -136,7 +137,7 @@ impl ChangePlanner<'_> {
         self.options.identity.member_ids().into_iter().all(answers)
     }
 
-    /// The lowest feature level that any founder was formatted with.
+    /// The lowest feature level among the versions that formatted the cluster's initial members.
     pub(super) fn founders_level(&self) -> Option<u16> {
         let founders = self.options.identity.founding.iter().flat_map(|of| &of.members);
         founders.map(|(_, incarnation)| incarnation.formatted_level()).min()

@@ -45,7 +45,7 @@ fn frees_space(kind: CommandKind) -> bool {
 }
 
 impl Node {
-    /// Whether this replica takes more commands now.
+    /// The checks that decide whether this replica accepts more commands now.
     #[inline(always)]
     pub(crate) fn gate(&self) -> AppendGate<'_> {
         let Node { options, core, log, proposer, room, transfers, .. } = self;
@@ -109,7 +109,8 @@ impl Node {
         Ok(())
     }
 
-    /// As [`Node::submit`], for a valid spanning run. [`Reply::Parts`] follows once it is applied.
+    /// Like [`Node::submit`], for a validated append to several logs. The reply is
+    /// [`Reply::Parts`].
     pub(crate) fn submit_spanning(
         &mut self,
         now: Instant,
@@ -123,8 +124,8 @@ impl Node {
         self.submit_to_next_batch(now, handle, run)
     }
 
-    /// The open batch has no room for `command`. It is accepted even so, whatever its size, if
-    /// `AppendGate::has_append_room` let it in: a rejection would stall its client's pipeline.
+    /// Handles a command that does not fit the open batch. If `AppendGate::has_append_room` was
+    /// true, it is accepted whatever its size, because a rejection would stall the client.
     #[cold]
     fn submit_to_next_batch(
         &mut self,
@@ -149,11 +150,11 @@ impl Node {
         Ok(())
     }
 
-    /// Proposes values of a restore as they are: [`Reply::Command`] follows when all are applied.
-    /// The caller has checked them.
+    /// Proposes batches from a backup unchanged. The caller must have validated them.
+    /// [`Reply::Command`] follows once all are applied.
     ///
     /// # Errors
-    /// When this replica does not lead, or has no room. Some may have been proposed.
+    /// When this replica does not lead, or has no room. Some values may have been proposed anyway.
     pub fn restore(
         &mut self,
         now: Instant,
@@ -165,7 +166,9 @@ impl Node {
         let pool = self.options.pool.clone();
         let is_proposed = self.proposer.appends.is_empty()
             && values.iter().all(|value| self.propose_value(now, Batch::copy_of(&pool, value)));
-        // A huge value fills the window. After backdated values, the reply can wait for any batch.
+        // One large value can fill the proposal window, so that the no-op below has to join a
+        // later, timestamped batch. That is harmless if the values are backdated (keep their own
+        // timestamps).
         let is_backdated =
             |value: &&[u8]| BatchView::parse(value).is_ok_and(|batch| batch.is_backdated());
         if !is_proposed || !(self.may_propose() || values.last().is_some_and(is_backdated)) {
@@ -228,8 +231,8 @@ impl Node {
         Gaps::find(io, &mut self.log, self.applier.machine().logs())
     }
 
-    /// An operator confirms that the members' clocks are right. Returns whether the group's time is
-    /// ahead of them, so that it must be set back.
+    /// Accepts the members' clocks as correct, at an operator's request. Returns whether the
+    /// group's newest timestamp is ahead of the clocks, and so must be reset.
     ///
     /// # Errors
     /// When this replica does not lead, or has not heard a majority's clocks yet.
@@ -242,14 +245,15 @@ impl Node {
         Ok(time_of_day.status(now, self.applier.machine().timestamp_ms()).log_ahead_ms > 0)
     }
 
-    /// Prepares to stop by transferring the leadership, including any that the node wins later.
+    /// Prepares for shutdown: the node hands over the leadership, now and whenever it wins it
+    /// again.
     pub(crate) fn resign(&mut self) {
         self.core.retire();
     }
 
     /// Whether a linearizable read that has arrived by `now` may be served at once. Otherwise
-    /// [`Reply::ReadIndex`] follows. With `lease` the leader's lease suffices, without it a quorum
-    /// is asked.
+    /// [`Reply::ReadIndex`] follows. If `lease` is set, a valid leader lease replaces the round
+    /// trip to a quorum.
     ///
     /// # Errors
     /// When too many reads wait.
@@ -343,7 +347,7 @@ impl Node {
         &mut self.peers
     }
 
-    /// Limits the memory of the log's cached footers and summaries.
+    /// Limits the memory that the log uses to cache its segment indexes.
     pub fn set_index_cache_bytes(&mut self, bytes: usize) {
         self.log.set_index_cache_bytes(bytes);
     }

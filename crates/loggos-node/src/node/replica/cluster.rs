@@ -26,8 +26,8 @@ use crate::wire::{Hello, HelloRole};
 impl Node {
     // ---- the founding of the cluster --------------------------------------------------------
 
-    /// Founds the cluster, or finishes its founding: [`Reply::Founded`](crate::node::Reply)
-    /// follows, after `wait` at the latest.
+    /// Handles `loggos init`, which fixes the cluster's id and initial members. The request is
+    /// answered with [`Reply::Founded`](crate::node::Reply) within `wait`.
     pub fn init(&mut self, now: Instant, handle: RequestHandle, wait: Duration) {
         let identity = &self.options.identity;
         self.founding.request(identity, (handle, now + wait), &mut self.replies);
@@ -86,7 +86,7 @@ impl Node {
         self.founding.on_founded(cluster, &mut self.replies);
     }
 
-    /// Closes the connections that the present identity does not permit.
+    /// Closes the peer connections whose handshakes conflict with this node's updated identity.
     fn enforce_identity<I: Io>(&mut self, io: &mut I) {
         let identity = self.options.identity.clone();
         self.with_peer_events(io.now(), |peers, events| peers.enforce(io, identity, events));
@@ -123,10 +123,10 @@ impl Node {
         Ok(step)
     }
 
-    /// The start of an epoch becomes durable only with a later entry, so an idle leader proposes a
-    /// no-op.
+    /// Proposes a no-op if the leader is idle. Members record durably that an epoch has begun only
+    /// when they write a later entry.
     fn establish_epoch(&mut self, now: Instant) {
-        // Callers repeat this while they wait, which must not use up the reserves of full disks.
+        // Skip this when disks are full: callers retry, and the no-ops would use up the reserve.
         if self.core.next_slot() == self.core.chosen().next() && self.log.has_room_for_copies() {
             self.propose_value(now, Batch::noop());
         }
@@ -168,9 +168,10 @@ impl Node {
         }
     }
 
-    /// Raises a group from level 0, if every founder was formatted with the `needed` level.
+    /// Raises the feature level from 0 to the level that all initial members were formatted with,
+    /// provided that this is at least `needed`.
     pub(crate) fn raise_to_founders_level(&mut self, now: Instant, needed: u16, why: &str) {
-        // A silent member may be in the middle of a rollback to an older version.
+        // Wait for unresponsive members, which may be rolling back to an older version.
         if self.feature_level() > 0 || !self.planner().all_members_answer(now) {
             return;
         }

@@ -30,14 +30,14 @@ impl KeptSlots<'_> {
         Holdings { covered: self.log.covered(), held: self.held_epoch() }
     }
 
-    /// The value to report as [`crate::wire::Alive::held`].
+    /// The durable epoch if this node may vote and has all its records, and 0 otherwise.
     pub(super) fn held_epoch(&self) -> Epoch {
         let is_whole = || self.holds_all_records() && self.core.has_vote();
         Some(self.durable_epoch).filter(|epoch| epoch.0 > 0 && is_whole()).unwrap_or_default()
     }
 
-    /// Whether the log has every applied slot that this node keeps, and a restart would find the
-    /// ones that arrived late.
+    /// Whether the log has every applied slot that this node must keep, and a restart would also
+    /// find the slots that were backfilled or repaired.
     pub fn holds_all_records(&self) -> bool {
         self.missing_slots() == 0 && self.log.unrecorded().is_empty()
     }
@@ -52,7 +52,7 @@ impl KeptSlots<'_> {
         self.log.missing_from(slot).map(|(first, _)| first)
     }
 
-    /// Whether the record at `position` of `log` is cached, or in the log's files by their index.
+    /// Whether the record at `position` of `log` is in the cache or in the on-disk index.
     pub fn has_record(&self, log: LogId, position: Position) -> bool {
         self.applier.cache().starting_at(log, position).next().is_some()
             || self.log.slot_at(log, position) != PositionLookup::Unknown

@@ -115,20 +115,20 @@ impl NodeReport<'_> {
         }
     }
 
-    /// The most bytes that wait to be sent to any one peer.
+    /// The size of the longest send queue to a peer, in bytes.
     pub(crate) fn peer_bytes_max(&self) -> usize {
         let peers = self.options.identity.members.iter();
         peers.map(|(id, _)| self.peers.queued_bytes(*id)).max().unwrap_or(0)
     }
 
-    /// What this replica has compacted as the leader.
+    /// Statistics of the segment compactions that this replica has run as the leader.
     pub fn compaction_status(&self) -> CompactionStatus {
         let (running, counted) =
             (self.proposer.compaction.is_running(), self.proposer.compaction.counters());
         CompactionStatus { running, passes: counted.passes, written_bytes: counted.bytes }
     }
 
-    /// The session table: its size, and what became of sessions. Allocates nothing.
+    /// The size of the session table, and its event counters. Does not allocate.
     pub fn sessions_status(&self) -> SessionsStatus {
         let machine = self.applier.machine();
         let (open, results) = machine.sessions();

@@ -17,7 +17,7 @@ use crate::node::tiering::{
 };
 use crate::node::{NodeOptions, Rejection, Reply};
 
-/// The most operators' requests that wait for the store.
+/// The maximum number of operator requests that may wait for the object store.
 const REQUESTS_MAX: usize = 8;
 
 impl Node {
@@ -27,7 +27,7 @@ impl Node {
         (self.tier, self.proposer.tiering.options) = (Some(TierLink::new(port)), options);
     }
 
-    /// The tier's settings, and this replica's work for it.
+    /// The tier's settings, and this replica's upload progress and errors.
     pub fn tier_status(&self, now: Instant) -> TierStatus {
         let (tier, mut status) = (self.machine().tier(), TierStatus::default());
         (status.node, status.group) = (self.options.identity.node.0, self.options.group.0);
@@ -123,8 +123,9 @@ impl<'a> TierDriver<'a> {
             .ok_or(Rejection::NotLeader { hint: self.core.leader() })
     }
 
-    /// New addresses are recorded only after the hold on the tier. Otherwise a restart in between
-    /// would forget that this cluster may be a copy.
+    /// Whether recording new addresses must wait. A cluster at new addresses may be a copy, so it
+    /// must first be durably barred from changing the original's tier. Otherwise a restart in
+    /// between would lose the evidence of the move.
     pub(super) fn awaits_hold(&self) -> bool {
         let Some(tier) = self.applier.machine().tier().filter(|_| self.runs_tiering) else {
             return false;
@@ -161,7 +162,7 @@ impl<'a> TierDriver<'a> {
                 JobOwner::Round => tiering.on_round_taken(),
                 JobOwner::Garbage => tiering.upkeep.on_garbage_job(now, result),
                 JobOwner::Monitor => {
-                    // If an index is damaged, the garbage search triggers its rebuild.
+                    // The probe found damage. A garbage search rebuilds a damaged index.
                     if tiering.monitor.on_probed(now, from, result) {
                         tiering.upkeep.garbage.search_soon();
                     }

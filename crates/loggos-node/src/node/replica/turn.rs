@@ -8,7 +8,7 @@ use super::Node;
 use crate::node::NodeFailure;
 
 impl Node {
-    /// Brings the limits of admission up to date with the members' resources.
+    /// Recomputes how much the leader may admit from the members' free disk space and memory.
     #[inline]
     pub(crate) fn update_room(&mut self, now: Instant) {
         if self.room.needs_update(&self.log) {
@@ -44,7 +44,7 @@ impl Node {
         Ok(())
     }
 
-    /// Something other than an append has happened, which any component may have to react to.
+    /// Makes this turn run the background work that turns with only appends skip.
     #[inline]
     pub(crate) fn request_upkeep(&mut self) {
         self.upkeep.request();
@@ -55,7 +55,7 @@ impl Node {
         self.upkeep.is_due(now, self.log.appended_bytes()) || self.has_tier_jobs()
     }
 
-    /// Whether another thread works for this node. Its results arrive without an event.
+    /// Whether the tier's worker thread has jobs from this node. Their results must be polled.
     #[inline]
     pub(crate) fn has_tier_jobs(&self) -> bool {
         self.tier.as_ref().is_some_and(|link| !link.is_idle())
@@ -83,8 +83,7 @@ impl Node {
         self.update_room(now);
         self.tick_if_due(now);
         if self.transfers.awaits_successor() && self.core.is_pre_voting() {
-            // This replica's campaign for the next epoch has failed, so clients must look for a
-            // leader.
+            // The election after a membership change has failed, so fail the waiting commands.
             self.change_role(now, Role::Candidate);
         }
         self.make_automatic_changes(now);
@@ -147,7 +146,7 @@ impl Node {
             || self.is_checkpoint_due()
     }
 
-    /// When the node has work to do even if nothing happens.
+    /// When the node needs its next turn, even if no event arrives.
     #[inline]
     pub fn next_deadline(&self) -> Option<Instant> {
         let has_batch = !self.proposer.appends.is_empty() && self.may_propose();
@@ -196,7 +195,7 @@ impl Node {
             && self.checkpoints.is_due(&self.log, &self.applier, is_fetching())
     }
 
-    /// The node is asked to stop. Returns whether to wait for [`Log::has_unfinished_checkpoint`].
+    /// Starts a last checkpoint before shutdown, if worthwhile. Returns whether one was started.
     pub(crate) fn prepare_stop(&mut self) -> bool {
         self.upkeep.request();
         !self.founding.is_unwritten()

@@ -15,7 +15,7 @@ use super::scan::{Scan, ScanStep};
 use super::survey::DueLog;
 use super::{TieringContext, TieringOptions};
 
-/// The most bytes in all copies. Beyond it, the largest logs are left out.
+/// The size limit of all copies together. Beyond it, the largest logs are left out.
 const COPIED_BYTES_MAX: u64 = 64 * MIB as u64;
 
 struct Catalog {
@@ -31,7 +31,7 @@ impl Catalog {
         self.next >= self.copy.positions.end
     }
 
-    /// The run with the next record, unless that record has left the disk.
+    /// The range of local records to copy next. `None` if the next record is no longer on disk.
     fn due(&self, at: &TieringContext<'_>) -> Option<DueLog> {
         let log = self.copy.log;
         let mut run =
@@ -57,7 +57,7 @@ pub(super) struct CatalogCopies {
     /// When the last refresh began, and the last applied slot then.
     began: Option<(Instant, Slot)>,
     scan: Option<Scan>,
-    /// Names a catalog that was left out.
+    /// The error to show in the status if a catalog could not be copied.
     pub problem: Option<String>,
 }
 
@@ -119,7 +119,7 @@ impl CatalogCopies {
             catalog.next = block.end();
             catalog.copy.blocks.push(block);
         }
-        // A round collects only one run of each log.
+        // Scan again, because one scan collects only one stored range of each log.
         self.begin_scan(at);
         ScanStep::Continue(Some(io.now()))
     }
@@ -128,8 +128,8 @@ impl CatalogCopies {
         self.catalogs.values().all(Catalog::is_complete)
     }
 
-    /// Returns `None` if a trim or a damaged slot has interrupted the last refresh. A part of a
-    /// catalog must not replace the whole one in the store.
+    /// The copies, or `None` if a trim or a damaged slot interrupted the last refresh. An
+    /// incomplete catalog must not replace the complete one in the store.
     pub(super) fn copies(&self) -> Option<Vec<CopiedLog>> {
         self.is_complete().then(|| self.catalogs.values().map(|of| of.copy.clone()).collect())
     }

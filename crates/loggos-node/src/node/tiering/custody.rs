@@ -1,4 +1,6 @@
-//! Decides whether this leader may write to the store.
+//! Decides whether this leader may write to the store. A *head* is an object in the store that
+//! identifies the latest writer. The *lineage* is the replicated log's record of its own heads. A
+//! *fork* means that two copies of the cluster are using one store.
 //!
 //! A copy of the cluster's disks believes that the tier is its own. Three rules keep it from
 //! destroying the original's records:
@@ -46,12 +48,12 @@ const MOVED_WITHOUT_HEADS: &str = "nothing is deleted from the tier, because the
 /// What the leader must do before it may write.
 pub(super) enum Action {
     Submit(TierTask),
-    /// Proposes this lineage, which moves the tier on to `version`.
+    /// Propose this ownership record, which advances the tier to `version`.
     Record {
         lineage: Lineage,
         version: u64,
     },
-    /// Commits this root, without moving any records.
+    /// Commit this manifest root, without uploading any records.
     Commit(Bytes),
     Wait,
 }
@@ -62,14 +64,14 @@ impl Action {
     }
 }
 
-/// The digest of the addresses that the operator has given, if the log must still record that the
-/// tier is held because of them.
+/// A cluster at new addresses may be a copy, so its tier must be made read-only (*held*). Returns a
+/// digest of the addresses if the log has yet to record that.
 pub(crate) fn unrecorded_hold(options: &NodeOptions, tier: &Tier) -> Option<u64> {
     if options.new_addresses.is_empty() {
         return None;
     }
     let addresses = options.addresses();
-    // The cluster may have moved before its feature level was raised.
+    // A tier with objects but no lineage predates ownership tracking, so a move may be unrecorded.
     let is_adopted = tier.lineage().is_empty() && !tier.root().is_empty();
     let text = String::from_iter(addresses.iter().map(|(node, at)| format!("{node}={at},")));
     let digest = u64::from(Checksum::of(text.as_bytes()).0) + 1;
@@ -90,21 +92,21 @@ impl Activity {
     }
 }
 
-/// What the present leadership has learned about the store.
+/// What this replica has learned about the store since it became the leader.
 #[derive(Default)]
 struct Knowledge {
     url: String,
-    /// `None` until it has been read, and after any failure.
+    /// The store's state. `None` until it has been read, and after any failure.
     store: Option<StoreState>,
-    /// When the last inspection began.
+    /// When the last read of the store's state began.
     inspected_at: Instant,
     /// The latest writes to the store, and when they were first seen.
     activity: Option<(Activity, Instant)>,
-    /// A slot that was still unused when `store` had been read.
+    /// The next free slot after `store` was read. Once it is chosen, this leader was not deposed.
     barrier: Option<Slot>,
-    /// When the last upload or head succeeded.
+    /// When the last write to the store succeeded.
     written_at: Option<Instant>,
-    /// An upload has been committed since the log last recorded a head.
+    /// Whether the lineage in the log still lacks the head of the last committed upload.
     has_unrecorded_upload: bool,
     /// Why the leader may not write, or may not delete.
     obstacle: Option<String>,
@@ -113,7 +115,7 @@ struct Knowledge {
 pub(super) struct Custody {
     random: Rng,
     pub writer: WriterId,
-    /// The last value that this process has proposed for a head.
+    /// The random value, last proposed by this process, that marks a head as this cluster's.
     value: u64,
     known: Knowledge,
 }
@@ -168,7 +170,8 @@ impl Custody {
         self.known.written_at.is_none_or(|written_at| written_at + interval <= now)
     }
 
-    /// Records a hold, and reads the store's state if it is unknown.
+    /// Returns the first pending step, if any: making the tier read-only after a change of
+    /// addresses, or reading the store's state.
     pub(super) fn prepare(
         &mut self,
         now: Instant,
@@ -207,7 +210,8 @@ impl Custody {
     /// Why the tier is read-only, if it is. Call only after [`Custody::prepare`] returns `None`.
     pub(super) fn refusal(&self, view: &TierView, at: &TieringContext<'_>) -> Option<&str> {
         let store = self.store()?;
-        // Check this first: the other messages advise a take-over, which would accept the loss.
+        // Report an outdated store first. The other messages advise a take-over, which would make
+        // the loss of its newer objects permanent.
         if store.is_behind && store.head_cluster == view.lineage.cluster {
             Some(BEHIND)
         } else if view.lineage.cluster.is_some_and(|cluster| cluster != at.cluster()) {
@@ -232,14 +236,15 @@ impl Custody {
         at: &TieringContext<'_>,
     ) -> Option<Action> {
         let (lineage, store) = (&view.lineage, self.store().expect("it has been read"));
-        // Without a lineage, the fork marker is the only record of a move that survives a restart.
+        // At old feature levels the log cannot record new addresses as a possible fork, so mark the
+        // fork in the store, where it survives a restart.
         let has_moved = !at.has_heads && !at.options.new_addresses.is_empty();
         if has_moved && store.not_owned.is_none() && !store.is_fork_marked && !view.root.is_empty()
         {
             return Some(Action::Submit(TierTask::MarkFork(view.clone())));
         }
-        // Committing the barrier advances this group's version by one, which must not hide that the
-        // other copy was ahead.
+        // The commit in the `barrier` slot raises the local version by one. Still refuse to write
+        // if the store has a newer version, which another copy of the cluster wrote.
         let was_overtaken = self.known.barrier.is_some() && store.newest_version > view.version;
         let refusal = self.refusal(view, at).or(was_overtaken.then_some(FORKED));
         let Some(refusal) = refusal.map(str::to_owned) else {
@@ -247,7 +252,7 @@ impl Custody {
             self.set_obstacle(has_moved.then_some(MOVED_WITHOUT_HEADS).or(marked).map(Into::into));
             return None;
         };
-        // A group that has never written cannot tell its rival's store from an unrelated one.
+        // Another owner counts as a copy of this cluster only if this group has used the store.
         let has_written = !view.root.is_empty() || lineage.cluster.is_some();
         let has_rival =
             has_written && (store.has_other_owner || is_forked(store, view) || was_overtaken);
@@ -270,7 +275,7 @@ impl Custody {
         self.known.obstacle = obstacle;
     }
 
-    /// The lineage that the log must choose before the next head is written.
+    /// Builds the lineage that must be committed to the log before the next head is written.
     ///
     /// On a full disk, the value of the last head is used again. Otherwise idle heads and failing
     /// uploads would use up the reserve that the commit of an upload needs.
@@ -289,7 +294,7 @@ impl Custody {
         }
         lineage.cluster = Some(at.cluster());
         if adds_objects || is_full {
-            // The announcement itself takes the next version.
+            // The upload gets `version + 2`, because this announcement takes `version + 1`.
             lineage.set_writer(view.version + 2, self.writer);
         }
         self.value = self.draw(now);
@@ -301,8 +306,8 @@ impl Custody {
         self.known.has_unrecorded_upload = true;
     }
 
-    /// The lineage that records the last upload's head, for when no further announcement is due
-    /// soon. Until it is chosen, a copy of the store without that upload would be accepted.
+    /// Builds a lineage that records the last upload's head, for use when no other upload follows
+    /// soon. Without it, an old copy of the store that lacks the upload would go unnoticed.
     pub(super) fn record_upload(
         &mut self,
         view: &TierView,
@@ -316,7 +321,7 @@ impl Custody {
         (lineage != view.lineage).then_some(lineage)
     }
 
-    /// The head that was last announced. The worker gives it its number.
+    /// Builds the next head to write. The upload worker assigns its sequence number.
     pub(super) fn next_head(&self, grace: Duration, at: &TieringContext<'_>) -> HeadInfo {
         let [grace_ms, interval_ms] = [grace, at.head_interval()].map(|of| of.as_millis() as u64);
         HeadInfo { number: 0, value: self.value, writer: self.writer, grace_ms, interval_ms }
@@ -326,7 +331,7 @@ impl Custody {
         self.writer.nonce(self.draw(now))
     }
 
-    /// Mixes in the time, because a snapshot of a virtual machine copies the generator too.
+    /// Draws a random number. The time is mixed in, because a cloned VM has the same generator.
     fn draw(&mut self, now: Instant) -> u64 {
         Rng::new(self.random.next_u64() ^ now.0).next_u64()
     }

@@ -1,4 +1,4 @@
-//! An upload before it is sent: its records, and the description of the logs for its head.
+//! An upload in preparation: its records, and the metadata of all logs that is stored with it.
 
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ use super::survey::{DueLog, LOGS_PER_TURN_MAX};
 pub(super) struct Draft {
     pub view: Arc<TierView>,
     pub change: ManifestChange,
-    /// The records that its commit frees, sorted by log.
+    /// The records that may leave the local disk once the upload is committed, sorted by log.
     pub evictions: Vec<Eviction>,
-    /// The logs of a full round, from which the next round is collected during the upload.
+    /// The logs that may have more records due, to be collected while this upload runs.
     pub backlog: Vec<DueLog>,
     /// The logs as they will be after the commit.
     pub logs: Vec<StoredLog>,
@@ -47,7 +47,7 @@ impl Draft {
         !matches!(self.change, ManifestChange::None)
     }
 
-    /// Describes a slice of the logs in each turn, and then refreshes the copies of the catalogs.
+    /// Collects the metadata of a few logs per call, then refreshes the gateways' catalog copies.
     pub(super) fn describe<I: Io>(
         &mut self,
         io: &mut I,

@@ -22,13 +22,13 @@ use tracing::warn;
 
 use super::{JobOwner, TieringContext};
 
-/// The most objects that wait for their deletion, in about 4 MiB, and the most unknown objects that
-/// can be listed. Later searches find the others.
+/// The limit on objects awaiting deletion (about 4 MiB of memory), and on listed objects of unknown
+/// origin. Later searches find the rest.
 const WAITING_MAX: usize = 64 * KIB;
 /// The longest pause after a search that failed or found a loss. The status shows the problem until
 /// a later search finds none.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Uploads wait for a rebuild, so one that cannot succeed pauses this many times as long as it ran.
+/// An index rebuild blocks uploads, so after a failure it pauses this many times as long as it ran.
 const REBUILD_PAUSE_FACTOR: u32 = 20;
 
 #[derive(Debug)]
@@ -48,16 +48,16 @@ pub(crate) struct GarbageCollector {
     /// The manifest root that the last garbage search examined, and a replacement root that would
     /// free more objects.
     roots: Option<(Bytes, Bytes)>,
-    /// The first of the `unknown_count` objects that the group cannot account for, sorted.
+    /// Sorted objects of unknown origin in the store. `unknown_count` includes unlisted ones.
     unknown: Vec<ObjectId>,
     unknown_count: u64,
     needs_rebuild: bool,
-    /// When the rebuild may be repeated, and why it failed.
+    /// After a failed rebuild of the tier's index: when to retry, and the error.
     failed_rebuild: Option<(Instant, String)>,
     /// Why the last search failed, or which records the search found lost.
     problem: Option<String>,
     delete_error: Option<String>,
-    /// The last search has found that a reboot would lose the store.
+    /// Whether the last search found the store on an in-memory file system.
     pub(super) is_in_memory: bool,
 }
 
@@ -75,17 +75,18 @@ impl GarbageCollector {
         *self = GarbageCollector { job, ..GarbageCollector::default() };
     }
 
-    /// Starts all grace periods again.
+    /// Restarts the waiting period of every object that is to be deleted.
     pub(super) fn postpone_deletions(&mut self, now: Instant) {
         self.waiting.values_mut().for_each(|found_at| *found_at = now);
     }
 
-    /// A root whose commit in place of `present` would free more objects.
+    /// Takes the manifest root that the last search suggested, if `present` is still the root that
+    /// it examined. Committing the new root frees more objects.
     pub(super) fn take_root(&mut self, present: &Bytes) -> Option<Bytes> {
         self.roots.take().filter(|(searched, _)| searched == present).map(|(_, root)| root)
     }
 
-    /// Makes the next result come from a search that begins after this call.
+    /// Requests a new search, and discards the result of any search in progress.
     pub(crate) fn search_soon(&mut self) {
         self.searched_at = None;
         if let Some(job @ Job::Search(_)) = &mut self.job {
@@ -97,12 +98,12 @@ impl GarbageCollector {
         self.needs_rebuild = true;
     }
 
-    /// A rebuild must not choose an object that is being deleted, so it waits for the job.
+    /// Whether to rebuild the index now. It waits for any job, which may be deleting objects.
     pub(super) fn is_rebuild_due(&self) -> bool {
         self.needs_rebuild && self.job.is_none()
     }
 
-    /// After a failure, a later search asks for a rebuild again.
+    /// Handles the result of an index rebuild. After a failure, a later search triggers a retry.
     pub(super) fn on_rebuilt(&mut self, time: Range<Instant>, error: Option<&TierError>) {
         let Some(error) = error else { return self.reset() };
         let is_outage = error.kind == TierErrorKind::Unavailable;
@@ -128,7 +129,8 @@ impl GarbageCollector {
         }
     }
 
-    /// Deletes the garbage whose grace period had ended when the last head was begun.
+    /// Deletes the garbage whose grace period had ended by `head_at`, when this leader last proved
+    /// that it owns the store.
     pub(super) fn delete_expired(
         &mut self,
         head_at: Instant,
@@ -165,8 +167,8 @@ impl GarbageCollector {
         are_unknown
     }
 
-    /// Returns the outcome of a search, unless a rebuild follows. An object whose deletion has
-    /// failed is found again by a later search.
+    /// Handles a finished job. Returns the outcome of a search, unless the index must be rebuilt
+    /// first. An object whose deletion failed is found again by a later search.
     pub(super) fn on_completed(
         &mut self,
         now: Instant,
@@ -206,8 +208,8 @@ impl GarbageCollector {
         found: Inventory,
     ) -> MaintenanceReport {
         let Inventory { mut garbage, mut unknown, root, loss, is_overtaken, is_in_memory } = found;
-        // Without heads, being overtaken is the only sign that another copy of the cluster needs
-        // the objects.
+        // If the store has a newer version and ownership is not tracked, another copy of the
+        // cluster may need these objects, so delete nothing.
         if is_overtaken && view.lineage.cluster.is_none() {
             garbage.clear();
         }

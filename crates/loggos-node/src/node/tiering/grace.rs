@@ -1,5 +1,6 @@
-//! The grace period in force. A shorter one applies only once the old one has passed, so that a
-//! copy of the cluster cannot take away the original's time to mark a fork.
+//! The grace period for which garbage stays in the store. A shorter setting applies only after the
+//! old period has passed. A copy of the cluster therefore cannot delete objects before the original
+//! has had time to notice the copy and stop all deletions.
 
 use std::time::Duration;
 
@@ -23,19 +24,19 @@ struct Shortening {
 }
 
 impl GracePeriod {
-    /// An earlier leader has announced this period in its head.
+    /// Raises the period to `length`, which an earlier leader recorded in the store.
     pub(super) fn inherit(&mut self, length: Duration) {
         self.length = self.length.max(length);
     }
 
-    /// Starts the wait again. While a fork is marked, the other copy keeps the old period, and it
-    /// needs that time to renew a mark that a mistaken take-over has cleared.
+    /// Restarts the wait before a shorter period applies. Another copy of the cluster may still
+    /// rely on the old period to block deletions again after a mistaken take-over.
     pub(super) fn postpone_shortening(&mut self) {
         self.shorter = None;
     }
 
-    /// Counts the time up to a successful head towards the wait. A gap of several head intervals
-    /// was an outage or a pause, which may have hidden a fork, so it counts only in part.
+    /// Advances the wait after a successful write to the store. A gap of several `interval`s counts
+    /// only in part, because another copy of the cluster may have gone unnoticed during an outage.
     pub(super) fn on_head(&mut self, began_at: Instant, interval: Duration) {
         if let Some(shorter) = self.shorter.as_mut().filter(|of| of.counted_until < began_at) {
             shorter.waited += began_at.since(shorter.counted_until).min(2 * interval);
@@ -43,7 +44,7 @@ impl GracePeriod {
         }
     }
 
-    /// Returns the period in force.
+    /// Takes the configured period, and returns the period that applies now.
     pub(super) fn update(&mut self, now: Instant, wanted: Duration) -> Duration {
         self.shorter.take_if(|shorter| wanted < shorter.length);
         let new = Shortening { length: wanted, waited: Duration::ZERO, counted_until: now };
@@ -60,7 +61,7 @@ impl GracePeriod {
 mod tests {
     use super::*;
 
-    /// Writes a head in each of these seconds, and returns the first in which `wanted_s` applies.
+    /// Simulates a write in each of `seconds`, and returns the first in which `wanted_s` applies.
     fn applies_at(
         grace: &mut GracePeriod,
         mut seconds: impl Iterator<Item = u64>,

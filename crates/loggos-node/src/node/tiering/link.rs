@@ -10,9 +10,9 @@ use crate::node::{NodeOptions, RequestHandle};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum JobOwner {
-    /// The step that the leader's tiering is waiting for.
+    /// The current step of the leader's upload cycle.
     Step,
-    /// A further round of the upload under way.
+    /// More records for the upload that is in progress.
     Round,
     Garbage,
     Monitor,

@@ -16,11 +16,12 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) enum Stage {
     TakingOver(Takeover),
-    /// The first stage of every task except a take-over, which reaches it afterwards.
+    /// The task has yet to start. A take-over gets here only once it owns the store.
     Starting(TierMaintenance),
     /// Waits for a search of the store to succeed, which may need a rebuild first.
     Searching(TierMaintenance),
-    /// The store has refused a write. Holds the garbage once it has been found.
+    /// The store is full, so garbage is deleted without writing first. Holds the garbage once
+    /// found.
     Purging(Option<Vec<ObjectId>>),
     Ended(Result<MaintenanceReport, String>),
 }
@@ -28,7 +29,7 @@ pub(super) enum Stage {
 struct Task {
     id: Option<u64>,
     stage: Stage,
-    /// `None` if the leader has started it by itself.
+    /// When the client last polled the task. `None` if the leader started the task by itself.
     polled_at: Option<Instant>,
 }
 
@@ -80,13 +81,13 @@ impl Maintenance {
         Ok(report)
     }
 
-    /// Starts a take-over for which no client waits, unless there is a task.
+    /// Starts a take-over of the store without a client, unless another task exists.
     pub(super) fn follow_take_over(&mut self) {
         let stage = Stage::TakingOver(Takeover::new(false));
         self.task.get_or_insert(Task { id: None, stage, polled_at: None });
     }
 
-    /// Drops a result that nobody has fetched, and a take-over whose command was interrupted.
+    /// Drops an unfetched result or an unfinished take-over once its client has stopped polling.
     pub(super) fn drop_abandoned(&mut self, now: Instant) {
         let is_long_ago = |polled_at: Instant| polled_at + ABANDONED_AFTER < now;
         self.task.take_if(|task| match &task.stage {

@@ -1,6 +1,6 @@
 //! Watches the store from any replica, so that the status shows a lost mount or a damaged object
-//! without anyone running `loggos tier verify`. A leader that cannot use the store gives way to a
-//! member that can.
+//! without anyone running `loggos tier verify`. A leader that cannot use the store hands the
+//! leadership to a member that can.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use super::{JobOwner, TieringContext};
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The store counts as unreachable after this many failed probes, or failed uploads, in a row.
 const FAILURES_MIN: u32 = 2;
-/// A leader waits for this many probes before a transfer. If the store is down for everybody, the
-/// other members have reported that by then.
+/// A leader waits for this many probes before it gives up the leadership. If the store is down for
+/// everybody, the other members have reported that by then.
 const PROBES_BEFORE_TRANSFER: u32 = 3;
-/// Only a leader writes, so a member forgets its failed uploads after this many probe intervals.
+/// Failed uploads are forgotten after this many probe intervals, since a follower cannot retry
+/// them.
 const WRITE_FAILURE_PROBES: u32 = 30;
 const SUSPECTS_MAX: usize = 64;
 
@@ -46,7 +47,7 @@ impl StoreMonitor {
         self.failures.max(self.write_failures) >= FAILURES_MIN
     }
 
-    /// Whether a leader should try a transfer now. The next try follows after as many probes again.
+    /// Whether the leader should now try to hand over the leadership. If so, the count restarts.
     pub(crate) fn take_transfer(&mut self) -> bool {
         let is_due = self.probes_without_store >= PROBES_BEFORE_TRANSFER;
         if is_due {
@@ -55,7 +56,7 @@ impl StoreMonitor {
         is_due
     }
 
-    /// An upload has ended. Probes only read, and would not notice a read-only mount.
+    /// Records an upload's result. Probes only read, so they would miss a read-only store.
     pub(super) fn on_written(&mut self, now: Instant, result: &TierResult) {
         let has_failed =
             result.as_ref().is_err_and(|error| error.kind == TierErrorKind::Unavailable);
@@ -63,7 +64,8 @@ impl StoreMonitor {
         self.written_at = now;
     }
 
-    /// The leader cannot upload either if it may not list the store, or sees an older copy of it.
+    /// Records the result of reading the store's state. An error or an outdated store counts as a
+    /// failed upload.
     pub(super) fn on_inspected(&mut self, now: Instant, result: &TierResult) {
         let has_failed = match result {
             Ok(output) => matches!(output, TierOutput::Inspected(store) if store.is_behind),
@@ -74,7 +76,7 @@ impl StoreMonitor {
         }
     }
 
-    /// A client's read or verification that began at this record has ended.
+    /// Called when a client's read or verification that began at this record has ended.
     pub(crate) fn on_read(&mut self, from: Record, result: &TierResult) {
         let is_suspect = match result {
             Ok(TierOutput::Verified(verified)) => !verified.problems.is_empty(),
@@ -108,7 +110,8 @@ impl StoreMonitor {
         self.is_probing = true;
     }
 
-    /// `from` is the suspect that the probe has read, if any. Returns whether it found new damage.
+    /// Records the result of a probe that read the record `from`, if any. Returns whether the probe
+    /// found new damage.
     pub(crate) fn on_probed(
         &mut self,
         now: Instant,

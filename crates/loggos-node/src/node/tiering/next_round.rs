@@ -17,12 +17,12 @@ use super::{TieringContext, TieringOptions};
 pub(super) struct NextRound {
     scan: Box<Scan>,
     due: Vec<DueLog>,
-    /// The root that it builds on, once the upload has succeeded.
+    /// The manifest root that this round extends. Set once the previous upload has succeeded.
     pub base_root: Option<Bytes>,
 }
 
 impl NextRound {
-    /// Begins with what is left of `due` after the `evictions`, which are sorted by log.
+    /// Starts a round for the `due` records that the sorted `evictions` do not already cover.
     pub(super) fn begin(
         due: Vec<DueLog>,
         evictions: &[Eviction],

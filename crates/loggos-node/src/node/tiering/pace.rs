@@ -1,7 +1,7 @@
-//! How fast a round of tiering is uploaded. Pure.
+//! Computes how fast to upload a round (one batch of records) to the object store. Does no I/O.
 //!
-//! Sent all at once, its objects are a burst of work that appends queue up behind. So they are
-//! spread over a part of the time that the group takes to append as much.
+//! Uploading a round in one burst would delay appends. So the upload is spread over a fraction of
+//! the time that the group takes to append the same amount.
 //!
 //! Guarantee: however long a leader takes to catch up, its pauses until then add up to less than
 //! the time in which the group appends one round.
@@ -17,20 +17,20 @@ const SPREAD_MAX: Duration = Duration::from_millis(450);
 /// The speed of an upload. The default is full speed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
-    /// The time for a full round.
+    /// The time over which the upload of a full round is spread.
     spread: Duration,
     round_bytes: usize,
 }
 
 impl Pace {
-    /// For a group that has appended `applied_bytes` in the `elapsed` time.
+    /// The pace for a group that has appended `applied_bytes` in the `elapsed` time.
     pub(super) fn new(applied_bytes: usize, elapsed: Duration, round_bytes: usize) -> Pace {
         let period_us = elapsed.as_micros() * round_bytes as u128 / applied_bytes.max(1) as u128;
         let spread_us = (period_us * SPREAD_PERCENT / 100).min(SPREAD_MAX.as_micros());
         Pace { spread: Duration::from_micros(spread_us as u64), round_bytes }
     }
 
-    /// The pace after a round that has left due records behind.
+    /// Twice the speed, for catching up after a round that could not take all due records.
     pub(super) fn doubled(self) -> Pace {
         Pace { spread: Duration::from_micros(self.spread.as_micros() as u64 / 2), ..self }
     }

@@ -15,18 +15,18 @@ use super::pace::Pace;
 use super::scan::ScanStep;
 use super::{JobOwner, TieringContext, TieringOptions};
 
-/// The most rounds in one upload. No space is freed before the commit, and a failure wastes all of
-/// the rounds.
+/// The maximum number of rounds in one upload. No space is freed before the commit, and a failure
+/// wastes all of the rounds.
 pub(super) const ROUNDS_MAX: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Pipeline {
     pub next_round: Option<NextRound>,
-    /// How many more rounds the upload takes. It is open until this is 0.
+    /// How many more rounds may be added to the upload. 0 means that the upload is closed.
     pub rounds_left: usize,
-    /// Added rounds whose predecessors are still in memory.
+    /// The number of added rounds that the worker has not taken yet.
     pub waiting: usize,
-    /// Due records remain after the rounds of the upload.
+    /// Whether more records are due than the upload's rounds contain.
     pub has_backlog: bool,
     /// The total size of the upload's rounds.
     pub bytes: usize,
@@ -35,8 +35,8 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Collects the next round, and adds it to the upload with these `evictions` if that is open.
-    /// Returns when to continue, unless it waits for a completion.
+    /// Collects the next round and, if the upload is still open, adds the round to it and to its
+    /// `evictions`. Returns when to call again, or `None` while waiting for I/O.
     pub(super) fn advance<I: Io>(
         &mut self,
         io: &mut I,

@@ -1,5 +1,5 @@
-//! One round of tiering: collects the due records of many logs from slots that come in order. Pure;
-//! driven by [`super::scan`].
+//! One round of tiering: collects the due records of many logs from slots that come in order. Does
+//! no I/O; driven by [`super::scan`].
 //!
 //! Guarantee: each log's blocks begin at its first local position and have no gap, and its eviction
 //! describes the rest correctly. The round sees every slot with records of an open log from that
@@ -16,12 +16,12 @@ use super::survey::DueLog;
 /// The records of one log in a round.
 struct Collected {
     due: DueLog,
-    /// The eviction so far. Its `end` is the next record to collect.
+    /// The range of records collected so far. Its `end` is the next record to collect.
     eviction: Eviction,
-    /// The round still collects records of this log.
+    /// Whether the round still collects records of this log.
     is_open: bool,
     blocks: Vec<RecordBlock>,
-    // The block that is being filled.
+    // The first position, timestamps and bytes of the block that is being filled.
     first: Position,
     arrivals: Vec<Arrival>,
     data: Vec<u8>,
@@ -49,8 +49,8 @@ impl Collected {
         }
     }
 
-    /// Whether the log's end in this round depends on its own records, so that the round's slot and
-    /// time limits do not apply.
+    /// Whether collection continues past the round's slot and time limits. It does if the log is
+    /// over its size limit, or segment compaction has moved its records to newer slots.
     fn ends_by_itself(&self) -> bool {
         self.due.excess_bytes > 0 || !self.due.run.is_original
     }
@@ -94,15 +94,15 @@ impl Collected {
 pub(super) struct Round {
     options: TieringOptions,
     logs: IdMap<LogId, Collected>,
-    /// The first slot of each run, in descending order. The last entry always belongs to an open
-    /// log.
+    /// The first slot to read for each log, in descending order. The last entry's log is still
+    /// open.
     starts: Vec<(Slot, LogId)>,
     /// The number of open logs for which `ends_by_itself` holds. The others are done once the
     /// cursor has passed both `through_slot` and `before_ms`.
     ending_by_themselves: usize,
     through_slot: Slot,
     before_ms: u64,
-    /// The last applied slot when the round began, and the group's time then.
+    /// The last applied slot when the round began.
     last_slot: Slot,
     newest_ms: u64,
     /// All slots below the cursor have been collected or are not needed.
@@ -133,7 +133,6 @@ impl Round {
         }
     }
 
-    /// The size of what has been collected.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -168,12 +167,12 @@ impl Round {
             .any(|span| self.logs.get(&span.log).is_some_and(|of| is_wanted(of, span.end())))
     }
 
-    /// The round needs none of the slots from its cursor to just before `slot`.
+    /// Moves the cursor to `slot`. The skipped slots must hold no needed records.
     pub(super) fn skip_to(&mut self, slot: Slot) {
         self.cursor = slot;
     }
 
-    /// Takes the next slot that the round needs.
+    /// Collects the due records of `slot`, which must be the next slot that the round needs.
     pub(super) fn collect(&mut self, slot: Slot, layout: &SlotLayout, value: &[u8]) {
         self.cursor = slot;
         visit_all_records(value, layout, |stored| self.add(&stored));
@@ -194,8 +193,8 @@ impl Round {
         if self.cursor < run.slot || !positions.contains(&log.eviction.end) {
             return;
         }
-        // A record is ahead of the group's time only if that was set back. It must not hold up
-        // the records behind it until its date comes.
+        // A timestamp is in the future only after a clock reset. Treat such a record as old, so
+        // that it does not block the records after it.
         let timestamp_ms =
             if stored.timestamp_ms > self.newest_ms { 0 } else { stored.timestamp_ms };
         let is_due = self.cursor <= through_slot
@@ -209,8 +208,7 @@ impl Round {
             }
         }
         if log.eviction.end == run.end && !run.is_original {
-            // A run of relocated records is followed by another run, which may begin in an earlier
-            // slot.
+            // These records were moved by compaction, so the log's next ones may be in any slot.
             log.eviction.rest_from = Slot::NONE;
         }
         if !is_due || log.eviction.end == run.end {
@@ -219,8 +217,8 @@ impl Round {
         }
     }
 
-    /// Returns the blocks, sorted by log and position, and an eviction for each log that made
-    /// progress.
+    /// Returns the blocks, sorted by log and position, and the range of records that was collected
+    /// from each log.
     pub(super) fn finish(self) -> (Vec<RecordBlock>, Vec<Eviction>) {
         let (mut blocks, mut evictions) = (Vec::new(), Vec::new());
         let mut logs = Vec::from_iter(self.logs.into_values());

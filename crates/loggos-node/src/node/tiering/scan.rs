@@ -13,9 +13,9 @@ use super::round::Round;
 
 /// A turn collects no further slot once it has seen this many bytes.
 const BYTES_PER_TURN_MAX: usize = 128 * KIB;
-/// The most slots and spans whose layout is looked at in one turn.
+/// Limits the work per turn: the number of slots and per-log ranges that are examined.
 const LOOKS_PER_TURN_MAX: usize = 1024;
-/// The most reads in flight.
+/// The maximum number of reads in flight.
 const READS_MAX: usize = 8;
 /// The pause before retrying a read that the log could not accept.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);

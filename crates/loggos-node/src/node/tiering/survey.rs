@@ -9,16 +9,16 @@ use super::TieringContext;
 
 pub(super) const LOGS_PER_TURN_MAX: usize = 512;
 
-/// A log whose first local records are due. A record moves if it meets any of the three limits.
+/// A log with records to upload. A record is due if it exceeds the slot, age or size limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DueLog {
     pub log: LogId,
-    /// The log's first local run. A round goes no further, since the next run may be in older
-    /// slots.
+    /// The log's first range of local records that are stored in slot order. A round stops at the
+    /// end of this range, because the next range may be in older slots.
     pub run: KeptRun,
     /// A lower bound on the timestamp of the run's first record.
     pub first_ms: u64,
-    /// The lowest slot of any of its runs.
+    /// The lowest slot that holds any local record of the log.
     pub lowest_slot: Slot,
     pub through_slot: Slot,
     pub before_ms: u64,
@@ -32,9 +32,9 @@ impl DueLog {
             || self.excess_bytes > 0
     }
 
-    /// The part of the run that is still due after the eviction.
+    /// The records that are still due once those in `eviction` have been uploaded.
     pub(super) fn after(mut self, eviction: &Eviction) -> Option<DueLog> {
-        // An eviction has no effect if a trim has overtaken it.
+        // Ignore the eviction if the log has since been trimmed beyond its end.
         if eviction.end >= self.run.first {
             (self.run.first, self.run.slot) = (eviction.end, self.run.slot.max(eviction.rest_from));
             self.first_ms = eviction.rest_ms;
@@ -53,10 +53,9 @@ pub(super) struct Findings {
 }
 
 pub(super) struct Survey {
-    /// The logs still to visit. They are listed when the root is read, so no log in that manifest
-    /// is missed.
+    /// The logs still to visit. The list is as old as the manifest root, so it has all of its logs.
     logs: std::vec::IntoIter<LogId>,
-    /// This host's clock is good enough: a wrong one moves records early or late, and loses none.
+    /// This host's time of day. A wrong clock only makes uploads early or late.
     now_ms: u64,
     /// The slots up to here exceed the cluster's size limit for local retention.
     horizon: Slot,
@@ -75,7 +74,7 @@ impl Survey {
         Survey { logs: at.machine.logs().ids().into_iter(), now_ms, horizon, findings }
     }
 
-    /// Returns the findings after the last slice.
+    /// Examines the next few logs. Returns the findings once all logs have been examined.
     pub(super) fn advance(&mut self, at: &TieringContext<'_>) -> Option<Findings> {
         for _ in 0..LOGS_PER_TURN_MAX {
             let Some(log) = self.logs.next() else {
@@ -109,7 +108,8 @@ impl Survey {
             run,
             first_ms: placed.first_local_ms,
             lowest_slot: run.slot.min(later_slot),
-            // Records move in order, so fresh copies must go before later records in old slots can.
+            // Records are uploaded in position order. If later records are in slots that are due,
+            // all of this range must go first, even if it is in newer slots.
             through_slot: if later_slot <= horizon { Slot::MAX } else { horizon },
             before_ms: self.now_ms.saturating_sub(age_ms),
             excess_bytes: placed.local_bytes.saturating_sub(local.bytes.unwrap_or(u64::MAX)),

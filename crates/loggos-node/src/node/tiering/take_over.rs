@@ -1,5 +1,5 @@
-//! The leader's side of `loggos tier take-over`: it watches the head until the cluster that wrote
-//! it has evidently stopped, has the store checked and marked, and records the result in the log.
+//! The leader's side of `loggos tier take-over`: it waits until the store's previous owner has
+//! stopped writing, checks and claims the store, and records the result in the log.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use loggos_io::tier::{HeadInfo, Lineage, TierTask, TierView};
 use super::custody::{Action, Activity, Custody, is_forked};
 use super::{HEAD_INTERVAL_MAX, TieringContext};
 
-/// The other cluster counts as stopped once it has missed this many heads, and had time to elect a
-/// new leader.
+/// The other cluster counts as stopped once it has missed this many of its periodic writes, and had
+/// time to elect a new leader.
 const MISSED_HEADS: u32 = 3;
 const ELECTION_TIME: Duration = Duration::from_secs(3);
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -36,10 +36,10 @@ enum Stage {
 
 #[derive(Default)]
 pub(super) struct Takeover {
-    /// The take-over only runs the checks.
+    /// Whether the take-over only runs the checks.
     pub is_dry_run: bool,
     stage: Stage,
-    /// How much longer the head must stay unchanged.
+    /// How much longer the previous owner must stay silent before the take-over proceeds.
     pub remaining: Duration,
 }
 
@@ -48,7 +48,7 @@ impl Takeover {
         Takeover { is_dry_run, ..Takeover::default() }
     }
 
-    /// Whether it can be cancelled without leaving anything half done.
+    /// Whether the take-over is still only waiting, and so can be cancelled safely.
     pub(super) fn is_watching(&self) -> bool {
         !self.remaining.is_zero()
     }
@@ -68,7 +68,7 @@ impl Takeover {
         at: &TieringContext<'_>,
     ) -> Result<Option<Action>, &'static str> {
         let store = custody.store().expect("it has been read");
-        // If the cluster may already write, the take-over only clears the fork marker.
+        // If this cluster already owns the store, the take-over only allows deletions again.
         let is_read_only = custody.refusal(view, at).is_some();
         Ok(Some(match &self.stage {
             Stage::New => {
@@ -83,7 +83,8 @@ impl Takeover {
             }
             Stage::Inspecting | Stage::Watching(_) => {
                 self.stage = Stage::Watching(Activity::of(store));
-                // A cluster without heads shows itself only by uploading.
+                // An owner at an old feature level writes only when it uploads, so use the flush
+                // interval.
                 let flush =
                     Duration::from_millis(at.tier.settings().flush_ms).min(HEAD_INTERVAL_MAX);
                 let interval =

@@ -1,11 +1,11 @@
-//! Slows down writers that outrun the tier, before they fill the leader's disk. Pure.
+//! Slows down writers that are faster than the uploads, before they fill the leader's disk.
 //!
 //! While uploads are behind, appends may exceed their rate by as much as would use up the spare
 //! space in [`HORIZON_S`]. A large disk therefore absorbs bursts at full speed, and as it fills up,
 //! the limit falls smoothly to the rate of the uploads.
 //!
-//! The limit yields where it would make clients time out. A full disk refuses an append cleanly,
-//! whereas a timeout leaves its outcome unknown.
+//! The limit is relaxed where it would make clients time out. A full disk refuses an append
+//! cleanly, whereas a timeout leaves its outcome unknown.
 
 use std::time::Duration;
 
@@ -13,27 +13,27 @@ use loggos_base::Instant;
 use loggos_base::limits::MIB;
 
 const HORIZON_S: i64 = 30;
-/// A store that hangs must not stop appends.
+/// The lowest rate limit, so that a hung store cannot stop appends completely.
 const BYTES_PER_S_MIN: u64 = MIB as u64;
-/// Appends may be this far ahead of the limit.
+/// Appends may exceed the rate limit by a burst that is worth this much time.
 const BURST: Duration = Duration::from_millis(100);
-/// All waiting connections get a turn within this time.
+/// Pauses are shortened so that every waiting connection is served within this time.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 /// Writers are throttled only once they have outrun the tier for this long.
 const LAG_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
-    /// Since when every survey has found at least a whole round due.
+    /// Since when the backlog has continuously been at least one full upload round.
     pub(super) outrun_since: Option<Instant>,
-    /// The rate of the last upload that began with a whole round.
+    /// The measured speed of the last upload that was large enough to measure.
     pub(super) upload_bytes_per_s: u64,
     pub(super) bytes_per_s: Option<u64>,
     /// How many connections waited during the last pause.
     pub(crate) waiting: usize,
-    /// When the limit will have caught up with the appends.
+    /// The time by which the rate limit would have allowed all bytes admitted so far.
     paid_at: Instant,
-    /// Set while appends must wait.
+    /// When the current pause of appends ends, if there is one.
     pub(super) resume_at: Option<Instant>,
 }
 
@@ -46,7 +46,7 @@ impl Throttle {
         self.upload_bytes_per_s = bytes_per_s(bytes, took);
     }
 
-    /// `spare_bytes` is negative once the disk is fuller than it should get.
+    /// Sets the rate limit if uploads lag. `spare_bytes` is negative if the disk is too full.
     pub(super) fn limit(&mut self, now: Instant, round_bytes: u64, spare_bytes: i64) {
         let lag = self.outrun_since.map(|since| now.since(since)).filter(|lag| *lag >= LAG_MIN);
         self.bytes_per_s = lag.map(|lag| {
@@ -74,7 +74,7 @@ impl Throttle {
         self.resume_at.is_some()
     }
 
-    /// A connection has had a turn, in which this many bytes were admitted.
+    /// Counts bytes admitted from one connection, and starts a pause if they exceed the limit.
     pub(crate) fn charge(&mut self, now: Instant, bytes: usize) {
         let Some(rate) = self.bytes_per_s else { return };
         let cost = Duration::from_secs_f64(bytes as f64 / rate as f64);

@@ -1,5 +1,5 @@
-//! The leader's work for the store apart from moving records: it combines the right to write, the
-//! idle heads, the garbage and the operator's task, and says what must happen before a round.
+//! The leader's work on the object store besides uploading records: ownership checks, periodic
+//! heads (objects that show that the owner is alive), garbage collection and operator tasks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use super::grace::GracePeriod;
 use super::maintenance::{Maintenance, Stage};
 use crate::node::NodeOptions;
 
-/// The minimum grace period in head intervals, so that another copy has time to notice the fork.
+/// Garbage is kept for at least this many head intervals, so that another copy of the cluster has
+/// time to notice this one and stop the deletions.
 const GRACE_HEADS_MIN: u32 = 3;
 
 const FULL: &str = "the store is full, so its description of the logs and catalogs is out of date";
@@ -49,7 +50,7 @@ impl Upkeep {
         self.custody.stop();
         self.garbage.reset();
         self.maintenance = Maintenance::default();
-        // A follower would not notice a fork marker, so the wait must start over.
+        // Only a leader watches the store for other copies of the cluster, so restart the wait.
         self.grace.postpone_shortening();
     }
 
@@ -61,12 +62,12 @@ impl Upkeep {
         progress.error = progress.error.take().or(problem.map(str::to_owned));
     }
 
-    /// Whether the store itself is known to keep this cluster from deleting.
+    /// Whether the store forbids deletions, because another cluster owns it or also uses it.
     pub(crate) fn is_restrained_by_store(&self) -> bool {
         self.custody.store().is_some_and(|store| store.is_fork_marked || store.has_other_owner)
     }
 
-    /// Returns `None` if the leader may write to the store.
+    /// The action that must precede the next upload, or `None` if the leader may write now.
     pub(super) fn next_action(
         &mut self,
         now: Instant,
@@ -90,9 +91,9 @@ impl Upkeep {
         action.or_else(|| self.purge(view))
     }
 
-    /// Finds and deletes garbage without writing a new head. This is safe because the leader may
-    /// write, so the highest head belongs to this history, and the deletion checks that no other
-    /// cluster has added one.
+    /// Finds and deletes garbage in a full store, without first writing a head to prove ownership.
+    /// This is safe because the newest head is known to be this cluster's, and the deletion checks
+    /// that no other cluster has added one.
     fn purge(&mut self, view: &Arc<TierView>) -> Option<Action> {
         let stage = self.maintenance.stage()?;
         if matches!(stage, Stage::Searching(TierMaintenance::Purge))
@@ -129,7 +130,7 @@ impl Upkeep {
         let stage = self.maintenance.stage()?;
         let Stage::TakingOver(take_over) = stage else { return None };
         if !take_over.is_dry_run {
-            // The take-over may clear a fork marker that this leader has not acted on yet.
+            // The take-over may erase the evidence of another cluster, so restart both waits.
             self.grace.postpone_shortening();
             self.garbage.postpone_deletions(now);
         }
@@ -149,7 +150,7 @@ impl Upkeep {
         None
     }
 
-    /// A job that [`Upkeep::next_action`] asked for has succeeded.
+    /// Called when a job that [`Upkeep::next_action`] asked for has succeeded.
     pub(super) fn on_completed(&mut self, now: Instant, output: TierOutput) {
         match (output, self.maintenance.stage()) {
             (TierOutput::Inspected(store), _) => {
@@ -174,8 +175,7 @@ impl Upkeep {
         }
     }
 
-    /// Handles the failure of an upkeep job, an upload or a head. Returns whether this starts a
-    /// purge.
+    /// Handles a failed job. Returns whether it starts deleting garbage because the store is full.
     pub(super) fn on_failed(&mut self, error: &TierError) -> bool {
         self.custody.forget_store();
         if error.kind == TierErrorKind::Full
@@ -190,7 +190,7 @@ impl Upkeep {
         false
     }
 
-    /// The head or rebuild that must precede the next round. Call only if the leader may write.
+    /// The head write or index rebuild that is due, if any. Call only if the leader may write.
     pub(super) fn due_change(
         &mut self,
         now: Instant,
@@ -203,7 +203,7 @@ impl Upkeep {
             self.garbage.search_soon();
             match task {
                 TierMaintenance::Rebuild => self.garbage.request_rebuild(),
-                // A head shows whether the store is full.
+                // Try to write a head first, to find out whether the store is full.
                 TierMaintenance::Purge => return Some(ManifestChange::None),
                 _ => {}
             }
@@ -229,7 +229,7 @@ impl Upkeep {
         self.grace.update(now, wanted)
     }
 
-    /// Starts a deletion or a search if one is due. The leader has written a head recently.
+    /// Starts a deletion or a search if one is due. Call only after a recent write of a head.
     pub(super) fn collect_garbage(
         &mut self,
         now: Instant,

@@ -36,7 +36,7 @@ pub(crate) struct CheckpointSchedule {
 }
 
 impl CheckpointSchedule {
-    /// `restored`: the slot of the checkpoint that the node has started from.
+    /// `restored` is the slot of the checkpoint that the node has started from.
     pub(crate) fn new(options: &NodeOptions, restored: Slot) -> CheckpointSchedule {
         let (own, members) = (options.paxos.id, &options.paxos.members);
         CheckpointSchedule {
@@ -49,7 +49,7 @@ impl CheckpointSchedule {
         }
     }
 
-    /// The windows are shared among these members from now on.
+    /// Divides the checkpoint windows among `members`.
     pub(crate) fn set_members(&mut self, own: NodeId, members: &[NodeId]) {
         (self.member, self.members) = (members.partition_point(|id| *id < own), members.len());
     }
@@ -59,12 +59,13 @@ impl CheckpointSchedule {
         self.last = slot;
     }
 
-    /// Whether a checkpoint, or the next slice of one, is due. Backfilled slots do not trigger one
-    /// while the node `is_fetching` more of them.
+    /// Whether to encode part of a checkpoint now. Slots fetched from peers do not trigger a
+    /// checkpoint while the node `is_fetching` more of them.
     pub(crate) fn is_due(&self, log: &Log, applier: &Applier, is_fetching: bool) -> bool {
         let records_slots = !is_fetching && log.checkpoint_records_slots();
         let is_own_time = || is_own_window(applier.machine().time_ms(), self.member, self.members);
-        // Log time, and with it the windows, stands still while nothing is appended.
+        // An idle replica does not wait for its window, because log time only advances with
+        // appends.
         let holds_up_nobody = || {
             (records_slots || log.checkpoint_frees_space() || log.checkpoint_covers_damage())
                 && log.is_free()
@@ -74,7 +75,7 @@ impl CheckpointSchedule {
                 && (log.checkpoint_overdue() || is_own_time() || holds_up_nobody()))
     }
 
-    /// Encodes the next slice, of a new checkpoint if none is begun.
+    /// Encodes the next slice of the checkpoint, and starts a checkpoint first if necessary.
     pub(crate) fn advance(&mut self, log: &mut Log, applier: &mut Applier) {
         if !applier.is_encoding() {
             self.begin(applier.machine().applied(), log, applier);
@@ -96,7 +97,7 @@ impl CheckpointSchedule {
         is_worthwhile
     }
 
-    /// `slot` is the last applied one.
+    /// Starts a checkpoint of the state after `slot`, the last applied slot.
     fn begin(&mut self, slot: Slot, log: &mut Log, applier: &mut Applier) {
         self.last = slot;
         log.begin_checkpoint(slot);

@@ -43,16 +43,15 @@ use loggos_state::{BatchBuilder, StateMachine};
 
 use round::{Horizons, MovingLog, Round, ScanStep, first_unscanned};
 
-/// How many bytes per second are read and proposed, together, while space is not short.
+/// The rate limit for reads plus proposals. It is lifted when space is short.
 const BYTES_PER_S: u64 = 64 * MIB as u64;
-/// The size of a batch of copies. Appends of clients wait behind it, and the read of a single
-/// record reads all of it.
+/// The usual size of a batch of copied records. It is small because appends queue behind the batch,
+/// and reading one record loads the whole batch.
 const BATCH_BYTES: usize = 128 * KIB;
-/// The largest batch of copies. Compaction gets one batch per commit. While it is behind, the batch
-/// grows to match the clients' appends since the previous one, a volume that the links are known to
-/// handle.
+/// The size limit of a batch while compaction is behind. Compaction proposes one batch at a time,
+/// so to keep up, each batch grows to the size that clients appended since the last one.
 const URGENT_BATCH_BYTES_MAX: usize = MIB;
-/// The most logs whose size is added up in one turn.
+/// The maximum number of logs whose size is added up in one turn.
 const LOGS_PER_TURN_MAX: usize = 1024;
 /// The minimum slack in segments, since the first and last segments are only partly used.
 const SLACK_SEGMENTS_MIN: u64 = 4;
@@ -83,11 +82,11 @@ enum CompactionStep {
 
 #[derive(Debug)]
 struct Pass {
-    /// The last applied slot when it began.
+    /// The last applied slot when the pass began.
     last: Slot,
-    /// The logs that have begun to move.
+    /// The logs whose records are partly copied.
     moving: BTreeMap<LogId, MovingLog>,
-    /// The kept bytes when it began.
+    /// The size of all retained records when the pass began.
     live_bytes: u64,
     /// Bytes of the entries that were proposed.
     written_bytes: u64,
@@ -103,12 +102,12 @@ pub(crate) struct Compaction {
     /// round must fit the reserve.
     short_round_bytes: usize,
     value_bytes_max: usize,
-    /// How often the sizes are compared.
+    /// How often the log's size on disk is compared with the size of its retained records.
     interval: Duration,
     builder: BatchBuilder,
     step: CompactionStep,
     pass: Option<Pass>,
-    /// The present pass, or the last one, has dealt with the logs that begin below this slot.
+    /// The current pass, or the last one, has dealt with the logs that begin below this slot.
     scanned: Slot,
     /// The next step waits until `resume_at`, and until the `proposed` slot is applied.
     resume_at: Instant,
@@ -117,8 +116,8 @@ pub(crate) struct Compaction {
     appended_bytes: u64,
     live_bytes: u64,
     measure_at: Instant,
-    /// How much more than `live_bytes` the last whole pass has written. Without it, records that
-    /// cannot be packed as tightly as estimated would be copied for ever.
+    /// The bytes that the last complete pass wrote beyond its estimate, `live_bytes`. Without this
+    /// correction, records that pack less tightly than estimated would be copied for ever.
     overhead_bytes: u64,
     /// `overhead_bytes` applies only while at least this many bytes are retained.
     overhead_live_bytes_min: u64,
@@ -197,8 +196,8 @@ impl Compaction {
         matches!(self.step, CompactionStep::Idle)
     }
 
-    /// Takes one step, if it is time. To be called while this replica may propose: the returned
-    /// value must be proposed for `next_slot`. `lost`: the gaps that no member can fill.
+    /// Takes one step if one is due. Call this only while the replica may propose, and propose any
+    /// returned value in `next_slot`. `lost` lists the records that no member has.
     pub(crate) fn advance<I: Io>(
         &mut self,
         io: &mut I,
@@ -258,7 +257,7 @@ impl Compaction {
 
     // ---- when, and how far ------------------------------------------------------------------
 
-    /// The highest slot that must go for the log to be within this excess.
+    /// The last slot to free so that the log's wasted space falls below the threshold `excess`.
     fn last_slot_over(&self, excess: u64, live_bytes: u64, log: &Log) -> Slot {
         let slack = if log.is_space_short() { self.slack_bytes_min } else { self.slack_bytes };
         let has_overhead = live_bytes >= self.overhead_live_bytes_min;
@@ -295,14 +294,13 @@ impl Compaction {
         CompactionStep::Measuring { logs: machine.logs().ids(), bytes: 0 }
     }
 
-    /// Begins the next round, and a pass if that is due; or ends the pass.
+    /// Begins the next round, starting a new pass if needed. Ends the pass if no work is left.
     fn begin_round(&mut self, now: Instant, machine: &StateMachine, log: &Log) -> CompactionStep {
         let (first, live_bytes) = (machine.first_needed_slot(), self.live_bytes);
         let over = |excess| self.last_slot_over(excess, live_bytes, log).min(machine.applied());
         let [usual, trimmed, to_begin, to_hurry] =
             [EXCESS_TO_END, EXCESS_TO_END_TRIMMED, EXCESS_TO_BEGIN, EXCESS_TO_HURRY].map(over);
-        // Trimmed logs are copied only at a higher threshold: a sixth more records, with the same
-        // slack.
+        // Trims will soon free these logs' slots anyway, so their threshold is a sixth higher.
         let copy_trimmed =
             self.last_slot_over(EXCESS_TO_BEGIN, live_bytes * 7 / 6, log).min(trimmed);
         let is_due = first_unscanned(machine, self.scanned) <= to_begin || first <= copy_trimmed;
@@ -398,8 +396,8 @@ impl Compaction {
         }
     }
 
-    /// The next slot cannot be read. The log reports and repairs damage by itself, so the round
-    /// ends before that slot, and a later one tries again.
+    /// Ends the round at an unreadable slot. The log reports and repairs the damage by itself, and
+    /// a later round tries again.
     fn end_early(&mut self, now: Instant, round: Round, why: &str) -> CompactionStep {
         debug!(slot = %round.cursor(), why, "the compaction waits");
         self.counters.waits += 1;
@@ -420,7 +418,7 @@ impl Compaction {
         self.counters.records += u64::from(self.builder.records());
         let value = self.builder.seal(machine.time_ms());
         let bytes = value.entry_size();
-        // A huge entry may leave the end of a segment unused, which another pass would not regain.
+        // An oversized entry may waste the end of a segment. Count that as unavoidable overhead.
         let waste = if value.value_size() > self.value_bytes_max { bytes / 2 } else { 0 };
         self.pass.as_mut().expect("a round belongs to a pass").written_bytes +=
             (bytes + waste) as u64;

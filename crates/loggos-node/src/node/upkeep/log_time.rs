@@ -20,7 +20,6 @@ use loggos_base::Instant;
 /// The clock of a group while this node leads it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogTime {
-    /// When the last step was.
     stepped_at: Instant,
     /// The log time at the last step.
     time: Duration,
@@ -44,12 +43,12 @@ impl LogTime {
         self.time.as_millis() as u64
     }
 
-    /// When the log time will be `time_ms`, or the last step if that is past.
+    /// The instant at which log time reaches `time_ms`, but no earlier than the last step.
     pub(crate) fn instant_of(&self, time_ms: u64) -> Instant {
         self.stepped_at + Duration::from_millis(time_ms).saturating_sub(self.time)
     }
 
-    /// When the next step is due, so that no time is left out.
+    /// When to call [`LogTime::step`] next, so that the step stays below `step_max`.
     pub(crate) fn next_step(&self) -> Instant {
         self.stepped_at + self.step_max / 2
     }

@@ -20,11 +20,11 @@ use loggos_state::{BATCH_HEADER_SIZE, Command, CommandKind, Logs, command_size_m
 use crate::node::RequestHandle;
 use crate::node::commit::append_batcher::AppendBatcher;
 
-/// How often all logs are looked at.
+/// How often the retention of all logs is checked.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The most logs that are looked at in one turn; the others follow in the next turns.
+/// The maximum number of logs that are looked at in one turn; the others follow in the next turns.
 const LOGS_PER_TURN_MAX: usize = 512;
-/// The most logs that are trimmed in one turn while the disk is full.
+/// The maximum number of logs that are trimmed in one turn while the disk is full.
 const TRIMS_ON_FULL_DISK_MAX: usize = 128;
 
 // The trims of one turn must fit the entry that a full disk keeps in reserve.
@@ -42,7 +42,7 @@ pub(crate) struct RetentionSchedule {
 }
 
 impl RetentionSchedule {
-    /// Whether it is time to look at logs.
+    /// Whether the next retention check is due.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.due_at <= now
     }
@@ -70,14 +70,13 @@ impl RetentionSchedule {
         let trims_max = if is_disk_full { TRIMS_ON_FULL_DISK_MAX } else { LOGS_PER_TURN_MAX };
         let mut trims = 0;
         for (looked_at, log) in logs.limited(self.next).enumerate() {
-            // Check only that a trim fits: one large append closes a batch to clients, but must not
-            // keep trims out.
+            // Use `fits` rather than `has_room`: a batch too full for appends can still take trims.
             let is_full = !appends.fits(size_of::<u64>());
             if looked_at == LOGS_PER_TURN_MAX || trims == trims_max || is_full {
                 self.next = log;
                 return trims;
             }
-            // An older version may have accepted a retention for a gateway's catalog.
+            // Never trim a gateway's internal log, even if an older version gave it a retention.
             if logs.name(log).is_some_and(is_internal) {
                 continue;
             }
@@ -126,7 +125,7 @@ mod tests {
         machine
     }
 
-    /// Adds the trims that are due, and returns how many there are. Their batch is proposed.
+    /// Runs a retention check, seals the resulting batch, and returns the number of trims.
     fn propose(
         schedule: &mut RetentionSchedule,
         is_disk_full: bool,

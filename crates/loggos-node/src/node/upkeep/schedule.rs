@@ -1,7 +1,7 @@
 //! Decides which turns do upkeep: everything besides moving appends towards their commit.
 //!
 //! Asking every component for work costs as much as the commit of a lone append. A turn therefore
-//! skips it if only routine has happened: appends, their writes and votes, and heartbeats. Their
+//! skips it after only routine events: appends, their writes and votes, and heartbeats. Their
 //! consequences, such as a segment that can be freed, are noticed within [`DELAY_MAX`].
 
 use std::time::Duration;
@@ -11,18 +11,19 @@ use loggos_base::limits::KIB;
 
 /// A turn does upkeep if the last upkeep is this old.
 const INTERVAL: Duration = Duration::from_millis(10);
-/// If no such turn comes, the node wakes up for it.
+/// The longest that upkeep is deferred. An idle node wakes up for it after this time.
 const DELAY_MAX: Duration = Duration::from_millis(20);
 /// Preallocation must keep up with the log, so this many appended bytes also call for upkeep.
 const APPENDED_BYTES_MAX: u64 = 128 * KIB as u64;
 
 #[derive(Debug, Default)]
 pub(crate) struct UpkeepSchedule {
-    /// Only routine events have occurred since the last upkeep, which left no work in progress.
+    /// Whether only routine events have occurred since the last upkeep, which left no work in
+    /// progress.
     is_quiet: bool,
     due_at: Instant,
     due_at_appended_bytes: u64,
-    /// When the node must wake up, while it is quiet.
+    /// When the next upkeep is due. Valid only while `is_quiet`.
     deadline: Option<Instant>,
     deferred_deadline: Option<Instant>,
 }
@@ -44,13 +45,13 @@ impl UpkeepSchedule {
         !self.is_quiet || self.due_at <= now || self.due_at_appended_bytes <= appended_bytes
     }
 
-    /// A slot was written or applied, which upkeep must look at sooner or later.
+    /// Schedules deferred upkeep, because a slot was written or applied.
     #[inline]
     pub(crate) fn note_routine(&mut self) {
         self.deadline = self.deferred_deadline;
     }
 
-    /// Upkeep has finished, and has nothing to do before `deadline`.
+    /// Records that upkeep has finished. `deadline` is when a component next has work.
     pub(crate) fn rest(
         &mut self,
         now: Instant,

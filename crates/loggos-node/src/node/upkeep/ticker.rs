@@ -10,13 +10,13 @@ use loggos_state::{KeySpaces, Tick};
 /// Measures the log time between ticks. Reset for each leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Ticker {
-    /// The number of ticks that precede the next one, and the log time in milliseconds from which
-    /// it counts.
+    /// The tick count that the next tick expects, and the log time in ms at which its interval
+    /// began.
     since: Option<(u64, u64)>,
 }
 
 impl Ticker {
-    /// The log time at which [`Ticker::due`] has a tick.
+    /// The log time at which [`Ticker::due`] will return the next tick.
     pub(crate) fn due_at_ms(&self, keys: &KeySpaces) -> Option<u64> {
         let (_, since_ms) = self.since.filter(|(after, _)| *after == keys.ticks())?;
         Some(since_ms + keys.tick_interval_ms()?)
@@ -24,7 +24,7 @@ impl Ticker {
 
     /// The tick to propose at this log time, if one is due.
     pub(crate) fn due(&mut self, now_ms: u64, keys: &KeySpaces) -> Option<Tick> {
-        // More ticks than expected: one of an earlier leader was chosen.
+        // Start measuring on the first call, and again if an earlier leader's tick was applied.
         if self.since.is_none_or(|(after, _)| after < keys.ticks()) {
             self.since = Some((keys.ticks(), now_ms));
         }

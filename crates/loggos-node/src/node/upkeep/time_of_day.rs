@@ -79,19 +79,19 @@ impl TimeOfDay {
         }
     }
 
-    /// To be called at the beginning of each turn.
+    /// Records this host's time of day. Call this at the beginning of each turn.
     pub(crate) fn set_own(&mut self, own_ms: u64) {
         self.own_ms = own_ms;
     }
 
-    /// Looks at the clocks now and then. To be called in each turn.
+    /// Checks the clocks for jumps every [`WATCH_INTERVAL`]. Call this in each turn.
     pub(crate) fn watch(&mut self, now: Instant, clocks: &MemberClocks, identity: &NodeIdentity) {
         if self.watch_at <= now {
             self.observe(now, clocks, identity.clock_quorum());
         }
     }
 
-    /// Returns whether a majority has reported its clocks.
+    /// Samples the members' clocks. Returns `false` if fewer than `quorum` are known.
     fn observe(&mut self, now: Instant, clocks: &MemberClocks, quorum: usize) -> bool {
         self.watch_at = now + WATCH_INTERVAL;
         let Some(quorum_ms) = clocks.quorum_ms(now, self.own_ms, quorum) else { return false };
@@ -124,7 +124,7 @@ impl TimeOfDay {
         true
     }
 
-    /// The timestamp of a batch that is sealed now. `newest_ms`: that of the last applied one.
+    /// The timestamp for a new batch. `newest_ms` is the timestamp of the last applied batch.
     pub(crate) fn timestamp_ms(
         &mut self,
         now: Instant,
@@ -134,14 +134,13 @@ impl TimeOfDay {
         self.observe(now, clocks, quorum);
         let time_ms =
             self.dating.trusted.map_or(self.own_ms, |offset| time_ms_of(monotonic(now), offset));
-        // The state machine keeps timestamps monotonic anyway, but a slot that needs no correction
-        // has a smaller layout. A `newest_ms` that is far ahead is not reused, because the group's
-        // time may be about to be set back.
+        // Avoid small steps backwards, which the state machine would have to correct and record.
+        // Ignore a `newest_ms` that is far ahead, because an operator may be about to reset it.
         if newest_ms.abs_diff(time_ms) <= STEP_MS_MAX { time_ms.max(newest_ms) } else { time_ms }
     }
 
-    /// The time by which the age of records is measured. `None`: too few members have reported
-    /// their clocks, so no record is too old.
+    /// The time against which retention measures a record's age. `None` if too few members have
+    /// reported their clocks, in which case nothing expires.
     pub(crate) fn ageing_ms(
         &mut self,
         now: Instant,
@@ -155,8 +154,8 @@ impl TimeOfDay {
         ))
     }
 
-    /// Delays retention if `log` should have been trimmed long before `ageing_ms`, and this node
-    /// started too recently to know why it was not. Returns the time for ageing that applies then.
+    /// Suspects a clock jump, and delays retention, if a recently started node finds that `log`
+    /// should have been trimmed long ago. Returns the time to use instead of `ageing_ms`.
     ///
     /// Example: the clocks jump by a year, a minute later a record is dated by them, and the leader
     /// restarts. The clocks now agree with the newest record, and only the records that the leader
@@ -197,7 +196,7 @@ impl TimeOfDay {
         is_known
     }
 
-    /// `newest_ms`: the timestamp of the last applied slot.
+    /// Reports any clock jump, and how far the newest timestamp, `newest_ms`, is in the future.
     pub(crate) fn status(&self, now: Instant, newest_ms: u64) -> ClockStatus {
         let (mut status, now) = (ClockStatus::default(), monotonic(now));
         if let (Some((jump, since)), Some(trusted)) = (self.ageing.jump, self.ageing.trusted)
@@ -228,8 +227,8 @@ mod tests {
     const YEAR_MS: u64 = 365 * DAY_MS;
     const HOLD_S: u64 = 3600;
 
-    /// The three members' clocks are ahead by these amounts, `seconds` after the start. Returns how
-    /// far the timestamp and the time for ageing are ahead of the true time.
+    /// Sets the three members' clocks ahead by `ahead_ms`, `seconds` after the start. Returns the
+    /// errors of the resulting record timestamp and of the time that retention uses.
     fn errors_ms(time: &mut TimeOfDay, seconds: u64, ahead_ms: [u64; 3]) -> [i64; 2] {
         let (now, true_ms) = (Instant(0) + Duration::from_secs(seconds), TODAY_MS + seconds * 1000);
         let mut clocks = MemberClocks::default();

@@ -12,7 +12,7 @@ use loggos_base::limits::MIB;
 use loggos_base::{Batch, Instant, LogId, Position, Slot, SlotLayout};
 
 const IDLE_TIME_MAX: Duration = Duration::from_secs(120);
-/// A slot with more logs costs too much to index. Record indexes serve those logs.
+/// Slots with records of more logs than this are not cached, because indexing them costs too much.
 const SPANS_MAX: usize = 256;
 const SPAN_COST: usize = 96;
 
@@ -35,8 +35,7 @@ pub(super) struct ReadCache {
     slots: VecDeque<Rc<CachedSlot>>,
     /// The cached slots, indexed by the last position of each log that they contain.
     positions: BTreeMap<(LogId, Position), Rc<CachedSlot>>,
-    /// The running total of the cost of all slots read. `history` holds its value at each recent
-    /// read.
+    /// The total size of all slots read so far. `history` holds its value at each recent read.
     read_bytes: usize,
     history: BTreeMap<Slot, usize>,
     history_order: VecDeque<(Slot, usize)>,
@@ -98,8 +97,8 @@ impl ReadCache {
         }
     }
 
-    /// Grows if a larger cache would have saved this read. It gains room for one more slot, because
-    /// evicting the oldest would make a repeated scan miss that one next.
+    /// Grows the cache if `slot` was read recently. The limit rises by twice the slot's size,
+    /// because a repeated scan would otherwise evict the very slot that it needs next.
     fn note_read(&mut self, slot: Slot, cost: usize) {
         if self.history.insert(slot, self.read_bytes).is_some() {
             self.limit = (self.limit + 2 * cost).min(self.bytes_max);

@@ -1,4 +1,4 @@
-//! Expands large Kafka batches for the readers that cannot take them whole.
+//! Converts large Kafka batches into single records, for readers that cannot take whole batches.
 //!
 //! Each turn does one small step, so that appends are not held up. An unfinished expansion is kept
 //! for its reader's next request, which would otherwise decompress the batch from its start again.
@@ -13,7 +13,7 @@ use loggos_state::StoredRecords;
 
 use crate::server::record_read::{LargeBatch, RecordRead};
 
-/// The most reads that wait, and the most bytes of their batches.
+/// The maximum number of reads that wait for a batch to be expanded.
 const WAITING_MAX: usize = 1024;
 const WAITING_BYTES_MAX: usize = 64 << 20;
 const UNFINISHED_MAX: usize = 16;
@@ -35,7 +35,7 @@ struct Cursor {
 #[derive(Debug, Default)]
 pub(super) struct Expansions {
     waiting: VecDeque<(RecordRead, Box<LargeBatch>)>,
-    /// The most recently used one is first.
+    /// The partly expanded batches, most recently used first.
     unfinished: VecDeque<Cursor>,
 }
 

@@ -24,15 +24,14 @@ struct Follower {
     log: LogId,
     /// The next position to send.
     next: Position,
-    /// Bytes of records that may still be sent. Negative after a record that was larger than the
-    /// credit. The client grants new credit for all of it: if the excess were forgiven, the bytes
-    /// in flight to that client would grow with each such record.
+    /// The bytes of records that may still be sent. A record larger than the credit makes this
+    /// negative. It is not clamped to 0, because the client returns credit for the whole record,
+    /// and the total would then grow with each such record.
     credit_bytes: i64,
-    /// A disk read for this subscriber is in flight.
+    /// Whether a disk read for this subscriber is in flight.
     is_reading: bool,
 }
 
-/// The subscribers of a server.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     all: BTreeMap<FollowerKey, Follower>,
@@ -40,7 +39,6 @@ pub(super) struct Followers {
 }
 
 impl Followers {
-    /// The number of subscribers.
     pub(super) fn count(&self) -> usize {
         self.all.len()
     }
@@ -72,7 +70,7 @@ impl Followers {
         self.all.range(all).map(|(key, _)| *key).collect()
     }
 
-    /// The connection has ended.
+    /// Drops the subscriptions of a closed connection.
     pub(super) fn drop_conn(&mut self, conn: ConnId) {
         for key in self.of_conn(conn) {
             self.remove(key);
@@ -81,7 +79,7 @@ impl Followers {
 }
 
 impl ReadService {
-    /// A client asks to follow `log` from the position `from` on.
+    /// Starts a subscription to `log` at position `from`.
     pub(in crate::server) fn follow<I: Io>(
         &mut self,
         at: &mut Backend<'_, I>,
@@ -130,7 +128,7 @@ impl ReadService {
         }
     }
 
-    /// A send on the connection has completed: there may be room for more.
+    /// Resumes a connection's subscribers after a completed send has made room in its queue.
     pub(in crate::server) fn resume_followers<I: Io>(
         &mut self,
         at: &mut Backend<'_, I>,
@@ -141,7 +139,7 @@ impl ReadService {
         }
     }
 
-    /// The log has grown, or was deleted.
+    /// Serves the subscribers of a log that has grown or was deleted.
     pub(super) fn serve_followers_of<I: Io>(&mut self, at: &mut Backend<'_, I>, log: LogId) {
         let followers = self.followers.by_log.get(&log);
         let keys: Vec<FollowerKey> = followers.into_iter().flatten().copied().collect();
@@ -199,7 +197,7 @@ impl ReadService {
         let key = (read.conn, read.request);
         if let Some(follower) = self.followers.all.get_mut(&key) {
             follower.is_reading = false;
-            // The number may name a later follower of the same client by now.
+            // The client may have reused the request number for a new subscription.
             let is_its_read = follower.next == read.from && follower.log == read.log;
             let is_kept = at.check_trimmed(read.log, read.from).is_none();
             if is_its_read && is_kept && at.tail(read.log).is_some() {

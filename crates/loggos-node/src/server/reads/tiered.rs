@@ -1,4 +1,4 @@
-//! Reads of records below a log's first local position, which the tier's worker fetches.
+//! Reads of records that have left the local disk, and must be fetched from the object store.
 //!
 //! Part of [`super`]. They have their own limit and queue, so a slow store never delays a read of
 //! local records.

@@ -26,13 +26,12 @@ use crate::wire::{
 
 /// The bytes decoded for one principal in its turn, while others wait.
 const QUANTUM_BYTES: usize = 64 * KIB;
-/// Input up to this size may overtake waiting connections, by at most one quantum in total.
+/// Input up to this size may overtake waiting connections, by at most [`QUANTUM_BYTES`] in total.
 const SMALL_INPUT_BYTES_MAX: usize = 8 * KIB;
-/// The result of a handshake.
 enum HandshakeOutcome {
-    /// The connection is a member's. Holds its id, standing and highest feature level.
+    /// The connection is from a peer, with this id, handshake data and highest feature level.
     Peer((NodeId, Standing, u16)),
-    /// The connection is a client's, is relayed, is being closed, or waits for its reply.
+    /// The connection stays with this server, as a client or relay, or until it is answered.
     Stays,
     /// The thread of another group must reply to the handshake.
     OtherGroup(GroupId),
@@ -52,7 +51,7 @@ impl Server {
             && self.node.gate().admitted_bytes() < self.node.gate().admitted_bytes_max()
     }
 
-    /// Bytes have arrived on a connection that is not a peer's.
+    /// Called when bytes have arrived on a connection that is not a peer's.
     pub(super) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
         self.close_invalid(io);
         let may_migrate = self.node.identity().group_count > 1;
@@ -85,8 +84,8 @@ impl Server {
         }
     }
 
-    /// Decodes small input although others wait. Handshakes are never held back: one may be of the
-    /// peer whose acceptances would make room.
+    /// Lets small input overtake the waiting clients. Handshakes always pass, because the node may
+    /// need that very peer's votes to make room.
     fn decode_out_of_turn<'b, I: Io>(
         &mut self,
         io: &mut I,
@@ -107,7 +106,7 @@ impl Server {
 
     fn hold_back(&mut self, conn: ConnId) {
         let principal = self.clients.principal(conn).expect("only clients are held back");
-        // The tier's limit bounds the wait of each connection, so they all share one queue then.
+        // The tier's throttle bounds each connection's wait, which needs a single queue for all.
         let queue = if self.node.gate().is_limited_by_tier() { Principal::Root } else { principal };
         self.backpressured.push(queue, conn);
     }
@@ -348,7 +347,7 @@ impl Server {
         group != self.node.options().group && group.0 < self.node.identity().group_count
     }
 
-    /// The refusal of a handshake with another group, if the thread of that group cannot reply.
+    /// Returns a refusal if the handshake is for another group that cannot take the connection now.
     ///
     /// While a group opens its log, which may take minutes, a client is refused at once and asks
     /// another node. A peer's connection waits for the group: the peer has no other node to ask,
@@ -364,8 +363,8 @@ impl Server {
             return Some(refusal(RefuseReason::NotFounded, self.node.identity().not_founded()));
         }
         if hello.role != HelloRole::Client || Net::is_served(io, hello.group) {
-            // TLS keys cannot move between threads. A client that did name the group by ALPN
-            // connected a moment too early.
+            // A TLS session cannot move between threads, so the client must select its group with
+            // ALPN. If it did, it connected just before the group was ready.
             let text = format!("under TLS, name the group by ALPN: loggos/{}", hello.group);
             return (io.channel(conn) != Channel::Plain)
                 .then(|| refusal(RefuseReason::Starting, text));

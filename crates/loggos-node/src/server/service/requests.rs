@@ -39,7 +39,7 @@ use crate::wire::{
 
 /// The longest that a request to found the cluster waits, whatever the client asks for.
 const INIT_WAIT_MAX: Duration = Duration::from_secs(600);
-/// The most logs in one reply.
+/// The maximum number of logs in one reply.
 const LOGS_LISTED_MAX: usize = 1024;
 
 impl Server {
@@ -54,7 +54,7 @@ impl Server {
         let request = decode_request(frame)?;
         let handle = RequestHandle { conn, request: request.id().0 };
         let caller = Caller { handle, principal, now: io.now() };
-        // The usual request. Without a token or a fence there is nothing to authorize or audit.
+        // Fast path: an append without a token or a fence needs no authorization or audit.
         if let Request::Append { request: id, log, conditions, records, block } = request
             && conditions.fence.is_none()
             && principal.token() == TokenId::NONE
@@ -213,7 +213,7 @@ impl Server {
         principal: Principal,
         request: &Request<'_>,
     ) -> Result<(), RequestError> {
-        // `authorize` refuses a token that is no longer valid.
+        // An invalid token can be ignored here, because `authorize` rejects it.
         let Ok(Some(token)) = self.authorizer.token_of(&self.node, principal) else {
             return Ok(());
         };
@@ -270,8 +270,8 @@ impl Server {
 
     // ---- changes ----------------------------------------------------------------------------
 
-    /// Returns whether the request is done. If not, its reply follows once the group's time is set
-    /// back.
+    /// Handles an operator's confirmation of the clocks. Returns `false` if the group's time must
+    /// first be reset by a command, in which case the reply follows later.
     fn confirm_clock(&mut self, caller: Caller) -> Result<bool, RequestError> {
         if !self.node.confirm_clock(caller.now)? {
             return Ok(true);
@@ -288,11 +288,11 @@ impl Server {
         Ok(false)
     }
 
-    /// Hands the node an append, whose log still has the number that clients know it by.
+    /// Validates and submits an append. `append.log` is still the client's cluster-wide number.
     #[inline(always)]
     fn append(&mut self, caller: Caller, mut append: Command<'_>) -> Result<(), RequestError> {
         let log = self.numbers.for_append(append.log);
-        // Only the server appends to the audit log.
+        // Clients may not append to the audit log. `NO_LOG` makes the state machine reject them.
         append.log = if self.authorizer.is_audit_log(&self.node, log) { NO_LOG } else { log };
         if has_block_header(append.block) {
             if spanning::split_header(append.block).is_some() {
@@ -306,7 +306,7 @@ impl Server {
         Ok(self.node.submit(caller.now, caller.handle, &append)?)
     }
 
-    /// Hands the node a request that changes something. Its reply follows once that is done.
+    /// Submits a write request to the node. The reply follows when the node has finished it.
     fn submit<I: Io>(
         &mut self,
         io: &I,
@@ -316,7 +316,8 @@ impl Server {
         let token = principal.token();
         let submitted = match *request {
             Request::Append { log, conditions, records, block, .. } => {
-                // The state machine rejects it in session order, like an append to the audit log.
+                // Redirect a forbidden append to `NO_LOG`, so that it fails but still consumes its
+                // sequence number.
                 let is_refused =
                     locks_gateway_out(&self.node, self.numbers.for_append(log), conditions.fence);
                 let log = if is_refused { NO_LOG } else { log };
@@ -417,7 +418,7 @@ impl Server {
 
     // ---- reads ------------------------------------------------------------------------------
 
-    /// Serves the request once its level permits it.
+    /// Serves the request at once, or after a leadership check if its consistency level needs one.
     pub(super) fn await_read_index<I: Io>(
         &mut self,
         io: &mut I,
@@ -439,7 +440,7 @@ impl Server {
         }
     }
 
-    /// Checks a read against its client's token. Its log may have been created while it waited.
+    /// Checks a read's permission again, because its log may have been created during the wait.
     fn check_read(
         &self,
         principal: Principal,
@@ -620,7 +621,8 @@ impl Server {
         let activity = self.activity();
         let mut status = self.node.report().status(now);
         status.limits.extend(self.key_memory.as_ref().map(|memory| memory.status()));
-        // Standalone gateways pace their clients by these. Usage is per client, so none is listed.
+        // List the default quota, which standalone gateways apply to their own clients. Usage is
+        // per client, so none is reported.
         let quota = self.authorizer.options().quota;
         for (name, rate) in [
             ("client_requests_per_s", quota.requests_per_s),
@@ -629,8 +631,8 @@ impl Server {
             let limit = |max| LimitStatus { name: name.to_owned(), max, ..LimitStatus::default() };
             status.limits.extend(rate.map(limit));
         }
-        // The commit window is full under any heavy load, which is harmless, so its usage is not
-        // listed either.
+        // Report no usage for the commit window: it is full under any heavy load, which is
+        // harmless.
         let (name, max) =
             ("commit_window_bytes".to_owned(), self.node.gate().admitted_bytes_max().max(1) as u64);
         status.limits.push(LimitStatus { name, max, ..LimitStatus::default() });
@@ -660,7 +662,7 @@ impl Server {
 
     // ---- replies of the node ----------------------------------------------------------------
 
-    /// The node has finished a request.
+    /// Called when the node has finished a request.
     pub(super) fn on_reply<I: Io>(&mut self, io: &mut I, reply: Reply) {
         let (handle, response) = match reply {
             Reply::Read { handle, result } => {

@@ -1,4 +1,4 @@
-//! Checks runs that span logs, and replies with the results of their parts.
+//! Validates and answers *spanning runs*: requests that append to several logs, one *part* each.
 
 use loggos_base::{AppendConditions, LogId, SessionId};
 use loggos_protocol::spanning::{self, PARTS_MAX, Part, RESULT_SIZE};
@@ -25,7 +25,7 @@ impl Server {
             return self.answer_probe(caller);
         }
         if self.node.feature_level() < self.limits.spanning_feature_level {
-            // The client has seen the level on another node, so this one is behind.
+            // Clients check the feature level first, so this node must be lagging.
             let text = "this node has not reached the feature level for runs that span logs";
             return Err(RequestError::new(ErrorCode::Unavailable, text));
         }
@@ -41,8 +41,8 @@ impl Server {
         Ok(self.node.submit_spanning(caller.now, caller.handle, &Command { block, ..run })?)
     }
 
-    /// Tells a client whether its runs may span logs. The probe counts as a first use of the
-    /// feature, and so may raise the feature level.
+    /// Tells a client whether it may append to several logs in one request. If not, the question
+    /// may make the leader raise the feature level.
     fn answer_probe(&mut self, caller: Caller) -> Result<(), RequestError> {
         let level = self.limits.spanning_feature_level;
         check_level(&self.node, "a run that spans logs", level).inspect_err(|_| {
@@ -96,7 +96,7 @@ fn check_parts(run: &Command<'_>, count: usize, parts: &[u8]) -> Result<(), Requ
     Ok(())
 }
 
-/// Points the parts for closed logs at one that does not exist, so that only they are rejected.
+/// Redirects the parts whose log fails `is_open` to a nonexistent log, so that only they fail.
 #[cold]
 fn without_closed_logs(block: &[u8], mut is_open: impl FnMut(LogId) -> bool) -> Vec<u8> {
     let (header, parts) = block.split_at(spanning::HEADER_SIZE);

@@ -152,7 +152,7 @@ impl Server {
         self.node.maintain_tier(caller.now, id, task)?.map_err(refusal)
     }
 
-    /// The take-over of an older client, which polls it by retrying after an error.
+    /// Handles `tier take-over` from an older client, which polls by retrying after each error.
     fn take_over_tier(&mut self, caller: Caller, url: &str) -> Result<(), RequestError> {
         if self.tier_url()? != url {
             return Err(invalid_argument("a cluster can take over only its own tier"));
@@ -172,7 +172,7 @@ impl Server {
         caller: Caller,
         names: &[String],
     ) -> Result<(), RequestError> {
-        // Without heads, the objects could belong to a copy of the cluster that is still running.
+        // Below this level, a running copy of the cluster could own the objects without notice.
         check_level(&self.node, "deleting unknown objects", HEADS_FEATURE_LEVEL)?;
         let objects: Option<Vec<_>> = names.iter().map(|name| ObjectId::parse(name)).collect();
         let objects = objects.ok_or_else(|| invalid_argument("an object's name is invalid"))?;
@@ -195,7 +195,7 @@ impl Server {
         }
     }
 
-    /// The number within the group and the name of the log that clients know by this number.
+    /// Resolves a client's log number to the log's number within this group, and its name.
     fn existing_log(&self, number: u32) -> Result<(LogId, &str), RequestError> {
         let log = self.numbers.for_append(LogId(number));
         let name = self.node.machine().logs().name(log);
@@ -228,7 +228,7 @@ impl Server {
     }
 
     fn audit_tier(&mut self, caller: Caller, entry: &AuditEntry) -> Result<(), RequestError> {
-        // The read index may have been confirmed after the node had ended its turn.
+        // This may run after `Node::end_turn`, so another turn must propose the audit record.
         self.needs_turn = true;
         let from = self.clients.address(caller.handle.conn);
         self.authorizer.write(&mut self.node, from, caller, entry)

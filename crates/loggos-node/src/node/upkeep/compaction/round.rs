@@ -1,5 +1,5 @@
 //! One round of segment compaction: scans old slots in order, collects retained records, and turns
-//! them into commands. Pure; driven by [`super::Compaction`].
+//! them into commands. Does no I/O; driven by [`super::Compaction`].
 //!
 //! Each slot is read at most once, for all logs, and only if its layout shows a wanted record.
 //!
@@ -20,19 +20,19 @@ use loggos_state::{
 
 use crate::node::catch_up::gaps::Gaps;
 
-/// The most records of a gap that are replaced in one turn.
+/// The maximum number of lost records that are replaced with markers in one turn.
 const REPLACED_PER_TURN_MAX: u64 = 4096;
-/// The most slots and spans that are looked at in one turn.
+/// Limits the work per turn: the number of slots and per-log ranges that are examined.
 const LOOKS_PER_TURN_MAX: usize = 512;
 
 /// What a scan needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScanStep {
-    /// Another turn, so that clients are served in between.
+    /// Call again in the next turn, so that clients are served in between.
     Continue,
-    /// The value of this slot, for [`Round::collect`].
+    /// Read this slot, and pass its value to [`Round::collect`].
     Read(Slot),
-    /// A slot that the log lacks.
+    /// The next needed slot is missing from the local log.
     Missing,
     Done,
 }
@@ -57,10 +57,10 @@ struct Copies {
     next: Position,
     /// The timestamp of the last record that this round or an earlier one has found.
     last_ms: Option<u64>,
-    /// [`Relocation::rest_from`], once no more records are wanted.
+    /// The first slot that may hold the log's remaining records. `None` while still collecting.
     rest_from: Option<Slot>,
     block: Vec<u8>,
-    /// How much of the block is in commands already.
+    /// The bytes of `block` that have already been put into commands.
     taken_bytes: usize,
     /// The record counts and timestamps for the rest of the block.
     arrivals: VecDeque<(u32, u64)>,
@@ -94,7 +94,7 @@ impl Copies {
         self.block.len() - before
     }
 
-    /// Whether a command would change anything.
+    /// Whether a relocation command would copy records, or advance the log's first needed slot.
     fn has_effect(&self) -> bool {
         !self.arrivals.is_empty() || self.rest_from > Some(self.run.slot)
     }
@@ -133,7 +133,7 @@ impl Copies {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Horizons {
     pub(super) usual: Slot,
-    /// Replaces `usual` once the scan reaches the start of a trimmed log. Never above `usual`.
+    /// The lower limit that replaces `usual` once the scan meets a log for which [`is_trimmed`].
     pub(super) trimmed: Slot,
     /// Records of trimmed logs in later slots are not copied. Never above the other two horizons.
     pub(super) copy_trimmed: Slot,
@@ -150,8 +150,8 @@ fn begins_trimmed_log(logs: &Logs, slot: Slot) -> bool {
     logs.beginning_in(slot).any(|(log, run)| is_trimmed(logs, log, run))
 }
 
-/// The first needed slot. If a trimmed log begins there, skips ahead to `scanned`, because the
-/// earlier scan left that log in place.
+/// The slot at which the next scan starts: the first needed slot, or `scanned` if the earlier scan
+/// deliberately left a trimmed log there.
 pub(super) fn first_unscanned(machine: &StateMachine, scanned: Slot) -> Slot {
     let first = machine.first_needed_slot();
     if begins_trimmed_log(machine.logs(), first) { first.max(scanned) } else { first }
@@ -162,14 +162,14 @@ pub(super) fn first_unscanned(machine: &StateMachine, scanned: Slot) -> Slot {
 pub(super) struct Round {
     /// The next slot to look at.
     cursor: Slot,
-    /// Logs that need a slot up to here join the round.
+    /// The round includes the logs that have records in slots up to this one.
     horizon: Slot,
     /// The lower horizon that applies once the cursor meets a trimmed log.
     horizon_trimmed: Slot,
     /// Records of trimmed logs are copied up to here.
     copy_trimmed: Slot,
     logs: BTreeMap<LogId, Copies>,
-    /// The number of logs that still need records.
+    /// The number of logs whose records are still being collected.
     open: usize,
     bytes: usize,
 }
@@ -204,12 +204,11 @@ impl Round {
         self.cursor.min(self.horizon.next())
     }
 
-    /// The next slot to look at.
     pub(super) fn cursor(&self) -> Slot {
         self.cursor
     }
 
-    /// Passes over the slots without a wanted record, until `bytes_max` are collected.
+    /// Skips to the next slot with a wanted record. Ends the scan once `bytes_max` are collected.
     pub(super) fn scan(&mut self, machine: &StateMachine, log: &Log, bytes_max: usize) -> ScanStep {
         let mut looks = 0;
         while looks < LOOKS_PER_TURN_MAX {
@@ -238,7 +237,8 @@ impl Round {
     /// Adds the logs that begin at the cursor, which must not be past the horizon.
     fn join(&mut self, logs: &Logs) {
         if begins_trimmed_log(logs, self.cursor) {
-            // Never below the cursor, because `pass_slot` must see the cursor cross the horizon.
+            // Lower the horizon, but not below the cursor: `pass_slot` acts when the cursor crosses
+            // it.
             self.horizon = self.horizon_trimmed.max(self.cursor);
             if self.cursor > self.horizon_trimmed {
                 return;
@@ -255,7 +255,7 @@ impl Round {
         layout.spans.iter().filter(is_wanted)
     }
 
-    /// Takes the slot at the cursor.
+    /// Collects the wanted records from the slot at the cursor.
     pub(super) fn collect(&mut self, layout: &SlotLayout, value: &[u8]) {
         let mut wanted: Vec<_> = self.wanted(layout).map(|span| (span.log, span.first)).collect();
         visit_records(value, layout, &mut wanted, |stored| {
@@ -282,8 +282,8 @@ impl Round {
         true
     }
 
-    /// The slot at the cursor was never fetched, and its layout is unknown. Replaces some wanted
-    /// records that are in `gaps`, and passes the slot once no log waits at a gap any more.
+    /// Handles a slot that no member has, and whose contents are unknown. Replaces some of the
+    /// wanted records in `gaps` with markers, and skips the slot once no log's next record is lost.
     pub(super) fn pass_gap(&mut self, gaps: &Gaps, logs: &Logs) {
         let open = self.logs.iter().filter(|(_, copies)| copies.rest_from.is_none());
         let mut in_gap = open.filter_map(|(log, copies)| {
@@ -315,8 +315,7 @@ impl Round {
         }
         self.bytes += copies.add(stored);
         if copies.next == copies.run.end && copies.rest_from.is_none() {
-            // A run of relocated records is followed by another run, which may begin in an earlier
-            // slot.
+            // These records were moved before, so the log's next ones may be in any slot.
             copies.rest_from = Some(if copies.run.is_original { self.cursor } else { Slot::NONE });
             self.open -= 1;
         }
@@ -352,7 +351,7 @@ impl Round {
         moving
     }
 
-    /// Moves the next commands to the empty `builder`. It stays empty when none is left.
+    /// Adds the next relocation commands to the empty `builder`, if any are left.
     pub(super) fn fill(
         &mut self,
         builder: &mut BatchBuilder,
@@ -385,7 +384,8 @@ mod tests {
     const OLD: LogId = LogId(1);
     const TRIMMED: LogId = LogId(0);
 
-    /// `OLD` begins in slot 2. `TRIMMED` has a record in each slot from 3 on, and begins in 4.
+    /// A state with two logs. `OLD` starts in slot 2. `TRIMMED` has a record in each slot from 3
+    /// on, and is trimmed to start in slot 4.
     fn machine() -> StateMachine {
         let mut machine = StateMachine::new();
         apply(&mut machine, CommandKind::CreateLog, LogId(0), &LogConfig::named("old").encode());
