@@ -24,7 +24,7 @@ const MS: u64 = 1_000_000;
 const RUNS: u64 = 5000;
 const LEASE_RUNS: u64 = 500;
 const TRANSFER_RUNS: u64 = 200;
-/// Virtual time within which a healed cluster must have chosen new values everywhere.
+/// The simulated time in which a cluster must make progress again after its faults end.
 const HEALED_WITHIN_MS: u64 = 20_000;
 /// How many values must be chosen after the cluster is healed.
 const HEALED_VALUES: u64 = 12;
@@ -114,7 +114,7 @@ fn inject_fault(cluster: &mut Cluster) {
     }
 }
 
-/// Heals a random majority fully; the other nodes stay down, cut off, or half connected.
+/// Ends all faults within a random majority, and returns it. Other nodes may stay faulty.
 fn heal(cluster: &mut Cluster) -> Vec<usize> {
     let count = cluster.count();
     let size = count / 2 + 1 + cluster.rng.below((count - count / 2) as u64) as usize;
@@ -247,7 +247,7 @@ fn run_transfers(seed: u64, trace: bool) -> Coverage {
     let lease_ms = cluster.lease().as_millis() as u64;
     let mut proposed = 0;
     for _ in 0..30 {
-        // A late `TimeoutNow` needs a network that is slow and keeps no order.
+        // Sometimes delay and reorder messages, so that `TimeoutNow` can arrive late.
         let slow = rng.below(2) == 0;
         cluster.faults.reorder = slow;
         cluster.faults.delay_max = Duration::from_millis(if slow { lease_ms / 2 } else { 1 });
@@ -279,8 +279,8 @@ fn run_transfers(seed: u64, trace: bool) -> Coverage {
     cluster.coverage.clone()
 }
 
-/// Pauses a transfer's target until the leader has resumed with new leases. The target then
-/// campaigns with the release of the old leases, while the leader is isolated.
+/// Tests a stale transfer. The target is paused until the leader has given up the transfer and
+/// obtained new leases. It then campaigns against the isolated leader with the old lease release.
 fn run_late_transfer(seed: u64, trace: bool) -> Coverage {
     let mut cluster = with_long_leases(seed, 3, trace);
     cluster.faults.delay_max = Duration::from_millis(1);
@@ -309,7 +309,7 @@ fn with_long_leases(seed: u64, count: usize, trace: bool) -> Cluster {
     cluster
 }
 
-/// Proposes and reads by lease everywhere, once in each millisecond.
+/// For `span_ms`, attempts a proposal and a lease read on every node in each millisecond.
 fn propose_and_read(cluster: &mut Cluster, proposed: &mut u64, span_ms: u64) {
     for _ in 0..span_ms {
         cluster.run_until(cluster.now + MS);
@@ -337,7 +337,7 @@ fn require_progress(cluster: &mut Cluster, proposed: &mut u64, proposers: &[usiz
             missing -= 1;
             waiting = None;
         }
-        // A value proposed by a leader that is then deposed may be lost: another is tried.
+        // Occasionally propose another value, because a leader change may have lost the last one.
         if waiting.is_none() || cluster.rng.below(200) == 0 {
             for node in proposers {
                 if let Some(value) = propose(cluster, proposed, *node) {
@@ -472,7 +472,7 @@ impl Coverage {
 
 // ---- lasting partial partitions ----
 
-/// A cluster that has a leader and some chosen values, without loss.
+/// Builds a cluster without message loss, and runs it until a leader has chosen some values.
 fn settled(seed: u64, count: usize) -> (Cluster, u64, usize) {
     let mut cluster = Cluster::new(seed, count, false);
     cluster.faults.loss_percent = 0;
@@ -525,14 +525,14 @@ fn only_electable_replica_is_behind() {
     for seed in 0..20 {
         let (mut cluster, mut proposed, leader) = settled(seed, 5);
         let hub = (leader + 1) % 5;
-        // First make the future hub miss some slots.
+        // Isolate `hub` first, so that it misses some slots.
         for node in 0..5 {
             cluster.blocked[node][hub] = true;
             cluster.blocked[hub][node] = true;
         }
         let others: Vec<_> = (0..5).filter(|node| *node != hub).collect();
         require_progress(&mut cluster, &mut proposed, &others, &others);
-        // Then the old leader is cut off, and all the others reach the hub alone.
+        // Then isolate the old leader, and let the other nodes reach only `hub`.
         let links: Vec<_> = (0..5).filter(|node| *node != leader).map(|node| (hub, node)).collect();
         keep_only(&mut cluster, &links);
         let reached: Vec<_> = (0..5).filter(|node| *node != leader).collect();

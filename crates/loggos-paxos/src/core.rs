@@ -170,7 +170,8 @@ impl<V: Value> Core<V> {
                 )
             }
             Message::ReadIndex { id, lease } => {
-                // Only a leader answers. The follower will hear of another one, or ask again.
+                // Only a leader answers. Otherwise the sender retries, or learns of the real
+                // leader.
                 if let RoleState::Leading(leading) = &mut self.role {
                     leading.on_read_index(peer, id, lease, &mut self.replica, fx);
                 }
@@ -290,7 +291,7 @@ impl<V: Value> Core<V> {
 
     // ---- transfers: the target ----
 
-    /// The leader transfers its leadership to this replica: campaign at once.
+    /// Handles the leader's request to take over the leadership, by campaigning at once.
     fn on_timeout_now(
         &mut self,
         peer: usize,
@@ -302,8 +303,8 @@ impl<V: Value> Core<V> {
         if ballot < self.promised() {
             return self.replica.nack(peer, ballot, fx);
         }
-        // The replica may still be bound by a grant newer than the release, or by one from before a
-        // restart. It then declines, and the leader resumes after a timeout.
+        // Decline if this replica may have granted a lease that `release` does not cover. The
+        // leader then resumes after a timeout.
         let is_bound = self.replica.lease_grantor.is_bound_against(None, release, now);
         let is_unfit =
             self.replica.is_disk_stalled() || !self.config().may_campaign || !self.has_vote();
@@ -337,9 +338,8 @@ impl<V: Value> Core<V> {
         self.replica.is_disk_hung = is_hung;
     }
 
-    /// The time at which a batch opened at `open_since` may be proposed without waiting for a
-    /// lagging local disk (see `own_disk`). `None` unless this replica leads and all its proposals
-    /// are chosen.
+    /// When a batch opened at `open_since` may be proposed without waiting for a slow local disk.
+    /// `None` unless this replica leads and all of its proposals are chosen.
     pub fn overtakes_own_disk_at(&self, open_since: Instant) -> Option<Instant> {
         let RoleState::Leading(leading) = &self.role else { return None };
         let latency = leading.replication.commit_latency();
@@ -419,7 +419,7 @@ impl<V: Value> Core<V> {
         self.replica.has_vote()
     }
 
-    /// The unrepaired truncation at the end of the log, if any.
+    /// Why startup truncated the local log, if the removed entries have not been repaired yet.
     pub fn truncation(&self) -> Option<Truncation> {
         self.replica.own_truncation.as_ref().map(OwnTruncation::kind)
     }
@@ -442,8 +442,8 @@ impl<V: Value> Core<V> {
             .is_some_and(|peer| self.replica.view.peer(peer).is_connected())
     }
 
-    /// The peer to ask for a snapshot: the next slot is chosen, and no peer that knows it has it in
-    /// its log any more.
+    /// The peer to ask for a snapshot, if the peers have already trimmed the next slot from their
+    /// logs.
     pub fn snapshot_source(&self) -> Option<NodeId> {
         let leads = matches!(self.role, RoleState::Leading(_));
         self.replica.snapshot_source().filter(|_| !leads)
@@ -469,7 +469,7 @@ impl<V: Value> Core<V> {
         self.config().id
     }
 
-    /// What the replica knows of itself and of its peers.
+    /// The status of this replica, and its view of its peers.
     pub fn status(&self) -> CoreStatus {
         report::status(self)
     }
@@ -488,7 +488,7 @@ impl<V: Value> Core<V> {
     }
 }
 
-/// Whether the ballot is one that this member may use.
+/// Whether `ballot` belongs to `from`, and has a round in the valid range.
 fn is_valid_ballot_from(ballot: Ballot, from: NodeId) -> bool {
     ballot.node == from && ballot.round >= 1 && ballot.round <= ROUND_MAX
 }

@@ -1,5 +1,5 @@
-//! A hash of a replica's state that excludes time, for explorers that let any timeout fire at any
-//! moment.
+//! A hash of a replica's state that excludes time, for model checkers that let any timeout fire at
+//! any moment.
 //!
 //! The explorer in `loggos-sim` calls [`crate::Core::hash_state`]. Guarantee: two cores of the same
 //! configuration and hash respond to the same inputs with the same effects, as long as

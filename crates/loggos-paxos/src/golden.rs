@@ -12,7 +12,6 @@ mod show;
 
 use self::cluster::ScriptedCluster;
 
-/// One block of a script.
 struct Block<'a> {
     /// Prose and empty lines before the commands.
     prose: Vec<&'a str>,

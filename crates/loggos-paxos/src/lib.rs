@@ -19,7 +19,7 @@
 #![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
 #![forbid(unsafe_code)]
 
-// The mutants that `tools/hunt-mutants` patches in use this crate's macro.
+// Provides the `mutant!` macro to the deliberate bugs that `tools/hunt-mutants` injects.
 #[cfg(feature = "mutants")]
 #[allow(unused_imports, reason = "only a planted copy uses the macro")]
 #[macro_use]
@@ -35,7 +35,7 @@ mod roles;
 
 mod core;
 
-// For tests and explorers.
+// Support for tests and for the model checker.
 #[cfg(test)]
 mod chaos;
 mod fingerprint;
@@ -63,15 +63,15 @@ use loggos_base::Checksum;
 
 /// The value of a slot. The core uses values only through this trait.
 pub trait Value: Clone + std::fmt::Debug {
-    /// The value that fills a hole.
+    /// The value that a new leader proposes for a slot in which phase 1 found nothing.
     fn noop() -> Self;
-    /// Bytes that count against the windows.
+    /// The size in bytes, which counts against the limits on data in flight.
     fn size(&self) -> usize;
     /// A checksum for asserting that each (slot, ballot) has one value. Different values may
     /// collide.
     fn checksum(&self) -> Checksum;
 
-    /// The membership that it proposes, if it is a configuration.
+    /// The new membership, if this value is a configuration change.
     fn membership(&self) -> Option<Membership> {
         None
     }

@@ -1,5 +1,5 @@
-//! Hooks on the core's initial state, inputs and effects. With the `mutants` feature, a mutant may
-//! alter each of them. Without it they pass through unchanged.
+//! Hooks on the core's initial state, inputs and effects. With the `mutants` feature, a mutant (a
+//! deliberate bug) may alter each of them. Without it they pass through unchanged.
 //!
 //! The simulator's nodes, the explorer and the chaos tests all step the core through these.
 

@@ -6,7 +6,7 @@ use loggos_base::Checksum;
 
 use crate::Value;
 
-/// A short text, and how large it claims to be.
+/// A test value: a short text, with a size that tests can set independently.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Text {
     pub(crate) text: String,
@@ -33,7 +33,7 @@ impl Value for Text {
         Checksum::of(self.text.as_bytes())
     }
 
-    /// `epoch-N` begins that epoch, with the members 1, 2 and 3.
+    /// The text `epoch-N` stands for a change to epoch N, with the members 1, 2 and 3.
     fn membership(&self) -> Option<crate::Membership> {
         let epoch = loggos_base::Epoch(self.text.strip_prefix("epoch-")?.parse().ok()?);
         let members = [1, 2, 3].map(loggos_base::NodeId).to_vec();

@@ -73,7 +73,7 @@ struct Disk {
 pub(super) struct Node {
     pub(super) core: Option<Core<Text>>,
     disk: Disk,
-    /// The log's pending writes, in order; and those of the promise file.
+    /// The log's pending writes, in order.
     log_pending: VecDeque<PendingWrite>,
     promises_pending: VecDeque<PendingWrite>,
     /// The slots that this node knows to be chosen. Stands in for the node's cache.
@@ -83,30 +83,30 @@ pub(super) struct Node {
     claimed: Ballot,
     /// The highest ballot in a promise that this node has sent.
     promised_sent: Ballot,
-    /// A stalled disk completes nothing until then.
+    /// The time until which the disk completes no writes.
     disk_stalled_until: u64,
-    /// Its log has no room for values.
+    /// Whether the node's log has no room for values.
     pub(super) disk_full: bool,
     /// The process is paused until this time, and handles neither events nor timers.
     paused_until: u64,
-    /// How much faster than true its clock runs, in parts per million, and how far ahead it is.
+    /// How much faster than true time the node's clock runs, in parts per million.
     clock_ppm: i64,
     clock_ahead: u64,
-    /// The reads that wait, each with the greatest slot chosen when it began.
+    /// The pending reads, each with the highest slot that was chosen when the read began.
     reads: BTreeMap<ReadId, Slot>,
     reads_started: u64,
-    /// Whether a crash has lost entries of its log.
+    /// Whether a crash has lost any of this node's pending log writes.
     lost_writes: bool,
 }
 
 impl Node {
-    /// What its clock shows at the true time `now`.
+    /// The reading of this node's clock at the true time `now`.
     fn clock(&self, now: u64) -> Instant {
         let shift = i128::from(now) * i128::from(self.clock_ppm) / 1_000_000;
         Instant((i128::from(now) + shift) as u64 + self.clock_ahead)
     }
 
-    /// The true time at which its clock shows at least `local`.
+    /// The true time at which this node's clock shows at least `local`.
     fn true_time(&self, local: Instant) -> u64 {
         let elapsed = i128::from(local.0.saturating_sub(self.clock_ahead));
         let rate = 1_000_000 + i128::from(self.clock_ppm);
@@ -146,7 +146,6 @@ enum ClusterEvent {
 }
 
 impl ClusterEvent {
-    /// The node that it happens to.
     fn node(&self) -> usize {
         match self {
             ClusterEvent::Deliver { to, .. } => *to,
@@ -167,7 +166,7 @@ pub(super) struct Cluster {
     pub(super) coverage: Coverage,
     /// Whether a link drops all messages, indexed as `blocked[from][to]`.
     pub(super) blocked: Vec<Vec<bool>>,
-    /// What the oracle knows to be chosen.
+    /// The value chosen for each slot, against which every node's results are checked.
     pub(super) oracle: BTreeMap<Slot, Text>,
     config: Config,
     queue: BinaryHeap<Reverse<(u64, u64, ClusterEvent)>>,
@@ -175,7 +174,7 @@ pub(super) struct Cluster {
     message_count: usize,
     sequence: u64,
     link_busy_until: Vec<Vec<u64>>,
-    /// Each (slot, ballot) has one value; each ballot is prepared by one incarnation.
+    /// The value proposed for each slot and ballot, to check that there is never a second one.
     proposed: BTreeMap<(Slot, Ballot), Text>,
     prepared: BTreeMap<Ballot, u64>,
     trace: bool,
@@ -270,7 +269,6 @@ impl Cluster {
         cluster
     }
 
-    /// The configured lease duration.
     pub(super) fn lease(&self) -> Duration {
         self.config.lease
     }
@@ -500,7 +498,7 @@ impl Cluster {
             self.carry_out(node, effect);
         }
         self.effects = effects;
-        // Sometimes leave the turn open, so that it has several inputs.
+        // Sometimes omit `EndOfTurn`, so that the core handles several inputs in one turn.
         if !end_of_turn && self.rng.below(3) != 0 {
             self.step(node, Input::EndOfTurn);
         }
@@ -595,7 +593,7 @@ impl Cluster {
         self.nodes[node].chosen.insert(slot, (ballot, value));
     }
 
-    /// A linearizable read arrives.
+    /// Starts a linearizable read on `node`, and records the slot that the read must observe.
     pub(super) fn read(&mut self, node: usize, lease: bool) {
         let begun = self.oracle.last_key_value().map_or(Slot::NONE, |(slot, _)| *slot);
         let state = &mut self.nodes[node];
@@ -627,7 +625,6 @@ impl Cluster {
         }
     }
 
-    /// Lets a paused process go on.
     pub(super) fn resume(&mut self, node: usize) {
         self.nodes[node].paused_until = 0;
     }
@@ -668,8 +665,8 @@ impl Cluster {
             Message::TimeoutNow { chosen, .. } => {
                 let core = state.core.as_ref().expect("it sends");
                 assert_eq!(core.next_slot(), chosen.next(), "all that was proposed is chosen");
-                // The target must have every slot on disk or know it as chosen, unless it has lost
-                // pending writes in a crash.
+                // The target of a transfer must have every slot on disk or know it as chosen,
+                // unless it has lost pending writes in a crash.
                 let target = &self.nodes[usize::from(outgoing.to.0) - 1];
                 for (slot, value) in self.oracle.range(..=*chosen) {
                     let held = target.disk.holds(*slot, value) || target.chosen.contains_key(slot);
@@ -734,7 +731,7 @@ impl Cluster {
         self.nodes.iter().map(|node| format!("{:?}\n", of(node))).collect()
     }
 
-    /// All values chosen so far, without no-ops, must differ: each was proposed once.
+    /// Checks that no value except the no-op was chosen twice, since each was proposed only once.
     pub(super) fn check_values_once(&self) {
         let mut seen = BTreeSet::new();
         for value in self.oracle.values().filter(|value| **value != Text::noop()) {

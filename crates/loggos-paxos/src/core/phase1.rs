@@ -34,9 +34,9 @@ impl<V: Value> Core<V> {
         }
         let may_lead = self.replica.view.may_lead(self.replica.view.own());
         if !may_lead {
-            // This replica cannot lead, and sends pre-votes only to exchange watermarks. That
-            // matters when the old voters know that they have become learners, but the new voters
-            // have not yet learnt of the change.
+            // This replica may not lead, but still sends pre-votes, which carry its chosen
+            // watermark. After a membership change, that may be the only way for the new voters to
+            // learn of it.
             self.replica.ask_for_pre_votes(self.replica.campaign_ballot(), fx);
         }
         if !may_lead
@@ -56,7 +56,8 @@ impl<V: Value> Core<V> {
         self.as_candidate(fx, Candidacy::begin);
     }
 
-    /// The connection from the leader broke: a hint that it died.
+    /// Handles a broken connection from `id`. If `id` is the leader, an election is scheduled
+    /// early.
     pub(super) fn leader_lost(&mut self, id: NodeId, fx: &mut Effects<V>) {
         if matches!(self.role, RoleState::Following) && self.leader() == Some(id) {
             self.follow(None, fx);
@@ -100,7 +101,7 @@ impl<V: Value> Core<V> {
         self.report_role(fx);
     }
 
-    /// Lets the candidacy take a step, if there is one, and changes the role if that ends it.
+    /// If this replica is a candidate, runs one step of its campaign and applies the outcome.
     pub(super) fn as_candidate(
         &mut self,
         fx: &mut Effects<V>,

@@ -19,7 +19,7 @@ use crate::roles::leadership::Leadership;
 impl<V: Value> Core<V> {
     // ---- the leader proposes ----
 
-    /// Begins to lead, with the values of earlier ballots that phase 1 has found.
+    /// Becomes the leader, and proposes again the accepted values that phase 1 has found.
     pub(super) fn lead_with(&mut self, ballot: Ballot, reports: Reports<V>, fx: &mut Effects<V>) {
         self.start_leading(ballot, fx);
         if let RoleState::Leading(leading) = &mut self.role {
@@ -42,9 +42,8 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// Whether a value may be proposed now: it leads, has proposed all values of earlier ballots,
-    /// is not about to transfer its leadership or to end its epoch, and has room in its window and
-    /// its disk's queue.
+    /// Whether a value may be proposed now. The replica must lead, have no leadership transfer or
+    /// membership change pending, and have room in its proposal window and its disk queue.
     pub fn can_propose(&self) -> bool {
         self.role.leading().is_some_and(|leading| leading.can_propose(&self.replica))
     }
@@ -54,7 +53,7 @@ impl<V: Value> Core<V> {
         self.role.leading().is_some_and(|leading| self.chosen() >= leading.recovered_through)
     }
 
-    /// Whether a new value would only queue behind others that the accept quorum has no room for.
+    /// Whether earlier proposals are still waiting to be sent to an accept quorum.
     pub fn has_unsent_proposals(&self) -> bool {
         self.role.leading().is_some_and(|Leadership { replication, .. }| {
             self.chosen() < replication.last() && !replication.is_all_sent(&self.replica.view)
@@ -94,8 +93,8 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// The peer reports that it has received many bytes. If it has answered no heartbeat meanwhile,
-    /// a large value is on its way. The leader then neither steps down nor sends that value again.
+    /// Called when a peer reports progress in receiving data. A large value can delay the peer's
+    /// heartbeat replies, so this keeps the leader from stepping down or resending the value.
     pub fn note_sending(&mut self, now: Instant, to: NodeId) {
         let view = &mut self.replica.view;
         let (RoleState::Leading(leading), Some(peer)) = (&mut self.role, view.peer_index(to))
@@ -152,7 +151,7 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// Moves the watermark over every slot that an accept quorum holds.
+    /// Advances the chosen watermark over every slot that an accept quorum has accepted.
     fn try_choose(&mut self, fx: &mut Effects<V>) {
         let before = self.chosen();
         while let RoleState::Leading(leading) = &self.role
@@ -187,7 +186,7 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// To be called after the watermark has moved.
+    /// Updates the state that depends on the chosen watermark. Call this after advancing it.
     fn after_chosen(&mut self, fx: &mut Effects<V>) {
         if let RoleState::Leading(leading) = &mut self.role {
             leading.release_chosen(&mut self.replica);
@@ -242,8 +241,7 @@ impl<V: Value> Core<V> {
         }
     }
 
-    /// Follows the peer, which is a leader or a recovering candidate at a ballot not below our
-    /// promise.
+    /// Follows `peer`, which has a quorum of promises at a ballot no lower than the local promise.
     fn hear_leader(&mut self, peer: usize, fx: &mut Effects<V>) {
         let (id, now) = (self.replica.view.id_of(peer), self.replica.view.now());
         self.replica.election.note_leader_heard(now);
@@ -256,7 +254,7 @@ impl<V: Value> Core<V> {
         self.replica.schedule_election();
     }
 
-    /// The leader of `ballot` says that every slot up to `chosen` is chosen.
+    /// Handles the claim by the leader of `ballot` that every slot up to `chosen` is chosen.
     pub(super) fn on_advertised_chosen(
         &mut self,
         peer: usize,
@@ -287,7 +285,7 @@ impl<V: Value> Core<V> {
 
     // ---- learning what was missed ----
 
-    /// A snapshot covers every slot up to `through`, and is applied.
+    /// Advances the chosen watermark to `through`, after the caller has installed a snapshot.
     pub(super) fn snapshot_installed(
         &mut self,
         through: Slot,

@@ -1,4 +1,4 @@
-//! The fingerprint and the status of a whole core. They never affect behaviour.
+//! Computes a core's state hash, for the model checker, and its status. Neither affects behaviour.
 
 use std::hash::{Hash, Hasher};
 
@@ -39,8 +39,8 @@ pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
             truncation.hash_state(hasher);
         }
         peer.chosen().max(core.chosen()).hash(hasher);
-        // If the peer's watermark is below ours, all that matters is whether there is a gap between
-        // it and our replication stream, now or once this replica leads.
+        // For a lagging peer, hash only whether it must fetch slots before the leader's proposals
+        // are of use to it. Its exact watermark makes no difference.
         let joins = match role {
             RoleState::Leading(leading) => leading.replication.joins_stream(member, view),
             _ => peer.chosen() >= core.chosen(),

@@ -6,13 +6,12 @@ use super::Core;
 use crate::{DiskRoom, Value};
 
 impl<V: Value> Core<V> {
-    /// Limits what this replica writes, until the next call. `None`: there is plenty of space.
+    /// Limits what this replica writes until the next call. `None` removes the limit.
     pub fn set_disk_room(&mut self, room: Option<DiskRoom<V>>) {
         self.replica.acceptor.set_room(room);
     }
 
-    /// Reports which peers have only their reserves left, and whether an accept quorum needs any
-    /// member in that state.
+    /// Reports which peers have full disks, and whether every accept quorum includes a full member.
     pub fn set_full_peers(&mut self, is_full: impl Fn(NodeId) -> bool, are_needed: bool) {
         self.replica.view.set_full_peers(is_full, are_needed);
     }

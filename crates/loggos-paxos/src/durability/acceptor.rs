@@ -33,7 +33,7 @@ pub(crate) enum NoRoom {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Durable {
     Promise(Ballot),
-    /// The value that is held for the slot, at this ballot.
+    /// The value currently accepted for this slot, at this ballot.
     Entry(Slot, Ballot),
     /// A value that has been chosen or replaced since its write began.
     Outdated,
@@ -50,15 +50,14 @@ pub(crate) struct Acceptor<V> {
     /// The accepted values above `chosen`.
     accepted: Window<V>,
     persists: PendingPersists,
-    /// `None` while the disk has plenty of space.
+    /// The remaining disk space. `None` while there is plenty.
     room: Option<DiskRoom<V>>,
     /// The last chosen slot for which there was no room, and the bytes that it needs.
     declined: (Slot, u64),
-    /// The slots whose `Accepted` reply is withheld. Some of them may have been chosen since.
+    /// The slots whose `Accepted` reply waits for a durable promise. Some may be chosen by now.
     withheld: Vec<Slot>,
-    /// The highest ballot of a leader that advertised a chosen watermark, and the greatest one it
-    /// advertised: every slot up to there is chosen, with the value proposed at that ballot if any
-    /// was.
+    /// The highest ballot whose leader has announced a chosen watermark, and that watermark. Up to
+    /// it, any value accepted at that ballot is the chosen one.
     advertised_chosen: (Ballot, Slot),
 }
 
@@ -120,7 +119,7 @@ impl<V: Value> Acceptor<V> {
         self.room.as_ref()
     }
 
-    /// Whether the disk has no room for the chosen value of the next slot, which has just arrived.
+    /// Whether to drop `value`, the fetched value of the next slot, for lack of disk space.
     pub(crate) fn declines_chosen(&mut self, ballot: Ballot, value: &V) -> bool {
         let slot = self.chosen.next();
         match &self.room {
@@ -132,7 +131,7 @@ impl<V: Value> Acceptor<V> {
         }
     }
 
-    /// Whether the next slot was declined, and would be declined again.
+    /// Whether the next slot's value was dropped for lack of disk space, and still would not fit.
     pub(crate) fn lacks_room_to_learn(&self) -> bool {
         let (slot, needed) = self.declined;
         self.room.as_ref().is_some_and(|room| {
@@ -166,7 +165,7 @@ impl<V: Value> Acceptor<V> {
 
     /// The slots to report in a promise: all those accepted above the watermark.
     ///
-    /// Values that are still on their way to the disk are in it: their `Accepted` may leave after
+    /// Values that are not yet durable are included, because their `Accepted` may be sent after
     /// this promise and be counted. Crash example: a value accepted at ballot 3 but left out here
     /// could reach a quorum after the candidate of ballot 4 has put a no-op in its place.
     pub(crate) fn report(&self) -> Vec<AcceptedSlot> {
@@ -257,8 +256,7 @@ impl<V: Value> Acceptor<V> {
         fx.push(Effect::Persist { id, write, then });
     }
 
-    /// Whether a value of `size` bytes may be held for a slot above the watermark, in place of what
-    /// is held there.
+    /// Whether the limits allow accepting `size` bytes for `slot`, replacing any current value.
     ///
     /// Values above a missing slot must leave room for the values that fill the gap. Example: of
     /// three replicas one is down and one has a full window of values above slots that nobody has
@@ -286,8 +284,8 @@ impl<V: Value> Acceptor<V> {
         fx.push(Effect::Send(Outgoing { to: ballot.node, message }));
     }
 
-    /// An accept for a slot that is known here to be chosen. A leader may ask because an answer was
-    /// lost, or because it was elected by members that did not know.
+    /// Handles an `Accept` for a slot that this replica already knows to be chosen. That happens if
+    /// a reply was lost, or if the leader's quorum did not know that the slot was chosen.
     ///
     /// Nothing is written, and the reply is safe: any proposal above the ballot that chose a slot
     /// carries the chosen value. This replica's promises report the slot as chosen or, after a
@@ -318,12 +316,12 @@ impl<V: Value> Acceptor<V> {
         }
     }
 
-    /// A promise is durable: sends the withheld replies whose entries are durable as well.
+    /// Called when a promise is durable. Sends the `Accepted` replies that were waiting for it.
     pub(crate) fn send_withheld_replies(&mut self, fx: &mut Effects<V>) {
         for slot in std::mem::take(&mut self.withheld) {
             self.send_withheld_reply(slot, fx);
-            // An entry that is still pending sends its reply when it completes; one of a later
-            // ballot waits for that promise.
+            // Keep the slot in the list only if it waits for a later promise. A reply that waits
+            // only for its entry is sent when that write completes.
             let promised = self.promised_durable;
             let waits = |entry: &Entry<V>| entry.reply_withheld && entry.ballot > promised;
             if self.accepted.get(slot).is_some_and(waits) {
@@ -332,7 +330,7 @@ impl<V: Value> Acceptor<V> {
         }
     }
 
-    /// Sends this slot's withheld reply, if there is one and everything it claims is durable.
+    /// Sends the slot's delayed `Accepted`, if its entry and its ballot's promise are both durable.
     pub(crate) fn send_withheld_reply(&mut self, slot: Slot, fx: &mut Effects<V>) {
         let promised = self.promised_durable;
         let is_due = |entry: &&mut Entry<V>| {
@@ -344,7 +342,7 @@ impl<V: Value> Acceptor<V> {
         }
     }
 
-    /// A write has completed.
+    /// Records that a write has completed, and returns the state that is now durable.
     pub(crate) fn persisted(&mut self, id: PersistId, now: Instant) -> Durable {
         match self.persists.finish(id, now) {
             PersistKind::Promise(ballot) => {
@@ -398,7 +396,7 @@ impl<V: Value> Acceptor<V> {
         false
     }
 
-    /// The leader of `ballot` says that every slot up to `chosen` is chosen.
+    /// Records the claim by the leader of `ballot` that every slot up to `chosen` is chosen.
     pub(crate) fn note_advertised_chosen(&mut self, ballot: Ballot, chosen: Slot) {
         let (known, greatest) = &mut self.advertised_chosen;
         if ballot > *known {
@@ -472,7 +470,7 @@ impl<V: Value + Hash> StateFingerprint for Acceptor<V> {
             persists,
             room: _,
             declined: _,
-            // Implied by the entries' `reply_withheld` flags.
+            // Not hashed, because it follows from the entries' `reply_withheld` flags.
             withheld: _,
             advertised_chosen,
         } = self;

@@ -1,8 +1,8 @@
-//! What a replica may still write when its disk is nearly full.
+//! Limits a replica's writes when its disk is nearly full.
 //!
 //! The caller measures the free space, and the acceptor deducts each value that it writes. Safety
-//! does not depend on it, because a replica may always decline to accept or to lead. The core uses
-//! it to keep a trim possible:
+//! does not depend on the accounting, because a replica may always decline to accept or to lead.
+//! The core uses these limits so that a trim, which frees space, can still be chosen:
 //!
 //! - A replica declines a value that does not fit, instead of queueing it for the disk.
 //! - A leader sends a full peer only the values that cannot be chosen without it (`replication`).
@@ -21,7 +21,7 @@ pub struct DiskRoom<V> {
     /// The space reserved for values no larger than `small_size_max`.
     pub kept_bytes: u64,
     pub small_size_max: usize,
-    /// The limit for the values of earlier ballots, which a new leader writes all at once.
+    /// The space available to a new leader for rewriting the values that phase 1 has found.
     pub recovery_bytes: u64,
     /// The space available for catching up on values that were chosen without this replica.
     pub learn_bytes: u64,

@@ -32,7 +32,7 @@ const OVERTAKE_LATENCIES: u32 = 4;
 const OVERTAKE_MIN: Duration = Duration::from_millis(5);
 
 /// A replica with a slow disk delays its campaign by this multiple of its write latency, up to
-/// `HANDICAP_TIMEOUTS_MAX`.
+/// [`HANDICAP_TIMEOUTS_MAX`] election timeouts.
 const HANDICAP_WRITES: u32 = 8;
 
 /// A replica with a full disk delays its campaign by this many election timeouts.
@@ -43,7 +43,7 @@ pub(crate) fn recent_write_time(persists: &PendingPersists, view: &GroupView) ->
     persists.write_time_within(view.now(), view.config().election_timeout * RECENT_TIMEOUTS)
 }
 
-/// How well this replica could lead.
+/// Builds the report from which a leader judges whether this replica could take over.
 pub(crate) fn fitness(
     persists: &PendingPersists,
     view: &GroupView,
@@ -76,6 +76,6 @@ pub(crate) fn overtake_at(
     persists: &PendingPersists,
 ) -> Instant {
     let lag = (commit_latency * OVERTAKE_LATENCIES).max(OVERTAKE_MIN);
-    // The log may be busy with a write that the core did not request, such as a sync entry.
+    // Without a pending write of the core's, the log is busy with its own: use `open_since`.
     persists.oldest_since().unwrap_or(open_since) + lag
 }

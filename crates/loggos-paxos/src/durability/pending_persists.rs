@@ -14,7 +14,6 @@ use crate::fingerprint::StateFingerprint;
 use crate::interface::config::Config;
 use crate::interface::effect::PersistId;
 
-/// What a write makes durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum PersistKind {
     /// The promise of this ballot.
@@ -24,14 +23,14 @@ pub(crate) enum PersistKind {
     Entry { slot: Slot, ballot: Ballot, size: usize, learnt: bool },
 }
 
-/// Values on their way to the disk.
+/// The number and total size of the values that are not yet durable.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct QueuedValues {
     pub(crate) count: u64,
     pub(crate) bytes: usize,
 }
 
-/// How many of the last writes are timed.
+/// The number of recent writes from which the write latency is estimated.
 const TIMED_WRITES: usize = 4;
 
 /// The write latency is unknown until this many writes have been timed.
@@ -53,7 +52,7 @@ pub(crate) struct PendingPersists {
     writes: VecDeque<PendingPersist>,
     /// The identifier of the first of `writes`.
     first: PersistId,
-    /// Values that were accepted (or proposed), and those learnt as chosen.
+    /// The pending values that were accepted or proposed, as opposed to fetched from a peer.
     accepted: QueuedValues,
     learnt: QueuedValues,
     /// When the log ran out of space, if it is still full. Restarted when this replica becomes
@@ -61,8 +60,7 @@ pub(crate) struct PendingPersists {
     full_since: Option<Instant>,
     /// When a write last became durable.
     finished_at: Instant,
-    /// How long the last writes took, in no order. Of entries that became durable together only the
-    /// oldest counts: they are one write of the disk.
+    /// The durations of the latest writes, unordered. Entries that complete together count as one.
     write_times: [Duration; TIMED_WRITES],
     timed_count: usize,
 }
@@ -82,7 +80,7 @@ impl PendingPersists {
     /// Marks the write as durable and returns its kind.
     ///
     /// # Panics
-    /// When no such write is pending: the caller has lost count.
+    /// When no such write is pending.
     pub(crate) fn finish(&mut self, id: PersistId, now: Instant) -> PersistKind {
         let index = id.0.checked_sub(self.first.0).map(|index| index as usize);
         let write = index.and_then(|index| self.writes.get_mut(index));
@@ -119,7 +117,7 @@ impl PendingPersists {
         if learnt { &mut self.learnt } else { &mut self.accepted }
     }
 
-    /// The pending values that were learnt as chosen.
+    /// The pending values that were fetched from peers, already chosen.
     pub(crate) fn learnt(&self) -> QueuedValues {
         self.learnt
     }
@@ -136,12 +134,12 @@ impl PendingPersists {
         count >= config.retained_slots_max || self.accepted.bytes >= bytes_max
     }
 
-    /// Whether a value of this slot is pending.
+    /// Whether a write for the slot `wanted` is pending.
     pub(crate) fn has_entry(&self, wanted: Slot) -> bool {
         self.has_entry_where(|slot| slot == wanted)
     }
 
-    /// Whether a value of a slot up to this one is pending.
+    /// Whether a write for any slot up to `last` is pending.
     pub(crate) fn has_entry_through(&self, last: Slot) -> bool {
         self.has_entry_where(|slot| slot <= last)
     }
@@ -154,7 +152,7 @@ impl PendingPersists {
 
     // ---- disk health ----
 
-    /// Notes whether the log has no space for a value of any size.
+    /// Records whether the log is out of space.
     pub(crate) fn set_disk_full(&mut self, now: Instant, is_full: bool) {
         self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
     }
@@ -186,9 +184,9 @@ impl PendingPersists {
         self.writes.front().map(|write| write.since)
     }
 
-    /// The log's current write latency: the time that most recent writes took at least, or the age
-    /// of the oldest pending write if that is greater. A single slow completed write is thus
-    /// ignored. `None` if too few writes were timed and none has been pending for long.
+    /// Estimates the log's write latency from the recent writes, ignoring a single slow one. The
+    /// age of the oldest pending write is used if it is greater. `None` if there is too little
+    /// data.
     pub(crate) fn write_time(&self, now: Instant) -> Option<Duration> {
         let mut times = self.write_times;
         times.sort_unstable();
@@ -206,7 +204,7 @@ impl PendingPersists {
 
 impl StateFingerprint for PendingPersists {
     fn hash_state<H: Hasher>(&self, hasher: &mut H) {
-        // (How many are pending, and how large they are, follows from the writes.)
+        // The counts and sizes are not hashed, because they follow from `writes`.
         let PendingPersists {
             writes,
             first: _,
@@ -272,7 +270,7 @@ mod tests {
         assert_eq!(write(&mut persists, 7_000, 5), Some(7_000));
         assert_eq!(write(&mut persists, 100, 5), Some(7_000));
         assert_eq!(write(&mut persists, 100, 1), Some(100));
-        // A write that hangs counts before it ends.
+        // A hanging write raises the estimate even before it completes.
         persists.start(ENTRY, Instant(100_000));
         let hanging = Some(Duration::from_nanos(50_000));
         assert_eq!(persists.write_time(Instant(150_000)), hanging);

@@ -82,11 +82,11 @@ use crate::interface::message::Message;
 #[derive(Clone, Debug)]
 pub(crate) struct OwnTruncation {
     kind: Truncation,
-    /// A random id of this process, so that a bound meant for an earlier process is ignored.
+    /// A random id of this process, used to ignore replies that were meant for an earlier process.
     id: u64,
     /// The repair is complete once every slot up to here is chosen and locally durable.
     bound: Option<Slot>,
-    /// The repair is complete, and the truncation record is being removed.
+    /// Whether the repair is complete, and the truncation record is being removed.
     is_repaired: bool,
 }
 
@@ -112,8 +112,8 @@ impl OwnTruncation {
         Message::Truncation { ballot: promised, sequence, id: self.id, votes }
     }
 
-    /// Records a leader's bound: the last slot that it had proposed when it heard of this
-    /// truncation. The leader must have finished phase 1, at a ballot not below our promise.
+    /// Records the last slot that the truncation can have affected, as reported by a leader. That
+    /// leader must have finished phase 1, at a ballot no lower than the local promise.
     pub(crate) fn set_bound(&mut self, id: u64, through: Slot) {
         if self.id == id {
             self.bound.get_or_insert(through);
@@ -152,7 +152,7 @@ pub(crate) struct PeerTruncation {
     has_vote: bool,
     /// The sequence of the last heartbeat reply that this report accompanied.
     sequence: u64,
-    /// The bound sent to the peer, and the ballot at which this replica sent it.
+    /// This replica's ballot when it replied, and the last slot that it told the peer to repair.
     bound: Option<(Ballot, Slot)>,
 }
 
@@ -172,8 +172,8 @@ impl PeerTruncation {
         self.has_vote
     }
 
-    /// The bound to send to the peer: the last slot `proposed` at its first report. Repeated
-    /// reports get the same bound for as long as `ballot` is unchanged.
+    /// The last slot that the peer must repair: the last one `proposed` when it first reported the
+    /// truncation. The answer stays the same for as long as `ballot` does.
     pub(crate) fn bound_at(&mut self, ballot: Ballot, proposed: Slot) -> Slot {
         let bound = match self.bound {
             Some((at, bound)) if at == ballot => bound,

@@ -1,4 +1,4 @@
-//! The accepted values above the chosen watermark: a run of slots, with holes.
+//! The accepted values above the chosen watermark: a range of slots, some of which may be empty.
 //!
 //! Owned by the acceptor. The limits in `config` bound its length; in the steady state it advances
 //! without allocating.
@@ -13,18 +13,18 @@ use crate::interface::effect::PersistId;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Entry<V> {
-    /// The ballot it was accepted at.
+    /// The ballot at which the value was accepted.
     pub(crate) ballot: Ballot,
     pub(crate) value: V,
-    /// The write that makes it durable; none when it was recovered from the log.
+    /// The write that stores this entry. `None` if the entry was recovered from the log.
     pub(crate) persist: Option<PersistId>,
-    /// Whether that write has been reported durable.
+    /// Whether the entry is on disk.
     pub(crate) durable: bool,
-    /// Its `Accepted` waits until this entry and the promise of its ballot are both durable.
+    /// Whether an `Accepted` reply waits for this entry and its ballot's promise to be durable.
     pub(crate) reply_withheld: bool,
 }
 
-/// A run of slots from `first`.
+/// The accepted values of consecutive slots, starting at `first`.
 #[derive(Clone, Debug)]
 pub(crate) struct Window<V> {
     first: Slot,
@@ -34,12 +34,11 @@ pub(crate) struct Window<V> {
 }
 
 impl<V: Value> Window<V> {
-    /// An empty run whose first slot will be `first`.
+    /// An empty window that starts at slot `first`.
     pub(crate) fn new(first: Slot) -> Window<V> {
         Window { first, entries: VecDeque::new(), bytes: 0 }
     }
 
-    /// Bytes of all values held.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -48,7 +47,6 @@ impl<V: Value> Window<V> {
         slot.0.checked_sub(self.first.0).map(|index| index as usize)
     }
 
-    /// What is accepted for `slot`, if anything.
     pub(crate) fn get(&self, slot: Slot) -> Option<&Entry<V>> {
         self.entries.get(self.index(slot)?)?.as_ref()
     }
@@ -61,7 +59,7 @@ impl<V: Value> Window<V> {
     /// Stores `entry` for `slot`, replacing any previous entry.
     ///
     /// # Panics
-    /// When the slot is before the run, or when the entry would go back to a lower ballot.
+    /// When the slot is before the window, or when the entry would go back to a lower ballot.
     pub(crate) fn put(&mut self, slot: Slot, entry: Entry<V>) {
         let index = self.index(slot).expect("a value is put into the run, not before it");
         while self.entries.len() <= index {
@@ -111,7 +109,7 @@ impl<V: Value> Window<V> {
 }
 
 impl<V: Hash> Window<V> {
-    /// Hashes the run; writes are named by their distance from `oldest`, the oldest pending one.
+    /// Hashes the window. Write ids are made relative to `oldest`, so equivalent states hash alike.
     pub(crate) fn hash_without_ids<H: Hasher>(&self, oldest: PersistId, hasher: &mut H) {
         let Window { first, entries, bytes: _ } = self;
         (first, entries.len()).hash(hasher);

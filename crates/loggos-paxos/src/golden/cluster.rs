@@ -1,4 +1,4 @@
-//! The cluster of a script: cores, a network and disks that do nothing by themselves.
+//! The cluster that a test script drives. Messages, writes and timers advance only on a command.
 //!
 //! | command | does |
 //! |---|---|
@@ -74,7 +74,7 @@ struct InFlight {
 #[derive(Default)]
 pub(super) struct ScriptedCluster {
     config: Option<Config>,
-    /// The replica of higher priority.
+    /// The replica that has a higher leadership priority than the others, if any.
     preferred: Option<usize>,
     nodes: Vec<Node>,
     wire: VecDeque<InFlight>,
@@ -96,7 +96,7 @@ fn node(word: &str) -> usize {
     number(word).checked_sub(1).expect("replicas are counted from 1")
 }
 
-/// The words `A>B` and `COUNT`, both optional.
+/// Parses a command's optional arguments: a link, written `A>B`, and a count.
 fn link_and_count(words: &[&str]) -> (Option<(usize, usize)>, usize) {
     let link = words.first().and_then(|word| word.split_once('>'));
     let link = link.map(|(from, to)| (node(from), node(to)));

@@ -1,4 +1,4 @@
-//! Writes and states as the scripts show them: one short line each.
+//! Formats writes and replica states as single lines, for the output of test scripts.
 
 use loggos_base::{Ballot, Slot};
 

@@ -1,5 +1,4 @@
-//! The values that nodes agree on are batches. This is all that the protocol knows of them, and the
-//! only file of the core that uses the state machine's format.
+//! Implements [`Value`] for batches. No other file of this crate uses the state machine's format.
 
 use loggos_base::{Batch, Checksum, Configuration, Member};
 use loggos_state::configuration_of;

@@ -7,8 +7,8 @@ use loggos_base::{Abandonment, NodeId};
 
 use crate::members::membership::Membership;
 
-/// The furthest above its watermark that any replica accepts a slot. This gives promises a size
-/// bound that all members know.
+/// The hard limit on how far above its chosen watermark a replica accepts a slot. It bounds the
+/// size of a promise.
 pub const ACCEPT_AHEAD_SLOTS_LIMIT: u64 = 64 * 1024;
 
 /// Parameters of one replica's core.
@@ -18,37 +18,38 @@ pub struct Config {
     pub id: NodeId,
     /// All members, including this one, sorted and without duplicates.
     pub members: Vec<NodeId>,
-    /// The membership in force after the recovered watermark. `None` means epoch 0, in which a
+    /// The membership for the first slot that is not yet chosen. `None` means epoch 0, in which a
     /// majority of `members` decides.
     pub membership: Option<Membership>,
-    /// The members given up after a loss of quorum. Overrides any membership that lists one of
-    /// them.
+    /// The members that `loggos recover` declared lost. Overrides any membership that lists them.
     pub abandonment: Abandonment,
-    /// The most slots proposed and not yet chosen.
+    /// The maximum number of slots proposed and not yet chosen.
     pub window_slots_max: u64,
-    /// The most bytes proposed and not yet chosen (one value may always be proposed).
+    /// The maximum number of bytes proposed and not yet chosen (one value may always be proposed).
     pub window_bytes_max: usize,
-    /// The most bytes sent to one peer and not yet answered (one value may always be sent).
+    /// The maximum number of bytes sent to one peer and not yet answered (one value may always be
+    /// sent).
     pub peer_bytes_max: usize,
-    /// The most bytes of values kept in memory for peers that are behind; a peer further behind
-    /// fetches what it lacks.
+    /// The maximum number of bytes of values kept in memory for peers that are behind; a peer
+    /// further behind fetches what it lacks.
     pub retained_bytes_max: usize,
-    /// The most slots kept in memory for lagging peers. Also limits the slots queued for the local
-    /// disk.
+    /// The maximum number of slots kept in memory for lagging peers. Also limits the slots queued
+    /// for the local disk.
     pub retained_slots_max: u64,
-    /// The most bytes of values that a replica accepts above its watermark, with or without gaps. A
-    /// value for the first missing slot may raise the total to twice this limit.
+    /// The maximum number of bytes of values that a replica accepts above its watermark, with or
+    /// without gaps. A value for the first missing slot may raise the total to twice this limit.
     pub accept_ahead_bytes_max: usize,
     /// How far above a replica's watermark a slot may be sent and accepted. Must be the same on
     /// every member.
     pub accept_ahead_slots_max: u64,
-    /// The most slots one fetch asks for.
+    /// The maximum number of slots one fetch asks for.
     pub fetch_slots_max: u64,
-    /// The most slots that one fetch is answered with, whatever was asked for.
+    /// The maximum number of slots sent in reply to one fetch.
     pub fetch_answer_slots_max: u64,
-    /// The most values of earlier ballots that a candidate asks for at a time.
+    /// The maximum number of accepted values that a candidate fetches at a time in phase 1.
     pub recovery_fetches_max: usize,
-    /// The most groups of linearizable reads that may wait. Further reads fail immediately.
+    /// The maximum number of groups of linearizable reads that may wait. Further reads fail
+    /// immediately.
     pub waiting_reads_max: usize,
     /// Caps the count of consecutive failed transfers to one peer. Each failure doubles the delay
     /// before the next automatic transfer to that peer.
@@ -57,14 +58,14 @@ pub struct Config {
     pub may_campaign: bool,
     /// How often a leader sends heartbeats.
     pub heartbeat_interval: Duration,
-    /// An election starts this long, to twice as long, after a leader's last message; and a
-    /// leader that has not heard from a quorum for this long steps down.
+    /// A follower campaigns after hearing no leader for one to two times this duration. A leader
+    /// steps down after hearing no quorum for this duration.
     pub election_timeout: Duration,
     /// The leader lease duration, in whole milliseconds; zero disables leases. A follower supports
     /// no other candidate for this long after granting a lease, and promises nothing for this long
     /// after startup. Must be the same on every member and across restarts.
     pub lease: Duration,
-    /// The most by which the rate of a member's clock may be off, in parts per million.
+    /// The maximum drift of any member's clock, in parts per million.
     pub clock_drift_ppm_max: u32,
     /// An extra margin that the leader subtracts from each lease to allow for clock granularity.
     pub clock_slack: Duration,
@@ -74,9 +75,8 @@ pub struct Config {
     /// does not campaign. A leader that has no room for new values for this long transfers its
     /// leadership to a member that has, if there is one.
     pub disk_stall_timeout: Duration,
-    /// A leader whose disk takes this many times longer for a write than the accept quorum's
-    /// transfers its leadership to a member with a faster one, if there is one; 0: never. See
-    /// `transfer_policy`.
+    /// A leader hands over to a faster member if its own writes take this many times as long as the
+    /// accept quorum's. 0 disables the check. See `transfer_policy`.
     pub slow_disk_factor: u32,
     /// This replica's leadership priority, which may differ between members. A leader transfers its
     /// leadership to a connected, up-to-date replica of higher priority.

@@ -4,7 +4,7 @@
 //! Counted since the process started, read through [`crate::Core::counters`]. They never affect
 //! behaviour.
 
-/// Counts of one core.
+/// The diagnostic counters of one core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CoreCounters {
     /// Times that phase 1 was begun.
@@ -23,7 +23,7 @@ pub struct CoreCounters {
     pub evicted_retained: u64,
     /// Values refused because the local disk was too far behind.
     pub rejected_disk_behind: u64,
-    /// Values refused because too much was held above a missing slot.
+    /// Values refused because too many were already accepted beyond a missing slot.
     pub rejected_ahead: u64,
     /// Times that replication to a peer paused because too many bytes were unacknowledged or
     /// unsent.
@@ -31,10 +31,9 @@ pub struct CoreCounters {
     /// Times that replication to a peer paused because the next slot was too far above its
     /// watermark.
     pub blocked_beyond: u64,
-    /// Times that replication to a peer paused while it was probed with its oldest unacknowledged
-    /// slot.
+    /// Times that replication to a peer paused until the peer acknowledged a resent slot.
     pub blocked_probing: u64,
-    /// Values of earlier ballots that a candidate asked for once more.
+    /// Times that a candidate repeated its request for an accepted value.
     pub recovery_asked_again: u64,
     /// Campaigns given up because a reported value could not be fetched.
     pub recovery_stuck: u64,
@@ -56,6 +55,6 @@ pub struct CoreCounters {
     pub transfers_disconnected: u64,
     /// Transfers to this replica that it had to decline.
     pub transfers_declined: u64,
-    /// Failed transfers and leaderships lost soon after one: each doubles the back-off of its peer.
+    /// Transfers that failed, or whose target soon lost the leadership again.
     pub transfers_failed: u64,
 }

@@ -19,7 +19,7 @@ pub struct ReadId(pub u64);
 pub enum Input<V> {
     /// A message has arrived from a member.
     Message { from: NodeId, message: Message<V> },
-    /// Propose a value. Only while `Core::can_propose`; it gets the slot `Core::next_slot`.
+    /// Propose a value in `Core::next_slot`. Allowed only while `Core::can_propose` is true.
     Propose(V),
     /// A linearizable read has arrived, on any replica. Results in exactly one
     /// [`Effect::ReadReady`] or [`Effect::ReadFailed`].
@@ -40,19 +40,19 @@ pub enum Input<V> {
     },
     /// The truncation record has been durably removed after [`Effect::RemoveTruncationRecord`].
     TruncationRecordRemoved,
-    /// A snapshot is installed, durably: every slot up to `through` is chosen and applied, and no
-    /// [`Effect::Chosen`] comes for it. Only above the chosen watermark, and not while leading.
+    /// A snapshot up to slot `through` is durable and applied. Its slots get no [`Effect::Chosen`].
+    /// `through` must be above the chosen watermark, and the replica must not be leading.
     SnapshotInstalled {
         /// The last slot that the snapshot covers.
         through: Slot,
-        /// The membership in force after that slot. `None` in epoch 0.
+        /// The membership in force after `through`. `None` in epoch 0.
         membership: Option<Membership>,
     },
     /// A peer has reported the sorted member list of a later epoch. The replica talks to these
     /// members from now on, in order to catch up. The quorum for each slot is still determined by
     /// the slots before it.
     NewerMembers { epoch: Epoch, members: Vec<NodeId> },
-    /// The write of this persist is durable, and its replies have been handed to the network.
+    /// The write of an [`Effect::Persist`] is durable, and its replies have been sent.
     Persisted(PersistId),
     /// A new connection to the member is open. Messages sent earlier may have been lost.
     PeerConnected(NodeId),
@@ -69,10 +69,10 @@ pub enum Input<V> {
     EndOfTurn,
 }
 
-/// A message on its way out.
+/// A message and its recipient.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outgoing<V> {
-    /// The member it goes to; never the sender itself.
+    /// The recipient, which is never the sender itself.
     pub to: NodeId,
     /// The message to send.
     pub message: Message<V>,
@@ -84,11 +84,11 @@ pub struct Outgoing<V> {
 pub enum Write<V> {
     /// The promise of a ballot, in the promise file.
     Promise(Ballot),
-    /// An accepted or learnt value, in the log.
+    /// A log entry, with a value that was accepted, or fetched from a peer as chosen.
     Entry {
         slot: Slot,
-        /// The ballot at which the value was accepted. For a learnt value, the ballot at its
-        /// source.
+        /// The ballot at which the value was accepted, here or by the peer that it was fetched
+        /// from.
         ballot: Ballot,
         /// The current chosen watermark. Every slot up to it precedes this entry in the log.
         chosen: Slot,
@@ -100,10 +100,10 @@ pub enum Write<V> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "fields without a comment are what their name says")]
 pub enum Effect<V> {
-    /// Make `write` durable; only then send `then`, and hand in [`Input::Persisted`]. Entries
-    /// become durable in the order of their effects (a contiguous prefix at any crash).
+    /// Make `write` durable. Afterwards send the replies in `then`, and pass [`Input::Persisted`]
+    /// to the core. Entries must become durable in the order of their effects.
     Persist {
-        /// Comes back with [`Input::Persisted`].
+        /// The id to pass back in [`Input::Persisted`].
         id: PersistId,
         /// What to make durable.
         write: Write<V>,
@@ -120,8 +120,8 @@ pub enum Effect<V> {
         ballot: Ballot,
         value: V,
     },
-    /// Send `Message::Learn` for these chosen slots, in order, from the cache or the log; as many
-    /// of them as fit the caller's bound for one answer, at least one.
+    /// Send a `Message::Learn` for each of these chosen slots, in order. The caller may stop early,
+    /// but must send at least one.
     SendChosen {
         to: NodeId,
         first: Slot,
@@ -152,8 +152,8 @@ pub enum Effect<V> {
         /// leader, or lost the leadership in another way.
         taken_over: bool,
     },
-    /// The truncation is repaired. Durably remove its record, then deliver
-    /// [`Input::TruncationRecordRemoved`].
+    /// The entries that startup truncated are repaired. Durably remove the on-disk record of the
+    /// truncation, then deliver [`Input::TruncationRecordRemoved`].
     RemoveTruncationRecord,
     /// The replica's role or its known leader has changed. If it has stopped leading, its proposals
     /// that are not yet chosen have an unknown outcome.
@@ -166,12 +166,12 @@ pub type Effects<V> = Vec<Effect<V>>;
 /// A replica's current role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Accepts what a leader proposes, if it knows one.
+    /// Accepts a leader's proposals.
     Follower {
-        /// The leader it last heard from, within the election timeout.
+        /// The leader that this replica has heard from within the election timeout, if any.
         leader: Option<NodeId>,
     },
-    /// Asks for pre-votes, promises or values.
+    /// Campaigns to become the leader.
     Candidate,
     /// Proposes values and replicates them to its peers.
     Leader,
@@ -195,7 +195,7 @@ pub struct Recovered<V> {
     pub chosen: Slot,
     /// The accepted values above `chosen`, in slot order, each at the highest ballot for its slot.
     pub accepted: Vec<(Slot, Ballot, V)>,
-    /// An unrepaired truncation from this or an earlier startup.
+    /// Set if this or an earlier startup truncated the log, and the loss is not yet repaired.
     pub truncation: Option<Truncation>,
 }
 

@@ -12,9 +12,9 @@ use loggos_base::{Ballot, Checksum, Slot};
 pub struct AcceptedSlot {
     /// The slot, above the sender's chosen watermark.
     pub slot: Slot,
-    /// The highest ballot at which the sender has accepted a value for it.
+    /// The highest ballot at which the sender has accepted a value for the slot.
     pub ballot: Ballot,
-    /// The checksum of that value.
+    /// The checksum of the accepted value.
     pub checksum: Checksum,
 }
 
@@ -34,12 +34,12 @@ impl Release {
     pub const NONE: Release = Release { ballot: Ballot::NONE, sequence: 0 };
 }
 
-/// How well a member could lead at the moment; see `transfer_policy`.
+/// A member's report of whether it could take over the leadership; see `transfer_policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Fitness {
-    /// The member's log has no room for a value.
+    /// Whether the member's log has no room for a value.
     pub disk_full: bool,
-    /// The member is about to stop.
+    /// Whether the member is about to stop.
     pub retiring: bool,
     /// The member has just started, and cannot take over until any lease that it granted before the
     /// restart has expired.
@@ -66,7 +66,7 @@ pub enum Message<V> {
         ballot: Ballot,
         /// Whether the sender would promise it now.
         granted: bool,
-        /// The sender's promise, so that a late candidate learns the round.
+        /// The sender's promised ballot, which the candidate must exceed.
         promised: Ballot,
         /// The sender's chosen watermark.
         chosen: Slot,
@@ -90,7 +90,8 @@ pub enum Message<V> {
         /// yet; see `truncation`.
         truncated: bool,
     },
-    /// The sender has truncated the end of its log, and that is not repaired yet; see `truncation`.
+    /// Reports that startup truncated the sender's log, and that the removed entries are not yet
+    /// repaired; see `truncation`.
     Truncation {
         ballot: Ballot,
         /// The sequence of the heartbeat reply that follows this message, or 0 if none does.
@@ -120,7 +121,7 @@ pub enum Message<V> {
     },
     /// Phase 2b. Sent only once the acceptance is durable.
     Accepted {
-        /// The ballot accepted at.
+        /// The ballot at which the value was accepted.
         ballot: Ballot,
         slot: Slot,
     },
@@ -131,18 +132,18 @@ pub enum Message<V> {
         ballot: Ballot,
         slot: Slot,
     },
-    /// The leader (or a candidate still recovering) is alive; carries the watermark when there is
-    /// nothing to propose.
+    /// Shows that the leader, or a candidate with a quorum of promises, is alive. It also carries
+    /// the chosen watermark while there are no proposals.
     Heartbeat {
         ballot: Ballot,
         chosen: Slot,
-        /// Rises with every heartbeat of the sender; 0 asks for no reply.
+        /// Increases with each of the sender's heartbeats. 0 means that no reply is wanted.
         sequence: u64,
         /// The requested lease in milliseconds, or 0 for none. The receiver supports no other
         /// candidate for this long after receipt. See `lease`.
         lease_ms: u32,
     },
-    /// The answer to a heartbeat with a sequence.
+    /// The reply to a heartbeat whose `sequence` is not 0.
     HeartbeatReply {
         ballot: Ballot,
         sequence: u64,
@@ -152,7 +153,7 @@ pub enum Message<V> {
         granted: bool,
         /// The sender's leadership priority; see `transfer`.
         priority: u8,
-        /// How well the sender could lead.
+        /// The sender's disk health and readiness to take over the leadership.
         fitness: Fitness,
     },
     /// The leader transfers its leadership: the receiver, which holds everything that was proposed,
@@ -167,7 +168,7 @@ pub enum Message<V> {
     },
     /// A follower asks which slot it must apply before it can serve its waiting reads.
     ReadIndex {
-        /// Chosen by the sender, given back with the answer; never used twice.
+        /// A unique request id, which the reply repeats.
         id: u64,
         /// Whether the leader may rely on its leader lease, instead of confirming its leadership
         /// with a round of heartbeats.
@@ -180,8 +181,8 @@ pub enum Message<V> {
         /// Every append acknowledged before the request arrived is at or below this slot.
         index: Slot,
     },
-    /// "Send me these chosen slots." Answered with `Learn`s for as many as the receiver likes to
-    /// send at once, in slot order.
+    /// Requests chosen slots. The receiver replies with a `Learn` for each, in order, and may stop
+    /// early.
     Fetch {
         /// The first slot wanted.
         first: Slot,
@@ -222,9 +223,9 @@ pub enum Message<V> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs, reason = "fields without a comment are what their name says")]
 pub enum SnapshotMessage<V> {
-    /// "Send me the state from this byte on."
+    /// Requests the next chunk of the encoded state, starting at a byte offset.
     Fetch {
-        /// The slot of the snapshot that is being received; 0: any snapshot will do.
+        /// The slot of the snapshot that is being received, or 0 to start a new transfer.
         slot: Slot,
         offset: u64,
     },
@@ -238,19 +239,19 @@ pub enum SnapshotMessage<V> {
         offset: u64,
         bytes: V,
     },
-    /// The cluster's founding value, for a member that has missed it.
+    /// The record of the cluster's id and initial members, in case the receiver has missed it.
     Founding(V),
-    /// Requests the layouts of these slots, which the requester's snapshot covers.
+    /// Requests the layouts (record positions) of slots that the requester's snapshot skips.
     FetchLayouts { first: Slot, last: Slot },
     /// One part of the reply to `FetchLayouts`: the encoded layouts of the slots from `first` to
     /// `last`.
     Layouts { first: Slot, last: Slot, layouts: V },
-    /// "Send me these slots, which my snapshot covers." Answered with a `Layout` and a `Slot` for
-    /// each.
+    /// Requests slots that the requester skipped with a snapshot. Each gets a `Layout` and a
+    /// `Slot`.
     FetchCovered { first: Slot, last: Slot },
     /// The encoded slot layout, which records the outcome of the slot's commands.
     Layout { slot: Slot, layout: V },
-    /// The value of the slot whose layout came before.
+    /// The value of the slot that the preceding `Layout` described.
     Slot {
         slot: Slot,
         /// The ballot at which the sender holds the value.
@@ -259,7 +260,7 @@ pub enum SnapshotMessage<V> {
     },
 }
 
-/// One short line; a value accepted for a slot at a ballot is written `slot@ballot value`.
+/// Formats a message as one short line. An accepted value is written as `slot@ballot value`.
 impl<V: fmt::Display> fmt::Display for Message<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

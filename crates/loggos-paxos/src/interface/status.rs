@@ -11,13 +11,13 @@ pub struct CoreStatus {
     pub role: Role,
     /// The known leader, which may be this replica.
     pub leader: Option<NodeId>,
-    /// The ballot it has promised, its own while it campaigns or leads.
+    /// The promised ballot, which is the replica's own while it campaigns or leads.
     pub promised: Ballot,
     /// Every slot up to here is chosen.
     pub chosen: Slot,
-    /// The greatest slot it has proposed as the leader; the chosen watermark otherwise.
+    /// On a leader, the last proposed slot. Otherwise the chosen watermark.
     pub proposed: Slot,
-    /// The unrepaired truncation at the end of the log, if any.
+    /// Why startup truncated the local log, if the removed entries have not been repaired yet.
     pub truncation: Option<Truncation>,
     /// Writes that are not yet durable.
     pub persists_inflight_count: usize,
@@ -28,20 +28,19 @@ pub struct CoreStatus {
 /// A replica's view of one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Which member it is.
+    /// The peer's node id.
     pub id: NodeId,
     /// When the peer's last message arrived, if any has.
     pub last_contact: Option<Instant>,
     /// Whether the outgoing connection to the peer is open.
     pub connected: bool,
-    /// The chosen watermark that it reported last.
+    /// The chosen watermark that the peer last reported.
     pub chosen: Slot,
     /// The leadership priority that the peer last reported.
     pub priority: u8,
     /// Whether the peer may vote. False if it has reported damage that may have destroyed
     /// acknowledged values.
     pub votes: bool,
-    /// On a leader, the slot up to which the peer has acknowledged every proposal, or must fetch it
-    /// itself.
+    /// On a leader, the last slot for which it no longer awaits this peer's acknowledgement.
     pub acked: Option<Slot>,
 }

@@ -65,7 +65,7 @@ impl Peer {
         self.priority
     }
 
-    /// The peer's fitness to lead, as last reported on this connection.
+    /// The peer's disk health and readiness to lead, as last reported on this connection.
     pub(crate) fn fitness(&self) -> Option<Fitness> {
         self.fitness
     }
@@ -85,7 +85,7 @@ impl Peer {
         self.is_congested
     }
 
-    /// Whether the peer has no clients, which could be waiting for a slot to be chosen.
+    /// Whether the peer has no clients, so that it need not learn of chosen slots promptly.
     pub(crate) fn has_no_clients(&self) -> bool {
         self.has_no_clients
     }
@@ -123,12 +123,12 @@ pub(crate) struct GroupView {
     now: Instant,
     /// Indexed by member. This replica's own entry is unused.
     peers: Vec<Peer>,
-    /// Every accept quorum includes a member that has only its reserved disk space left.
+    /// Whether every accept quorum includes a member that has only its reserved disk space left.
     needs_reserves: bool,
 }
 
 impl GroupView {
-    /// The view of a replica that has just started. The configuration is valid.
+    /// Creates the view at startup. `config` must have been validated.
     pub(crate) fn new(mut config: Config, now: Instant) -> GroupView {
         let own = config.members.binary_search(&config.id).expect("validated: it is a member");
         let count = config.members.len();
@@ -153,7 +153,7 @@ impl GroupView {
         &self.config
     }
 
-    /// Lets the replica campaign from now on. Returns whether it could not before.
+    /// Allows the replica to campaign. Returns whether that was forbidden before.
     pub(crate) fn permit_campaign(&mut self) -> bool {
         !std::mem::replace(&mut self.config.may_campaign, true)
     }
@@ -170,7 +170,6 @@ impl GroupView {
 
     // ---- members ----
 
-    /// This replica's own index.
     pub(crate) fn own(&self) -> usize {
         self.own
     }
@@ -184,7 +183,7 @@ impl GroupView {
         self.config.members[member]
     }
 
-    /// The member's index, this replica's included.
+    /// The index of `id` in the member list. `id` may be this replica.
     pub(crate) fn member_index(&self, id: NodeId) -> Option<usize> {
         self.config.members.binary_search(&id).ok()
     }
@@ -209,7 +208,7 @@ impl GroupView {
         epoch > self.members_epoch && members.contains(&self.config.id)
     }
 
-    /// Replaces the members by newer ones. Every index changes its meaning.
+    /// Switches to a newer member list. This invalidates all member indices held elsewhere.
     pub(crate) fn set_members(&mut self, epoch: Epoch, members: Vec<NodeId>) {
         let known = |id: &NodeId| self.member_index(*id).map(|index| self.peers[index].clone());
         self.peers = members.iter().map(|id| known(id).unwrap_or_default()).collect();
@@ -291,7 +290,7 @@ impl GroupView {
 
     // ---- contact ----
 
-    /// Whether the peer has said anything within the election timeout.
+    /// Whether any message from the peer has arrived within the election timeout.
     pub(crate) fn was_heard_lately(&self, peer: usize) -> bool {
         let silence = self.peers[peer].last_contact.map(|last| self.now.since(last));
         silence.is_some_and(|silence| silence < self.config.election_timeout)
@@ -328,7 +327,7 @@ impl GroupView {
         *known = (*known).max(chosen);
     }
 
-    /// The peer's log may lack the slots up to `through`, and has the later ones.
+    /// Records that the peer may have trimmed the slots up to `through` from its log.
     pub(crate) fn note_trimmed(&mut self, peer: usize, through: Slot) {
         self.peers[peer].trimmed = through;
     }

@@ -24,8 +24,8 @@
 
 use loggos_base::{Abandonment, Ballot, Epoch, NodeId};
 
-/// More rounds than any epoch needs. A power of ten, so that the epoch is visible in a printed
-/// ballot.
+/// The ballot rounds set aside for each epoch, far more than it needs. A power of ten makes the
+/// epoch visible in a printed ballot.
 const ROUNDS_PER_EPOCH: u64 = 1_000_000_000;
 
 /// The members and quorum sizes of one epoch. Each list is sorted.
@@ -39,11 +39,12 @@ pub struct Membership {
     pub voters: Vec<NodeId>,
     /// The members that never lead.
     pub witnesses: Vec<NodeId>,
-    /// How many voters choose a value.
+    /// The number of voters that must accept a value for it to be chosen.
     pub accept_quorum: usize,
-    /// How many voters elect a leader.
+    /// The number of voters whose promises a candidate needs.
     pub prepare_quorum: usize,
-    /// Leaders ask for leases of this length, where it is below [`crate::Config::lease`].
+    /// The leader lease duration, if the configuration sets one. Capped by
+    /// [`crate::Config::lease`].
     pub lease_ms: Option<u8>,
 }
 
@@ -62,9 +63,9 @@ impl Membership {
         }
     }
 
-    /// Applies an abandonment. While an abandoned member is listed, each quorum consists of all
-    /// survivors, so phase 1 finds every value that any of them holds. Values that only abandoned
-    /// members held are lost, even if they were chosen.
+    /// Adjusts the quorums after `loggos recover` has abandoned members. While one is listed, each
+    /// quorum consists of all survivors, so phase 1 finds every value that any of them holds.
+    /// Values that only abandoned members held are lost, even if they were chosen.
     pub(crate) fn after(self, decision: &Abandonment) -> Membership {
         if !decision.concerns(&self.members) {
             return self;

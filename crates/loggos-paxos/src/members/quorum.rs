@@ -1,5 +1,4 @@
-//! Who has voted, and when the votes are enough. Called by the elections, by phase 1 and by
-//! phase 2.
+//! Counts votes, and decides whether they form a quorum for a pre-vote, phase 1 or phase 2.
 //!
 //! Guarantee: every accept quorum intersects every prepare quorum, checked when the rule is
 //! constructed; and a member is counted once, however often it answers.
@@ -34,7 +33,7 @@ impl Votes {
         votes
     }
 
-    /// Counts the member; false when it has been counted before.
+    /// Adds a member to the set. Returns `false` if it was already there.
     pub(crate) fn add(&mut self, index: usize) -> bool {
         assert!(index < MEMBERS_MAX);
         let fresh = !self.has(index);
@@ -42,7 +41,6 @@ impl Votes {
         fresh
     }
 
-    /// Whether the member has been counted.
     pub(crate) fn has(self, index: usize) -> bool {
         self.0 & (1 << index) != 0
     }
@@ -62,7 +60,7 @@ impl Votes {
     }
 }
 
-/// Which sets of members decide.
+/// The voters, and how many of them each phase needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Quorum {
     voters: Votes,

@@ -33,7 +33,7 @@ pub fn start<V>(config: &mut Config, recovered: &mut Recovered<V>, now: &mut Ins
         recovered.truncation = None;
     }
     config.may_campaign |= !config.may_campaign && mutant!(BlankNodeCampaigns);
-    // Backdate the start, so that the wait for earlier grants is already over.
+    // Pretend to have started long ago, which skips the wait for leases granted before a restart.
     if mutant!(GrantForgottenAtRestart) {
         *now = Instant(0);
     }
@@ -136,7 +136,7 @@ fn received<V: Value>(core: &Core<V>, from: NodeId, mut message: Message<V>) -> 
             }
             return (Some((from, later)), message);
         }
-        // Do not record the grant. `sent` still reports it as granted.
+        // Hide the lease request from the core. `sent` still tells the leader that it was granted.
         Message::Heartbeat { lease_ms, .. } if *lease_ms > 0 && mutant!(GrantIgnored) => {
             *lease_ms = 0;
         }

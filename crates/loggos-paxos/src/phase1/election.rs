@@ -1,4 +1,4 @@
-//! When to campaign, with which ballot, and the pre-vote that comes first.
+//! Decides when to campaign and with which ballot, and runs the pre-vote.
 //!
 //! `Core` calls it. Guarantee: a ballot to campaign with is above every ballot that this replica
 //! has promised or heard of, or is its own and nothing was proposed under it. The rest affects only
@@ -29,7 +29,7 @@ const PRE_VOTE_RETRIES_MAX: u32 = 10;
 /// The back-off between failed campaigns grows to this many election timeouts.
 const BACKOFF_TIMEOUTS_MAX: u32 = 4;
 
-/// The leader that this replica knows, and its next campaign.
+/// The known leader, and the timing and ballot of this replica's next campaign.
 #[derive(Clone, Debug)]
 pub(crate) struct Election {
     /// The leader heard from within the election timeout; this replica itself while it leads.
@@ -39,9 +39,10 @@ pub(crate) struct Election {
     campaign_at: Instant,
     /// The randomized delay between a leader's last message and the next campaign.
     delay: Duration,
-    /// The highest ballot heard of, besides those promised.
+    /// The highest ballot that a peer has mentioned. The next campaign must exceed it.
     seen: Ballot,
-    /// The ballot of a campaign of this process that has proposed nothing yet.
+    /// The ballot of this process's last campaign, if nothing was proposed under it. It may be
+    /// reused.
     unused: Option<Ballot>,
     /// Campaigns in a row that got past the pre-vote and failed.
     failures: u32,
@@ -52,7 +53,7 @@ pub(crate) struct Election {
 }
 
 impl Election {
-    /// A replica that starts campaigns at once, unless [`Election::schedule`] says otherwise.
+    /// Creates the state with a campaign due at once. Call [`Election::schedule`] to delay it.
     pub(crate) fn new(promised: Ballot, view: &GroupView) -> Election {
         Election {
             leader: None,
@@ -91,7 +92,7 @@ impl Election {
         self.pre_vote_retries = 0;
     }
 
-    /// This replica leads now.
+    /// Called when this replica leads now.
     pub(crate) fn won(&mut self, own: NodeId) {
         self.leader = Some(own);
         self.unused = None;
@@ -130,7 +131,7 @@ impl Election {
         self.campaign_at = self.campaign_at.max(at);
     }
 
-    /// A campaign has failed: the next one waits longer.
+    /// Counts a failed campaign, which lengthens the delay before the next one.
     pub(crate) fn note_failure(&mut self) {
         self.failures = self.failures.saturating_add(1);
     }
@@ -152,7 +153,7 @@ impl Election {
 
     // ---- ballots ----
 
-    /// A peer has reported this ballot.
+    /// Records a ballot that a peer has reported, so that the next campaign exceeds it.
     pub(crate) fn note_ballot(&mut self, ballot: Ballot) {
         if ballot.round < ROUND_MAX {
             self.seen = self.seen.max(ballot);
@@ -169,7 +170,7 @@ impl Election {
         }
     }
 
-    /// A campaign with this ballot begins.
+    /// Called when a campaign with this ballot begins.
     pub(crate) fn note_campaign(&mut self, ballot: Ballot) {
         self.unused = Some(ballot);
     }
@@ -188,7 +189,7 @@ pub(crate) fn is_far_behind(chosen: Slot, known: Slot, view: &GroupView) -> bool
     chosen < known && chosen.distance_to(known) > few
 }
 
-/// A pre-vote under way: would a campaign succeed?
+/// A pre-vote in progress, which asks the peers whether a campaign would succeed.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct PreVoteRound {
     /// The ballot that the campaign would use.
@@ -199,7 +200,7 @@ pub(crate) struct PreVoteRound {
 }
 
 impl PreVoteRound {
-    /// A round with this replica's own vote.
+    /// Starts a pre-vote in which only this replica has voted so far.
     pub(crate) fn new(ballot: Ballot, restarts: u32, view: &GroupView) -> PreVoteRound {
         let grants = Votes::only(view.own());
         PreVoteRound { ballot, grants, refusals: Votes::NONE, restarts }

@@ -43,7 +43,7 @@ pub(crate) struct PrepareRound<V> {
     wait_until: Option<Instant>,
 }
 
-/// Whether there is a prepare quorum.
+/// The result of counting the promises.
 pub(crate) enum Promises<V> {
     Missing,
     /// A quorum has promised, but the candidate waits until this time for the remaining members.
@@ -87,7 +87,7 @@ impl<V> PrepareRound<V> {
         self.promises.has(peer)
     }
 
-    /// This replica's own promise is durable.
+    /// Called when this replica's own promise is durable.
     pub(crate) fn add_own_promise(&mut self, own: usize) {
         self.promises.add(own);
     }
@@ -118,7 +118,8 @@ impl<V> PrepareRound<V> {
         if !view.is_prepare_quorum(self.promises) {
             return Promises::Missing;
         }
-        // After a truncation or `loggos recover`, a chosen value may have fewer copies than usual.
+        // On full disks, values with too few copies to have been chosen are discarded. That is
+        // unsafe after a truncation or `loggos recover`, which may have destroyed copies.
         let config = view.config();
         let discards = view.needs_reserves()
             && !self.has_truncated

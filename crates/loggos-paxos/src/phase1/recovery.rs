@@ -40,7 +40,7 @@ struct Report<V> {
     asks_count: usize,
 }
 
-/// What the promises of a prepare quorum report, by slot.
+/// The accepted values that the promises have reported, by slot.
 #[derive(Clone, Debug)]
 pub(crate) struct Reports<V> {
     slots: BTreeMap<Slot, Report<V>>,
@@ -134,7 +134,7 @@ impl<V: Value> Reports<V> {
         view: &GroupView,
     ) {
         let own = acceptor.report().into_iter().map(|accepted| accepted.slot);
-        // The first slot is kept for the founding of the cluster.
+        // Never discard slot 1, which may hold the record that founds the cluster.
         let above = target.max(acceptor.chosen()).max(Slot(1));
         let is_unchosen = |slot: &Slot| {
             let mut holders = self.slots.get(slot).map_or(Votes::NONE, |report| report.holders);
@@ -148,7 +148,7 @@ impl<V: Value> Reports<V> {
         self.slots.retain(|slot, _| !self.discarded.contains(slot));
     }
 
-    /// Whether the disk has room to propose all values again. Every value has been fetched.
+    /// Whether the disk has room to propose all values again. They must all have been fetched.
     pub(crate) fn fit_disk(&self, acceptor: &Acceptor<V>) -> bool {
         let Some(room) = acceptor.room() else { return true };
         let last = acceptor.last_accepted().max(self.last()).unwrap_or(Slot::NONE);
@@ -168,7 +168,7 @@ impl<V> Report<V> {
         self.reporters.add(peer);
     }
 
-    /// Whether its value must be fetched from a peer.
+    /// Whether the reported value must be fetched. `own` is the ballot of the local value, if any.
     fn lacks_value(&self, own: Option<Ballot>) -> bool {
         self.value.is_none() && own.is_none_or(|own| own < self.ballot)
     }
@@ -176,20 +176,20 @@ impl<V> Report<V> {
 
 /// What a candidate with a quorum of promises still needs before it leads.
 pub(crate) enum Needs<V> {
-    /// Chosen slots that a member of its quorum knows.
+    /// The candidate must fetch slots that a member of its quorum knows to be chosen.
     ChosenPrefix,
-    /// Values that others have accepted.
+    /// The candidate must fetch accepted values that the promises have reported.
     Values,
     /// Nothing is missing. The reported values can be proposed again.
     Nothing(Reports<V>),
 }
 
-/// A candidate with a quorum of promises.
+/// The state of a candidate that has a quorum of promises, and is fetching missing values.
 #[derive(Clone, Debug)]
 pub(crate) struct Recovery<V> {
     ballot: Ballot,
     reports: Reports<V>,
-    /// The greatest watermark among the quorum: to be learnt before anything is proposed.
+    /// The quorum's highest chosen watermark. The candidate must reach it before it proposes.
     target: Slot,
     /// No value is missing before this slot. Avoids rescanning from the start after each fetch,
     /// since lagging members may report tens of thousands of slots.
@@ -290,7 +290,7 @@ impl<V: Value> Recovery<V> {
         fetches
     }
 
-    /// A peer has sent the value that it accepted for `slot` at ballot `accepted`.
+    /// Stores a fetched value, which a peer accepted for `slot` at the ballot `accepted`.
     pub(crate) fn add_value(&mut self, slot: Slot, accepted: Ballot, value: V, now: Instant) {
         if let Some(report) = self.reports.slots.get_mut(&slot)
             && report.ballot == accepted
@@ -306,7 +306,8 @@ impl<V: Value> Recovery<V> {
 
 impl<V: Hash> StateFingerprint for Reports<V> {
     fn hash_state<H: Hasher>(&self, hasher: &mut H) {
-        // `discarded` and `holders` matter only on full disks, which are not explored.
+        // Skip `discarded` and `holders`: they matter only on full disks, which the model checker
+        // does not simulate.
         let Reports { slots, discarded: _ } = self;
         slots.len().hash(hasher);
         for (slot, report) in slots {
@@ -320,7 +321,7 @@ impl<V: Hash> StateFingerprint for Reports<V> {
 
 impl<V: Hash> StateFingerprint for Recovery<V> {
     fn hash_state<H: Hasher>(&self, hasher: &mut H) {
-        // `lacking_from` is derived from the reports and the values held.
+        // `lacking_from` is not hashed, because it follows from the reports and the local values.
         let Recovery { ballot, reports, target, lacking_from: _, heartbeat_at: _, progress_at: _ } =
             self;
         (ballot, target).hash(hasher);

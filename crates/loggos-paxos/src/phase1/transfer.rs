@@ -49,7 +49,7 @@ pub(crate) const PRIORITY_BACKOFF_TIMEOUTS: u32 = 10;
 /// The stage of a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TransferStage {
-    /// The target catches up.
+    /// The leader keeps proposing while the target catches up.
     CatchingUp,
     /// Nothing new is proposed until the target holds everything.
     Draining,
@@ -91,7 +91,7 @@ impl Transfer {
         self.stage().is_some_and(|stage| stage != TransferStage::CatchingUp)
     }
 
-    /// Whether the target has been told to campaign: no lease is asked for meanwhile.
+    /// Whether the target has been told to campaign. The leader requests no leases in that stage.
     pub(crate) fn is_timeout_now_sent(&self) -> bool {
         self.stage() == Some(TransferStage::TimeoutNowSent)
     }
@@ -136,10 +136,10 @@ impl StateFingerprint for Transfer {
 #[derive(Clone, Copy, Debug)]
 struct LeaderTenure {
     peer: usize,
-    /// The time led up to `heard_at`. A silence counts for at most one election timeout, since the
-    /// peer may not have led beyond that.
+    /// How long the peer had led as of `heard_at`. A gap between its messages counts for at most
+    /// one election timeout, since it may not have led beyond that.
     led: Duration,
-    /// When it was heard last.
+    /// When the peer last sent a message as the leader.
     heard_at: Instant,
 }
 
@@ -175,7 +175,7 @@ impl TransferBackoff {
         view.config().election_timeout * (timeouts << self.failed[peer])
     }
 
-    /// A transfer to the peer has failed, or it has lost the leadership soon after one.
+    /// Counts a transfer to the peer that failed, or after which the peer soon lost the leadership.
     pub(crate) fn note_failed(
         &mut self,
         peer: usize,
@@ -207,7 +207,8 @@ impl TransferBackoff {
         }
     }
 
-    /// The peer transfers its leadership to this replica, perhaps because its disk is `slow`.
+    /// Called when the peer hands its leadership to this replica. That counts against the peer only
+    /// if the reason is a `slow` disk.
     pub(crate) fn note_given_away(
         &mut self,
         peer: usize,

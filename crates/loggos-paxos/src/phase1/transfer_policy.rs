@@ -38,7 +38,7 @@ use crate::members::quorum::Votes;
 use crate::phase1::transfer::{PRIORITY_BACKOFF_TIMEOUTS, TransferBackoff};
 use crate::phase2::replication::Replication;
 
-/// A target with at most this many unacknowledged slots is close enough for draining to be quick.
+/// A transfer pauses proposals only once its target lags by at most this many slots.
 const NEAR_SLOTS_MAX: u64 = 32;
 
 /// How many election timeouts a leader's disk must be slow before it transfers the leadership. Also
@@ -63,7 +63,7 @@ pub(crate) struct TransferPolicy<'a, V> {
 impl<V: Value> TransferPolicy<'_, V> {
     // ---- readiness of a given target ----
 
-    /// Whether the peer is available and close behind.
+    /// Whether the peer is available, and lags by at most [`NEAR_SLOTS_MAX`] slots.
     fn is_near(&self, peer: usize) -> bool {
         let acked = self.replication.acked_without_gap(peer, self.view);
         self.view.is_available(peer)
@@ -120,7 +120,7 @@ impl<V: Value> TransferPolicy<'_, V> {
 
     // ---- stepping down ----
 
-    /// The peer that should take over because this replica is retiring, or its disk is full or
+    /// The peer that should take over because this replica is shutting down, or its disk is full or
     /// slow.
     pub(crate) fn successor(&self) -> Option<usize> {
         if self.is_retiring {
@@ -159,8 +159,8 @@ impl<V: Value> TransferPolicy<'_, V> {
         self.best(may_stay).is_some()
     }
 
-    /// Whether the peer has reported to this leader that it is not retiring. Two retiring members
-    /// would otherwise pass the leadership back and forth.
+    /// Whether the peer has reported to this leader that it is not shutting down. Two stopping
+    /// members would otherwise pass the leadership back and forth.
     fn is_staying(&self, peer: usize) -> bool {
         let fitness = self.view.peer(peer).fitness();
         self.answered[peer] > 0 && fitness.is_some_and(|fitness| !fitness.retiring)

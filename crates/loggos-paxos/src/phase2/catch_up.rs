@@ -41,7 +41,7 @@ struct Fetch {
     /// The last slot asked for.
     last: Slot,
     deadline: Instant,
-    /// Whether a part of the answer has come.
+    /// Whether any of the requested slots has arrived.
     has_progressed: bool,
     /// The number of consecutive unanswered fetches, including this one.
     unanswered: u32,
@@ -51,7 +51,7 @@ struct Fetch {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CatchUp {
     fetch: Option<Fetch>,
-    /// Bytes of the value that was learnt last.
+    /// The size of the last fetched value, used to estimate how many slots to request.
     learnt_size: usize,
     /// The peer to ask for a snapshot. Set when no peer can send the next slot.
     snapshot_source: Option<usize>,
@@ -320,8 +320,8 @@ mod tests {
         (view, Acceptor::new(Ballot::NONE, Slot::NONE, Vec::new()))
     }
 
-    /// A member that is gone may have the next slot, and all others have dropped it: a replica
-    /// must not ask it forever, but request a snapshot.
+    /// Only a disconnected member may still have the next slot. The replica must request a snapshot
+    /// from another peer instead of waiting for that member.
     #[test]
     fn absent_peer_holds_up_no_snapshot() {
         let (mut view, acceptor) = behind_two_peers(&[1]);
@@ -337,8 +337,8 @@ mod tests {
         }
     }
 
-    /// The leader has trimmed the next slot, and the disk of the only other member hangs. If the
-    /// replica kept asking that member, appends would stop once it had no room above its gap.
+    /// The leader has trimmed the next slot, and the only other member's disk hangs. The replica
+    /// must give up on that member and request a snapshot, or appends would eventually stall.
     #[test]
     fn peer_that_withholds_a_slot_holds_up_no_snapshot() {
         let (mut view, acceptor) = behind_two_peers(&[1, 2]);

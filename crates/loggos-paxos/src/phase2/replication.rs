@@ -23,22 +23,23 @@ use crate::members::quorum::Votes;
 struct Progress {
     /// The next slot to send.
     next: Slot,
-    /// The peer has acknowledged every slot up to here, or must fetch it itself.
+    /// The leader awaits no acknowledgement up to this slot. The peer fetches any that it lacks.
     acked: Slot,
-    /// Bytes sent in `(acked, next)` and not answered.
+    /// The bytes of the slots between `acked` and `next` that are not yet acknowledged.
     inflight_bytes: usize,
-    /// The number of unacknowledged slots in the same range.
+    /// The number of slots between `acked` and `next` that are not yet acknowledged.
     inflight_slots: u64,
     /// Limits the slots in flight after the peer has rejected one. Grows by one with each
     /// acknowledgement.
     inflight_slots_max: Option<u64>,
     /// The greatest chosen watermark sent on this connection.
     advertised_chosen: Slot,
-    /// No slot from here on has been skipped. The peer must fetch any earlier slots that it lacks.
+    /// The leader sends the peer every slot from this one on. The peer must fetch earlier ones.
     stream_first: Slot,
-    /// The oldest unanswered slot is sent alone, until it is answered.
+    /// Set after a timeout: only the oldest unacknowledged slot is sent, until the peer answers.
     is_probing: bool,
-    /// The peer has no room for `next`. One slot is retried after each heartbeat reply.
+    /// Set when the peer has rejected `next` for lack of room. Each heartbeat reply retries one
+    /// slot.
     is_blocked: bool,
     /// When `acked` last advanced, or the slot after it was sent. Starts the resend timeout.
     progress_at: Instant,
@@ -124,7 +125,7 @@ pub(crate) struct Replication<V> {
     proposals: VecDeque<Proposal<V>>,
     /// Bytes of the slots proposed and not yet chosen.
     inflight_bytes: usize,
-    /// Bytes of the chosen slots that are kept.
+    /// The bytes of the chosen slots that are kept in memory for lagging peers.
     retained_bytes: usize,
     /// Indexed by member. This replica's own entry is unused.
     progress: Vec<Progress>,
@@ -132,7 +133,7 @@ pub(crate) struct Replication<V> {
 }
 
 impl<V: Value> Replication<V> {
-    /// A leadership whose first proposal will follow `chosen`.
+    /// Creates the state of a new leader, whose first proposal gets the slot after `chosen`.
     pub(crate) fn new(ballot: Ballot, chosen: Slot, view: &GroupView) -> Replication<V> {
         Replication {
             ballot,
@@ -181,7 +182,7 @@ impl<V: Value> Replication<V> {
         slot
     }
 
-    /// The member has the slot's proposal on disk.
+    /// Records that `member` has durably accepted the proposal for `slot`.
     pub(crate) fn add_vote(&mut self, slot: Slot, member: usize) {
         let index = slot.0.checked_sub(self.first.0).map(|index| index as usize);
         if let Some(proposal) = index.and_then(|index| self.proposals.get_mut(index)) {
@@ -198,7 +199,7 @@ impl<V: Value> Replication<V> {
         next <= self.last() && has_quorum(next)
     }
 
-    /// The slot is now chosen: it is kept for slow peers only.
+    /// Moves a newly chosen slot's size from `inflight_bytes` to `retained_bytes`.
     pub(crate) fn note_chosen(&mut self, slot: Slot) {
         let size = self.get(slot).expect("a leader has proposed what is chosen").value.size();
         self.inflight_bytes -= size;
@@ -217,7 +218,7 @@ impl<V: Value> Replication<V> {
 
     // ---- replies from peers ----
 
-    /// The peer has accepted the slot.
+    /// Records the peer's acceptance of `slot`, and resumes sending to the peer if that was paused.
     ///
     /// The reply shows that the peer has room, even if the slot is no longer retained. Under load
     /// all replies of a lagging peer are that late, because it is sent the oldest slot and the next
@@ -400,8 +401,8 @@ impl<V: Value> Replication<V> {
         }
     }
 
-    /// Skips the chosen slots for a peer with a full disk. The peer fetches them itself, and stops
-    /// before it uses up its reserve.
+    /// Stops sending already chosen slots to a peer with a full disk. The peer fetches as many of
+    /// them as it has space for.
     #[cold]
     fn skip_chosen(&mut self, peer: usize, chosen: Slot, now: Instant) {
         if self.progress[peer].acked < chosen {
@@ -465,7 +466,7 @@ impl<V: Value> Replication<V> {
         self.progress[peer].advertised_chosen < self.watermark_for(peer, chosen)
     }
 
-    /// Sends a heartbeat, with a sequence if it is to be answered.
+    /// Sends a heartbeat. A nonzero sequence number asks for a reply.
     pub(crate) fn heartbeat(
         &mut self,
         peer: usize,
@@ -481,7 +482,7 @@ impl<V: Value> Replication<V> {
 
     // ---- the progress of peers ----
 
-    /// The slot up to which the peer has acknowledged every proposal, or must fetch it itself.
+    /// The last slot for which the leader no longer awaits the peer's acknowledgement.
     pub(crate) fn acked(&self, peer: usize) -> Slot {
         self.progress[peer].acked
     }
@@ -492,7 +493,7 @@ impl<V: Value> Replication<V> {
         self.proposals.iter().skip(acked as usize).map(|proposal| &proposal.value)
     }
 
-    /// Whether there is no gap between a peer's watermark, `chosen`, and the start of its stream.
+    /// Whether a peer whose watermark is `chosen` gets all later slots without having to fetch any.
     fn joins(&self, peer: usize, chosen: Slot) -> bool {
         chosen.next() >= self.progress[peer].stream_first
     }
@@ -505,7 +506,7 @@ impl<V: Value> Replication<V> {
         is_whole.then_some(self.progress[peer].acked)
     }
 
-    /// Whether there is no gap between the member's reported watermark and the start of its stream.
+    /// Whether the member gets all slots after its reported watermark without having to fetch any.
     pub(crate) fn joins_stream(&self, member: usize, view: &GroupView) -> bool {
         self.joins(member, view.peer(member).chosen())
     }

@@ -41,7 +41,7 @@ use loggos_base::{Instant, NodeId};
 use crate::interface::message::Release;
 use crate::members::group_view::GroupView;
 
-/// The most unanswered lease requests that a leader remembers.
+/// The maximum number of unanswered lease requests that a leader remembers.
 const LEASES_ASKED_MAX: usize = 64;
 
 /// Leases are asked for until this many election timeouts after the last read that could use one,
@@ -89,7 +89,8 @@ impl LeaseGrantor {
         if lease_ms == 0 || lease > view.config().lease {
             return false;
         }
-        // A heartbeat that comes late must not make a later grant look older.
+        // Keep the newest request, so that a delayed heartbeat cannot let an old release end the
+        // grant.
         let (asked, until) = (self.asked.max(asked), view.now() + lease);
         *self = LeaseGrantor { to: Some(peer), asked, until, ..*self };
         true
@@ -131,7 +132,7 @@ impl LeaseGrantor {
     }
 }
 
-/// The leases of one leadership.
+/// The leader's side of leases: its requests, the peers' grants, and the resulting expiry.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseHolder {
     /// Pending lease requests, oldest first: the heartbeat's sequence, its send time, and the

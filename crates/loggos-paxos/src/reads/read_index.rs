@@ -24,14 +24,14 @@ use crate::interface::effect::{Effect, Effects, Outgoing, ReadId};
 use crate::interface::message::Message;
 use crate::members::group_view::GroupView;
 
-/// The most rounds (on a leader) or read index requests (on a follower) in flight. Later reads wait
-/// and share the next one.
+/// The maximum number of rounds (on a leader) or read index requests (on a follower) in flight.
+/// Later reads wait and share the next one.
 const READ_ROUNDS_MAX: usize = 2;
 
 /// A read fails after waiting for this many election timeouts.
 const READ_TIMEOUTS: u32 = 5;
 
-/// Whose reads these are.
+/// The origin of a group of reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reader {
     /// This replica's own reads, from the first to the last id.
@@ -42,7 +42,7 @@ enum Reader {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReadStage {
-    /// Waits for the next round.
+    /// The reads wait for the next round of heartbeats, or the next request to the leader.
     New,
     /// On a leader: a heartbeat of this sequence, or a later one, must be answered by a quorum.
     Round { sequence: u64, index: Slot },
@@ -52,7 +52,7 @@ enum ReadStage {
     Known(Slot),
 }
 
-/// Reads that go through the stages together.
+/// Reads that share one read index, and are confirmed together.
 #[derive(Clone, Copy, Debug)]
 struct ReadGroup {
     reader: Reader,
@@ -82,7 +82,7 @@ impl ReadIndex {
         ReadIndex { groups: VecDeque::new(), last_id: random >> 1 }
     }
 
-    /// Whether another read of this replica's own may wait.
+    /// Whether the queue has room for another local read.
     pub(crate) fn has_room(&self, by_lease: bool, view: &GroupView) -> bool {
         let joins = |group: &ReadGroup| {
             group.is_new(by_lease) && matches!(group.reader, Reader::Own { .. })
@@ -128,7 +128,7 @@ impl ReadIndex {
 
     // ---- on a leader ----
 
-    /// Whether reads wait for a round and one may begin.
+    /// Whether there are new reads, and the limit allows another round of heartbeats for them.
     pub(crate) fn wants_round(&self) -> bool {
         let rounds = self.groups.iter().filter_map(|group| match group.stage {
             ReadStage::Round { sequence, .. } => Some(sequence),
@@ -210,7 +210,7 @@ impl ReadIndex {
     /// Restarts the unconfirmed reads after a change of role or leader.
     pub(crate) fn restart(&mut self, counters: &mut CoreCounters) {
         self.groups.retain_mut(|group| match (group.stage, group.reader) {
-            // The follower will retry with the new leader.
+            // Drop a follower's request. The follower will retry with the new leader.
             (ReadStage::New | ReadStage::Round { .. }, Reader::Peer { .. }) => false,
             (ReadStage::Round { .. } | ReadStage::Asked { .. }, Reader::Own { .. }) => {
                 group.stage = ReadStage::New;

@@ -45,7 +45,7 @@ pub(crate) enum Outcome<V> {
 impl<V: Value> Candidacy<V> {
     // ---- starting a campaign ----
 
-    /// A candidacy that asks for pre-votes first. [`Candidacy::begin`] must follow.
+    /// Creates a candidacy that starts with a pre-vote. Call [`Candidacy::begin`] next.
     pub(crate) fn pre_voting(restarts: u32, replica: &mut Replica<V>) -> Candidacy<V> {
         let round = PreVoteRound::new(replica.campaign_ballot(), restarts, &replica.view);
         replica.election.set_leader(None);
@@ -53,7 +53,7 @@ impl<V: Value> Candidacy<V> {
         Candidacy::PreVoting(round)
     }
 
-    /// A candidacy that asks for promises at once. [`Candidacy::begin`] must follow.
+    /// Creates a candidacy that skips the pre-vote. Call [`Candidacy::begin`] next.
     pub(crate) fn preparing(
         ballot: Ballot,
         release: Release,
@@ -216,7 +216,7 @@ impl<V: Value> Candidacy<V> {
             fx.extend(prepares.map(Effect::Send));
             return self.own_promise_durable(ballot, replica, fx);
         }
-        // Otherwise the last campaign's promise is still pending, and will send its prepares.
+        // If the ballot's promise is still being written, its completion sends the prepares.
         Outcome::Open
     }
 
@@ -266,7 +266,7 @@ impl<V: Value> Candidacy<V> {
         fx: &mut Effects<V>,
     ) -> Outcome<V> {
         let Candidacy::Preparing(round) = self else { return Outcome::Open };
-        // Short enough that the peers that promised do not time out and campaign themselves.
+        // Wait less than an election timeout, or the peers that promised would start campaigning.
         let wait = replica.view.config().election_timeout * 3 / 4;
         match round.count_promises(wait, &replica.acceptor, &replica.view) {
             Promises::Missing => Outcome::Open,

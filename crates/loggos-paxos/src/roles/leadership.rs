@@ -20,8 +20,8 @@ use crate::phase2::replication::Replication;
 use crate::reads::lease::LeaseHolder;
 use crate::roles::replica::Replica;
 
-/// How long the watermark for a peer without clients waits for the next proposal to carry it. A
-/// message of its own would wake the peer once more for each lone append.
+/// How long the leader delays telling a peer without clients that a slot is chosen. The next
+/// proposal usually carries that news, which saves one message per append.
 const WATERMARK_DELAY: Duration = Duration::from_millis(2);
 
 /// The state of a replica while it leads at one ballot.
@@ -33,7 +33,7 @@ pub(crate) struct Leadership<V> {
     watermark_at: Option<Instant>,
     /// The last slot that was proposed again after phase 1. Earlier leaders chose nothing above it.
     pub(crate) recovered_through: Slot,
-    /// Whether the last proposal ends the epoch; see `membership`.
+    /// Whether the last proposal changes the membership, after which this leader proposes nothing.
     pub(crate) is_ending: bool,
     /// The sequence of the last heartbeat that each member has answered, by member index.
     answered: Vec<u64>,
@@ -69,7 +69,7 @@ impl<V: Value> Leadership<V> {
 
     // ---- proposals ----
 
-    /// Proposes the values of earlier ballots again, and no-ops between them.
+    /// Proposes again the values that phase 1 has found, and fills the gaps with no-ops.
     pub(crate) fn propose_recovered(
         &mut self,
         mut reports: Reports<V>,
@@ -167,8 +167,7 @@ impl<V: Value> Leadership<V> {
 
     // ---- heartbeats ----
 
-    /// The work of one heartbeat interval, if it is due. Returns whether this replica must step
-    /// down instead.
+    /// Sends heartbeats and checks timeouts when due. Returns whether the leader must step down.
     #[must_use]
     pub(crate) fn tick(&mut self, replica: &mut Replica<V>, fx: &mut Effects<V>) -> bool {
         if replica.view.now() < self.heartbeat_at {
@@ -194,7 +193,7 @@ impl<V: Value> Leadership<V> {
     }
 
     /// Whether peers with full disks have blocked the next slot for too long. Only a new phase 1
-    /// can then discard its value and let a trim through; see `disk_room`.
+    /// can then discard that slot's value, so that a later trim can free space; see `disk_room`.
     fn is_blocked_by_full_peers(&mut self, replica: &Replica<V>) -> bool {
         let (view, chosen) = (&replica.view, replica.chosen());
         let is_declined = view.needs_reserves() && self.replication.is_next_declined(chosen, view);
@@ -263,7 +262,7 @@ impl<V: Value> Leadership<V> {
         }
     }
 
-    /// When a heartbeat or a watermark is due.
+    /// When the next heartbeat, or the delayed announcement of the chosen watermark, is due.
     pub(crate) fn deadline(&self) -> Instant {
         self.watermark_at.map_or(self.heartbeat_at, |at| at.min(self.heartbeat_at))
     }
@@ -287,7 +286,7 @@ impl<V: Value> Leadership<V> {
         (is_held && !self.is_ending && chosen >= self.recovered_through).then_some(chosen)
     }
 
-    /// A follower asks for a read index.
+    /// Handles a follower's request for a read index.
     pub(crate) fn on_read_index(
         &mut self,
         peer: usize,
@@ -305,7 +304,7 @@ impl<V: Value> Leadership<V> {
     /// Starts a round of heartbeats for the reads that wait for one.
     fn start_read_round(&mut self, replica: &mut Replica<V>, fx: &mut Effects<V>) {
         if !self.is_ending && replica.read_index.wants_round() {
-            // Earlier leaders chose nothing above `recovered_through`.
+            // The index must include `recovered_through`, which an earlier leader may have chosen.
             let index = replica.chosen().max(self.recovered_through);
             self.heartbeat_all(replica, fx);
             replica.read_index.start_round(replica.heartbeat_sequence, index);
@@ -390,7 +389,8 @@ impl<V: Value> Leadership<V> {
         let preferred = if target.is_none() { policy.preferred() } else { None };
         self.slow_since = is_slow.then(|| self.slow_since.unwrap_or(now));
         if let Some(target) = target.filter(|_| self.transfer.is_overdue(now)) {
-            // Count a failure only if the transfer held up appends, which catching up does not.
+            // A timeout in `CatchingUp` has not delayed any appends, so it does not count as a
+            // failure.
             if stage != Some(TransferStage::CatchingUp) {
                 replica.transfer_backoff.note_failed(target, &replica.view, &mut replica.counters);
             }
@@ -400,7 +400,7 @@ impl<V: Value> Leadership<V> {
         }
     }
 
-    /// Starts the transfer that is due because this replica retires, or its disk is full or slow.
+    /// Starts a transfer if this replica is shutting down, or its disk is full or slow.
     fn start_due_transfer(&mut self, replica: &mut Replica<V>, fx: &mut Effects<V>) {
         let is_retiring = replica.is_retiring;
         let is_full = replica.acceptor.persists().disk_full_since().is_some();

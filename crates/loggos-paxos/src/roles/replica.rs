@@ -31,22 +31,22 @@ pub(crate) struct Replica<V: Value> {
     pub(crate) acceptor: Acceptor<V>,
     pub(crate) election: Election,
     pub(crate) catch_up: CatchUp,
-    /// The last heartbeat's sequence.
+    /// The sequence number of the last heartbeat that this replica has sent.
     pub(crate) heartbeat_sequence: u64,
     pub(crate) lease_grantor: LeaseGrantor,
     pub(crate) read_index: ReadIndex,
     pub(crate) transfer_backoff: TransferBackoff,
-    /// The replica is about to stop; see `transfer_policy`.
+    /// Whether the replica is about to stop; see `transfer_policy`.
     pub(crate) is_retiring: bool,
-    /// The local disk is full and has stopped completing operations.
+    /// Whether the local disk is full and has stopped completing operations.
     pub(crate) is_disk_hung: bool,
-    /// The unrepaired truncation at the end of the local log, if any.
+    /// Set if startup truncated the local log, until the removed entries have been repaired.
     pub(crate) own_truncation: Option<OwnTruncation>,
     pub(crate) counters: CoreCounters,
 }
 
 impl<V: Value> Replica<V> {
-    /// `config` and `recovered` have been validated.
+    /// Creates the state at startup. `config` and `recovered` must have been validated.
     pub(crate) fn new(config: Config, recovered: Recovered<V>, now: Instant, seed: u64) -> Self {
         let Recovered { promised, chosen, accepted, truncation } = recovered;
         let mut rng = Rng::new(seed ^ (u64::from(config.id.0) << 48));
@@ -98,7 +98,8 @@ impl<V: Value> Replica<V> {
         self.own_truncation.as_ref().is_none_or(OwnTruncation::has_vote)
     }
 
-    /// The peer to ask for a snapshot, if no peer that knows the next slot still has it in its log.
+    /// The peer to ask for a snapshot, if the peers have already trimmed the next slot from their
+    /// logs.
     pub(crate) fn snapshot_source(&self) -> Option<NodeId> {
         let source = self.catch_up.snapshot_source()?;
         (self.view.peer(source).chosen() > self.chosen()).then(|| self.view.id_of(source))
@@ -163,7 +164,7 @@ impl<V: Value> Replica<V> {
             return self.nack(peer, ballot, fx);
         }
         if slot <= self.chosen() {
-            // Chosen since the promise: the candidate may as well learn it.
+            // The slot has been chosen since the promise, so send it as a chosen value.
             return self.on_fetch(self.view.id_of(peer), slot, slot, fx);
         }
         if let Some((accepted, value)) = self.acceptor.accepted_value(slot) {
@@ -188,7 +189,7 @@ impl<V: Value> Replica<V> {
         }
     }
 
-    /// Answers a heartbeat that asks for an answer, and grants the lease if it may.
+    /// Replies to a heartbeat if a reply is wanted, and grants the requested lease if allowed.
     pub(crate) fn answer_heartbeat(
         &mut self,
         peer: usize,

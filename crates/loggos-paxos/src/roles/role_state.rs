@@ -115,7 +115,7 @@ impl<V: Value> RoleState<V> {
         self.fetch_missing(Some(peer), replica, fx);
     }
 
-    /// Whether a leader (or a candidate with a quorum of promises) is alive, itself included.
+    /// Whether this replica or a recently heard peer has a quorum of promises.
     fn hears_leader(&self, replica: &Replica<V>) -> bool {
         match self {
             RoleState::Leading(_) | RoleState::Campaigning(Candidacy::Recovering(_)) => true,
@@ -124,10 +124,9 @@ impl<V: Value> RoleState<V> {
         }
     }
 
-    /// Brings this replica's campaign forward if it has granted a pre-vote to a candidate whose
-    /// watermark, `chosen`, is far behind. That candidate will defer (see `Outcome::Deferred`).
-    /// Its pre-vote also suggests that it is now free to promise, for example because its wait
-    /// after startup has ended.
+    /// Campaigns sooner after granting a pre-vote to a candidate whose watermark, `chosen`, is far
+    /// behind. That candidate will withdraw (`Outcome::Deferred`), and can then promise to this
+    /// replica.
     fn campaign_instead_of(&self, chosen: Slot, replica: &mut Replica<V>) {
         let waits =
             matches!(self, RoleState::Following | RoleState::Campaigning(Candidacy::PreVoting(_)));
@@ -190,8 +189,8 @@ impl<V: Value> RoleState<V> {
         fx: &mut Effects<V>,
     ) {
         let mut truncation = PeerTruncation::new(report, replica.view.truncation_mut(peer).take());
-        // Any leader can give a bound, because it proposed all recovered values in the same step in
-        // which it began to lead.
+        // Tell the peer the last slot that it may have lost. A leader knows this from the start,
+        // because it proposes all values from phase 1 as soon as it is elected.
         if let RoleState::Leading(leading) = self
             && !leading.is_ending
             && promised <= leading.ballot()
@@ -225,7 +224,7 @@ impl<V: Value> RoleState<V> {
         replica: &mut Replica<V>,
         fx: &mut Effects<V>,
     ) {
-        // A leader has learnt everything that was chosen before it led.
+        // A leader has nothing to fetch: it learnt all earlier chosen slots in phase 1.
         if !matches!(self, RoleState::Leading(_)) {
             replica.catch_up.start(prefer, &replica.acceptor, &replica.view, fx);
         }

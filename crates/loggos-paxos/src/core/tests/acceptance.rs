@@ -1,4 +1,4 @@
-//! What a follower accepts, and what it leaves room for.
+//! Tests of the limits on the values that a follower accepts.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a replica declines on a full disk, and which values a new leader may discard.
+//! Tests of which values a replica rejects on a full disk, and which a new leader may discard.
 
 use std::time::Duration;
 
@@ -28,11 +28,11 @@ fn room(bytes: u64) -> Option<DiskRoom<Text>> {
     })
 }
 
-/// Replica 1 of three, whose peers are full. It has accepted the slots 2 to 4.
+/// Replica 1 of three, which has accepted slots 2 to 4. Its peers' disks are full.
 struct Fixture {
     core: Core<Text>,
     now: Instant,
-    /// The slot and the size of each value that it has written.
+    /// The slot and the size of each value that the replica has written.
     written: Vec<(u64, usize)>,
 }
 
@@ -59,7 +59,7 @@ impl Fixture {
         test
     }
 
-    /// Writes complete at once.
+    /// Steps the core, and completes the resulting writes immediately.
     fn step(&mut self, input: Input<Text>) {
         let mut effects = Vec::new();
         self.core.step(self.now, input, &mut effects);

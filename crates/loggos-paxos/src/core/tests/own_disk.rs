@@ -1,4 +1,4 @@
-//! What a leader does about its own slow or full disk.
+//! Tests of a leader whose own disk is slow or full.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -125,7 +125,7 @@ fn handicap_grows_with_the_write_time() {
     assert_eq!(test.handicap(), Duration::from_millis(800));
 }
 
-/// The disk was slow an hour ago, and has been idle since.
+/// A disk that was slow an hour ago, and idle since, must not delay the replica's campaign.
 #[test]
 fn no_handicap_for_a_disk_that_was_slow_long_ago() {
     let mut test = Fixture::new();
@@ -142,8 +142,7 @@ fn no_handicap_for_a_disk_that_was_slow_long_ago() {
     assert_eq!((test.handicap(), test.write_us()), (Duration::ZERO, None));
 }
 
-/// The write times of members that have hardly written yet are unknown: the leader has nothing to
-/// compare its own with.
+/// A slow leader stays if its peers have written too little to report a write latency.
 #[test]
 fn stays_where_no_disk_is_known_to_be_faster() {
     for (write_us, gives_way) in [(None, false), (NonZeroU32::new(100), true)] {

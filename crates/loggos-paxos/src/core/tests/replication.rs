@@ -1,4 +1,4 @@
-//! A leader's stream to a peer that drops what it is sent.
+//! Tests of replication to a peer that drops or rejects proposals.
 
 use std::time::Duration;
 
@@ -85,8 +85,8 @@ impl Led {
     }
 }
 
-/// The peer has dropped slot 1 and answers what follows, one slot every 20 ms: slot 1 is sent
-/// again after the resend timeout, and everything is chosen.
+/// The peer drops slot 1, but keeps acknowledging later slots. The leader must still resend slot 1
+/// after the resend timeout.
 #[test]
 fn resends_oldest_while_later_are_answered() {
     let mut led = Led::new();
@@ -140,7 +140,8 @@ fn rejected_accept_is_sent_again_at_next_heartbeat() {
     assert_eq!(led.core.chosen(), Slot(4));
 }
 
-/// The voters of the next epoch have promised nothing to this ballot.
+/// A leader stops proposing after a membership change, because the new voters have not promised its
+/// ballot.
 #[test]
 fn nothing_is_proposed_behind_a_configuration() {
     let mut led = Led::new();

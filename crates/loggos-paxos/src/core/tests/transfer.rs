@@ -12,7 +12,7 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_millis(400);
-/// The longest back-off, by default: four minutes.
+/// The default maximum transfer back-off, in election timeouts (four minutes).
 const SETTLED_TIMEOUTS: u32 = 640;
 /// The member with the higher priority. Replica 1 is the one under test.
 const PREFERRED: NodeId = NodeId(2);
@@ -22,7 +22,7 @@ const OTHER: NodeId = NodeId(3);
 struct Fixture {
     core: Core<Text>,
     now: Instant,
-    /// The fitness that the peers report in their heartbeat replies.
+    /// The disk health and readiness to lead that the peers report in heartbeat replies.
     fitness: Fitness,
 }
 
@@ -126,8 +126,8 @@ impl Fixture {
     }
 }
 
-/// The incoming connection from a peer breaks when the peer pauses or redials. The outgoing
-/// connection stays open, so no new `PeerConnected` follows.
+/// A broken incoming connection must not mark the peer as unreachable: the outgoing one stays open,
+/// so no `PeerConnected` would follow.
 #[test]
 fn peer_is_reachable_without_its_own_connection() {
     let mut test = Fixture::new();
@@ -147,7 +147,7 @@ fn no_transfer_to_a_disconnected_peer() {
     assert_eq!(ended, Some((PREFERRED, false)));
 }
 
-/// A target that has just started would decline the transfer, and appends would stall for nothing.
+/// The leader waits for a freshly started target, which would decline the transfer.
 #[test]
 fn target_that_has_just_started_is_waited_for() {
     let mut test = Fixture::new();
@@ -203,7 +203,7 @@ fn leadership_given_away_is_not_lost() {
     assert_eq!(test.backoff(), 20, "but this one was");
 }
 
-/// The preferred one's disk is slow whenever it leads, and at no other time.
+/// The preferred member's disk is slow only while that member leads.
 #[test]
 fn backoff_doubles_when_a_slow_disk_steps_down() {
     let mut test = Fixture::new();
@@ -225,7 +225,7 @@ fn silence_is_no_leadership() {
     test.now = test.now + TIMEOUT * SETTLED_TIMEOUTS;
     test.elect();
     assert_eq!(test.backoff(), 20);
-    // The silence does not count as tenure even if the same leader returns after it.
+    // The silence does not count as time spent leading, even if the same leader returns.
     test.is_led(3);
     test.now = test.now + TIMEOUT * SETTLED_TIMEOUTS;
     test.is_led(3);
