@@ -1,4 +1,4 @@
-//! Tests of backdated batches, through the state machine.
+//! Tests of backdated batches, with which a restore keeps its records' original timestamps.
 
 use loggos_base::{AppendConditions, BlockPool, LogId, Position, Slot};
 

@@ -57,7 +57,7 @@ use loggos_base::{
 pub const BATCH_HEADER_SIZE: usize = 40;
 /// Bytes of the header of a command, without its conditions.
 pub const COMMAND_HEADER_SIZE: usize = 32;
-/// Bytes of each condition of a command.
+/// The size in bytes of each optional field of a command: `if_tail`, fence and token.
 const CONDITION_SIZE: usize = 8;
 const FLAG_IF_TAIL: u8 = 1;
 const FLAG_FENCE: u8 = 2;
@@ -65,14 +65,15 @@ const FLAG_TOKEN: u8 = 4;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LGB1");
 const FORMAT: u16 = 3;
-/// The oldest format that is still read. Its records have no envelopes; the rest is the same.
+/// The oldest batch format that is still read. It lacks only per-record metadata (envelopes).
 const FORMAT_OLDEST: u16 = 2;
 const ALIGNMENT: usize = 8;
 
 const _: () = assert!(Part::SIZE_MIN >= COMMAND_HEADER_SIZE);
 const _: () = assert!(BATCH_HEADER_SIZE + command_size_max(APPEND_BYTES_MAX) <= VALUE_BYTES_MAX);
 
-/// The most bytes that a command takes in a batch, with a block of `block_bytes` bytes.
+/// The maximum number of bytes that a command takes in a batch, with a block of `block_bytes`
+/// bytes.
 pub const fn command_size_max(block_bytes: usize) -> usize {
     COMMAND_HEADER_SIZE + 3 * CONDITION_SIZE + block_bytes.div_ceil(ALIGNMENT) * ALIGNMENT
 }
@@ -81,31 +82,32 @@ pub const fn command_size_max(block_bytes: usize) -> usize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum CommandKind {
-    /// Appends its records to its log.
+    /// Appends the command's records to its log.
     Append = 1,
     /// Opens a session; the block holds [`loggos_base::SessionConfig`].
     OpenSession = 2,
-    /// Ends the session that its conditions name.
+    /// Closes the session given in the command's `conditions`.
     CloseSession = 3,
     /// Creates a log; the block holds [`loggos_base::LogConfig`].
     CreateLog = 4,
-    /// Deletes the log that it names.
+    /// Deletes the command's log.
     DeleteLog = 5,
-    /// Founds the cluster; the block holds a [`loggos_base::Founding`]. Changes nothing here: the
-    /// node takes it from the value of its slot.
+    /// Fixes the cluster's id and initial members; the block holds a [`loggos_base::Founding`]. The
+    /// node acts on this command, and the state machine ignores it.
     Found = 6,
     /// Drops the records of its log below a position, which the block holds (u64).
     Trim = 7,
     /// Sets its log's retention; the block holds a [`loggos_base::Retention`]. From feature level 6
     /// on, a longer block holds a change to the tier (`tier_change.rs`).
     SetRetention = 8,
-    /// Holds copies of retained records of its log (`relocation.rs`). A batch of relocations
-    /// contains no other commands, and is sorted by log.
+    /// Copies retained records into this slot, so that their old slots can be freed
+    /// (`relocation.rs`). A batch of relocations contains no other commands, and is sorted by log.
     Relocate = 9,
-    /// Begins the next epoch; the block holds its [`Configuration`]. It is alone in its batch.
+    /// Changes the membership; the block holds the new [`Configuration`]. Must be alone in its
+    /// batch.
     Configure = 10,
-    /// Lets a log that never had a record begin at the position in the block (u64), for a restore.
-    /// With an empty block, it is [`Command::backdate`].
+    /// Sets the first position of an unused log to the u64 in the block, for a restore. With an
+    /// empty block, this is the [`Command::backdate`] marker instead.
     StartAt = 11,
     /// Creates an access token. The block holds the hash of the secret, then the token. From
     /// feature level 1 on.
@@ -116,7 +118,7 @@ pub enum CommandKind {
     ChangeKeys = 14,
     /// Advances the clock of key leases (`kv/clock.rs`). From feature level 1 on.
     Tick = 15,
-    /// Sets the group's time back to the timestamp of its batch. From feature level 2 on.
+    /// Resets the group's newest timestamp to that of this batch. From feature level 2 on.
     ResetTime = 16,
 }
 
@@ -158,7 +160,7 @@ pub struct Command<'a> {
     pub token: TokenId,
     /// How many records the block contains; 0 unless it is an append or a relocation.
     pub records: u32,
-    /// The record block (see [`loggos_base::records`]), or the parameters of the kind.
+    /// The payload: records (see [`loggos_base::records`]), or the arguments of another `kind`.
     pub block: &'a [u8],
 }
 
@@ -174,7 +176,7 @@ impl<'a> Command<'a> {
         Command { kind, log, conditions, token, records: 0, block }
     }
 
-    /// The records of an append: its block without the headers of a guard and a producer.
+    /// The records of an append, without any fence guard or producer header before them.
     #[inline]
     pub fn record_block(&self) -> &'a [u8] {
         if self.parts().is_some() {
@@ -183,7 +185,7 @@ impl<'a> Command<'a> {
         ProducerBatch::split(FenceGuard::split(self.block).1).1
     }
 
-    /// How many parts follow, if this command begins a spanning run.
+    /// If this command starts an append to several logs, the number of per-log parts that follow.
     #[inline]
     pub fn parts(&self) -> Option<usize> {
         let may_begin = self.records == 0 && self.kind == CommandKind::Append;
@@ -195,7 +197,7 @@ impl<'a> Command<'a> {
 
     /// A marker command. If it comes first in a batch, the records get the batch's own timestamp,
     /// even if the group's time is later. A restore needs this, because the cluster keeps
-    /// committing its own commands at the present time.
+    /// committing its own commands at the current time.
     pub fn backdate() -> Command<'a> {
         Command::new(CommandKind::StartAt, LogId(0), &[])
     }
@@ -249,8 +251,8 @@ impl<'a> Command<'a> {
             CommandKind::Relocate => self.relocation().is_some(),
             CommandKind::CreateToken => StoredToken::decode(self.block).is_some(),
             CommandKind::RevokeToken => str::from_utf8(self.block).is_ok(),
-            // Only the format byte matters: every version rejects an undecodable change in the same
-            // way.
+            // Check only the format byte. A malformed change is rejected when it is applied, in the
+            // same way by every version.
             CommandKind::ChangeKeys => {
                 matches!(self.block, [ChangeRequest::FORMAT | SpaceRequest::FORMAT, ..])
             }
@@ -273,7 +275,7 @@ impl<'a> Command<'a> {
 impl TierChange {
     pub const KIND: CommandKind = CommandKind::SetRetention;
 
-    /// Whether `command` changes the tier for more than the log that it names.
+    /// Whether `command` is a tier change that may affect logs other than `command.log`.
     #[cold]
     pub(crate) fn affects_all_logs(command: &Command<'_>) -> bool {
         !matches!(TierChange::of(command), None | Some(TierChange::SetLocalRetention(_)))
@@ -304,7 +306,7 @@ pub enum BatchError {
     /// A command has an unknown kind.
     #[error("command kind {0} is not known to this version")]
     Kind(u8),
-    /// A configuration raises the feature level too far.
+    /// A configuration sets a feature level that this version does not support.
     #[error("feature level {0} is not known to this version")]
     FeatureLevel(u16),
     /// A command has unknown flags.
@@ -326,7 +328,7 @@ pub struct BatchBuilder {
     size: usize,
     commands: u32,
     records: u32,
-    /// The logs of the commands, without `default`.
+    /// The distinct logs that the commands refer to, except the log `default`.
     logs: LogSet,
     size_expected: usize,
 }
@@ -399,7 +401,7 @@ impl BatchBuilder {
         header[16..24].copy_from_slice(&conditions.sequence.0.to_le_bytes());
         header[24..28].copy_from_slice(&command.records.to_le_bytes());
         header[28..32].copy_from_slice(&(command.block.len() as u32).to_le_bytes());
-        // This zeroes the padding. The other bytes of the last word are overwritten below.
+        // Zero the last word to clear the padding. Its other bytes are overwritten below.
         if let Some(last_word) = rest.last_chunk_mut() {
             *last_word = [0; ALIGNMENT];
         }
@@ -421,12 +423,12 @@ impl BatchBuilder {
         self.records += command.records;
     }
 
-    /// Whether the batch's limit on distinct logs leaves room for another spanning run.
+    /// Whether another append to several logs would stay within the batch's limit on logs.
     pub fn fits_parts(&self) -> bool {
         self.logs.len() + spanning::PARTS_MAX <= LOGS_PER_BATCH_MAX
     }
 
-    /// As [`BatchBuilder::push`], for a command that may be a whole, valid spanning run.
+    /// Like [`BatchBuilder::push`], but also accepts a validated append to several logs.
     pub fn push_with_parts(&mut self, command: &Command<'_>) {
         let run = spanning::split_header(command.block);
         let Some((count, parts)) = run.filter(|_| command.kind == CommandKind::Append) else {
@@ -510,7 +512,7 @@ impl BatchBuilder {
     }
 }
 
-/// A value that was parsed and checked.
+/// A validated, borrowed view of an encoded batch.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchView<'a> {
     commands: u32,
@@ -586,7 +588,7 @@ impl<'a> BatchView<'a> {
         Ok(view)
     }
 
-    /// Whether it begins with [`Command::backdate`].
+    /// Whether the batch begins with [`Command::backdate`].
     #[inline]
     pub fn is_backdated(&self) -> bool {
         self.body.first() == Some(&(CommandKind::StartAt as u8)) && self.begins_with_empty_block()
@@ -597,7 +599,7 @@ impl<'a> BatchView<'a> {
         self.commands().next().is_some_and(|command| command.block.is_empty())
     }
 
-    /// Whether its commands are relocations.
+    /// Whether the batch consists of [`CommandKind::Relocate`] commands.
     pub fn relocates(&self) -> bool {
         self.body.first() == Some(&(CommandKind::Relocate as u8))
     }
@@ -607,7 +609,7 @@ impl<'a> BatchView<'a> {
         self.records
     }
 
-    /// The log's time when the batch was sealed, in milliseconds.
+    /// The value of [`super::StateMachine::time_ms`] that the leader wrote into the batch.
     pub fn log_time_ms(&self) -> u64 {
         self.log_time_ms
     }
@@ -622,10 +624,9 @@ impl<'a> BatchView<'a> {
         self.logs
     }
 
-    /// Whether the commands have more logs than [`BatchView::logs`] says.
+    /// Whether the commands refer to more distinct logs than the batch header states.
     pub fn names_too_many_logs(&self) -> bool {
-        // Usually the commands all have different logs, or all use `default`. Their count then
-        // settles the question without building a set.
+        // Compare the number of commands first, which usually avoids building the set of logs.
         let others = || self.commands().map(|command| command.log).filter(|log| *log != LogId(0));
         self.commands_of_others > self.logs
             && others().collect::<LogSet>().len() > self.logs as usize
@@ -637,11 +638,11 @@ impl<'a> BatchView<'a> {
     }
 }
 
-/// The rest of a batch that has been parsed.
+/// Iterates over the commands of a validated batch.
 struct Commands<'a>(&'a [u8]);
 
 impl<'a> Commands<'a> {
-    /// Out of line, so that the path of the usual command is small enough to be inlined.
+    /// Decodes any command but a plain append. Kept separate so that the fast path can be inlined.
     #[inline(never)]
     fn next_unusual(&mut self) -> Command<'a> {
         let command;
@@ -751,7 +752,7 @@ fn split_any_command(bytes: &[u8]) -> Result<(Command<'_>, &[u8]), BatchError> {
     Ok((command, rest))
 }
 
-/// The condition at the start of `bytes`, if it is `present`, and the rest.
+/// Splits an optional u64 field off `bytes`, if the command's flags say that it is `present`.
 fn condition(present: bool, bytes: &[u8]) -> Result<(Option<u64>, &[u8]), BatchError> {
     if !present {
         return Ok((None, bytes));
@@ -761,14 +762,14 @@ fn condition(present: bool, bytes: &[u8]) -> Result<(Option<u64>, &[u8]), BatchE
     Ok((Some(u64::from_le_bytes(*value)), rest))
 }
 
-/// The configuration in a value, if it is one. Looks at one byte of any other value.
+/// Decodes the configuration if `value` holds one. Other values are ruled out by one byte.
 pub fn configuration_of(value: &[u8]) -> Option<Configuration> {
     value.get(BATCH_HEADER_SIZE).filter(|kind| **kind == CommandKind::Configure as u8)?;
     Configuration::decode(BatchView::parse(value).ok()?.commands().next()?.block)
 }
 
-/// How many commands and how many logs besides `default` the value has, according to its header; 0
-/// if it is not a batch. For reservations: the numbers are not checked.
+/// The numbers of commands and of logs besides `default` that the value's header states, or zeros
+/// if it is not a batch. They are not validated, so use them only to reserve space.
 pub fn stated_counts(value: &[u8]) -> (usize, usize) {
     match value.split_first_chunk::<BATCH_HEADER_SIZE>() {
         Some((header, _)) if u32_at(header, 0) == MAGIC => {

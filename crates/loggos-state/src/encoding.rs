@@ -23,12 +23,12 @@ use super::tier_change::TierChange;
 /// A generous estimate of the encoded size of an access token with a few patterns.
 const TOKEN_BYTES_ESTIMATE: usize = 1024;
 
-/// The logs, or the sessions, that are still to be encoded.
+/// The progress of encoding one table: either the logs or the sessions.
 #[derive(Debug)]
 struct Table<Id> {
     /// The table's header, until it is written.
     head: Encoder,
-    /// The rows that are left, in order.
+    /// The ids of the rows still to encode, in order.
     ids: VecDeque<Id>,
     /// The original encodings of the remaining rows that may have changed since encoding began.
     preserved: BTreeMap<Id, Encoder>,
@@ -47,7 +47,7 @@ impl<Id: Copy + Ord> Table<Id> {
         }
     }
 
-    /// Adds rows until `out` has `until` bytes. Returns whether none is left.
+    /// Encodes rows until `out` is `until` bytes long. Returns whether all rows are done.
     fn advance(
         &mut self,
         out: &mut Encoder,
@@ -78,7 +78,7 @@ pub struct StateEncoding {
 }
 
 impl StateEncoding {
-    /// Begins with the state after the last applied slot.
+    /// Starts encoding the state as of the last applied slot.
     pub fn begin(machine: &StateMachine) -> StateEncoding {
         let (logs, sessions) = (machine.logs(), machine.session_table());
         let mut out = machine.encode_head();
@@ -99,7 +99,7 @@ impl StateEncoding {
 
     /// Saves the rows that the next slot's `value` may change. Call this before applying the slot.
     pub fn preserve(&mut self, machine: &StateMachine, value: &[u8]) {
-        // A value that is not understood is not applied.
+        // An invalid batch is never applied, so there is nothing to save.
         let Ok(batch) = BatchView::parse(value) else { return };
         let (logs, sessions) = (machine.logs(), machine.session_table());
         let mut preserve_session =
@@ -125,7 +125,7 @@ impl StateEncoding {
                 opens = true;
             }
         }
-        // Each command uses up at most one of the sessions that could be evicted.
+        // Opening a session may evict another. Each command accounts for at most one candidate.
         let evictions_max = if opens { batch.commands().count() } else { 0 };
         let now_ms = machine.time_ms().max(batch.log_time_ms());
         sessions.may_end(now_ms, evictions_max).for_each(preserve_session);

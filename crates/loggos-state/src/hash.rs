@@ -13,9 +13,9 @@ use loggos_base::{Checksum, Slot};
 use super::outcome::CommandOutcome;
 use super::snapshot::{DecodeError, Decoder, Encoder};
 
-/// A hash is kept at the slots that are multiples of this.
+/// The number of slots between the state hashes that replicas compare.
 pub const STATE_HASH_INTERVAL: u64 = 1024;
-/// How many hashes are kept: the range of slots in which replicas can be compared.
+/// The number of recent hashes that are kept for comparison with lagging replicas.
 pub const STATE_HASHES_MAX: usize = 64;
 
 /// The hash of the state after a slot.
@@ -23,11 +23,11 @@ pub const STATE_HASHES_MAX: usize = 64;
 pub struct SlotStateHash {
     /// The last slot that the hash covers.
     pub slot: Slot,
-    /// The hash after that slot was applied.
+    /// The hash after `slot` was applied.
     pub hash: u64,
 }
 
-/// The chain, and its latest hashes.
+/// The running hash of all applied slots, and its values at recent comparison slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct StateHash {
     hash: u64,
@@ -40,7 +40,7 @@ fn mix(hash: u64, number: u64) -> u64 {
 }
 
 impl StateHash {
-    /// Adds an applied slot to the chain. `counters` are further values from the resulting state.
+    /// Mixes an applied slot into the running hash, along with `counters` from the resulting state.
     pub(super) fn add(
         &mut self,
         slot: Slot,
@@ -75,7 +75,7 @@ impl StateHash {
         }
     }
 
-    /// Decodes what [`StateHash::encode`] has written, in a state after `applied`.
+    /// Decodes the output of [`StateHash::encode`]. `applied` is the state's last applied slot.
     pub(super) fn decode(from: &mut Decoder<'_>, applied: Slot) -> Result<StateHash, DecodeError> {
         let wrong = |what| Err(DecodeError::Wrong(what));
         let mut read = StateHash { hash: from.u64()?, hashes: VecDeque::new() };

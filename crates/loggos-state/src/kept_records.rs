@@ -25,11 +25,11 @@ use super::tier_change::Eviction;
 use boundary::Boundary;
 pub use boundary::TierSplit;
 
-/// The most slots that are remembered for a log.
+/// The maximum number of entries in a log's sparse index.
 const POINTS_MAX: usize = 8;
-/// The size of a point in a snapshot.
+/// The encoded size of an [`IndexPoint`].
 const POINT_SIZE: usize = 32;
-/// The most bytes that the kept records of a log take in a snapshot.
+/// The maximum encoded size of a [`KeptLog`].
 pub(super) const ENCODED_SIZE_MAX: usize =
     9 + POINTS_MAX * POINT_SIZE + relocation::ENCODED_SIZE + boundary::ENCODED_SIZE;
 /// A flag in a log's encoded point count: some of the log's records were relocated.
@@ -41,9 +41,9 @@ const TIERED_BIT: u8 = 0x40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IndexPoint {
     pub(super) slot: Slot,
-    /// The position of the log's first record in that slot.
+    /// The position of the log's first record in `slot`.
     pub(super) first: Position,
-    /// When the records of that slot arrived.
+    /// The timestamp of the records in `slot`.
     pub(super) timestamp_ms: u64,
     /// The cumulative size of the log's records before this point. Only differences between points
     /// are meaningful.
@@ -54,11 +54,11 @@ pub(super) struct IndexPoint {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogEnd {
     pub(super) tail: Position,
-    /// The bytes of the records from the last point on.
+    /// The bytes appended since the log's last [`IndexPoint`].
     pub(super) bytes: u32,
 }
 
-/// The kept records of one log.
+/// Where one log's retained records begin, and which slots hold them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct KeptLog {
     /// The position of the first record that is kept; the tail if none is.
@@ -66,9 +66,9 @@ struct KeptLog {
     /// The sparse index, sorted by slot. The first point is at or before `first`. Empty when no
     /// record is retained.
     points: Vec<IndexPoint>,
-    /// Set from the log's first relocation or eviction on, for as long as any record is retained.
+    /// Where the records are now, if any were copied to newer slots or moved to the object store.
     relocated: Option<Box<Relocated>>,
-    /// The first local record. Set by an eviction, and cleared when a trim passes it.
+    /// The first record still on local disk. `None` unless earlier ones are in the object store.
     local: Option<Box<Boundary>>,
 }
 
@@ -92,7 +92,7 @@ impl KeptLog {
         Some(self.runs()?.first_slot(self.first_local())?.max(self.points[0].slot))
     }
 
-    /// Where its records are; `None` if it keeps none.
+    /// The slots that hold the log's records. `None` if the log retains no records.
     fn runs(&self) -> Option<Relocated> {
         let unmoved = Relocated::new(self.first, self.points.first()?.slot);
         Some(self.relocated.as_deref().copied().unwrap_or(unmoved))
@@ -110,7 +110,7 @@ impl KeptLog {
         Slot(last.slot.0 + spread.max(1))
     }
 
-    /// Removes the inner point whose neighbours are closest together.
+    /// Shrinks the index by removing the inner point whose neighbours are closest together.
     fn thin_out(&mut self) {
         let gap = |at: &usize| self.points[at + 1].slot.0 - self.points[at - 1].slot.0;
         let least = (1..self.points.len() - 1).min_by_key(gap);
@@ -118,11 +118,11 @@ impl KeptLog {
     }
 }
 
-/// The kept records of every log.
+/// The [`KeptLog`] of every log, and the oldest slot that each one needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeptRecords {
     logs: IdMap<LogId, KeptLog>,
-    /// The lowest slot of every log with records, the lowest one first.
+    /// The oldest needed slot of each log with local records, in ascending order.
     first_slots: BTreeSet<(Slot, LogId)>,
 }
 
@@ -132,8 +132,8 @@ impl KeptRecords {
         self.logs.entry(log).or_default();
     }
 
-    /// The position of the first record of `log` that is kept, which is its tail if none is.
-    /// `None`: there is no such log.
+    /// The position of `log`'s first retained record, or its tail if it has none. `None` if there
+    /// is no such log.
     pub(super) fn first(&self, log: LogId) -> Option<Position> {
         self.logs.get(&log).map(|kept| kept.first)
     }
@@ -198,8 +198,8 @@ impl KeptRecords {
         result
     }
 
-    /// Applies a relocation of `log` in `slot`. If the copies replace the older ones, returns the
-    /// slot from which [`KeptRecords::add`] is next due.
+    /// Records that `slot` holds copies of `log`'s records. Returns the slot from which appends
+    /// must call [`KeptRecords::add`] again, or `None` if the copies are ignored.
     pub(super) fn relocate(
         &mut self,
         slot: Slot,
@@ -217,8 +217,8 @@ impl KeptRecords {
         Some(due)
     }
 
-    /// Notes that records have moved to the tier. Returns the slot from which [`KeptRecords::add`]
-    /// is next due, or `None` if a trim has overtaken the eviction.
+    /// Notes that records have moved to the object store. Returns the slot from which appends must
+    /// call [`KeptRecords::add`] again, or `None` if the log was already trimmed past them.
     pub(super) fn evict(&mut self, eviction: &Eviction, log_end: LogEnd) -> Option<Slot> {
         let Eviction { log, end: position, bytes, rest_from, rest_ms: timestamp_ms } = *eviction;
         let kept = self.logs.get_mut(&log)?;
@@ -263,7 +263,7 @@ impl KeptRecords {
         self.first_slots.range((slot, LogId(0))..(slot.next(), LogId(0))).map(|(_, log)| *log)
     }
 
-    /// The run of `log` that `pick` selects, given the log's runs and its first local position.
+    /// Calls `pick` with the log's [`Relocated`] state and first local position, to select a range.
     pub(super) fn run(
         &self,
         log: LogId,
@@ -279,7 +279,7 @@ impl KeptRecords {
         self.logs.get(&log).map_or(&[], |kept| &kept.points)
     }
 
-    /// Lowers the timestamps of the log's points to `limit_ms` at most.
+    /// Caps the timestamps in the log's index at `limit_ms`.
     pub(super) fn limit_timestamps(&mut self, log: LogId, limit_ms: u64) {
         let Some(kept) = self.logs.get_mut(&log) else { return };
         for point in &mut kept.points {
@@ -290,7 +290,7 @@ impl KeptRecords {
         }
     }
 
-    /// The log is deleted.
+    /// Forgets a deleted log.
     pub(super) fn remove(&mut self, log: LogId) {
         if let Some(kept) = self.logs.remove(&log) {
             self.replace_first_slot(log, kept.first_slot(), None);
@@ -327,8 +327,8 @@ impl KeptRecords {
         }
     }
 
-    /// Decodes what [`KeptRecords::encode`] has written for `log`, whose tail is `tail`, in a state
-    /// after `applied`. Returns the slot from which [`KeptRecords::add`] is next due.
+    /// Decodes the output of [`KeptRecords::encode`], and validates it against `tail` and
+    /// `applied`. Returns the slot from which appends must call [`KeptRecords::add`] again.
     pub(super) fn decode(
         &mut self,
         log: LogId,

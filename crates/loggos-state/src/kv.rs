@@ -39,27 +39,27 @@ use replies::Lookup;
 use space::{Allowance, Space};
 use txn::Budget;
 
-/// The most key spaces of a group.
+/// The maximum number of key spaces of a group.
 const SPACES_MAX: usize = 1024;
-/// The most names, including those of removed key spaces. Beyond it, a removed one is forgotten.
+/// The limit on key spaces including removed ones. At the limit, a removed one is forgotten.
 const NAMES_MAX: usize = 4 * SPACES_MAX;
-/// The size of the compacted events that are kept for running watches, shared among the key spaces.
+/// The memory limit, for all key spaces together, on compacted events kept for lagging watches.
 const SWEPT_BYTES_MAX: usize = 8 << 20;
-/// A survivor of a lost quorum is assumed to lack at most this many revisions.
+/// How many revisions `loggos recover` skips, since the lost members may have used them.
 const LOST_REVISIONS_MAX: u64 = 1_000_000_000;
-/// The most bytes of replies that a group remembers. One key space may use half of that.
+/// The size limit of a group's replies kept for retries. One key space may use half of it.
 const REPLY_BYTES_MAX: u64 = 128 << 20;
 /// Once a slot's changes have visited this many keys, its remaining changes are rejected, and the
 /// clients retry them.
 const SLOT_KEYS_MAX: usize = 2 * TXN_KEYS_MAX;
-/// The same limit for the bytes of a slot's replies. A request of 50 bytes can ask for 2 MB.
+/// Once a slot's replies reach this size, its remaining changes are rejected. A request of 50 bytes
+/// can produce a reply of 2 MB.
 const SLOT_REPLY_BYTES_MAX: usize = 16 << 20;
-/// A tick stops removing leases, clients or old versions after this many keys, which take a few
-/// milliseconds.
+/// Limits the clean-up of expired data in one clock tick to a few milliseconds of work.
 const TICK_KEYS_MAX: usize = 2048;
 
-/// An upper bound on the encoded size of all key spaces. It holds because each row is charged more
-/// than its encoded size.
+/// An upper bound on the encoded size of all key spaces. It follows from the quotas, which count
+/// each item as larger than its encoding.
 pub const ENCODED_BYTES_MAX: u64 = GROUP_BYTES_MAX + 2 * REPLY_BYTES_MAX;
 
 /// Encodes the rows of a checkpoint, one per call. Returns `false` when finished.
@@ -71,7 +71,7 @@ struct Usage {
     bytes: u64,
     reply_bytes: u64,
     leases: u64,
-    /// Removed key spaces do not count.
+    /// The number of key spaces, not counting removed ones.
     spaces: usize,
 }
 
@@ -95,14 +95,14 @@ pub struct KeySpaces {
     clock: LeaseClock,
     // This field and the following ones are not part of the replicated state.
     usage: Usage,
-    /// Some expired or compacted data may still await removal.
+    /// Whether some expired or compacted data may still await removal.
     has_backlog: bool,
-    /// How many keys the changes of the present slot have looked at.
+    /// How many keys the changes of the current slot have looked at.
     slot_keys: usize,
-    /// The feature level of the present slot.
+    /// The feature level of the current slot.
     feature_level: u16,
     slot_reply_bytes: usize,
-    /// The replies to the changes of the present slot, in order.
+    /// The replies to the changes of the current slot, in order.
     replies: Vec<Bytes>,
 }
 
@@ -143,22 +143,23 @@ impl KeySpaces {
 
     // ---- changes ----------------------------------------------------------------------------
 
-    /// To be called before the commands of each slot.
+    /// Resets the per-slot limits and replies. Call this before applying a slot's commands.
     pub(super) fn begin_slot(&mut self, feature_level: u16) {
         self.feature_level = feature_level;
         (self.slot_keys, self.slot_reply_bytes) = (0, 0);
         self.replies.clear();
     }
 
-    /// The encoded replies to the changes of the last slot that have one, in order.
+    /// The encoded replies that the last applied slot produced, in command order.
     pub fn replies(&self) -> &[Bytes] {
         &self.replies
     }
 
-    /// Applies the change in `block`, which came with this token, and returns its encoded reply.
+    /// Applies the change in `block`, checked against the client's access token, and returns its
+    /// encoded reply.
     ///
     /// # Errors
-    /// The token does not permit it, or there is no room for it at the moment. It has no effect.
+    /// When the token forbids the change, or a limit is reached. The change then has no effect.
     pub(super) fn apply(
         &mut self,
         slot: Slot,
@@ -203,7 +204,7 @@ impl KeySpaces {
         true
     }
 
-    /// The removed key space whose revision is the starting revision of new ones; see
+    /// The placeholder key space that stores the revision at which new key spaces start; see
     /// [`FLOOR_PREFIX`].
     fn floor(&self) -> Option<(&String, &Space)> {
         let from = (Bound::Included(FLOOR_PREFIX), Bound::Unbounded);
@@ -264,8 +265,9 @@ impl KeySpaces {
         encoded
     }
 
-    /// Skips the revisions that only lost members may have held. Watches then fail instead of
-    /// resuming among different events, and no fencing token is handed out twice.
+    /// Advances all revisions after `loggos recover`, past any that the lost members may have used.
+    /// Old watches then fail instead of seeing a different history, and no revision is issued
+    /// twice.
     pub(super) fn skip_lost_revisions(&mut self) {
         for space in self.spaces.values_mut() {
             space.skip_revisions(LOST_REVISIONS_MAX);
@@ -280,7 +282,7 @@ impl KeySpaces {
         self.clock.ticks()
     }
 
-    /// How many milliseconds after the last tick the next one is due, if anything waits for one.
+    /// The delay from the last clock tick to the next. `None` if nothing is waiting to expire.
     pub fn tick_interval_ms(&self) -> Option<u64> {
         if self.has_backlog {
             Some(0)
@@ -346,8 +348,8 @@ impl KeySpaces {
         self.with_space(space, Space::revision)
     }
 
-    /// The keys that were changed after this revision, sorted. `None`: that is not known any more,
-    /// or there are too many.
+    /// The sorted keys that changed after revision `after`. `None` if that history is gone, or if
+    /// there are too many keys.
     pub fn changed_keys(&self, space: &str, after: Revision) -> Option<Vec<&[u8]>> {
         self.spaces.get(space)?.changed_keys(after)
     }
@@ -393,7 +395,7 @@ fn reply(slot: Slot, revision: Revision, outcome: Result<Outcome, Rejection>) ->
     Reply { slot: slot.0, revision, outcome: outcome.unwrap_or_else(Outcome::Rejected) }
 }
 
-/// Key spaces that are being encoded.
+/// An incremental encoder for a snapshot of all key spaces.
 pub(super) struct KeysEncoding {
     /// The remaining parts, in reverse order.
     parts: Vec<Rows>,
@@ -406,7 +408,7 @@ impl std::fmt::Debug for KeysEncoding {
 }
 
 impl KeysEncoding {
-    /// Adds rows until `out` has `until` bytes. Returns whether none is left.
+    /// Encodes rows until `out` is `until` bytes long. Returns whether all rows are done.
     pub(super) fn advance(&mut self, out: &mut Vec<u8>, until: usize) -> bool {
         while out.len() < until
             && let Some(part) = self.parts.last_mut()
@@ -419,7 +421,7 @@ impl KeysEncoding {
     }
 }
 
-/// A single row of these bytes.
+/// An encoder that emits `bytes` as its only row.
 fn row_of(mut bytes: Vec<u8>) -> Rows {
     Box::new(move |out| {
         out.append(&mut bytes);

@@ -9,7 +9,7 @@
 #![allow(missing_docs, reason = "most items are public only for the other internal crates")]
 #![cfg_attr(not(test), deny(clippy::print_stderr, clippy::print_stdout))]
 
-// Used by the mutants that `tools/hunt-mutants` injects.
+// Provides the `mutant!` macro to the deliberate bugs that `tools/hunt-mutants` injects.
 #[cfg(feature = "mutants")]
 #[allow(unused_imports, reason = "only a planted copy uses the macro")]
 #[macro_use]

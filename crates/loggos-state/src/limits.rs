@@ -8,7 +8,7 @@ use super::state::StateMachine;
 use super::tokens::TOKENS_MAX;
 
 impl StateMachine {
-    /// The limits that ordinary use can reach.
+    /// The usage of each limit that normal operation can reach.
     pub fn limits(&self) -> Vec<LimitStatus> {
         let (logs, (sessions, _)) = (self.logs(), self.sessions());
         let producers = self.producers();

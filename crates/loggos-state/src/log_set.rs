@@ -2,7 +2,7 @@
 
 use loggos_base::{IdMap, LogId};
 
-/// Log numbers are dense, so 64 of them share a word. The table stays small and rarely grows.
+/// A set of log numbers, stored as 64-bit bitmaps. The numbers are dense, so few are needed.
 #[derive(Debug, Default)]
 pub(crate) struct LogSet {
     words: IdMap<u32, u64>,

@@ -21,7 +21,7 @@ use super::relocation::{KeptRun, Relocation};
 use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
 use super::tier_change::Eviction;
 
-/// The most logs of a group.
+/// The maximum number of logs of a group.
 pub const LOGS_MAX: usize = 1024 * 1024;
 /// The limit at feature level 0. Version 0.2 rejects more logs, and all replicas must agree.
 const LOGS_MAX_AT_LEVEL_0: usize = 64 * 1024;
@@ -31,19 +31,19 @@ const ENCODED_LOG_SIZE_MAX: usize = 38 + Retention::ENCODED_SIZE + kept_records:
 /// The state of one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogState<'a> {
-    /// The parameters with which it was created.
+    /// The log's name and settings.
     pub config: &'a LogConfig,
     /// The position of the first record that is kept; the tail if none is.
     pub first: Position,
     /// The position of the next record.
     pub tail: Position,
-    /// The bytes of the records that are kept, and of a few before them.
+    /// The size of the retained records. It may include some records that were already trimmed.
     pub bytes: u64,
-    /// The highest fencing token that it has accepted; 0 without one.
+    /// The highest fencing token that the log has accepted, or 0.
     pub fence: FenceToken,
 }
 
-/// The state of a log that every append needs.
+/// The per-log state that every append touches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LogTail {
     tail: Position,
@@ -63,11 +63,11 @@ const _: () = assert!(size_of::<LogTail>() == 32, "two in a cache line");
 const _: () = assert!(LOGS_PER_BATCH_MAX < u16::MAX as usize);
 const _: () = assert!(APPEND_BYTES_MAX < u32::MAX as usize);
 
-/// The state of a log that few appends need.
+/// The per-log state that appends check only if [`LogTail::has_rules`] is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LogSettings {
     config: LogConfig,
-    /// The highest fencing token that it has accepted; 0 without one.
+    /// The highest fencing token that the log has accepted, or 0.
     fence: FenceToken,
 }
 
@@ -92,7 +92,8 @@ impl LogSettings {
 
     fn check_sizes(&self, block: &[u8]) -> Result<(), AppendRejection> {
         let limit = self.config.record_bytes_max as usize;
-        // The default limit also admits oversize records, and any record in a Kafka batch.
+        // Enforce only a lowered limit. With the default, huge records and Kafka batches may exceed
+        // it.
         let is_lowered = limit < RECORD_BYTES_MAX;
         let too_large = |piece: Piece<'_>| match piece {
             Piece::Record(framed) => framed.len() - RECORD_PREFIX_SIZE > limit,
@@ -112,9 +113,9 @@ impl LogSettings {
     }
 }
 
-/// The uncompressed size of an append's records. Retention counts this size, so a log keeps the
-/// same records however they are stored. Otherwise it would trim some after a restore, which does
-/// not compress. A Kafka batch is restored whole, and counts as it was sent.
+/// The size of an append for retention. Compressed blocks count at their uncompressed size, so that
+/// a restore, which does not compress, causes no extra trims. Kafka batches are restored unchanged,
+/// and count at their stored size.
 pub(super) fn plain_bytes(block: &[u8]) -> usize {
     if CompressedBlock::begins(block) {
         return CompressedBlock::all(block).map(|compressed| compressed.retained_bytes()).sum();
@@ -134,7 +135,7 @@ pub struct Logs {
     /// The number of the last log created.
     last: LogId,
     count_max: usize,
-    /// The spans that the current slot has added, in the order of its commands.
+    /// The range of positions that the current slot has added to each log.
     spans: Vec<Span>,
 }
 
@@ -188,8 +189,7 @@ impl Logs {
         Some(LogState { config, first, tail: tail.tail, bytes, fence: *fence })
     }
 
-    /// The position of the first record that the log with this number keeps; its tail if it keeps
-    /// none.
+    /// The position of the log's first retained record, or its tail if it has none.
     pub fn first(&self, log: LogId) -> Option<Position> {
         self.kept.first(log)
     }
@@ -215,7 +215,7 @@ impl Logs {
         Some((id, self.get(id)?))
     }
 
-    /// The logs with a name above `after`, by name.
+    /// The logs whose names sort after `after`, in name order.
     pub fn by_name_after(&self, after: &str) -> impl Iterator<Item = (LogId, LogState<'_>)> {
         use std::ops::Bound::{Excluded, Unbounded};
         let rest = self.by_name.range::<str, _>((Excluded(after), Unbounded));
@@ -232,7 +232,7 @@ impl Logs {
         self.count() >= self.count_max(feature_level) || self.last.0 >= LogId::WITHIN_GROUP_MAX
     }
 
-    /// The most logs that there may be at this feature level.
+    /// The maximum number of logs that there may be at this feature level.
     pub(super) fn count_max(&self, feature_level: u16) -> usize {
         self.count_max.min(if feature_level == 0 { LOGS_MAX_AT_LEVEL_0 } else { LOGS_MAX })
     }
@@ -242,7 +242,8 @@ impl Logs {
         self.last.0
     }
 
-    /// Creates a log, or finds the one of that name. `None`: there are too many.
+    /// Creates a log, or returns the existing one of that name. `None` if the limit on logs is
+    /// reached.
     pub(super) fn create(
         &mut self,
         config: LogConfig,
@@ -325,7 +326,7 @@ impl Logs {
     }
 
     /// Drops the records of a log below `before`, or below its tail if that is lower. Returns the
-    /// position of the first record that is kept. It never goes back.
+    /// position of the first record that is kept. That position never decreases.
     pub(super) fn trim(
         &mut self,
         log: LogId,
@@ -353,7 +354,7 @@ impl Logs {
         is_taken
     }
 
-    /// Applies a relocation in `slot`. Returns whether its copies replace the older ones.
+    /// Records that `slot` holds copies of the log's records. Returns `false` if they are ignored.
     pub(super) fn relocate(&mut self, slot: Slot, log: LogId, relocation: &Relocation<'_>) -> bool {
         let Some(state) = self.tails.get_mut(log) else { return false };
         let Some(due) = self.kept.relocate(slot, (log, state.tail), relocation) else {
@@ -365,7 +366,7 @@ impl Logs {
         true
     }
 
-    /// The logs whose lowest needed slot is `slot`, each with the run that must be relocated first.
+    /// The logs whose lowest needed slot is `slot`, each with the records to copy first to free it.
     pub fn beginning_in(&self, slot: Slot) -> impl Iterator<Item = (LogId, KeptRun)> + '_ {
         self.kept.beginning_in(slot).filter_map(|log| {
             let tail = self.tail(log)?;
@@ -373,26 +374,26 @@ impl Logs {
         })
     }
 
-    /// The run that follows the log's most recently relocated records.
+    /// The records that segment compaction copies next, after those that it copied last.
     pub fn rest_of_lap(&self, log: LogId) -> Option<KeptRun> {
         let tail = self.tail(log)?;
         self.kept.run(log, |runs, _| runs.rest_of_lap(tail))
     }
 
-    /// All local records of a log, as up to three runs in the order of their positions.
+    /// The log's local records, as up to three [`KeptRun`]s in position order.
     pub fn runs(&self, log: LogId) -> impl Iterator<Item = KeptRun> + '_ {
         let tail = self.tail(log).unwrap_or_default();
         (0..3).filter_map(move |at| self.kept.run(log, |runs, first| runs.all(first, tail)[at]))
     }
 
-    /// For retention, records with a later timestamp count as having arrived at `limit_ms`.
+    /// Caps the timestamps that retention uses at `limit_ms`, in all logs.
     pub(super) fn limit_timestamps(&mut self, limit_ms: u64) {
         for log in self.ids() {
             self.limit_timestamps_of(log, limit_ms);
         }
     }
 
-    /// The same for one log, if it exists.
+    /// Caps the timestamps that retention uses at `limit_ms`, in one log if it exists.
     pub(super) fn limit_timestamps_of(&mut self, log: LogId, limit_ms: u64) {
         if let Some(state) = self.tails.get_mut(log) {
             state.timestamp_ms = state.timestamp_ms.min(limit_ms);
@@ -411,8 +412,7 @@ impl Logs {
         self.tails.sorted().map(|(log, _)| log).collect()
     }
 
-    /// The approximate size of a log's local records once relocated, assuming one timestamp per
-    /// record.
+    /// Estimates the bytes that segment compaction would write to copy the log's local records.
     pub fn live_bytes(&self, log: LogId) -> u64 {
         let Some((placed, tail)) = self.tier_split(log).zip(self.tail(log)) else { return 0 };
         let times = (tail.0 - placed.first_local.0).saturating_mul(Timestamps::RUN_SIZE as u64);
@@ -429,8 +429,8 @@ impl Logs {
         let LogTail { tail, bytes, timestamp_ms, .. } = *self.tails.get(log)?;
         let mut split = self.kept.tier_split(log, LogEnd { tail, bytes })?;
         if split.first_local < tail {
-            // An eviction infers this time from earlier slots, which may be newer than a backdated
-            // record. The log's own later records correct it.
+            // The stored time is estimated from earlier slots, and may be too late for restored
+            // records. Cap it at the timestamp of a later record of this log.
             let later = self.kept.points(log).iter().find(|point| point.first >= split.first_local);
             let later_ms = later.map_or(timestamp_ms, |point| point.timestamp_ms);
             split.first_local_ms = split.first_local_ms.min(later_ms);
@@ -438,7 +438,7 @@ impl Logs {
         Some(split)
     }
 
-    /// A command in `slot` has moved records to the tier. Their log may be gone by now.
+    /// Records that a command in `slot` has moved records to the tier. Ignores a deleted log.
     pub(super) fn evict(&mut self, slot: Slot, eviction: &Eviction) {
         if let Some(state) = self.tails.get_mut(eviction.log).filter(|_| eviction.rest_from <= slot)
             && let Some(due) =
@@ -490,7 +490,7 @@ impl Logs {
         [by_records, by_bytes, by_age].into_iter().flatten().max().filter(|before| *before > first)
     }
 
-    /// As [`Logs::expired`], by the age of the records alone.
+    /// Like [`Logs::expired`], by the age of the records alone.
     pub fn expired_by_age(&self, log: LogId, now_ms: u64) -> Option<Position> {
         let age_s = self.settings.get(&log)?.config.retention.age_s?;
         let oldest_ms = now_ms.checked_sub(age_s.checked_mul(1000)?)?;
@@ -498,13 +498,14 @@ impl Logs {
         let before = if state.timestamp_ms < oldest_ms {
             state.tail
         } else {
-            // The records before a point are at least as old as the point.
+            // Trim up to the last expired index point, since all records before it are at least as
+            // old.
             self.kept.points(log).iter().rfind(|point| point.timestamp_ms < oldest_ms)?.first
         };
         (before > self.kept.first(log)?).then_some(before)
     }
 
-    /// The most bytes that the logs take in a snapshot.
+    /// The maximum number of bytes that the logs take in a snapshot.
     pub(super) fn encoded_bytes_max(&self) -> usize {
         8 + self.count() * (ENCODED_LOG_SIZE_MAX + LOG_NAME_BYTES_MAX)
     }
@@ -517,7 +518,7 @@ impl Logs {
         self.ids()
     }
 
-    /// Encodes one log, which exists.
+    /// Encodes one log, which must exist.
     pub(super) fn encode(&self, log: LogId, out: &mut Encoder) {
         let LogSettings { config, fence } = &self.settings[&log];
         let tail = self.tails.get(log).expect("every log has settings and a tail");
@@ -533,7 +534,7 @@ impl Logs {
         out.put_and_fold(config.name.as_bytes());
     }
 
-    /// Decodes the head and all logs, in a state after `applied`.
+    /// Decodes the table's header and all logs. `applied` is the state's last applied slot.
     pub(super) fn decode(from: &mut Decoder<'_>, applied: Slot) -> Result<Logs, DecodeError> {
         let wrong = |what| Err(DecodeError::Wrong(what));
         let mut logs = Logs {
@@ -563,7 +564,8 @@ impl Logs {
             before = Some(log);
             let record_bytes_max = from.u32()?;
             let tail = Position(from.counter("a log's tail")?);
-            // Clients choose the fencing token, and it is never incremented, so any value is valid.
+            // No overflow check is needed: clients choose fencing tokens, which are never
+            // incremented.
             let fence = FenceToken(from.u64()?);
             let (timestamp_ms, bytes) = (from.u64()?, from.u32()?);
             let retention = Retention::decode(from.array()?);
@@ -590,7 +592,7 @@ impl Logs {
         Ok(logs)
     }
 
-    /// The slot is applied: adds its spans to `layout`.
+    /// Finishes a slot by moving the position ranges that it appended into `layout`.
     pub(super) fn end_slot(&mut self, layout: &mut SlotLayout) {
         self.spans.retain(|span| span.records > 0);
         self.spans.sort_unstable_by_key(|span| span.log);

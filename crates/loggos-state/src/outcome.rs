@@ -36,28 +36,28 @@ pub enum AppendRejection {
     },
     /// The session has ended, or never existed.
     SessionExpired,
-    /// Commands before this one are missing.
+    /// Earlier commands of the session have not been applied yet.
     OutOfOrder {
-        /// The sequence that comes next.
+        /// The sequence number that the session expects next.
         expected: Sequence,
     },
     /// The result was dropped, because the client has already acknowledged it.
     Forgotten,
     /// The client has as many unanswered appends as its window allows.
     WindowFull,
-    /// The command's token does not permit it.
+    /// The command's access token lacks the required permission.
     Denied,
-    /// The command's token was revoked, or has expired.
+    /// The command's access token was revoked, or has expired.
     Unauthenticated,
-    /// The key spaces have no room for the work or the reply of a change at the moment.
+    /// A key change exceeded the slot's work limit, or its reply cannot be stored. It may be
+    /// retried.
     Busy,
-    /// The batch is not its idempotent producer's next one.
+    /// The batch failed the checks of its idempotent producer, such as the sequence number.
     Producer(ProducerRejection),
 }
 
 impl AppendRejection {
-    /// Whether the rejection applies to a single part of a spanning run, rather than to the whole
-    /// run.
+    /// Whether, in an append to several logs, this rejects only one log's part instead of all.
     pub fn is_of_part(self) -> bool {
         use AppendRejection::{Denied, Fenced, NoSuchLog, RecordTooLarge};
         matches!(self, Denied | Fenced { .. } | NoSuchLog(_) | RecordTooLarge { .. })
@@ -70,9 +70,9 @@ pub enum TierOutcome {
     Done,
     /// The cluster has no tier.
     NoTier,
-    /// The URL cannot change, because the manifest refers to objects.
+    /// The tier's URL cannot change while the current store still holds its objects.
     InUse,
-    /// The commit was built from another version.
+    /// The change was based on an outdated version of the tier, and is ignored.
     Stale,
 }
 
@@ -82,26 +82,26 @@ pub(super) type AppendResult = Result<PositionRange, AppendRejection>;
 /// The outcome of a command. There is one for each command, in the batch's order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandOutcome {
-    /// The append took effect: now, or when it was applied first, if this is a duplicate.
+    /// The append took effect. A duplicate gets the positions of the original.
     Appended(PositionRange),
-    /// The command had no effect: now, or when it was applied first, if this is a duplicate.
+    /// The command had no effect. A duplicate gets the rejection of the original.
     Rejected(AppendRejection),
-    /// The command begins a spanning run. The next outcomes are those of its parts.
+    /// The command starts an append to several logs. One outcome for each of its parts follows.
     Spanning {
-        /// How many parts it has.
+        /// The number of outcomes that follow.
         parts: usize,
     },
     /// The session is open.
     SessionOpened(SessionId),
-    /// There are too many sessions with results, or the parameters are invalid.
+    /// No session was opened, because the session table is full or the parameters are invalid.
     SessionRefused,
     /// The session has ended, if it existed.
     SessionClosed,
-    /// A log of that name exists.
+    /// The log was created, or one of that name already existed.
     LogCreated {
         /// The log's number within the group.
         log: LogId,
-        /// Whether this command created it.
+        /// Whether this command created the log.
         created: bool,
     },
     /// There are too many logs, or the parameters are invalid.
@@ -110,11 +110,11 @@ pub enum CommandOutcome {
     LogDeleted(LogId),
     /// There is no such log to delete.
     NoLogDeleted(LogId),
-    /// The resulting epoch: the next one, unless the configuration was outdated.
+    /// The epoch after a configuration change. It is unchanged if the configuration was outdated.
     Configured(Epoch),
-    /// Whether the log now begins at the given position.
+    /// Whether a [`crate::CommandKind::StartAt`] command has set the log's first position.
     Started(bool),
-    /// The cluster is founded.
+    /// The command that fixes the cluster's id and initial members was applied.
     Founded,
     /// The log's retention has been changed.
     RetentionSet,
@@ -128,12 +128,12 @@ pub enum CommandOutcome {
     TimeReset,
     /// The outcome of a change to the tier.
     Tier(TierOutcome),
-    /// The outcome of a relocation.
+    /// The outcome of a command that copies records for segment compaction.
     Relocated {
-        /// Whether the copies replace the older ones.
+        /// Whether the copies were accepted, so that the records' old slots are no longer needed.
         is_taken: bool,
     },
-    /// The log keeps its records from this position on.
+    /// The log was trimmed.
     Trimmed {
         /// The position of the first record that is kept; the log's tail if none is.
         first: Position,

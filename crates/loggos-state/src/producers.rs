@@ -26,9 +26,10 @@ use super::outcome::{AppendRejection, AppendResult, PositionRange};
 use super::snapshot::{DecodeError, Decoder, Encoder};
 use row::Row;
 
-/// The most rows of a group.
+/// The maximum number of (log, producer) pairs that a group tracks.
 const PRODUCERS_MAX: usize = 512 * 1024;
-/// The most rows that one sweep removes, so that a mass expiry does not stall the group.
+/// The maximum number of rows that one sweep removes, so that a mass expiry does not stall the
+/// group.
 const SWEEP_ROWS_MAX: usize = 1024;
 const ENCODED_KEY_SIZE: usize = 12;
 
@@ -38,9 +39,9 @@ type Key = (LogId, u64);
 /// The limits of the producers' table. Tests and the simulator lower them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerLimits {
-    /// The most pairs of a log and a producer.
+    /// The maximum number of pairs of a log and a producer.
     pub count_max: usize,
-    /// A producer that has been idle for longer than this may make room for a new one.
+    /// When the table is full, a producer may be evicted once it has been idle for this long.
     pub protected_ms: u64,
     /// A producer that has been idle for longer than this is forgotten.
     pub timeout_ms: u64,
@@ -48,7 +49,8 @@ pub struct ProducerLimits {
 
 impl Default for ProducerLimits {
     fn default() -> ProducerLimits {
-        // By default, Java retries a batch for 2 minutes and librdkafka for 5.
+        // `protected_ms` must outlast retries: 2 minutes in Kafka's Java client, and 5 in
+        // librdkafka.
         let (protected_ms, timeout_ms) = (15 * 60 * 1000, 24 * 3600 * 1000);
         ProducerLimits { count_max: PRODUCERS_MAX, protected_ms, timeout_ms }
     }
@@ -58,7 +60,7 @@ impl Default for ProducerLimits {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Producers {
     rows: OrdMap<Key, Row>,
-    /// Every row, by the log time of its last use.
+    /// The keys of all rows, ordered by their last use, for expiry and eviction.
     by_use: BTreeSet<(u64, Key)>,
     /// Deleted logs that may still have rows.
     deleted_logs: BTreeSet<LogId>,
@@ -91,7 +93,7 @@ impl Producers {
         Ok(())
     }
 
-    /// Calls `append` if the batch is its producer's next one in `log`, which exists.
+    /// Calls `append` if the batch has its producer's next sequence number. `log` must exist.
     ///
     /// If `append` fails, or there are no records, the producer stays at this sequence. It is
     /// remembered all the same, so that batches which are pipelined behind it cannot overtake it.
@@ -119,7 +121,7 @@ impl Producers {
         }
     }
 
-    /// Removes expired rows, and those of deleted logs. To be called whenever log time advances.
+    /// Removes expired rows, and those of deleted logs. Call this whenever log time advances.
     #[inline]
     pub(super) fn sweep(&mut self, now_ms: u64) {
         for _ in 0..self.count().min(SWEEP_ROWS_MAX) {
@@ -174,7 +176,7 @@ impl Producers {
         self.rows.insert(key, row);
     }
 
-    /// The most bytes that the table takes in a snapshot.
+    /// The maximum number of bytes that the table takes in a snapshot.
     pub(super) fn encoded_bytes_max(&self) -> usize {
         self.count() * (ENCODED_KEY_SIZE + Row::ENCODED_SIZE_MAX) + size_of::<u32>()
     }
@@ -185,8 +187,8 @@ impl Producers {
         ProducersEncoding { rows: self.rows.clone() }
     }
 
-    /// Decodes the table of a state at the log time `now_ms`. [`Producers::find_deleted_logs`] must
-    /// follow.
+    /// Decodes the table, whose rows must not be newer than `now_ms`. Call
+    /// [`Producers::find_deleted_logs`] afterwards.
     pub(super) fn decode(from: &mut Decoder<'_>, now_ms: u64) -> Result<Producers, DecodeError> {
         let count = from.u32()? as usize;
         if count > PRODUCERS_MAX {
@@ -203,7 +205,7 @@ impl Producers {
         Ok(producers)
     }
 
-    /// Notes which rows were still waiting to be freed when the state was encoded.
+    /// Rebuilds `deleted_logs` after decoding, from the rows whose log no longer exists.
     pub(super) fn find_deleted_logs(&mut self, logs: &Logs) {
         let of_rows = self.rows.keys().map(|(log, _)| *log);
         self.deleted_logs = of_rows.filter(|log| logs.tail(*log).is_none()).collect();
@@ -217,7 +219,7 @@ pub(super) struct ProducersEncoding {
 }
 
 impl ProducersEncoding {
-    /// Adds rows until `out` has `until` bytes. Returns whether none is left.
+    /// Encodes rows until `out` is `until` bytes long. Returns whether all rows are done.
     pub(super) fn advance(&mut self, out: &mut Encoder, until: usize) -> bool {
         while out.bytes().len() < until
             && let Some(((log, producer), row)) = pop_first(&mut self.rows)

@@ -25,7 +25,7 @@ use loggos_base::{Position, Slot};
 
 use super::snapshot::{DecodeError, Decoder, Encoder};
 
-/// A relocation begins with: u64 first position, u64 slot of the rest, u32 bytes of timestamps.
+/// The size of the header: u64 `first`, u64 `rest_from`, and the u32 size of the timestamps.
 const HEAD_SIZE: usize = 20;
 /// The size of [`Relocated`] in a snapshot.
 pub(super) const ENCODED_SIZE: usize = 40;
@@ -35,8 +35,8 @@ pub(super) const ENCODED_SIZE: usize = 40;
 pub struct Relocation<'a> {
     /// The position of the first record.
     pub first: Position,
-    /// A lower bound on the slot of the newest copy of the record that follows these. Copies only
-    /// move to later slots, so the bound holds however late the command is chosen.
+    /// The log's next record, after these, is in this slot or a later one. Records only move to
+    /// later slots, so this stays true however late the command is chosen.
     pub rest_from: Slot,
     /// When the records arrived.
     pub timestamps: Timestamps<'a>,
@@ -45,10 +45,10 @@ pub struct Relocation<'a> {
 }
 
 impl<'a> Relocation<'a> {
-    /// The bytes of a relocation with one timestamp, besides its record block.
+    /// The size of a relocation's header plus one timestamp.
     pub const OVERHEAD_BYTES: usize = HEAD_SIZE + Timestamps::RUN_SIZE;
 
-    /// The block of the command.
+    /// Encodes the command's payload.
     pub fn encode(&self) -> Vec<u8> {
         let timestamps = self.timestamps.bytes();
         let (first, rest_from) = (self.first.0.to_le_bytes(), self.rest_from.0.to_le_bytes());
@@ -102,21 +102,22 @@ pub struct KeptRun {
     pub end: Position,
     /// A lower bound on the slots of these records' newest copies.
     pub slot: Slot,
-    /// The records were never relocated, so later records of the log are in later slots.
+    /// Whether the records were never relocated, so later records of the log are in later slots.
     pub is_original: bool,
 }
 
-/// Where the kept records of a log are. Each method takes the log's `first` local position.
+/// Tracks which slots hold a log's local records. Compaction copies a log in *laps*: passes over it
+/// in position order. The methods' argument `first` is the log's first local position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Relocated {
     /// The current lap has copied the retained records below this position.
     next: Position,
-    /// No record from here on was ever copied.
+    /// The first position that has never been copied.
     originals: Position,
-    // The first slots of the three runs. The value is meaningless for an empty run of copies.
+    // The lowest slots of this lap's and the last lap's copies. Meaningless if there are none.
     lap_slot: Slot,
     last_lap_slot: Slot,
-    /// `None` while every record has been copied.
+    /// The lowest slot of the records that were never copied. `None` if there are none.
     originals_slot: Option<Slot>,
 }
 
@@ -127,7 +128,7 @@ impl Relocated {
         Relocated { next: first, originals: first, lap_slot, last_lap_slot, originals_slot }
     }
 
-    /// The lowest slot of any run. `None`: all records are tiered.
+    /// The lowest slot that may hold a local record. `None` if all records are in the tier.
     pub(super) fn first_slot(&self, first: Position) -> Option<Slot> {
         let lap = (first < self.next).then_some(self.lap_slot);
         let last_lap = (self.next < self.originals).then_some(self.last_lap_slot);
@@ -135,7 +136,7 @@ impl Relocated {
         slots.min()
     }
 
-    /// This lap's copies, the last lap's copies and the originals, each unless it is empty.
+    /// The three ranges of the module's diagram, in position order. An empty range is `None`.
     pub(super) fn all(&self, first: Position, tail: Position) -> [Option<KeptRun>; 3] {
         let run = |first, end, slot, is_original| {
             (first < end).then_some(KeptRun { first, end, slot, is_original })
@@ -158,8 +159,8 @@ impl Relocated {
         Some(KeptRun { first: self.next, end, slot, is_original })
     }
 
-    /// The run to relocate next in order to free the lowest slot: either the rest of this lap, or
-    /// this lap's own copies, which begins a new lap.
+    /// The records to copy next in order to free the lowest slot. They either continue the current
+    /// lap, or start a new lap at `first`.
     pub(super) fn oldest_run(&self, first: Position, tail: Position) -> KeptRun {
         let comes_first =
             |rest: &KeptRun| !rest.is_original || first == self.next || rest.slot <= self.lap_slot;
@@ -172,7 +173,7 @@ impl Relocated {
         self.originals_slot.is_none()
     }
 
-    /// Records are appended in this slot.
+    /// Called when records are appended in this slot.
     pub(super) fn note_append(&mut self, slot: Slot) {
         self.originals_slot.get_or_insert(slot);
     }
@@ -182,8 +183,8 @@ impl Relocated {
         (self.next, self.originals) = (self.next.max(first), self.originals.max(first));
     }
 
-    /// Notes that the records below `first` have moved to the tier. The rest of that run has its
-    /// newest copies in `rest_from` or later.
+    /// Notes that the records below `first` have moved to the tier, and that the record at `first`
+    /// is in slot `rest_from` or later.
     pub(super) fn evict(&mut self, (first, tail): (Position, Position), rest_from: Slot) {
         self.trim(first);
         if first < self.next {
@@ -196,8 +197,8 @@ impl Relocated {
         }
     }
 
-    /// Takes the copies in `slot`, if they continue the lap or begin the next one. Returns whether
-    /// they do; otherwise nothing has changed.
+    /// Accepts the copies in `slot` if they continue the current lap or start a new one. Otherwise
+    /// returns `false` and changes nothing.
     pub(super) fn apply(
         &mut self,
         slot: Slot,
@@ -205,7 +206,7 @@ impl Relocated {
         (first, tail): (Position, Position),
     ) -> bool {
         let end = relocation.first.plus(relocation.timestamps.records());
-        // A trim may have overtaken the command.
+        // Ignore the records that were trimmed after the command was built.
         let from = relocation.first.max(first);
         if end < from || end > tail || relocation.rest_from > slot {
             return false;
@@ -238,7 +239,7 @@ impl Relocated {
         out.put_u64(self.originals_slot.unwrap_or_default().0);
     }
 
-    /// Decodes what [`Relocated::encode`] has written, in a state after `applied`.
+    /// Decodes the output of [`Relocated::encode`]. `applied` is the state's last applied slot.
     pub(super) fn decode(
         from: &mut Decoder<'_>,
         (first, tail): (Position, Position),
@@ -265,7 +266,7 @@ mod tests {
 
     use super::*;
 
-    /// Applies the copies of `from..end` in `slot`, to a log that keeps `kept`.
+    /// Applies a relocation of the positions `from..end` to a log that retains the range `kept`.
     fn apply(of: &mut Relocated, slot: u64, [from, end, rest]: [u64; 3], kept: [u64; 2]) -> bool {
         let mut runs = Vec::new();
         push_timestamp(&mut runs, (end - from) as u32, 1);
@@ -293,7 +294,7 @@ mod tests {
         assert!(is_caught(Mutant::RelocatedBehindGap, copies_behind_a_gap_have_no_effect));
     }
 
-    /// Commands are lost, repeated and chosen late, between appends and trims.
+    /// The first slot must stay correct when relocations are lost, repeated or delayed.
     #[test]
     fn no_kept_record_is_below_the_first_slot() {
         let mut laps = 0;

@@ -44,18 +44,18 @@ use results::{
     ENCODED_RESULT_SIZE, EncodedResult, PartResults, decode_result, decode_results, encode_result,
 };
 
-/// The most open sessions.
+/// The maximum number of open sessions.
 pub(crate) const SESSIONS_MAX: usize = 64 * 1024;
-/// The most results that all open sessions remember. At this limit an append that needs another one
-/// is rejected. The parts of the last spanning run may exceed it.
+/// The limit on the results that all sessions keep for retries. At the limit, new appends are
+/// rejected. The last accepted append may exceed the limit if it writes to several logs.
 pub(crate) const RESULTS_MAX: u64 = 4 * 1024 * 1024;
 
 /// The limits of the sessions. Tests and the simulator lower them, since they have few clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionLimits {
-    /// The most open sessions: [`SESSIONS_MAX`] by default.
+    /// The maximum number of open sessions: [`SESSIONS_MAX`] by default.
     pub sessions_max: usize,
-    /// The most remembered results: [`RESULTS_MAX`] by default.
+    /// The maximum number of remembered results: [`RESULTS_MAX`] by default.
     pub results_max: u64,
     /// The limits of the producers, which deduplicate across sessions.
     pub producers: ProducerLimits,
@@ -83,17 +83,17 @@ impl SessionLimits {
 pub struct SessionCounters {
     /// Sessions that were newly opened.
     pub opened: u64,
-    /// Openings that found an open session by their nonce.
+    /// Repeated requests to open a session, which were recognized by their nonce.
     pub found: u64,
-    /// Openings refused for lack of room.
+    /// Requests to open a session that were refused for lack of room.
     pub refused: u64,
     /// Sessions that have expired.
     pub expired: u64,
     /// Sessions closed to make room for new ones.
     pub evicted: u64,
-    /// Duplicates that got their first result.
+    /// Retried commands that were answered with their original result.
     pub repeated: u64,
-    /// Duplicates whose result is forgotten.
+    /// Retried commands whose original result had already been dropped.
     pub forgotten: u64,
     /// Commands rejected because the session, or all of them together, had too many results.
     pub window_full: u64,
@@ -103,7 +103,7 @@ pub struct SessionCounters {
 struct Session {
     config: SessionConfig,
     owner: TokenId,
-    /// The log's time at its last command, in milliseconds.
+    /// The log time of the session's last command, in milliseconds.
     used_ms: u64,
     /// The sequence of the last applied command.
     last: Sequence,
@@ -117,7 +117,7 @@ struct Session {
     queued_ms: u64,
 }
 
-/// The time in the expiry queue is not a part of the state.
+/// Ignores `queued_ms`, which may differ between replicas with the same state.
 impl PartialEq for Session {
     fn eq(&self, other: &Session) -> bool {
         (&self.config, self.owner, self.used_ms, self.last, &self.results)
@@ -138,7 +138,7 @@ impl Session {
         now_ms > self.expires_ms()
     }
 
-    /// Forgets the results that the client will not ask for again. Returns how many.
+    /// Drops the results before `wanted`, which the client has acknowledged. Returns their number.
     #[inline]
     fn forget_before(&mut self, wanted: Sequence) -> u64 {
         let oldest = self.last.0 + 1 - self.results.len() as u64;
@@ -147,7 +147,7 @@ impl Session {
         if self.parts.is_empty() { known } else { known + self.parts.forget_before(wanted) }
     }
 
-    /// The answer to a command that cannot be applied now.
+    /// The stored result or the rejection for a command that must not be applied.
     #[cold]
     fn refuse(&self, sequence: Sequence) -> DuplicateCheck {
         let expected = self.last.next();
@@ -172,9 +172,9 @@ impl Session {
 
 /// The largest size of a session in a snapshot, without its results.
 const ENCODED_SESSION_SIZE_MAX: usize = 60;
-/// A flag in a session's encoded window: the owner's number follows.
+/// Set in a session's encoded window size if the id of its owner's access token follows.
 const HAS_OWNER: u32 = 1 << 31;
-/// A flag in a session's encoded window: the results of spanning runs follow the other results.
+/// Set in a session's encoded window size if results of appends to several logs follow.
 const HAS_PARTS: u32 = 1 << 30;
 
 /// The result of checking a command against its session.
@@ -192,11 +192,11 @@ pub(super) enum DuplicateCheck {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sessions {
     open: IdMap<SessionId, Session>,
-    /// The sessions with a nonce.
+    /// Finds a session by the nonce that it was opened with, so that opening can be retried.
     by_nonce: HashMap<u128, SessionId>,
     /// The sessions without results, the oldest first.
     empty: BTreeSet<SessionId>,
-    /// The expiry queue: each session once, by a time before which it cannot expire.
+    /// All sessions, ordered by the earliest time at which each can expire.
     expiry: BTreeSet<(u64, SessionId)>,
     /// The number of the last session opened.
     last: SessionId,
@@ -206,7 +206,7 @@ pub(super) struct Sessions {
     pub counters: SessionCounters,
 }
 
-/// Compares the state: neither the expiry queue, whose entries may be early, nor the counters.
+/// Ignores the expiry queue and the counters, which may differ between replicas.
 impl PartialEq for Sessions {
     fn eq(&self, other: &Sessions) -> bool {
         (self.last, &self.open) == (other.last, &other.open)
@@ -216,22 +216,20 @@ impl PartialEq for Sessions {
 impl Eq for Sessions {}
 
 impl Sessions {
-    /// How many sessions are open.
     pub(super) fn count(&self) -> usize {
         self.open.len()
     }
 
-    /// The total number of results that the sessions remember.
     pub(super) fn results(&self) -> u64 {
         self.results
     }
 
-    /// Sets the limits: the same on every replica, before anything is applied.
+    /// Sets the limits. They must be the same on every replica, and set before anything is applied.
     pub(super) fn set_limits(&mut self, limits: SessionLimits) {
         self.limits = limits;
     }
 
-    /// Removes the expired sessions. To be called whenever log time advances.
+    /// Removes the expired sessions. Call this whenever log time advances.
     pub(super) fn sweep(&mut self, now_ms: u64) {
         while let Some((at, id)) = self.expiry.first().copied().filter(|(at, _)| *at < now_ms) {
             self.expiry.remove(&(at, id));
@@ -246,8 +244,8 @@ impl Sessions {
         }
     }
 
-    /// Opens a session, or finds the open one with the same nonce. `None`: there are too many
-    /// sessions with results, or the nonce is another owner's.
+    /// Opens a session, or returns the open one with the same nonce. `None` if the table is full,
+    /// or if the nonce belongs to another access token.
     pub(super) fn open(
         &mut self,
         config: SessionConfig,
@@ -313,7 +311,7 @@ impl Sessions {
         })
     }
 
-    /// Closes a session of this owner. Returns whether there was one.
+    /// Closes the session if it belongs to the access token `owner`. Returns whether it did.
     pub(super) fn close(&mut self, session: SessionId, owner: TokenId) -> bool {
         self.open.get(&session).is_some_and(|open| open.owner == owner) && self.remove(session)
     }
@@ -345,12 +343,12 @@ impl Sessions {
         due.filter(expires).chain(empty).copied()
     }
 
-    /// The most bytes that the sessions take in a snapshot.
+    /// The maximum number of bytes that the sessions take in a snapshot.
     pub(super) fn encoded_bytes(&self) -> usize {
         12 + self.count() * ENCODED_SESSION_SIZE_MAX + self.results as usize * ENCODED_RESULT_SIZE
     }
 
-    /// The most sessions that may be open.
+    /// The maximum number of sessions that may be open.
     pub(super) fn count_max(&self) -> usize {
         self.limits.sessions_max
     }
@@ -364,7 +362,7 @@ impl Sessions {
         open
     }
 
-    /// Encodes one session, which is open.
+    /// Encodes one session, which must be open.
     pub(super) fn encode(&self, id: SessionId, out: &mut Encoder) {
         let session = &self.open[&id];
         out.put_u64(id.0);
@@ -388,7 +386,7 @@ impl Sessions {
         }
     }
 
-    /// Decodes the head and all sessions.
+    /// Decodes the table's header and all sessions.
     pub(super) fn decode(from: &mut Decoder<'_>) -> Result<Sessions, DecodeError> {
         let wrong = |what| Err(DecodeError::Wrong(what));
         let last = SessionId(from.counter("its last session's number")?);
@@ -437,15 +435,15 @@ impl Sessions {
         Ok(sessions)
     }
 
-    /// Stores the part results of a spanning run that [`Sessions::apply_once`] has just reported as
-    /// new.
+    /// Stores the per-log results of an append to several logs. Call this right after
+    /// [`Sessions::apply_once`] has reported the append as new.
     pub(super) fn remember_parts(&mut self, run: &AppendConditions, results: &[AppendResult]) {
         let session = self.open.get_mut(&run.session).expect("the run was just applied");
         self.results += session.parts.push(run.sequence, results);
     }
 
-    /// The original result of one part of a run that [`Sessions::apply_once`] has reported as a
-    /// duplicate.
+    /// The stored result of one part of an append to several logs, which [`Sessions::apply_once`]
+    /// must have reported as a duplicate.
     #[cold]
     pub(super) fn part_result(&self, run: &AppendConditions, part: usize) -> AppendResult {
         let found = self.open[&run.session].parts.get(run.sequence, part);

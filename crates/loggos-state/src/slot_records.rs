@@ -19,15 +19,14 @@ pub struct StoredRecords<'a> {
     pub log: LogId,
     pub first: Position,
     pub records: u32,
-    /// When they arrived, in milliseconds since 1970.
+    /// The records' timestamp, in milliseconds since 1970.
     pub timestamp_ms: u64,
     /// Either uncompressed records, or one compressed block.
     pub block: &'a [u8],
 }
 
-/// The reason why decompressing stored records cannot fail. Checksums have protected them since the
-/// leader's check. For a Kafka batch the leader checks only the header, but expanding one never
-/// fails.
+/// The panic message for a stored block that fails to decompress. That cannot happen: the leader
+/// validated the block, and checksums protect it since. Expanding a Kafka batch never fails.
 const VALIDATED: &str = "the leader decompressed the block before proposing it";
 
 impl<'a> StoredRecords<'a> {
@@ -46,8 +45,8 @@ impl<'a> StoredRecords<'a> {
         Cow::Owned(plain)
     }
 
-    /// Appends the records at `positions`, which must be among these, to `out`. Compressed records
-    /// stay compressed. Returns the size that retention counts for them.
+    /// Appends the records at `positions`, which must be within this block, to `out`. Compressed
+    /// records stay compressed. Returns the size that retention counts for them.
     pub fn copy_to(&self, positions: Range<Position>, out: &mut Vec<u8>) -> usize {
         if positions == (self.first..self.first.plus(self.records.into())) {
             out.extend_from_slice(self.block);
@@ -96,8 +95,8 @@ pub fn visit_blocks(value: &[u8], layout: &SlotLayout, visit: &mut dyn FnMut(Spa
 }
 
 /// Calls `visit` for the records in a slot's `value`. Stops and returns `false` as soon as `visit`
-/// does. `next` lists the wanted logs, sorted, each with the first position of its span in
-/// `layout`.
+/// does. `next` lists the wanted logs, sorted, each with the position of its first record in this
+/// slot.
 pub fn visit_records<'a>(
     value: &'a [u8],
     layout: &SlotLayout,

@@ -1,4 +1,4 @@
-//! The encoded state of a state machine: its frame, and how its parts are encoded and decoded.
+//! The format of an encoded state machine, with the helpers that write and read it.
 //!
 //! Used by [`super::StateMachine::encode`] and [`super::StateMachine::decode`]. Little-endian:
 //!
@@ -39,15 +39,14 @@ use loggos_protocol::kv::Reader;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
 const VERSION: u16 = Parts::SpanningRuns as u16;
-/// The oldest readable version. It differs only in having no relocated logs.
+/// The oldest readable format version. It only lacks support for relocated records.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
 /// The checksum is updated after this many bytes, while they are still in the CPU cache.
 const FOLD_BYTES: usize = 64 * KIB;
 
-/// The highest position, sequence, session number, number of records or log time that is accepted.
-/// No state machine counts so far, and one that continues from there cannot overflow in centuries
-/// of appends.
+/// The largest counter value that decoding accepts, for positions, sequence numbers and times. No
+/// real state reaches it, and it leaves centuries of headroom before an overflow.
 pub(super) const COUNTER_MAX: u64 = 1 << 62;
 
 /// The optional parts of a state, which determine its format version. Each version includes the
@@ -57,16 +56,16 @@ pub(super) enum Parts {
     Logs = 4,
     Tokens = 5,
     Keys = 6,
-    /// Key spaces at feature level 4, which earlier versions would mistake for corruption.
+    /// Adds the key space features of level 4, which earlier versions would mistake for corruption.
     ExtendedKeys = 7,
-    /// Any state at feature level 5, because even without producers a session may remember a
-    /// producer rejection. Key spaces are optional.
+    /// Adds idempotent producers. Always used at feature level 5, because a session may hold a
+    /// producer's rejection even if the producer table is empty.
     Producers = 8,
-    /// Any state with a tier.
+    /// Adds the settings and the manifest root of the object storage tier.
     Tier = 9,
-    /// A state whose tier has a lineage, which needs feature level 7.
+    /// Adds [`crate::Tier::lineage`], which needs feature level 7.
     Lineage = 10,
-    /// Any state at feature level 7, whose sessions may remember parts. The tier is optional.
+    /// Adds the results of appends to several logs. Always used from feature level 7 on.
     SpanningRuns = 11,
 }
 
@@ -101,22 +100,23 @@ pub enum DecodeError {
     /// A counter is too high: it would overflow later.
     #[error("the state is invalid: {0} is over the limit of {COUNTER_MAX}")]
     Counter(&'static str),
-    /// No state machine can have this state.
+    /// The decoded state violates an invariant.
     #[error("the state is invalid: {0}")]
     Wrong(&'static str),
 }
 
-/// Encodes a state piece by piece. The default value encodes a single piece, without a header.
+/// Writes an encoded state and its checksum. `Encoder::default()` starts without a header, for
+/// fragments that are inserted later.
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
     out: Vec<u8>,
     checksum: RunningChecksum,
-    /// How many bytes are in the checksum.
+    /// The length of the prefix of `out` that has been added to the checksum.
     folded: usize,
 }
 
 impl Encoder {
-    /// Begins with magic, version and configuration.
+    /// Starts an encoding by writing the magic number, the version and the configuration.
     pub(super) fn begin(configuration: Option<&Configuration>, parts: Parts) -> Encoder {
         let mut encoder = Encoder::default();
         encoder.put_u32(MAGIC);
@@ -127,7 +127,6 @@ impl Encoder {
         encoder
     }
 
-    /// What has been encoded so far.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.out
     }
@@ -196,7 +195,8 @@ pub(super) struct Decoder<'a> {
 }
 
 impl<'a> Decoder<'a> {
-    /// Checks the frame. Returns the configuration, and what follows it.
+    /// Checks the magic number, version and checksum. Returns a decoder for the body, and the
+    /// configuration.
     pub(super) fn open(
         bytes: &'a [u8],
     ) -> Result<(Decoder<'a>, Option<Configuration>), DecodeError> {
@@ -229,7 +229,7 @@ impl<'a> Decoder<'a> {
         Ok((head, configuration))
     }
 
-    /// The version that says whether a tier follows, and in which form.
+    /// The format version of the tier section. Newer states store it in a byte of its own.
     pub(super) fn tier_parts(&mut self) -> Result<Parts, DecodeError> {
         if self.parts < Parts::SpanningRuns {
             return Ok(self.parts);
@@ -243,7 +243,7 @@ impl<'a> Decoder<'a> {
         self.parts
     }
 
-    /// Runs `decode` on a part that uses the key spaces' encoding.
+    /// Runs `decode` on the remaining bytes through a [`Reader`], and skips what it consumed.
     pub(super) fn take_with<T>(
         &mut self,
         decode: impl FnOnce(&mut Reader<'_>) -> Option<T>,

@@ -1,4 +1,4 @@
-//! The state that chosen slots build up: logs, sessions, producers, tokens, keys and the tier.
+//! The replicated state: logs, sessions, producers, access tokens, key spaces and the tier.
 //!
 //! The node calls it for every chosen slot, in slot order, while it serves and when it replays its
 //! log at startup. The outcome of a command depends only on the slots before it. Conditions, fences
@@ -112,7 +112,7 @@ impl StateMachine {
         &self.logs
     }
 
-    /// The tier, once the cluster has one.
+    /// The state of the object storage tier, if one is configured.
     pub fn tier(&self) -> Option<&Tier> {
         self.tier.as_ref()
     }
@@ -124,7 +124,7 @@ impl StateMachine {
 
     #[cold]
     fn configure(&mut self, next: Configuration) {
-        // A member gives up its vote before it is removed, except in `loggos recover`.
+        // Only `loggos recover` removes a voter directly. A normal change demotes the voter first.
         let is_recovery = |current: &Configuration| {
             current.voters().any(|voter| next.member(voter.node).is_none())
         };
@@ -166,7 +166,7 @@ impl StateMachine {
         self.records += 1;
     }
 
-    /// Sets the limits of the sessions: the same on every replica, before anything is applied.
+    /// Sets the session limits. They must be the same on every replica, and set before any slot.
     pub fn set_session_limits(&mut self, limits: SessionLimits) {
         self.sessions.set_limits(limits);
         self.producers.limits = limits.producers;
@@ -201,7 +201,7 @@ impl StateMachine {
         &self.producers
     }
 
-    /// The version in which the state is encoded.
+    /// The lowest format version that can hold this state.
     pub(super) fn parts(&self) -> Parts {
         let level = self.feature_level();
         if level >= spanning::FEATURE_LEVEL {
@@ -219,7 +219,7 @@ impl StateMachine {
         }
     }
 
-    /// Encodes what stands before the logs and the sessions (`encoding.rs`).
+    /// Encodes the fields that precede the large tables, which `encoding.rs` adds incrementally.
     pub(super) fn encode_head(&self) -> Encoder {
         let parts = self.parts();
         let mut out = Encoder::begin(self.configuration.as_ref(), parts);
@@ -243,7 +243,7 @@ impl StateMachine {
         out
     }
 
-    /// A state machine that continues where the encoded one was.
+    /// Restores a state machine from the output of [`StateMachine::encode`].
     ///
     /// # Errors
     /// The bytes are damaged, have another version, or are not a valid state.
@@ -301,7 +301,7 @@ impl StateMachine {
     /// stop at the same slot; newer ones continue.
     ///
     /// # Panics
-    /// When `slot` is not the one after the last: a gap here would be a wrong answer later.
+    /// When `slot` is not the one after the last: skipping a slot would corrupt the state.
     pub fn apply(
         &mut self,
         slot: Slot,
@@ -311,7 +311,7 @@ impl StateMachine {
         assert_eq!(slot, self.applied.next(), "slots are applied in order, each once");
         let batch = BatchView::parse(value)?;
         if batch.names_too_many_logs() {
-            // The batch's layout might exceed the space reserved for it.
+            // Index space was reserved from the header's count of logs, so it must not be too low.
             return Err(BatchError::Inconsistent);
         }
         if let Some(next) = configuration_of(value)
@@ -359,7 +359,7 @@ impl StateMachine {
         Ok(layout)
     }
 
-    /// Switches to a backdated batch's timestamp, and returns the time to restore afterwards.
+    /// Switches to the original timestamp of a restored batch. Returns the time to switch back to.
     #[cold]
     fn backdate(&mut self, batch: &BatchView<'_>) -> u64 {
         for append in batch.commands().filter(|command| command.kind == CommandKind::Append) {
@@ -374,7 +374,7 @@ impl StateMachine {
         std::mem::replace(&mut self.timestamp_ms, batch.timestamp_ms())
     }
 
-    /// Checks a command against its token. A log that does not exist is refused later.
+    /// Checks that the command's access token permits it. A missing log is rejected later.
     #[inline(always)]
     fn authorize(&self, command: &Command<'_>) -> Result<(), AppendRejection> {
         if command.token == TokenId::NONE { Ok(()) } else { self.check_token(*command) }
@@ -402,7 +402,8 @@ impl StateMachine {
         if is_permitted { Ok(()) } else { Err(AppendRejection::Denied) }
     }
 
-    /// Returns the outcome, and `false` if it is the remembered result of a duplicate.
+    /// Applies one command. Returns its outcome, and `false` if that is a duplicate's stored
+    /// result.
     fn apply_command(&mut self, command: &Command<'_>, sealed_ms: u64) -> (CommandOutcome, bool) {
         match (command.kind, self.authorize(command)) {
             (CommandKind::Append, permitted @ (Ok(()) | Err(AppendRejection::Denied))) => {
@@ -450,8 +451,8 @@ impl StateMachine {
             }
             CommandKind::Configure => {
                 let next = Configuration::decode(command.block).expect("parsed");
-                // Ignore a stale configuration: a leader may propose again a value left over from
-                // after the end of an earlier epoch.
+                // Ignore a configuration that is not for the next epoch. Phase 1 of Paxos can
+                // revive one that an old leader proposed.
                 if next.epoch.0 == self.epoch().0 + 1 {
                     self.configure(next);
                 }
@@ -528,7 +529,7 @@ impl StateMachine {
         )
     }
 
-    /// The same for an append that is compressed, or has a guard or a producer.
+    /// Applies an append that is compressed, or has a fence guard or a producer header.
     #[inline(never)]
     fn append_with_header(
         &mut self,
@@ -622,7 +623,7 @@ mod tests {
             self
         }
 
-        /// Applies what was pushed as one slot.
+        /// Applies the commands pushed so far as one slot.
         fn apply(&mut self) -> (Vec<CommandOutcome>, SlotLayout) {
             let batch = if self.builder.is_empty() {
                 Batch::noop()
@@ -847,7 +848,7 @@ mod tests {
         let before = fixture.machine.encode();
         let sealed = fixture.append(0, 1, NONE).append(0, 3, NONE).builder.seal(9);
         let mut value = sealed.value().to_vec();
-        // The kind of the second command: the first one has a record of twelve bytes.
+        // Corrupt the second command's kind. The first command's payload is padded to 16 bytes.
         value[BATCH_HEADER_SIZE + COMMAND_HEADER_SIZE + 16] = 99;
         for value in [&value[..], b"garbage", &[0; 64]] {
             let mut outcomes = Vec::new();

@@ -1,5 +1,4 @@
-//! Encoded states: a restored state machine continues like the original, and arbitrary bytes do no
-//! harm.
+//! Tests that a decoded state behaves like the original, and that invalid bytes are rejected.
 
 use loggos_base::records::push_record;
 use loggos_base::rng::Rng;
@@ -62,7 +61,7 @@ fn batch(rng: &mut Rng, builder: &mut BatchBuilder, time_ms: u64) -> Batch {
     if builder.is_empty() {
         return Batch::noop();
     }
-    // Leaders' clocks differ.
+    // Add a random offset to the timestamp, to simulate leaders with different clocks.
     builder.seal_at(time_ms, time_ms + rng.below(5000))
 }
 
@@ -149,7 +148,7 @@ proptest! {
         prop_assert!(StateMachine::decode(&bytes[..at]).is_err());
     }
 
-    /// Arbitrary bytes with a valid checksum.
+    /// Decoding must not panic on corrupted bytes, even if their checksum is valid.
     #[test]
     fn forged_snapshots_never_panic(seed in any::<u64>(), changes in 1..4_usize) {
         let mut history = History::new(seed);
@@ -227,9 +226,7 @@ fn with_number(at: isize, number: u64) -> Vec<u8> {
 
 #[test]
 fn rejects_overflowing_counters() {
-    // The offset of each counter. Positive ones pass the header, slot, record count, log time,
-    // timestamp and hash, and reach the table of logs. Negative ones go back through the result and
-    // the session to the header of the session table.
+    // The byte offset of each counter in the encoded state. Negative ones count from the end.
     let counters = [
         (16, "its records"),
         (24, "its log time"),

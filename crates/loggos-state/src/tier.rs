@@ -1,4 +1,5 @@
-//! The replicated state of a group's tier: its settings, its lineage and its manifest's root.
+//! The replicated state of a group's object storage tier: its settings, a record of who has written
+//! to the store (the *lineage*), and the root of its list of objects (the *manifest*).
 //!
 //! The manifest lives in the store, and its root is opaque here, so this state does not grow with
 //! the tiered data. Each log's first local position is in [`super::kept_records`].
@@ -25,10 +26,10 @@ use super::tier_change::{
     TierChange, TierCommit, put_retention, put_settings, take_log, take_retention, take_settings,
 };
 
-/// The largest size of a log's own local retention in a snapshot.
+/// The maximum encoded size of one log's override of the local retention.
 const OWN_RETENTION_BYTES_MAX: usize = 27;
 
-/// The tier of a group.
+/// The replicated state of a group's object storage tier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tier {
     settings: TierSettings,
@@ -43,7 +44,7 @@ impl Tier {
         &self.settings
     }
 
-    /// Rises with each commit and each new lineage, and when the URL changes.
+    /// A counter that detects stale changes. It rises when the root, lineage or URL is replaced.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -53,17 +54,18 @@ impl Tier {
         &self.root
     }
 
-    /// The leaders' record of their writes to the store. It is empty below feature level 7.
+    /// The leaders' record of their writes to the store, used to detect other writers. It is empty
+    /// below feature level 7.
     pub fn lineage(&self) -> &Bytes {
         &self.lineage
     }
 
-    /// The local retention of a log that does not follow the cluster's.
+    /// The log's override of how much data stays on local disk, if it has one.
     pub fn own_retention(&self, log: LogId) -> Option<LocalRetention> {
         self.own_retentions.get(&log).copied()
     }
 
-    /// Applies a command of `slot` that names `log`. The first settings create the tier.
+    /// Applies a tier change from `slot`. The first change that has settings creates the tier.
     pub(super) fn apply(
         tier: &mut Option<Tier>,
         logs: &mut Logs,
@@ -119,7 +121,8 @@ impl Tier {
         if base_version != self.version {
             return TierOutcome::Stale;
         }
-        // Clamp the version, because a take-over derives it from untrusted object names.
+        // Clamp the version, because `loggos tier take-over` derives it from untrusted object
+        // names.
         (self.version, self.lineage) =
             (version.min(COUNTER_MAX / 2).max(base_version + 1), lineage);
         TierOutcome::Done

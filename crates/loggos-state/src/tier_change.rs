@@ -14,11 +14,11 @@ const MARKER: [u8; Retention::ENCODED_SIZE] = [0xff; Retention::ENCODED_SIZE];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TierChange {
     Configure(TierSettings),
-    /// Sets the local retention of the command's log.
+    /// Overrides how much of the command's log stays on local disk. `None` restores the default.
     SetLocalRetention(Option<LocalRetention>),
     Commit(TierCommit),
-    /// Replaces the lineage, from feature level 7 on. Like a commit, it takes effect only on
-    /// `base_version`.
+    /// Replaces [`crate::Tier::lineage`], provided that the tier is still at `base_version`. From
+    /// feature level 7 on.
     SetLineage {
         base_version: u64,
         version: u64,
@@ -35,16 +35,16 @@ pub struct TierCommit {
 }
 
 impl TierCommit {
-    /// The most bytes of its block, besides the root and the evictions.
+    /// The maximum encoded size of a commit, not counting its root and evictions.
     pub const OVERHEAD_BYTES_MAX: usize = MARKER.len() + 20;
 }
 
-/// Advances the first local position of a log. It may also leave the position as it is, and only
-/// record where and when that record arrived.
+/// States that a log's records below `end` are in the object store, and may leave the local disk.
+/// If `end` is unchanged, it only updates the slot and time of the first local record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Eviction {
     pub log: LogId,
-    /// The retained records below this position are in the manifest.
+    /// The log's new first local position. Retained records below it are in the object store.
     pub end: Position,
     /// The uncompressed size of the records that this upload has added.
     pub bytes: u64,
@@ -76,7 +76,7 @@ impl Encoded for Eviction {
 }
 
 impl TierChange {
-    /// The block of its command.
+    /// Encodes the command's payload.
     pub fn encode(&self) -> Vec<u8> {
         let mut block = MARKER.to_vec();
         let out = &mut block;

@@ -13,7 +13,7 @@ pub use loggos_protocol::StoredToken;
 
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 
-/// The most tokens of a cluster.
+/// The maximum number of tokens of a cluster.
 pub(crate) const TOKENS_MAX: usize = 4096;
 
 /// The SHA-256 of a token's secret.
@@ -22,9 +22,9 @@ pub type SecretHash = [u8; 32];
 /// The outcome of a command that creates or revokes an access token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenOutcome {
-    /// The token exists with this secret, or has just been revoked.
+    /// The token was created or revoked, or an identical token already existed.
     Done,
-    /// Another token has its name, or its secret.
+    /// A different token already has the same name or secret.
     Exists,
     /// The limit on access tokens is reached.
     TooMany,
@@ -43,7 +43,7 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    /// How many there are, expired ones included.
+    /// The number of tokens, including expired ones.
     pub fn count(&self) -> usize {
         self.by_id.len()
     }
@@ -63,12 +63,12 @@ impl Tokens {
         self.by_hash.get(hash).copied()
     }
 
-    /// The tokens with a name above `after`, by name.
+    /// The tokens whose names sort after `after`, in name order.
     pub fn by_name_after(&self, after: &str) -> impl Iterator<Item = &Token> {
         self.stored_after(after).map(|stored| &stored.token)
     }
 
-    /// The same, with the hashes of their secrets.
+    /// Like [`Tokens::by_name_after`], but includes the hashes of the secrets.
     pub fn stored_after(&self, after: &str) -> impl Iterator<Item = &StoredToken> {
         let rest = self.by_name.range::<str, _>((Excluded(after), Unbounded));
         rest.map(|(_, id)| &self.by_id[id])
@@ -125,7 +125,7 @@ impl Tokens {
         let wrong = DecodeError::Wrong("its tokens cannot be read, or are out of order");
         let last = TokenId(from.counter("its last token's number")?);
         let (mut tokens, count) = (Tokens { last, ..Tokens::default() }, from.u32()? as usize);
-        // Later format versions include the token table even if it was never used.
+        // Only later format versions may contain a token table that was never used.
         if count > TOKENS_MAX || (!tokens.is_used() && from.parts() == Parts::Tokens) {
             return Err(wrong);
         }
@@ -179,7 +179,7 @@ mod tests {
         builder.push(&Command { token: TokenId(token), ..command });
         let (slot, now_ms) = (machine.applied().next(), machine.applied().0 + 1);
         machine.apply(slot, builder.seal_at(0, now_ms).value(), &mut outcomes).unwrap();
-        // Every state on the way survives a checkpoint.
+        // Check that the state round-trips through a checkpoint after each command.
         let state = StateEncoding::begin(machine).advance(machine, usize::MAX).unwrap();
         assert_eq!(&StateMachine::decode(&state).unwrap(), machine);
         outcomes[0]

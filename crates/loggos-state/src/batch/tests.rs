@@ -1,4 +1,4 @@
-//! Batches that are built, parsed, and refused.
+//! Tests of building and parsing batches, and of rejecting invalid ones.
 
 use loggos_base::Checksum;
 use loggos_base::records::push_record;

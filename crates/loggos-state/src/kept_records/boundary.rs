@@ -16,7 +16,7 @@ use crate::snapshot::{DecodeError, Decoder, Encoder};
 /// The size of a [`Boundary`] in a snapshot.
 pub(super) const ENCODED_SIZE: usize = 24;
 
-/// A place in a log: its first local record, or its end.
+/// A position in a log, with the byte offset and the timestamp at that position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Boundary {
     pub position: Position,
@@ -31,8 +31,8 @@ impl Boundary {
         Boundary { position: point.first, bytes: point.bytes, timestamp_ms: point.timestamp_ms }
     }
 
-    /// The nearest known boundaries before and after `position`. They are equal if `position` is
-    /// itself known.
+    /// The closest index points, or `end`, on each side of `position`. Both are equal on an exact
+    /// match.
     fn around(position: Position, points: &[IndexPoint], end: Boundary) -> [Boundary; 2] {
         let known = || points.iter().map(Boundary::of).chain([end]);
         let before = known().rfind(|place| place.position <= position).unwrap_or(end);
@@ -78,7 +78,7 @@ impl Boundary {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TierSplit {
     pub first: Position,
-    /// Equals `first` if no record is tiered, and the tail if all are.
+    /// The first position on local disk: `first` if no record is tiered, and the tail if all are.
     pub first_local: Position,
     /// A lower bound on the timestamp of the first local record.
     pub first_local_ms: u64,

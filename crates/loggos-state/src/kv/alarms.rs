@@ -4,7 +4,7 @@ use loggos_protocol::kv::{
     Alarm, AlarmKind, Change, Encoded, KeyValue, Op, RangeResult, Reader, Rejection, Txn,
 };
 
-/// Enough for both kinds on every member.
+/// The limit on raised alarms, which allows both kinds of alarm on every member.
 const ALARMS_MAX: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq)]

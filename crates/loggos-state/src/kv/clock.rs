@@ -1,4 +1,5 @@
-//! The clock that expires key leases and remembered replies: log time, as reported by ticks.
+//! The clock that expires key leases and remembered replies: it advances only through replicated
+//! *tick* commands.
 //!
 //! The leader proposes the ticks (`node/upkeep/ticker.rs`). Guarantee: between a renewal and the
 //! end of a lease, its time to live has passed on the clocks of the leaders, across any leader
@@ -17,8 +18,8 @@ use super::counter;
 pub(super) const LEASE_INTERVAL_MS: u64 = 250;
 /// The interval between ticks while only remembered replies are waiting to expire.
 pub(super) const REPLY_INTERVAL_MS: u64 = 5000;
-// The most that one tick advances the clock. The first tick after a renewal includes time from
-// before the renewal, so each deadline is extended by this much.
+// The limit on how far one tick advances each clock. The first tick after a renewal includes time
+// from before the renewal, so each deadline is extended by this much.
 const LEASE_STEP_MS_MAX: u64 = 400;
 const REPLY_STEP_MS_MAX: u64 = 2 * REPLY_INTERVAL_MS;
 
@@ -27,14 +28,14 @@ const _: () = assert!(LEASE_INTERVAL_MS < LEASE_STEP_MS_MAX);
 /// The payload of a [`crate::CommandKind::Tick`] command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tick {
-    /// How many ticks its leader had applied.
+    /// The number of ticks before this one. The tick is ignored unless the clock's count matches.
     pub after: u64,
-    /// The time elapsed since all commands before the previous tick had arrived.
+    /// The time that the leader has measured since the previous tick.
     pub elapsed_ms: u64,
 }
 
 impl Tick {
-    /// The block of its command: both numbers as u64.
+    /// Encodes the command's payload: `after` and `elapsed_ms` as little-endian u64s.
     pub fn encode(self) -> [u8; 16] {
         (u128::from(self.elapsed_ms) << 64 | u128::from(self.after)).to_le_bytes()
     }
@@ -45,7 +46,7 @@ impl Tick {
     }
 }
 
-/// The time of a group's key spaces.
+/// The replicated clock by which key leases and stored replies expire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LeaseClock {
     ticks: u64,
@@ -84,7 +85,7 @@ impl LeaseClock {
         self.reply_ms
     }
 
-    /// The deadline for the replies of a client that is active now.
+    /// When a client's stored replies expire, if the client sends nothing after now.
     pub(super) fn reply_deadline_ms(self, keep_s: u64) -> u64 {
         self.reply_ms + keep_s * 1000 + REPLY_STEP_MS_MAX
     }

@@ -1,4 +1,4 @@
-//! The pages of a watch, and the compacted events that are kept for watches already running.
+//! Answers watch queries page by page, and caches compacted events for watches that lag.
 //!
 //! A running watch is always a little behind, and further after a failover. So that a history
 //! compaction to the newest revision does not cancel it, each replica keeps the events that it
@@ -17,16 +17,16 @@ fn size((version, previous): &SweptEvent) -> usize {
     version.kv.size() + previous.as_ref().map_or(0, |previous| previous.kv.size())
 }
 
-/// The events that directly precede the oldest change of a [`History`].
+/// A cache of the events that history compaction has most recently removed from a [`History`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct SweptEvents {
     events: VecDeque<SweptEvent>,
     bytes: usize,
-    /// No event of this revision or a later one is missing.
+    /// The first revision from which all events are still available.
     complete_from: Revision,
 }
 
-/// Replicas with the same state may have different caches.
+/// The cache is not replicated state, so comparisons ignore it.
 impl PartialEq for SweptEvents {
     fn eq(&self, _: &SweptEvents) -> bool {
         true
@@ -34,7 +34,7 @@ impl PartialEq for SweptEvents {
 }
 
 impl SweptEvents {
-    /// An empty cache for a history that was not built by applying its changes.
+    /// An empty cache for a `history` that was restored or replaced.
     pub(super) fn before(history: &History) -> SweptEvents {
         SweptEvents { complete_from: history.compacted(), ..SweptEvents::default() }
     }
@@ -51,13 +51,13 @@ impl SweptEvents {
             self.bytes -= size(&oldest);
             self.complete_from = self.complete_from.max(oldest.0.kv.mod_revision.next());
         }
-        // One wide deletion can sweep a million events.
+        // Release spare capacity, since one large range deletion can add a million events.
         if self.events.capacity() > 4 * self.events.len().max(64) {
             self.events.shrink_to_fit();
         }
     }
 
-    /// Answers the query of a watch.
+    /// Returns the next page of events for a watch.
     pub(super) fn page(
         &self,
         history: &History,
@@ -94,7 +94,8 @@ impl SweptEvents {
             page.events.extend(event);
             page.skip += 1;
         }
-        // A replica that is behind knows nothing about the requested revisions.
+        // Advance the watch's cursor, unless this replica has not reached the requested revision
+        // yet.
         if wanted.from <= history.revision() {
             (page.next, page.skip) = (history.revision().next(), 0);
         }

@@ -16,7 +16,7 @@ use super::{Rows, counter, pop_first, row_of};
 
 #[derive(Debug, PartialEq)]
 pub(super) struct Version {
-    /// How many versions of any key were written before it.
+    /// The version's sequence number among all writes to the key space.
     number: u64,
     pub kv: KeyValue,
 }
@@ -47,17 +47,17 @@ fn as_of(versions: &Versions, revision: Revision) -> Option<&KeyValue> {
     Some(&versions[at].kv).filter(|kv| !kv.is_tombstone())
 }
 
-/// All versions that are kept.
+/// All retained versions of a key space's keys.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct History {
     revision: Revision,
     compacted: Revision,
-    /// The keys that exist at the newest revision. No list is empty.
+    /// The versions of each key that currently exists. No list is empty.
     live: OrdMap<Bytes, Versions>,
     /// The keys whose last version is a tombstone. They are stored separately because each use of a
     /// lock leaves one, and most reads would otherwise have to skip them all.
     deleted: OrdMap<Bytes, Versions>,
-    /// The versions that were not swept, without a gap in their numbers.
+    /// The versions that [`History::sweep`] has not yet reached, in the order of writing.
     changes: Versions,
     /// The number of the next version.
     written: u64,
@@ -96,7 +96,7 @@ impl History {
         self.bytes
     }
 
-    /// The revision that a read of `asked` sees.
+    /// Validates the revision of a read. `Revision::NONE` selects the newest revision.
     pub(super) fn readable(&self, asked: Revision) -> Result<Revision, Rejection> {
         match asked {
             Revision::NONE => Ok(self.revision),
@@ -146,7 +146,7 @@ impl History {
         Ok(())
     }
 
-    /// The unswept versions that were written from `revision` on, except for the first `skip`.
+    /// The versions in `changes` from `revision` on, without the first `skip`.
     pub(super) fn changes_from(
         &self,
         revision: Revision,
@@ -160,7 +160,7 @@ impl History {
         !self.changes.is_empty()
     }
 
-    /// Adds a key with its own revisions, as if its change had been swept.
+    /// Adds an imported key with its original revisions. Watches get no event for it.
     pub(super) fn import(&mut self, kv: KeyValue) -> Result<(), Rejection> {
         assert!(!self.has_changes(), "swept versions have the lowest numbers");
         if self.versions(&kv.key).is_some() {
@@ -180,8 +180,8 @@ impl History {
         self.compacted = self.revision;
     }
 
-    /// Adds the version that `make` derives from the newest one, which may be a tombstone. A key
-    /// that exists is looked up only once.
+    /// Writes a new version of `key`. `make` builds it from the previous one, which may be a
+    /// tombstone.
     pub(super) fn put(
         &mut self,
         key: &[u8],
@@ -203,7 +203,7 @@ impl History {
         } else {
             (&mut self.live, &mut self.deleted)
         };
-        // All versions share the memory of one key.
+        // Reuse the stored key, so that all of its versions share one allocation.
         let (key, mut versions) =
             from.remove_with_key(&kv.key[..]).unwrap_or_else(|| (kv.key.clone(), Versions::new()));
         let kv = KeyValue { key: key.clone(), ..kv };
@@ -213,7 +213,7 @@ impl History {
         self.note_change(version);
     }
 
-    /// Counts a new version, which is of the newest revision or of the next one.
+    /// Appends a version to `changes`. It must belong to the current revision or the next one.
     fn note_change(&mut self, version: Arc<Version>) {
         let revision = version.kv.mod_revision;
         assert!(
@@ -226,15 +226,15 @@ impl History {
         self.changes.push_back(version);
     }
 
-    /// Nothing below `revision` can be read from now on.
+    /// Makes the revisions below `revision` unreadable. [`History::sweep`] frees them later.
     pub(super) fn compact(&mut self, revision: Revision) {
         assert!(revision <= self.revision, "the newest revision stays");
         self.compacted = self.compacted.max(revision);
     }
 
-    /// Adds an empty revision, and compacts all history before it. Compacting at the current
-    /// revision would keep the versions that this revision deleted, because watches need them. A
-    /// full key space rejects puts, so a put cannot advance the revision instead.
+    /// Starts an empty revision and compacts everything before it, to free space. Compacting at the
+    /// current revision would keep the keys that it deleted, and a full key space cannot advance
+    /// its revision with a put.
     pub(super) fn compact_all(&mut self) {
         self.skip_to(self.revision.next());
     }
@@ -253,7 +253,8 @@ impl History {
             let key = &swept.kv.key[..];
             let versions = self.live.get_mut(key).or_else(|| self.deleted.get_mut(key));
             let versions = versions.expect("each change has its key");
-            // Each sweep leaves its own version at the front, unless that is a tombstone.
+            // Earlier sweeps left the key's previous version, if it has one, at the front of the
+            // list.
             let previous = versions.front().filter(|of| of.number < swept.number).cloned();
             while let Some(oldest) = versions.front().filter(|of| of.number < first_kept) {
                 self.bytes -= oldest.kv.size() as u64;

@@ -23,7 +23,7 @@ impl StagedImport {
         self.history.bytes() + self.leases.count() * LEASE_BYTES
     }
 
-    /// Returns the import with one more part.
+    /// Adds the keys and leases of `part` to the import.
     pub(super) fn with(mut self, part: &ImportPart, clock: LeaseClock) -> Result<Self, Rejection> {
         for lease in &part.leases {
             self.leases.grant(lease.id, lease.ttl_s, clock)?;

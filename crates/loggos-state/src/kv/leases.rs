@@ -12,7 +12,7 @@ use loggos_protocol::kv::{
 use super::clock::LeaseClock;
 use super::{Rows, counter, pop_first, row_of};
 
-/// The most leases in a key space, chosen so that all their ids fit one reply.
+/// The maximum number of leases in a key space, chosen so that all their ids fit one reply.
 pub(super) const LEASES_MAX: usize = 128 * 1024;
 /// The bytes that a lease is charged against the quota.
 pub(super) const LEASE_BYTES: u64 = 256;
@@ -26,12 +26,12 @@ struct Lease {
     keys: OrdSet<Bytes>,
 }
 
-/// The leases that have not ended.
+/// The active leases of a key space.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Leases {
     by_id: OrdMap<LeaseId, Lease>,
     by_deadline: OrdSet<(u64, LeaseId)>,
-    /// How many ids were generated, including skipped ones.
+    /// The counter from which lease ids are generated.
     given: u64,
 }
 
@@ -115,7 +115,8 @@ impl Leases {
         Ok(lease.keys)
     }
 
-    /// Moves a key from one lease to another; either may be none. An error changes nothing.
+    /// Moves a key from one lease to another; either may be `LeaseId::NONE`. An error changes
+    /// nothing.
     pub(super) fn move_key(
         &mut self,
         key: &Bytes,

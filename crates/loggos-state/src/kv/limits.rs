@@ -25,35 +25,35 @@ use super::replies::ClientUsage;
 use super::space::Space;
 use super::{KeySpaces, REPLY_BYTES_MAX, SPACES_MAX};
 
-/// The denominator of the admission marks in the table above.
+/// The admission thresholds in the module's table are fractions with this denominator.
 const PARTS: u64 = 32;
 const LOWEST_MARK: u64 = 28;
-/// The longest time for which a reply counts as kept briefly. The client library asks for less.
+/// Changes that keep their reply for at most this many seconds get the higher thresholds.
 const BRIEF_KEEP_S_MAX: u64 = 600;
-/// A client that holds more bytes of replies than this is heavy.
+/// A client with more bytes of stored replies than this is refused as early as a new client.
 const LIGHT_BYTES_MAX: u64 = 64 * 1024;
-/// The most key spaces that are listed for one limit.
+/// The maximum number of key spaces that the status lists for each limit.
 const SPACES_LISTED_MAX: usize = 8;
 
-/// The most key spaces that have metrics of their own.
+/// The maximum number of key spaces that have metrics of their own.
 const SPACES_REPORTED_MAX: usize = 64;
 
 /// Why a change is not admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RepliesFull {
-    /// Room comes back only when replies expire, which may take an hour.
+    /// Space is freed only when stored replies expire, which may take an hour.
     #[error(
         "the limit `key_replies` is reached: too many replies are remembered for repeated \
          changes. Use the same client id for many changes, or ask for replies to be kept for \
          {BRIEF_KEEP_S_MAX} s at most"
     )]
     ForLongKeeping,
-    /// Room comes back as clients confirm their replies.
+    /// Space will be freed soon, as clients acknowledge their replies.
     #[error("the limit `key_replies` is reached: too many replies wait for their clients")]
     ForNow,
 }
 
-/// A limit of the whole group.
+/// The status entry for a limit that applies to the whole group rather than to one key space.
 pub(crate) fn limit(name: &str, used: u64, max: u64) -> LimitStatus {
     LimitStatus { name: name.to_owned(), key_space: None, used, max }
 }
@@ -76,7 +76,7 @@ impl KeySpaces {
         self.usage.bytes
     }
 
-    /// Whether this change of the token `owner` has already taken effect.
+    /// Whether `request`, sent with the access token `owner`, is a retry of an applied change.
     pub fn is_repeated(&self, owner: TokenId, request: &SpaceRequest) -> bool {
         let known = self.spaces.get(&request.space).zip(request.once.as_ref());
         known.is_some_and(|(space, once)| space.client_usage(owner, once).is_repeated)
@@ -94,7 +94,7 @@ impl KeySpaces {
     /// `owner`.
     ///
     /// # Errors
-    /// The key space's or the group's replies have reached the mark of this kind of client.
+    /// The key space's or the group's replies have reached the threshold for this kind of client.
     pub fn admit(&self, space: &str, owner: TokenId, once: &Once) -> Result<(), RepliesFull> {
         let space = self.spaces.get(space);
         let space_bytes = space.map_or(0, |space| space.usage().reply_bytes);
@@ -119,7 +119,7 @@ impl KeySpaces {
         }
     }
 
-    /// The limits of the group's key spaces together, and of the fullest ones.
+    /// The usage of the group-wide limits, and of the per-space limits of the fullest key spaces.
     pub(crate) fn limits(&self) -> Vec<LimitStatus> {
         let replies_max = bytes_up_to(LOWEST_MARK, REPLY_BYTES_MAX);
         let mut limits = vec![
@@ -133,8 +133,8 @@ impl KeySpaces {
         limits
     }
 
-    /// The key space that is nearest to a limit, and the others that are near it too. `measure`
-    /// returns the use and the limit.
+    /// Status entries for the key space closest to a limit, and for others that are close.
+    /// `measure` returns a key space's usage and limit.
     fn fullest(&self, name: &str, measure: impl Fn(&Space) -> (u64, u64)) -> Vec<LimitStatus> {
         let mut spaces = Vec::from_iter(self.existing().map(|(name, of)| (name, measure(of))));
         let share = |(used, max): (u64, u64)| used as f64 / max.max(1) as f64;

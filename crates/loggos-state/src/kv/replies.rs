@@ -18,25 +18,27 @@ use loggos_protocol::kv::{Encoded, Once, Reader, Rejection, SpaceChange};
 use super::clock::LeaseClock;
 use super::{Rows, counter, pop_first, row_of};
 
-/// The most bytes of replies per client. The client's oldest outstanding change is exempt.
+/// The maximum number of bytes of replies per client. The client's oldest outstanding change is
+/// exempt.
 const CLIENT_BYTES_MAX: u64 = 4 << 20;
-/// The bytes charged for a client, excluding its replies.
+/// The fixed size that each client counts against the table's limit, besides its replies.
 const CLIENT_BYTES: u64 = 256;
 /// The overhead charged for each reply, in bytes.
 const REPLY_BYTES: u64 = 64;
 
-/// Up to this many bytes, an access token's clients are not considered to be filling the table.
-/// Each client is charged at least [`CLIENT_BYTES`], so this also bounds the work of summing them.
+/// The threshold for [`ClientUsage::has_many_siblings`]. Each client counts at least
+/// [`CLIENT_BYTES`], so this also bounds the work of summing an access token's clients.
 const SIBLING_BYTES_FEW: u64 = 1024 * CLIENT_BYTES;
 
-/// An access token's number and a client name. Including the token keeps its replies private.
+/// An access token's number and a client name. The token keeps other users from reading the
+/// replies.
 type ClientId = (u64, Bytes);
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Client {
     sequence_min: u64,
     deadline_ms: u64,
-    /// By sequence: the checksum of the change, and the reply.
+    /// The checksum and the reply of each change, keyed by sequence number.
     replies: BTreeMap<u64, (u32, Bytes)>,
     reply_bytes: u64,
 }
@@ -76,13 +78,13 @@ pub(super) struct NewChange<'a> {
 /// A client's use of the reply table, at the time that one of its changes arrives.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClientUsage {
-    /// The change needs no room, because its reply is remembered or forgotten already.
+    /// Whether the change is a retry, which needs no room for a new reply.
     pub is_repeated: bool,
-    /// The bytes of the client's replies that stay. `None`: the client is new.
+    /// The bytes of the client's replies that remain unacknowledged. `None` for a new client.
     pub kept_bytes: Option<u64>,
-    /// The bytes of the replies that this change confirms.
+    /// The bytes of the stored replies that this change acknowledges, and so frees.
     pub freed_bytes: u64,
-    /// The other clients of the same access token hold many bytes.
+    /// Whether the clients of the same access token exceed [`SIBLING_BYTES_FEW`] together.
     pub has_many_siblings: bool,
 }
 
@@ -95,7 +97,6 @@ pub(super) struct Replies {
 }
 
 impl Replies {
-    /// The total bytes charged for all clients and replies.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }

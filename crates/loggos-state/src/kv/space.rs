@@ -19,8 +19,8 @@ use super::replies::{ClientUsage, Replies};
 use super::txn::{Budget, Transaction, read_range, tombstone};
 use super::{Rows, Usage, counter, row_of};
 
-/// The old versions swept with each change, plus one for each key that the change visits. A history
-/// of fixed length therefore needs no ticks.
+/// Each change frees this many compacted versions, plus one per key that it visits, so that
+/// clean-up keeps pace with writes.
 const SWEPT_PER_CHANGE: usize = 2;
 
 /// A key space with less room than this may refuse a put.
@@ -33,7 +33,7 @@ const WAS_REPLACED: u64 = 4;
 const HAS_RAISED_ALARMS: u64 = 8;
 const HAS_IMPORT: u64 = 16;
 
-/// The space and the clock that the group provides to a change.
+/// The group-wide inputs to a change, such as the remaining memory and the lease clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
     /// How many bytes are left of the group's limit.
@@ -53,7 +53,7 @@ pub(super) struct Space {
     has_alarm: bool,
     raised_alarms: Alarms,
     import: Option<Box<StagedImport>>,
-    /// The revision of the last import, removal or recovery. No watch can pass it.
+    /// The revision of the last import, removal or recovery. A watch cannot resume from before it.
     replaced_at: Revision,
     /// A removed key space is empty, and is kept so that its revision never goes back.
     is_removed: bool,
@@ -61,7 +61,8 @@ pub(super) struct Space {
 }
 
 impl Space {
-    /// A key space that does not count as created until a change to it succeeds.
+    /// A placeholder that counts as removed until the first successful change creates the key
+    /// space.
     pub(super) fn absent() -> Space {
         Space { is_removed: true, ..Space::default() }
     }
@@ -243,8 +244,8 @@ impl Space {
             || self.history.has_garbage()
     }
 
-    /// Removes expired leases, charged to `of_leases`, and expired replies and old versions,
-    /// charged to `budget`.
+    /// Removes expired leases, expired replies and compacted versions. `of_leases` limits the work
+    /// on leases, and `budget` the rest.
     pub(super) fn sweep(&mut self, clock: LeaseClock, of_leases: &mut usize, budget: &mut usize) {
         let bytes = self.usage().bytes;
         while *of_leases > 0

@@ -25,7 +25,7 @@ impl Fixture {
         self.send(None, change).unwrap().outcome
     }
 
-    /// Returns whether the change had an effect.
+    /// Applies a change to a whole key space, and returns whether it had an effect.
     fn administer(&mut self, space: &str, change: SpaceChange) -> Result<bool, Rejection> {
         let block = SpaceRequest { space: space.to_owned(), once: None, change }.to_block();
         self.0.begin_slot(EXTENDED_FEATURE_LEVEL);
@@ -107,7 +107,7 @@ fn a_tick_counts_only_behind_the_one_that_it_names() {
     let mut keys = Fixture::default();
     keys.change(Change::Grant(LeaseId(7), 1));
     keys.op(Put::new("k", "v").with_lease(LeaseId(7)));
-    // The first tick covers time from before the lease was granted.
+    // Even a long first tick must not expire the lease, since it includes time before the grant.
     [3_600_000, 250, 250, 250, 250].into_iter().for_each(|elapsed_ms| keys.tick(elapsed_ms));
     assert!(!keys.0.tick(Tick { after: 2, elapsed_ms: 250 }));
     assert_eq!(keys.status().keys, 1);
@@ -201,7 +201,7 @@ fn a_running_watch_gets_compacted_events_until_they_are_evicted() {
     let queries = (2..=13).map(events_from).chain([EventQuery { skip: 1, ..events_from(5) }]);
     let before = Vec::from_iter(queries.map(|of| (keys.query(Query::Events(of.clone())), of)));
     keys.change(Change::Compact(Revision(13)));
-    // A part of the events is swept at once, and the rest by the tick.
+    // Check twice: compaction frees some of the events at once, and the tick frees the rest.
     for _ in 0..2 {
         for (page, query) in &before {
             assert_eq!(keys.query(Query::Events(query.clone().resumed())), *page);
@@ -218,7 +218,7 @@ fn a_running_watch_gets_compacted_events_until_they_are_evicted() {
     assert_eq!(keys.query(Query::Events(events_from(13).resumed())), compacted(20));
 }
 
-/// A part with one key, which has a lease of one second.
+/// One part of an import, with a single key that has a one-second lease.
 fn stage(import: u64, key: &str, lease: u64) -> SpaceChange {
     let (key, lease, at) = (key.to_owned().into(), LeaseId(lease), Revision(5));
     let kv = KeyValue {

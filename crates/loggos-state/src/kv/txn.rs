@@ -13,7 +13,7 @@ use loggos_protocol::kv::{
 use super::history::History;
 use super::leases::Leases;
 
-/// The most keys that a page of a range or a watch looks at: about a millisecond.
+/// Limits the keys scanned for one page of a range or watch to about a millisecond of work.
 const PAGE_KEYS_MAX: usize = 16 * 1024;
 
 /// The remaining work that one request may cause.
@@ -43,7 +43,7 @@ impl Budget {
         self.keys
     }
 
-    /// Counts keys that are looked at, and bytes that are returned.
+    /// Deducts scanned keys and reply bytes from the budget, and fails if it is exceeded.
     pub(super) fn spend(&mut self, keys: usize, reply_bytes: usize) -> Result<(), Rejection> {
         let left = self.keys.checked_sub(keys).zip(self.reply_bytes.checked_sub(reply_bytes));
         (self.keys, self.reply_bytes) = left.ok_or(Rejection::TooManyKeys)?;

@@ -13,7 +13,7 @@ use crate::snapshot::{DecodeError, Decoder, Encoder};
 
 /// The number of batches whose positions are remembered: as many as a Kafka client has in flight.
 const BATCHES_MAX: usize = 5;
-/// Sequences wrap, so at most half of them count as past.
+/// Caps `seen_records`. Sequence numbers wrap at 2^31, so only half of them can count as old.
 const SEEN_RECORDS_MAX: u32 = 1 << 30;
 const SEQUENCE_MASK: u32 = ProducerBatch::SEQUENCE_MAX;
 
@@ -23,9 +23,9 @@ pub(super) struct Row {
     pub(super) used_ms: u64,
     epoch: u16,
     next_sequence: u32,
-    /// The number of records before `next_sequence` that were appended in this epoch.
+    /// The number of records before `next_sequence` that were appended in the producer's epoch.
     seen_records: u32,
-    /// The latest batches, the newest first. Unused places have no records.
+    /// The positions of the latest batches, newest first. Unused entries have a count of 0.
     batches: [PositionRange; BATCHES_MAX],
 }
 
@@ -35,7 +35,7 @@ const NO_BATCHES: [PositionRange; BATCHES_MAX] =
 impl Row {
     pub(super) const ENCODED_SIZE_MAX: usize = 19 + BATCHES_MAX * 12;
 
-    /// A row that expects `batch`.
+    /// Creates the state of a producer whose next expected batch is `batch`.
     pub(super) fn starting_at(batch: ProducerBatch, used_ms: u64) -> Row {
         let (epoch, next_sequence) = (batch.epoch, batch.first_sequence & SEQUENCE_MASK);
         Row { used_ms, epoch, next_sequence, seen_records: 0, batches: NO_BATCHES }
@@ -67,7 +67,8 @@ impl Row {
         self.position_of(distance, records).map(Some).ok_or(ProducerRejection::AlreadyAppended)
     }
 
-    /// Finds the batch of `records` records that begins `distance` before the next sequence.
+    /// The log position of the remembered batch of `records` records whose first sequence number is
+    /// `distance` below `next_sequence`.
     fn position_of(&self, mut distance: u32, records: u32) -> Option<Position> {
         for batch in self.remembered() {
             distance = distance.checked_sub(batch.records)?;
@@ -78,7 +79,7 @@ impl Row {
         None
     }
 
-    /// The admitted batch has been appended.
+    /// Records the positions of an appended batch, and advances the expected sequence number.
     pub(super) fn advance(&mut self, appended: PositionRange) {
         let records = appended.records;
         if records > 0 {
@@ -105,7 +106,7 @@ impl Row {
         out.put_and_fold(&self.used_ms.to_le_bytes());
     }
 
-    /// Decodes a row of a state at the log time `now_ms`.
+    /// Decodes a row, which must not have been used after `now_ms`.
     pub(super) fn decode(from: &mut Decoder<'_>, now_ms: u64) -> Result<Row, DecodeError> {
         let invalid = DecodeError::Wrong("a producer's row is invalid");
         let (count, mut batches) = (usize::from(from.u8()?), NO_BATCHES);

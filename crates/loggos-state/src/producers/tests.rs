@@ -1,4 +1,4 @@
-//! Producers' batches, applied as slots. Every slot also goes through a sliced checkpoint.
+//! Tests of idempotent producers. Each slot is applied while a checkpoint is being encoded.
 
 use ProducerRejection::{
     AlreadyAppended, GuardFailed, SequenceGap, StaleEpoch, TooManyProducers, UnknownProducer,

@@ -8,7 +8,7 @@ use loggos_protocol::ProducerRejection;
 use crate::outcome::{AppendRejection, AppendResult, PositionRange, numbers_of};
 use crate::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
 
-/// An encoded result: u32 kind, u32, u64.
+/// An append's result, encoded as the three numbers of [`numbers_of`]: u32, u32 and u64.
 pub(super) type EncodedResult = [u8; ENCODED_RESULT_SIZE];
 
 pub(super) const ENCODED_RESULT_SIZE: usize = 16;
@@ -40,7 +40,7 @@ pub(super) fn decode_result(encoded: &EncodedResult) -> Result<AppendResult, Dec
         )),
         _ => return Err(unknown),
     };
-    // A state has only one encoding: unused numbers are 0.
+    // Reject nonzero unused fields, so that each state has exactly one encoding.
     if numbers_of(&result) == (kind, small, large) {
         Ok(result)
     } else {
@@ -48,7 +48,7 @@ pub(super) fn decode_result(encoded: &EncodedResult) -> Result<AppendResult, Dec
     }
 }
 
-/// Checks that a state machine can have this result.
+/// Checks that an encoded result is valid, and that its counters cannot overflow.
 fn check_result(encoded: &EncodedResult) -> Result<(), DecodeError> {
     let result = decode_result(encoded)?;
     let (_, _, large) = numbers_of(&result);
@@ -69,11 +69,11 @@ pub(super) fn decode_results(
     Ok(results.to_vec())
 }
 
-/// The results of the parts of a session's spanning runs, by rising sequence.
+/// The per-log results of a session's appends to several logs, ordered by sequence number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PartResults(VecDeque<(Sequence, Vec<EncodedResult>)>);
 
-/// The number of results that a run is charged. The extra one covers its header in a snapshot.
+/// How much one append's `results` count against the limit. The extra 1 is for their header.
 fn weight(results: &[EncodedResult]) -> u64 {
     results.len() as u64 + 1
 }
@@ -88,7 +88,7 @@ impl PartResults {
         self.0.iter().map(|(_, results)| weight(results)).sum()
     }
 
-    /// Returns the weight that was added.
+    /// Stores the results of one append, and returns their [`weight`].
     pub(super) fn push(&mut self, sequence: Sequence, results: &[AppendResult]) -> u64 {
         let results = Vec::from_iter(results.iter().map(encode_result));
         let added = weight(&results);
@@ -101,7 +101,7 @@ impl PartResults {
         decode_result(self.0[run].1.get(part)?).ok()
     }
 
-    /// Drops the results of runs before `wanted`, and returns their total [`weight`].
+    /// Drops the results with sequence numbers below `wanted`, and returns their total [`weight`].
     #[cold]
     pub(super) fn forget_before(&mut self, wanted: Sequence) -> u64 {
         let known = self.0.partition_point(|(sequence, _)| *sequence < wanted);
@@ -117,7 +117,8 @@ impl PartResults {
         }
     }
 
-    /// Decodes one or more runs, whose sequences must be above `after` and at most `last`.
+    /// Decodes the results of one or more appends, with sequence numbers above `after` and up to
+    /// `last`.
     pub(super) fn decode(
         from: &mut Decoder<'_>,
         mut after: Sequence,

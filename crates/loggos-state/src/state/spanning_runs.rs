@@ -1,4 +1,4 @@
-//! Applies a run that spans logs.
+//! Applies a *spanning run*: one request that appends to several logs, with a *part* for each.
 //!
 //! The run consumes one sequence number of its session. If it is new, each part is checked and
 //! appended by itself, and the session remembers all results. Otherwise no part has an effect.
@@ -11,7 +11,7 @@ use crate::outcome::{AppendRejection, AppendResult, CommandOutcome, PositionRang
 use crate::sessions::DuplicateCheck;
 
 impl StateMachine {
-    /// Adds an outcome for `head`, and one for each part. The parts come with their indexes.
+    /// Applies the run that `head` starts, and adds an outcome for `head` and for each part.
     #[inline(never)]
     pub(super) fn apply_spanning<'a>(
         &mut self,
@@ -24,8 +24,9 @@ impl StateMachine {
         outcomes.push(CommandOutcome::Spanning { parts: count });
         let check = match self.authorize(&head) {
             Ok(()) | Err(AppendRejection::Denied) => {
-                // An empty append that later tries to void this sequence number gets this result.
-                // The nonzero count shows that the result is not its own.
+                // Store a placeholder result with a nonzero count. If the client later tries to
+                // cancel this sequence number with an empty append, the count tells it that the run
+                // was applied.
                 let result = || Ok(PositionRange { first: Position(0), records: count as u32 });
                 self.sessions.apply_once(&head.conditions, head.token, self.time_ms, result)
             }

@@ -8,7 +8,7 @@ use crate::{BatchBuilder, Command, CommandKind, Eviction, StateEncoding, StateMa
 
 const LOG: LogId = LogId(0);
 
-/// Applies `command` as one slot, during a checkpoint, and checks that both states survive.
+/// Applies `command` as one slot during a checkpoint, and checks the old and new state's encoding.
 fn apply(machine: &mut StateMachine, command: Command<'_>) -> CommandOutcome {
     let (slot, mut builder) = (machine.applied().next(), BatchBuilder::new(BlockPool::new(0)));
     builder.push(&command);
@@ -22,7 +22,8 @@ fn apply(machine: &mut StateMachine, command: Command<'_>) -> CommandOutcome {
 }
 
 fn change(machine: &mut StateMachine, change: TierChange) -> TierOutcome {
-    // The command names another log than the evicted one, which a checkpoint must still preserve.
+    // Address the command to a different log, to test that a checkpoint in progress still saves the
+    // log that changes.
     match apply(machine, Command::new(TierChange::KIND, LogId(1), &change.encode())) {
         CommandOutcome::Tier(outcome) => outcome,
         other => panic!("{other:?}"),
@@ -49,7 +50,7 @@ fn evict(machine: &mut StateMachine, base_version: u64, from: u64, end: u64) -> 
     change(machine, TierChange::Commit(TierCommit { base_version, root: "r".into(), evictions }))
 }
 
-/// The record at position `p` is in slot `p + 1`.
+/// A state with 100 records, in which the record at position `p` is in slot `p + 1`.
 fn hundred_records() -> StateMachine {
     let mut machine = StateMachine::new();
     (0..100).for_each(|_| append(&mut machine));
