@@ -1,26 +1,22 @@
 //! Tests of the limits on the values that a follower accepts.
 
-use std::time::Duration;
-
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 
+use super::{config_of, effects_of};
 use crate::testkit::Text;
-use crate::{ACCEPT_AHEAD_SLOTS_LIMIT, Config, Core, Effect, Input, Message, Recovered, Write};
+use crate::{ACCEPT_AHEAD_SLOTS_LIMIT, Core, Effect, Input, Message, Recovered, Write};
 
 /// A follower's write queue stays bounded while its disk hangs and the others keep choosing slots.
 #[test]
 fn hanging_disk_bounds_what_is_accepted() {
     let leader = NodeId(1);
-    let mut config = Config::new(NodeId(2), vec![leader, NodeId(2), NodeId(3)]);
-    config.lease = Duration::ZERO;
+    let mut config = config_of(2);
     (config.window_slots_max, config.retained_slots_max) = (8, 16);
     let mut core = Core::new(config, Recovered::default(), Instant(0), 1).unwrap();
     let ballot = Ballot { round: 1, node: leader };
     let mut held = Vec::new();
     let mut step = |core: &mut Core<Text>, input| {
-        let mut effects = Vec::new();
-        core.step(Instant(0), input, &mut effects);
-        for effect in effects {
+        for effect in effects_of(core, Instant(0), input) {
             match effect {
                 Effect::Persist { id, write: Write::Entry { .. }, .. } => held.push(id),
                 // Only the log hangs. Writes to the promise file still complete.
@@ -55,8 +51,8 @@ fn hanging_disk_bounds_what_is_accepted() {
 #[test]
 fn values_above_a_gap_leave_room_to_fill_it() {
     let leader = NodeId(1);
-    let mut config = Config::new(NodeId(2), vec![leader, NodeId(2), NodeId(3)]);
-    (config.lease, config.accept_ahead_bytes_max) = (Duration::ZERO, 50);
+    let mut config = config_of(2);
+    config.accept_ahead_bytes_max = 50;
     let mut core = Core::new(config, Recovered::default(), Instant(0), 1).unwrap();
     let ballot = Ballot { round: 1, node: leader };
     let mut takes = |slot: u64, size, chosen| {
@@ -86,17 +82,15 @@ fn values_above_a_gap_leave_room_to_fill_it() {
 /// Missing slots are still fetched while values above the gap use up their share of the disk queue.
 #[test]
 fn fetches_while_accepted_values_fill_the_disk_queue() {
-    let members = [1, 2, 3].map(NodeId);
-    let mut config = Config::new(members[1], members.to_vec());
-    config.lease = Duration::ZERO;
+    let mut config = config_of(2);
     (config.window_bytes_max, config.retained_bytes_max) = (100, 100);
     let mut core = Core::<Text>::new(config, Recovered::default(), Instant(0), 7).unwrap();
-    let ballot = Ballot { round: 1, node: members[0] };
+    let ballot = Ballot { round: 1, node: NodeId(1) };
     let mut accept = |slot: u64, chosen| {
         let value = Text { text: slot.to_string(), size: 10 };
         let message = Message::Accept { ballot, slot: Slot(slot), chosen: Slot(chosen), value };
         let mut effects = Vec::new();
-        let input = Input::Message { from: members[0], message };
+        let input = Input::Message { from: NodeId(1), message };
         core.step(Instant(0), input, &mut effects);
         let has = |wanted: fn(&Message<Text>) -> bool| {
             effects.iter().any(|effect| match effect {

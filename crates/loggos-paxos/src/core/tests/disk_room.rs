@@ -1,13 +1,10 @@
 //! Tests of which values a replica rejects on a full disk, and which a new leader may discard.
 
-use std::time::Duration;
-
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 
+use super::{config_of, effects_of};
 use crate::testkit::Text;
-use crate::{
-    AcceptedSlot, Config, Core, DiskRoom, Effect, Input, Message, Recovered, Role, Value, Write,
-};
+use crate::{AcceptedSlot, Core, DiskRoom, Effect, Input, Message, Recovered, Role, Value, Write};
 
 const OLD: Ballot = Ballot { round: 1, node: NodeId(2) };
 const NEW: Ballot = Ballot { round: 2, node: NodeId(1) };
@@ -38,11 +35,9 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Fixture {
-        let mut config = Config::new(NodeId(1), (1..=3).map(NodeId).collect());
-        config.lease = Duration::ZERO;
         let accepted = (2..=4).map(|slot| (Slot(slot), OLD, value())).collect();
         let recovered = Recovered { promised: OLD, chosen: CHOSEN, accepted, truncation: None };
-        let mut core = Core::new(config, recovered, Instant(0), 1).unwrap();
+        let mut core = Core::new(config_of(1), recovered, Instant(0), 1).unwrap();
         core.set_full_peers(|id| id != NodeId(1), true);
         let mut test = Fixture { core, now: Instant(0), written: Vec::new() };
         (2..=3).for_each(|peer| test.step(Input::PeerConnected(NodeId(peer))));
@@ -61,9 +56,7 @@ impl Fixture {
 
     /// Steps the core, and completes the resulting writes immediately.
     fn step(&mut self, input: Input<Text>) {
-        let mut effects = Vec::new();
-        self.core.step(self.now, input, &mut effects);
-        for effect in effects {
+        for effect in effects_of(&mut self.core, self.now, input) {
             let Effect::Persist { id, write, .. } = effect else { continue };
             if let Write::Entry { slot, value, .. } = write {
                 self.written.push((slot.0, value.size()));

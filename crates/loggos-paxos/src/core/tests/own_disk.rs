@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 
+use super::{config_of, effects_of};
 use crate::durability::own_disk;
 use crate::testkit::Text;
 use crate::{Config, Core, Effect, Fitness, Input, Message, PersistId, Recovered, Role};
@@ -20,9 +21,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Fixture {
-        let mut config = Config::new(NodeId(1), vec![NodeId(1), PEERS[0], PEERS[1]]);
-        config.lease = Duration::ZERO;
-        let core = Core::new(config, Recovered::default(), Instant(0), 1).unwrap();
+        let core = Core::new(config_of(1), Recovered::default(), Instant(0), 1).unwrap();
         let mut test = Fixture { core, now: 0 };
         PEERS.into_iter().for_each(|peer| _ = test.step(Input::PeerConnected(peer)));
         test.now = test.core.next_deadline().unwrap().0;
@@ -40,9 +39,7 @@ impl Fixture {
     }
 
     fn step(&mut self, input: Input<Text>) -> Vec<Effect<Text>> {
-        let mut effects = Vec::new();
-        self.core.step(Instant(self.now), input, &mut effects);
-        effects
+        effects_of(&mut self.core, Instant(self.now), input)
     }
 
     fn says(&mut self, from: NodeId, message: Message<Text>) {

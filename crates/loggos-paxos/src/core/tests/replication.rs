@@ -6,8 +6,9 @@ use loggos_base::{Ballot, Instant, NodeId, Slot};
 #[cfg(feature = "mutants")]
 use loggos_mutants::Mutant;
 
+use super::{config_of, effects_of};
 use crate::testkit::Text;
-use crate::{Config, Core, Effect, Fitness, Input, Message, PersistId, Recovered, Write};
+use crate::{Core, Effect, Fitness, Input, Message, PersistId, Recovered, Write};
 
 const PEER: NodeId = NodeId(2);
 
@@ -21,28 +22,23 @@ struct Led {
 
 impl Led {
     fn new() -> Led {
-        let members = [1, 2, 3].map(NodeId);
-        let mut config = Config::new(members[0], members.to_vec());
-        config.lease = Duration::ZERO;
-        let core = Core::new(config, Recovered::default(), Instant(0), 1).unwrap();
+        let core = Core::new(config_of(1), Recovered::default(), Instant(0), 1).unwrap();
         let mut led = Led { core, now: Instant(0), ballot: Ballot::NONE, sent: Vec::new() };
         led.step(Input::PeerConnected(PEER));
         led.now = led.core.next_deadline().unwrap();
         led.step(Input::Tick);
-        led.ballot = Ballot { round: 1, node: members[0] };
+        led.ballot = Ballot { round: 1, node: NodeId(1) };
         let (ballot, chosen) = (led.ballot, Slot::NONE);
         let promised = Ballot::NONE;
         led.receive(Message::PreVoteReply { ballot, granted: true, promised, chosen });
         led.receive(Message::Promise { ballot, chosen, accepted: vec![], truncated: false });
-        assert_eq!(led.core.leader(), Some(members[0]));
+        assert_eq!(led.core.leader(), Some(NodeId(1)));
         led
     }
 
     fn step(&mut self, input: Input<Text>) {
-        let mut effects = Vec::new();
-        self.core.step(self.now, input, &mut effects);
         let mut written: Vec<PersistId> = Vec::new();
-        for effect in effects {
+        for effect in effects_of(&mut self.core, self.now, input) {
             match effect {
                 Effect::Persist { id, write: Write::Entry { .. } | Write::Promise(_), .. } => {
                     written.push(id)

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use loggos_base::{Ballot, Instant, NodeId, Slot};
 
+use super::{config_of, effects_of};
 use crate::testkit::Text;
 use crate::{
-    Config, Core, Effect, Fitness, Input, Message, Outgoing, Recovered, Release, Role,
-    TransferStage, Write,
+    Core, Effect, Fitness, Input, Message, Outgoing, Recovered, Release, Role, TransferStage, Write,
 };
 
 const TIMEOUT: Duration = Duration::from_millis(400);
@@ -28,8 +28,8 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Fixture {
-        let mut config = Config::new(NodeId(1), vec![NodeId(1), PREFERRED, OTHER]);
-        (config.lease, config.election_timeout) = (Duration::ZERO, TIMEOUT);
+        let mut config = config_of(1);
+        config.election_timeout = TIMEOUT;
         let core = Core::new(config, Recovered::default(), Instant(0), 1).unwrap();
         let mut test = Fixture { core, now: Instant(0), fitness: Fitness::default() };
         test.step(Input::PeerConnected(PREFERRED));
@@ -42,9 +42,7 @@ impl Fixture {
     fn step(&mut self, input: Input<Text>) -> (Vec<Outgoing<Text>>, Option<(NodeId, bool)>) {
         let (mut inputs, mut sent, mut ended) = (vec![input, Input::EndOfTurn], vec![], None);
         while !inputs.is_empty() {
-            let mut effects = Vec::new();
-            self.core.step(self.now, inputs.remove(0), &mut effects);
-            for effect in effects {
+            for effect in effects_of(&mut self.core, self.now, inputs.remove(0)) {
                 match effect {
                     Effect::Persist { id, then, write: Write::Promise(_) } => {
                         sent.extend(then);
