@@ -67,10 +67,7 @@ impl Server {
             }
             Input::Done => return self.relays.on_received(io, conn, bytes),
         };
-        if self.node.gate().is_limited_by_tier() {
-            let bytes = self.node.gate().admitted_bytes().saturating_sub(admitted);
-            self.node.load().charge_throttle(io.now(), bytes);
-        }
+        self.charge_throttle(io, admitted);
         if bytes.len() > SMALL_INPUT_BYTES_MAX {
             self.clients.note_bulk(io.now(), conn);
         } else if self.clients.is_light_beside_bulk(io.now(), conn)
@@ -102,6 +99,15 @@ impl Server {
 
     fn is_client(&self, conn: ConnId) -> bool {
         self.clients.phase(conn) == Some(Phase::Client)
+    }
+
+    /// Counts the bytes admitted beyond `before` against the tier's rate limit, if there is one.
+    #[inline(always)]
+    fn charge_throttle<I: Io>(&mut self, io: &I, before: usize) {
+        if self.node.gate().is_limited_by_tier() {
+            let bytes = self.node.gate().admitted_bytes().saturating_sub(before);
+            self.node.load().charge_throttle(io.now(), bytes);
+        }
     }
 
     fn hold_back(&mut self, conn: ConnId) {
@@ -136,10 +142,7 @@ impl Server {
             let admitted = self.node.gate().admitted_bytes();
             let limit = admitted + QUANTUM_BYTES;
             let decoded = end - self.decode(io, conn, &backlog[start..end], limit).len();
-            if self.node.gate().is_limited_by_tier() {
-                let bytes = self.node.gate().admitted_bytes().saturating_sub(admitted);
-                self.node.load().charge_throttle(io.now(), bytes);
-            }
+            self.charge_throttle(io, admitted);
             self.overtaking_bytes = 0;
             self.node.propose_if_large(io.now());
             if self.clients.return_backlog(io, conn, (backlog, decoded)) && self.is_client(conn) {
@@ -385,7 +388,7 @@ fn hello_reply(node: &Node, hello: &Hello) -> HelloReply {
     if let HelloRole::Peer { node: peer, standing, .. } = &hello.role {
         let durability = node.peers().durability();
         if let Err((reason, text)) = durability.check(*peer, standing) {
-            return HelloReply::Refused { protocol_version: PROTOCOL_VERSION, reason, text };
+            return refusal(reason, text);
         }
         durability.fill(*peer, &mut welcome.standing);
     }
