@@ -138,7 +138,6 @@ pub(crate) fn free_ports(count: usize) -> Vec<u16> {
     free
 }
 
-/// One node of a [`Cluster`].
 #[derive(Debug)]
 pub(crate) struct NodeProcess {
     pub id: u16,
@@ -573,7 +572,6 @@ pub(crate) fn linearizable_readers(
     })
 }
 
-/// Formats a data directory.
 pub(crate) fn format_node(data: &Path, cluster: &str, id: u16, members: &str) {
     format_node_with(data, cluster, id, members, &[]);
 }

@@ -59,7 +59,6 @@ impl<T: Copy + Default> LogMap<T> {
         &mut page.values[at]
     }
 
-    /// Removes a log and returns its value.
     pub fn remove(&mut self, log: LogId) -> Option<T> {
         let (number, at) = place(log);
         let page = self.pages.get_mut(&number)?;

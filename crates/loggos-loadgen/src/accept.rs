@@ -22,7 +22,6 @@ enum Failure {
     Peer,
     /// Descriptors, memory or threads ran out. The connection may remain in the backlog.
     Exhausted,
-    /// The listener has failed permanently.
     Listener,
 }
 

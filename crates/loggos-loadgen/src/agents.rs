@@ -55,7 +55,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(40);
 /// The maximum gap between an agent's messages during a run. It reports every second, but at the
 /// end it waits several seconds for outstanding replies.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// The timeout for sending one message.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest counter total accepted from an agent. It exceeds a week at 100 GB/s, and the sum
 /// over [`AGENTS_MAX`] agents cannot overflow.
@@ -74,7 +73,6 @@ pub enum AgentError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The agent rejected the run.
     #[error("agent {agent} rejected the request ({reason:?}): {text}")]
     Refused {
         /// The address of the agent.
@@ -89,7 +87,6 @@ pub enum AgentError {
     Failed {
         /// The address of the agent.
         agent: String,
-        /// The agent's error message.
         text: String,
     },
     /// The peer violated the agent protocol.
@@ -119,7 +116,6 @@ pub enum Rejection {
     Busy,
     /// The agent uses a different protocol version.
     Version,
-    /// The requested run is invalid.
     Invalid,
     /// The coordinator does not have the agent's token.
     Token,
@@ -142,7 +138,6 @@ pub enum FrameError {
         /// The maximum size in bytes.
         limit: usize,
     },
-    /// The message's JSON is invalid.
     #[error("a message cannot be read: {0}")]
     Json(#[from] serde_json::Error),
     /// A histogram in the payload is invalid.

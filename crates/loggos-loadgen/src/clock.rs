@@ -8,7 +8,6 @@ use rustix::time::{ClockId, clock_gettime};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Nanos(pub u64);
 
-/// Nanoseconds in a second.
 pub(crate) const NANOS_PER_S: u64 = 1_000_000_000;
 
 impl Nanos {

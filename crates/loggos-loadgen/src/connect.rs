@@ -38,10 +38,8 @@ pub enum ConnectError {
     Foreign {
         /// The address that was dialled.
         address: String,
-        /// The underlying protocol error.
         source: ConnectionError,
     },
-    /// The node refuses us.
     #[error("{address} refuses: {text}")]
     Refused {
         /// The address that was dialled.

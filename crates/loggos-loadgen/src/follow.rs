@@ -70,7 +70,6 @@ pub enum FollowError {
     /// No node accepted a subscriber.
     #[error("a subscriber found no node in {seconds} s: {0}", seconds = START_TIMEOUT.as_secs())]
     Connect(String),
-    /// The runtime cannot be made.
     #[error("cannot start the subscribers' event loop: {0}")]
     Runtime(#[from] io::Error),
 }

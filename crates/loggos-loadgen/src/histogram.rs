@@ -60,12 +60,10 @@ impl Latencies {
         self.histogram.saturating_record(latency_ns);
     }
 
-    /// How many latencies were counted.
     pub fn count(&self) -> u64 {
         self.histogram.len()
     }
 
-    /// Adds all samples from `other`.
     pub fn merge(&mut self, other: &Latencies) {
         self.histogram.add(&other.histogram).expect("all histograms here have the same bounds");
     }
@@ -108,7 +106,6 @@ impl Latencies {
         us(self.histogram.value_at_percentile(percent))
     }
 
-    /// The percentiles of the report.
     pub fn report(&self) -> LatencyReport {
         LatencyReport {
             p50: self.percentile_us(50.0),
@@ -217,7 +214,6 @@ pub struct Interval {
     pub tag: &'static str,
     /// The interval's start, relative to the start of the measured phase.
     pub start: Duration,
-    /// The length of the interval.
     pub length: Duration,
     /// The operations that were acknowledged in it, including any left over from the warm-up.
     pub answered: u64,

@@ -17,7 +17,6 @@ use serde::Serialize;
 use super::clock::Nanos;
 use super::workload::ReadLevel;
 
-/// Operations in one chunk.
 const CHUNK_OPERATIONS_MAX: usize = 4096;
 /// The capacity of the channel to the writer thread, in chunks.
 const CHUNKS_QUEUED_MAX: usize = 64;
@@ -47,7 +46,6 @@ impl ValueId {
     }
 }
 
-/// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The acknowledgement was read at this time.
@@ -65,20 +63,16 @@ pub(crate) struct Operation {
     pub process: u32,
     /// The invocation time, taken before the first byte was sent.
     pub invoke: Nanos,
-    /// How the operation ended.
     pub outcome: Outcome,
     /// The log's index in the workload, or `None` if there is only one log.
     pub log: Option<u32>,
-    /// What the operation was.
     pub kind: Kind,
 }
 
-/// What an operation was.
 #[derive(Clone, Debug)]
 pub(crate) enum Kind {
     /// An append of `records` records with consecutive values, starting at `value`.
     Append {
-        /// The first record's value.
         value: ValueId,
         /// How many records, each with the next number.
         records: u32,
@@ -89,7 +83,6 @@ pub(crate) enum Kind {
     },
     /// A read of `[from, to)`.
     Read {
-        /// The first position asked for.
         from: Position,
         /// The requested end (exclusive), or `None` for as many records as fit in one reply.
         to: Option<Position>,
@@ -97,7 +90,6 @@ pub(crate) enum Kind {
         values: Vec<String>,
         /// Whether the answer reached the tail.
         eof: bool,
-        /// The level asked for.
         level: ReadLevel,
     },
 }
@@ -212,7 +204,6 @@ impl Drop for Recorder {
     }
 }
 
-/// The writer thread of a history.
 #[derive(Debug)]
 pub struct Writer {
     sender: SyncSender<Vec<Operation>>,
@@ -233,7 +224,6 @@ impl Writer {
         Ok(Writer { sender, thread })
     }
 
-    /// Creates a recorder for one worker.
     pub(crate) fn recorder(&self) -> Recorder {
         let chunk = Vec::with_capacity(CHUNK_OPERATIONS_MAX);
         Recorder { chunk, sender: self.sender.clone() }

@@ -68,7 +68,6 @@ pub(crate) enum LinkError {
     /// The workload exceeds the node's limits.
     #[error("the node cannot accept this workload: {0}")]
     Submit(#[from] SubmitError),
-    /// A reply has timed out.
     #[error("no answer for {} s", OPERATION_TIMEOUT_NS / 1_000_000_000)]
     Timeout,
 }

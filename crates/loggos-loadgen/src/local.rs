@@ -40,7 +40,6 @@ const POLL_PAUSE: Duration = Duration::from_millis(10);
 const START_ATTEMPTS_MAX: usize = 3;
 /// Bytes of a node's log shown when it ends too early.
 const LOG_TAIL_BYTES: usize = 600;
-/// The name of the embedded cluster.
 const CLUSTER_NAME: &str = "bench";
 
 /// How many nodes to start, and how.
@@ -73,7 +72,6 @@ pub struct LocalOptions {
 /// Why the embedded cluster does not run.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
-    /// A system call failed.
     #[error("{what}: {source}")]
     System {
         /// A description of the failed action.
@@ -81,7 +79,6 @@ pub enum LocalError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// A node cannot be formatted.
     #[error("node {node} cannot be formatted: {why}")]
     Format {
         /// The node's number, from 1.
@@ -94,7 +91,6 @@ pub enum LocalError {
     Ended {
         /// The node's number, from 1.
         node: usize,
-        /// How the process has ended.
         status: ExitStatus,
         /// The end of its log.
         why: String,
@@ -105,7 +101,6 @@ pub enum LocalError {
         /// The error from the last attempt to find a leader.
         why: String,
     },
-    /// The cluster was not founded in time.
     #[error("the cluster was not founded within {} s: {why}", LEADER_TIMEOUT.as_secs())]
     NotFounded {
         /// The error from the last attempt.

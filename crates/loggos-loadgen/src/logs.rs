@@ -28,7 +28,6 @@ pub enum LogsError {
         /// The number of groups that hold the logs.
         groups: usize,
     },
-    /// A thread that creates logs has failed.
     #[error(transparent)]
     Thread(#[from] ThreadError),
 }

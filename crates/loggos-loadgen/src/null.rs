@@ -31,7 +31,6 @@ use loggos_protocol::{NodeStatus, ResourceStatus, RoleStatus};
 
 /// The null server's cluster name, which `loggos format` would reject for a real cluster.
 pub const CLUSTER_NAME: &str = "(null)";
-/// The null server's node id.
 const NODE: NodeId = NodeId(1);
 /// The maximum bytes of records in one reply. A single larger record is still returned.
 const READ_BYTES_MAX: usize = MIB;

@@ -39,7 +39,6 @@ impl Payload {
         Ok(Payload::File(content.into()))
     }
 
-    /// The name that reports use.
     pub fn name(&self) -> &'static str {
         match self {
             Payload::Random => "random",

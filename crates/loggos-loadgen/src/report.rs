@@ -27,9 +27,7 @@ pub struct Report {
     pub commit: String,
     /// Where the load generator ran.
     pub host: HostReport,
-    /// The cluster that was measured.
     pub cluster: ClusterReport,
-    /// The load that it was given.
     pub workload: WorkloadReport,
     /// The outcomes, throughput and latency of appends.
     pub appends: OperationsReport,
@@ -64,13 +62,10 @@ pub struct Report {
 /// The host of the load generator.
 #[derive(Clone, Debug, Serialize)]
 pub struct HostReport {
-    /// The release of the kernel.
     pub kernel: String,
     /// Processors this process may use.
     pub cpus: usize,
-    /// The model of the processors.
     pub cpu_model: String,
-    /// The memory of the host in bytes.
     pub memory_bytes: u64,
     /// The filesystem under the embedded cluster's data; null for a cluster elsewhere.
     pub filesystem: Option<String>,
@@ -80,7 +75,6 @@ pub struct HostReport {
     pub io: IoBackend,
 }
 
-/// The cluster that was measured.
 #[derive(Clone, Debug, Serialize)]
 pub struct ClusterReport {
     /// The number of members, or 0 for a null server.
@@ -199,7 +193,6 @@ pub struct OperationsReport {
 /// an open loop) to delivery, with one sample per record and subscriber.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct FollowReport {
-    /// The number of subscribers.
     pub followers: usize,
     /// Deliveries of records whose append was started in the measured phase.
     pub records: u64,
@@ -209,7 +202,6 @@ pub struct FollowReport {
     pub latency_us_p99: f64,
     /// The 99.9th percentile in microseconds.
     pub latency_us_p999: f64,
-    /// The longest of all latencies.
     pub latency_us_max: f64,
     /// Record bytes delivered per second in the measured phase.
     pub bytes_per_s: f64,
@@ -218,7 +210,6 @@ pub struct FollowReport {
     pub late: usize,
 }
 
-/// The results of one agent.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct AgentReport {
     /// The address of the agent.
@@ -236,7 +227,6 @@ pub struct AgentReport {
     pub cpu_s: f64,
     /// The agent's CPU time per acknowledged operation.
     pub cpu_us_per_op: Option<f64>,
-    /// The agent's append statistics.
     pub appends: OperationsReport,
     /// The agent's read statistics; null without reads.
     pub reads: Option<OperationsReport>,
@@ -315,7 +305,6 @@ impl PaceReport {
 pub struct BatchingReport {
     /// Slots chosen during the measured phase.
     pub slots: u64,
-    /// Records in a slot, on average.
     pub records_per_slot_mean: f64,
     /// Durable writes to the leader's log.
     pub durable_writes: u64,

@@ -52,13 +52,11 @@ pub struct Live {
 pub trait Observer {
     /// Called after each second of the run.
     fn live(&mut self, live: &Live);
-    /// The measured phase begins.
     fn measure_begins(&mut self);
     /// The measured phase has ended; the last answers are still awaited.
     fn measure_ends(&mut self);
 }
 
-/// The results of a run.
 #[derive(Debug)]
 pub struct RunResult {
     /// The outcomes, throughput and latency of appends.
@@ -75,13 +73,11 @@ pub struct RunResult {
     pub measured: Duration,
     /// How well an open loop kept to its schedule. `None` for a closed loop.
     pub pace: Option<PaceReport>,
-    /// The first error met.
     pub first_error: Option<String>,
     /// CPU time of this process in the measured phase.
     pub cpu: Duration,
     /// CPU time of the workers' threads in the whole run.
     pub workers_cpu: Duration,
-    /// Operations in the history.
     pub history_operations: u64,
     /// Per-agent results of a distributed run. The other fields are totals over all agents.
     pub agents: Option<Vec<AgentReport>>,

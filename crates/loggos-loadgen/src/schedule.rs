@@ -64,7 +64,6 @@ impl Schedule {
         self.start.plus((place as f64 * self.spacing_ns) as u64)
     }
 
-    /// When the next operation is due.
     pub(crate) fn next_due(&self) -> Nanos {
         self.time_of(self.next_index)
     }

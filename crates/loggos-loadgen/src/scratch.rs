@@ -63,7 +63,6 @@ impl Scratch {
         Ok(Scratch { folder, _owner: owner, janitor: janitor.ok() })
     }
 
-    /// Where the folder is.
     pub(crate) fn path(&self) -> &Path {
         self.folder.path()
     }

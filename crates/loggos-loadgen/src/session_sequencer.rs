@@ -40,7 +40,6 @@ pub(crate) struct SessionSequencer {
 }
 
 impl SessionSequencer {
-    /// Creates the sequencer for one connection of `workload`.
     pub(crate) fn new(workload: &Workload) -> SessionSequencer {
         let window = (2 * workload.inflight).min(SESSION_WINDOW_MAX);
         // The session window must hold all unanswered appends plus the next one.
@@ -72,7 +71,6 @@ impl SessionSequencer {
         }
     }
 
-    /// The configuration for a new session.
     pub(crate) fn session_config(&self) -> SessionConfig {
         // Without a nonce, a retry after a lost reply opens a second session. The first simply
         // expires, which does not affect a benchmark.

@@ -11,7 +11,6 @@ use super::workload::Workload;
 pub struct Phases {
     /// The load starts (warm-up).
     pub start: Nanos,
-    /// The measured phase starts.
     pub measure_begin: Nanos,
     /// The measured phase ends; nothing new is due from here on.
     pub measure_end: Nanos,
@@ -69,7 +68,6 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// Adds each counter of `other`.
     pub(crate) fn merge(&mut self, other: &Counts) {
         for (sum, more) in self.all_mut().into_iter().zip(other.all()) {
             *sum = sum.saturating_add(more);
@@ -178,7 +176,6 @@ impl Tally {
 pub(crate) struct Snapshot {
     /// The interval's append statistics.
     pub appends: TallySnapshot,
-    /// The interval's read statistics.
     pub reads: TallySnapshot,
     /// The delays from scheduled to actual send time in an open loop, if any.
     pub lag: Option<Box<Latencies>>,

@@ -54,7 +54,6 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between attempts to find a leader.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 
-/// The inputs of a worker thread.
 #[derive(Debug)]
 pub(crate) struct WorkerPlan {
     /// The worker's number, which is unique across the whole load.
@@ -65,7 +64,6 @@ pub(crate) struct WorkerPlan {
     pub connections: Range<usize>,
     /// The workload of all workers together.
     pub workload: Workload,
-    /// The logs that the workload uses.
     pub logs: Arc<[LogId]>,
     /// Where nodes of the cluster can be reached.
     pub addresses: Vec<String>,
@@ -101,11 +99,9 @@ pub enum StartError {
 pub(crate) struct WorkerInterval {
     /// When the interval ended ([`Phases::interval_end`]).
     pub end: Nanos,
-    /// All counts of the worker.
     pub snapshot: Snapshot,
 }
 
-/// What a worker returns.
 #[derive(Debug, Default)]
 pub(crate) struct WorkerResult {
     /// What was counted since the last interval.
@@ -253,7 +249,6 @@ enum Leave {
 struct ConnectionSlot {
     group: GroupId,
     link: RefCell<Link>,
-    /// Wakes the connection's task.
     waker: RefCell<Option<Waker>>,
     woken: Cell<bool>,
     /// When the task found the run to be over. Operations that were due later have not failed.

@@ -23,7 +23,6 @@ use super::workload::Workload;
 /// Why the workers failed to start or to return results.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerPoolError {
-    /// A worker could not start.
     #[error(transparent)]
     Start(#[from] StartError),
     /// A worker's thread could not be made, or has panicked.
@@ -31,11 +30,9 @@ pub enum WorkerPoolError {
     Thread(#[from] ThreadError),
 }
 
-/// The inputs of a worker pool.
 pub(super) struct WorkerPoolPlan<'a> {
     /// The load of all workers together.
     pub workload: &'a Workload,
-    /// The logs that the workload uses.
     pub logs: Arc<[LogId]>,
     /// Where nodes of the cluster can be reached.
     pub addresses: &'a [String],
@@ -43,7 +40,6 @@ pub(super) struct WorkerPoolPlan<'a> {
     pub credentials: &'a Credentials,
     /// Processors that the workers may use.
     pub cpus: usize,
-    /// The I/O backend of the workers.
     pub io: IoBackend,
     /// The workload's connections that this pool drives.
     pub connections: Range<usize>,

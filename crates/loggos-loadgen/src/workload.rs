@@ -73,7 +73,6 @@ impl From<ReadLevel> for loggos_client::ReadLevel {
     }
 }
 
-/// Which nodes reads are sent to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 pub enum ReadFrom {
     /// The leader, over the same connections as the appends.
@@ -91,9 +90,7 @@ pub struct Workload {
     pub connections: usize,
     /// The most operations in flight on each connection.
     pub inflight: usize,
-    /// Records in each append.
     pub records_per_append: usize,
-    /// Bytes of each record.
     pub record_bytes: usize,
     /// How long the measured phase lasts.
     pub duration: Duration,
@@ -105,7 +102,6 @@ pub struct Workload {
     pub append_percent: u8,
     /// How fresh reads must be.
     pub level: ReadLevel,
-    /// Which nodes serve the reads.
     pub read_from: ReadFrom,
     /// Whether every operation is recorded, with unique values.
     pub history: bool,
@@ -158,12 +154,9 @@ impl Default for Workload {
 /// A load that cannot be generated.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum WorkloadError {
-    /// A number out of its range.
     #[error("--{flag} {value} is out of range; give {low} to {high}")]
     Range {
-        /// The name of the flag.
         flag: &'static str,
-        /// The value that was given.
         value: f64,
         /// The minimum allowed value.
         low: f64,
@@ -176,9 +169,7 @@ pub enum WorkloadError {
          {APPEND_BYTES_MAX}; lower --records-per-append or --record-bytes"
     )]
     AppendTooLarge {
-        /// Records in an append.
         records: usize,
-        /// Bytes of a record.
         bytes: usize,
         /// The record block, length prefixes included.
         block: usize,

@@ -28,9 +28,7 @@ use copies::{BadCopy, TextFile, verified};
 
 const FILE: &str = "identity.toml";
 const FOUNDING: &str = "founding.toml";
-/// The identity file and its second copy.
 pub(super) const IDENTITY_FILES: [&str; 2] = [FILE, "identity.copy.toml"];
-/// The founding file and its second copy.
 pub(super) const FOUNDING_FILES: [&str; 2] = [FOUNDING, "founding.copy.toml"];
 const IDENTITY_TEXT: TextFile = TextFile { names: IDENTITY_FILES, damaged: IdentityError::Damaged };
 const FOUNDING_TEXT: TextFile =
@@ -42,7 +40,6 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// The version of the directory's layout and of every format in it.
 const FORMAT_VERSION: u32 = format::FORMAT_VERSION as u32;
 
-/// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// The member's id, which is never reused.
@@ -95,7 +92,6 @@ impl Identity {
     }
 }
 
-/// The parameters of `format`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormatRequest {
     /// The human-readable name of the cluster.
@@ -125,10 +121,8 @@ pub enum IdentityError {
     /// Formatting would destroy existing files.
     #[error("it is not empty (it holds `{0}`): a directory is formatted once, and only when empty")]
     NotEmpty(String),
-    /// The identity is damaged.
     #[error("{FILE} is damaged: {0}")]
     Damaged(String),
-    /// The founding is damaged.
     #[error("{FOUNDING} is damaged: {0}")]
     FoundingDamaged(String),
     /// An older version wrote the directory.
@@ -150,7 +144,6 @@ pub enum IdentityError {
         /// The format that the file states.
         found: u32,
     },
-    /// The request is invalid.
     #[error("{0}")]
     Request(String),
     /// The system refused an operation.
@@ -233,7 +226,6 @@ struct DocumentMember {
 pub struct DataDir;
 
 impl DataDir {
-    /// The folder of a group's log.
     pub fn group_folder(group: GroupId) -> String {
         format!("group-{:04}", group.0)
     }

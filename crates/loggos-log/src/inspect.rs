@@ -37,15 +37,11 @@ const GROUP_PREFIX: &str = "group-";
 /// and not known to be chosen.
 #[derive(Clone, Copy, Debug)]
 pub struct InspectedSlot<'a> {
-    /// The group that the slot belongs to.
     pub group: GroupId,
-    /// The number of the slot.
     pub slot: Slot,
-    /// The ballot of its entry.
     pub ballot: Ballot,
     /// Whether it is known to be chosen.
     pub chosen: bool,
-    /// The segment of its entry.
     pub segment: u64,
     /// The offset of the entry's header in the segment's file.
     pub offset: u64,

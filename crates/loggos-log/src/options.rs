@@ -16,7 +16,6 @@ use crate::format::footer::{SMALL_FOOTER_BYTES_MAX, footer_size};
 use crate::format::headers::BlockLocation;
 use crate::format::slot_layouts::{LAYOUT_BYTES_MAX, layout_bytes_worst};
 
-/// The default size of a segment.
 pub(crate) const SEGMENT_BYTES_DEFAULT: u64 = 64 * MIB as u64;
 /// The largest segment: offsets within a segment fit 32 bits.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 2048 * MIB as u64;

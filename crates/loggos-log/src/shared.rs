@@ -115,7 +115,6 @@ impl Shared {
         join(&self.folder, name)
     }
 
-    /// The path of a segment's file.
     pub(super) fn segment_path(&self, number: u64) -> String {
         join(&self.folder, &segment_name(number))
     }

@@ -23,7 +23,6 @@ use crate::pipes::{Piped, ServedPipes};
 /// How many logs of one thread are opened at a time.
 const OPENING_MAX: usize = 4;
 
-/// A message to the supervisor.
 pub(crate) enum Progress {
     Running(Running),
     /// A group has begun to serve. Group 0 also listens at this address.

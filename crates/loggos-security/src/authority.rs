@@ -85,7 +85,6 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Creates an authority with a new key.
     pub fn generate(cluster: &str, kind: KeyKind) -> Result<Authority, Error> {
         let key = KeyPair::generate_for(match kind {
             KeyKind::EcdsaP256 => &rcgen::PKCS_ECDSA_P256_SHA256,

@@ -200,7 +200,6 @@ pub struct Progress {
     pub depth: usize,
 }
 
-/// The result of an exploration.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// Distinct worlds found, excluding any that a known world already covered.

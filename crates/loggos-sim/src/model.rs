@@ -60,7 +60,6 @@ pub enum Decision {
         first: Position,
         records: u32,
     },
-    /// A session is open.
     SessionOpened(SessionId),
     /// There is a log of that name.
     LogCreated {
@@ -69,7 +68,6 @@ pub enum Decision {
         /// Whether this command has created it.
         created: bool,
     },
-    /// A log was trimmed.
     Trimmed {
         /// The position of its first record; its tail, if it has none.
         first: Position,
@@ -189,7 +187,6 @@ pub(super) struct Model {
     tier: Option<Tier>,
 }
 
-/// A digest of some numbers.
 fn digest(numbers: &[u64]) -> u64 {
     numbers.iter().fold(0, |digest, number| Rng::new(digest ^ *number).next_u64())
 }
@@ -615,7 +612,6 @@ impl Model {
         self.logs.iter().map(|(id, log)| (*id, [log.first.0, log.tail.0, log.fence.0]))
     }
 
-    /// Whether there is such a log.
     pub(super) fn has_log(&self, log: LogId) -> bool {
         self.logs.contains_key(&log)
     }

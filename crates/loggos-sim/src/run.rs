@@ -15,7 +15,6 @@ use crate::parts::history::History;
 use crate::parts::host::HostId;
 use crate::parts::time::Time;
 
-/// The result of a run.
 #[derive(Debug)]
 pub struct Report {
     pub seed: u64,

@@ -21,7 +21,6 @@ pub const NODE: usize = 0;
 pub const SECOND: usize = 1;
 /// A thread of another process: the far end of connections.
 pub const PEER: usize = 2;
-/// The number of threads in a fixture.
 pub const THREADS: usize = 3;
 
 /// How long a thread sleeps when nothing happens.
@@ -31,10 +30,8 @@ const ROUNDS_MAX: usize = 30_000;
 /// The number of eventless rounds that show that no further event is coming.
 const QUIET_ROUNDS: usize = 30;
 
-/// An event of a backend.
 pub(crate) type EventOf<F> = Event<<<F as Fixture>::Io as Net>::Chunk>;
 
-/// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessEnd {
     /// The process is killed with operations in flight, while its host keeps running.
@@ -58,9 +55,7 @@ pub trait Fixture: Sized {
     fn is_available() -> bool {
         true
     }
-    /// Creates the fixture for configuration `world`.
     fn new(world: u64) -> Self;
-    /// The I/O of a thread.
     fn io(&mut self, thread: usize) -> &mut Self::Io;
     /// [`Io::turn`] of a thread. Time passes while it waits.
     fn turn(&mut self, thread: usize, wait: Wait, events: &mut Vec<EventOf<Self>>);
@@ -70,7 +65,6 @@ pub trait Fixture: Sized {
     fn address_of_nobody(&mut self) -> SocketAddr;
     /// A host name that resolves successfully.
     fn known_name(&self) -> String;
-    /// Wakes a thread's event loop.
     fn wake(&mut self, thread: usize);
     /// The process of [`NODE`] ends, and another one starts in its data directory.
     fn restart(&mut self, end: ProcessEnd);

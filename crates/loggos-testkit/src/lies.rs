@@ -25,7 +25,6 @@ pub(crate) fn flushes_late(name: &str) -> bool {
     matches!(file_kind(name), FileKind::Segment(_)) && mutant!(LogReplyBeforeFlush)
 }
 
-/// Whether a flush during startup is skipped.
 pub(crate) fn skips_flush_at_start(name: &str) -> bool {
     match file_kind(name) {
         FileKind::Segment(_) => mutant!(RecoveredNotFlushed),

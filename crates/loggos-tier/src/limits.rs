@@ -8,7 +8,6 @@ use loggos_base::limits::{KIB, MIB};
 pub struct TierLimits {
     /// An upload is cut into objects of about this size, which are written concurrently.
     pub object_bytes: usize,
-    /// The entries in one page of the manifest.
     pub page_entries: usize,
     /// This many indexes of one level are merged into one of the next. At least 2.
     pub merge_width: usize,

@@ -77,7 +77,6 @@ impl Mains {
     }
 }
 
-/// A disk, mounted.
 #[derive(Debug)]
 pub(crate) struct Disk {
     shared: Arc<Shared>,
@@ -146,7 +145,6 @@ impl Disk {
         Disk { shared, mount_point, _scratch: scratch }
     }
 
-    /// Where it is mounted.
     pub(crate) fn path(&self) -> &Path {
         &self.mount_point
     }

@@ -24,7 +24,6 @@ struct Flow {
     dead: Arc<AtomicBool>,
 }
 
-/// The proxies of a cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Proxies {
     /// Where each node listens.

@@ -40,7 +40,6 @@ pub(crate) fn entry_offsets(bytes: &[u8]) -> Vec<u64> {
     blocks.filter(|(_, block)| block.starts_with(b"LgE1")).map(|(offset, _)| offset).collect()
 }
 
-/// Flips a bit in a segment.
 pub(crate) fn flip(data: &Path, segment: u64, offset: u64) {
     flip_file(&segment_path(data, segment), offset);
 }

@@ -19,7 +19,6 @@ pub struct StoreState {
     pub head: Option<HeadInfo>,
     /// The store lacks a head that the group has seen in it, so it is an older copy of the tier.
     pub is_behind: bool,
-    /// The cluster that wrote the head.
     pub head_cluster: Option<ClusterId>,
     /// The highest version of any object, or 0 if the objects were not listed.
     pub newest_version: u64,

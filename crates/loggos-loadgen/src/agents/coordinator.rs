@@ -31,7 +31,6 @@ const HEAD_START: Duration = Duration::from_millis(100);
 /// Allows for two partial intervals: the warm-up and the measured phase need not be whole seconds.
 const PARTIAL_INTERVALS_MAX: u64 = 2;
 
-/// An agent that takes part.
 struct Agent {
     address: String,
     stream: TcpStream,

@@ -286,7 +286,6 @@ fn hand_on(
 }
 
 impl Part {
-    /// Validates the part and returns it.
     fn checked(self: Box<Part>) -> Result<Box<Part>, String> {
         self.workload.clone().validate().map_err(|error| error.to_string())?;
         let Part { workload, connections, addresses, logs } = &*self;

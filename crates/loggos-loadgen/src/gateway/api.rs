@@ -56,7 +56,6 @@ impl Protocol {
     }
 }
 
-/// A request that has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
     #[error("{0}")]

@@ -20,9 +20,7 @@ const READ_SPAN_RECORDS: u64 = 64 * 1024;
 pub(crate) struct Shared {
     /// The number of this worker.
     pub worker: u32,
-    /// The worker's append statistics.
     pub appends: Tally,
-    /// The worker's read statistics.
     pub reads: Tally,
     /// The delay from scheduled to actual send time, in the measured phase of an open loop.
     pub lag: Latencies,

@@ -15,7 +15,6 @@ pub const LISTENING: &str = "listening on ";
 /// Why the null server does not run.
 #[derive(Debug, thiserror::Error)]
 pub enum NullProcessError {
-    /// A system call failed.
     #[error("the null server cannot be started: {0}")]
     System(#[from] io::Error),
     /// The process exited or printed something other than its address.
@@ -23,7 +22,6 @@ pub enum NullProcessError {
     Silent {
         /// The first line that it printed.
         said: String,
-        /// How the process has ended.
         status: ExitStatus,
     },
 }
@@ -67,7 +65,6 @@ impl NullProcess {
         }
     }
 
-    /// The address that it listens on.
     pub fn address(&self) -> &str {
         &self.address
     }

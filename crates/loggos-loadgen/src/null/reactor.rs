@@ -80,7 +80,6 @@ impl NullServer {
         Ok(())
     }
 
-    /// The address that it listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -174,7 +173,6 @@ fn accept(listener: &TcpListener, inboxes: &[Arc<Inbox>], stopping: &AtomicBool)
     }
 }
 
-/// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
 enum End {
     #[error("the client disconnected")]

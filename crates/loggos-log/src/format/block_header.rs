@@ -23,10 +23,8 @@ use super::headers::{
 };
 use crate::options::LogOptions;
 
-/// The offset of the checksum.
 pub(crate) const CHECKSUM_AT: usize = BLOCK_SIZE - 4;
 
-/// The owner of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub incarnation: IncarnationTag,
@@ -132,7 +130,6 @@ impl BlockHeader {
         is_whole.then(|| get_u16(bytes, 4))
     }
 
-    /// Checks that the owner is the expected one.
     pub(crate) fn check_owner(&self, found: &Owner, wanted: &Owner) -> Result<(), String> {
         if found == wanted {
             return Ok(());

@@ -130,7 +130,6 @@ impl CheckpointHeader {
         (self.state_bytes + self.index_bytes) as usize
     }
 
-    /// The size of the whole file.
     pub(crate) fn file_bytes(&self) -> u64 {
         (BLOCK_SIZE + block_align(self.body_bytes())) as u64
     }

@@ -38,7 +38,6 @@ pub enum FileKind {
     Other,
 }
 
-/// The kind of the file with this name.
 pub fn file_kind(name: &str) -> FileKind {
     let base = name.rsplit('/').next().unwrap_or(name);
     match segment_number(base) {
@@ -56,13 +55,10 @@ pub fn file_kind(name: &str) -> FileKind {
 /// The kind of structure that starts in a block of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockKind {
-    /// The header of the segment itself.
     SegmentHeader,
     /// An entry, with its header.
     Entry {
-        /// The size of the value.
         value_size: u32,
-        /// Whether it is a sync entry.
         is_sync: bool,
         /// Its sequence in the log.
         sequence: u64,
@@ -117,5 +113,4 @@ pub fn begins_behind(file: &[u8], path: &str) -> bool {
     number.is_some_and(|number| intact_copies(file).any(|record| record.start.segment > number))
 }
 
-/// The size of an entry's header.
 pub const HEADER_BYTES: usize = ENTRY_HEADER_SIZE;

@@ -23,7 +23,6 @@ pub(crate) fn put_text(block: &mut [u8], at: usize, end: usize, text: &str) {
     block[at..at + size].copy_from_slice(&text.as_bytes()[..size]);
 }
 
-/// The text at the offset `at`.
 pub(crate) fn get_text(block: &[u8], at: usize) -> Result<String, String> {
     let size = get_u32(block, at - 4) as usize;
     let text = block[at..CHECKSUM_AT].get(..size).ok_or("its text has no end")?;

@@ -76,7 +76,6 @@ pub(crate) struct EntryHeader {
 pub(crate) struct SegmentHeader {
     pub location: BlockLocation,
     pub segment_bytes: u64,
-    /// The sequence of the segment's first entry.
     pub first_sequence: u64,
     /// The durable watermark, as in [`EntryHeader`].
     pub durable_sequence: u64,
@@ -322,7 +321,6 @@ impl SegmentHeader {
     }
 }
 
-/// The name of a segment's file.
 pub(crate) fn segment_name(number: u64) -> String {
     format!("segment-{number:016x}.log")
 }

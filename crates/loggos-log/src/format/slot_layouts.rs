@@ -56,7 +56,6 @@ pub(crate) fn layout_bytes(layout: &SlotLayout) -> usize {
     }
 }
 
-/// Checks the invariants of a [`SlotLayout`].
 pub(crate) fn check(layout: &SlotLayout) -> Result<(), &'static str> {
     let spans = &layout.spans;
     if spans.windows(2).any(|pair| pair[0].log >= pair[1].log) {
@@ -83,7 +82,6 @@ pub(crate) fn fits(layout: &SlotLayout, reserved: u32) -> Result<(), String> {
     }
 }
 
-/// How many bytes [`encode_layout`] returns.
 pub fn encoded_layout_bytes(layout: &SlotLayout) -> usize {
     SENT_HEAD_SIZE + layout.spans.len() * SPAN_SIZE + layout.refused.len()
 }

@@ -19,7 +19,6 @@ pub(crate) enum EntryState {
     Replaced,
 }
 
-/// One entry of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct IndexEntry {
     pub slot: Slot,
@@ -86,7 +85,6 @@ impl IndexEntry {
         self.span(log).is_some_and(|span| span.holds(log, position))
     }
 
-    /// The records of one log.
     pub(crate) fn span(&self, log: LogId) -> Option<Span> {
         match &self.more {
             Some(more) => more.span(log).copied(),

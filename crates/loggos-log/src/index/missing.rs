@@ -72,7 +72,6 @@ impl MissingSlots {
         self.version
     }
 
-    /// Whether the log lacks the slot.
     pub(crate) fn has(&self, slot: Slot) -> bool {
         self.first_from(slot).is_some_and(|(first, _)| first == slot)
     }
@@ -88,7 +87,6 @@ impl MissingSlots {
         Some((slot.max(*first), *last))
     }
 
-    /// The number of missing slots from `slot` on.
     pub(crate) fn count_from(&self, slot: Slot) -> u64 {
         let ranges = self.ranges.iter().filter(|(_, last)| *last >= slot);
         ranges.map(|(first, last)| (*first).max(slot).distance_to(*last) + 1).sum()

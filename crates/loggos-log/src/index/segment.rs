@@ -326,7 +326,6 @@ impl Segment {
         self.footer == FooterState::Written && !self.superseded
     }
 
-    /// The offset of the footer in the file.
     pub(crate) fn footer_offset(&self, segment_bytes: u64) -> u64 {
         segment_bytes - u64::from(self.footer_bytes)
     }

@@ -11,12 +11,10 @@ use serde::Serialize;
 use crate::error::Damage;
 use crate::identity::{Identity, Member};
 
-/// A ballot, for reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct BallotReport {
     /// The round; 0 without a ballot.
     pub round: u64,
-    /// The node that owns the ballot.
     pub node: u16,
 }
 
@@ -63,7 +61,6 @@ impl From<&Identity> for IdentityReport {
     }
 }
 
-/// One copy of the promise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PromiseCopyReport {
     /// The sequence number of this promise record; null when the copy is damaged.
@@ -111,7 +108,6 @@ pub struct SegmentReport {
     pub generation: Option<u32>,
     /// Verified entries, sync entries included.
     pub entries: u64,
-    /// How many of the entries are sync entries.
     #[serde(rename = "marks")]
     pub sync_entries: u64,
     /// The lowest slot; null without entries.
@@ -126,7 +122,6 @@ pub struct SegmentReport {
     pub entry_bytes: u64,
     /// Bytes of their values.
     pub value_bytes: u64,
-    /// The state of the index footer.
     pub footer: FooterReport,
     /// The records of each log, from a valid index footer; empty without one.
     pub logs: Vec<LogReport>,
@@ -157,7 +152,6 @@ impl SegmentReport {
     }
 }
 
-/// One file of a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct CheckpointReport {
     /// The file, relative to the data directory.
@@ -190,7 +184,6 @@ pub struct GroupReport {
     /// A truncation by an earlier startup that has not been repaired yet.
     #[serde(rename = "cut")]
     pub truncation: Option<TruncationReport>,
-    /// The number of the group.
     pub group: u16,
     /// Its folder, relative to the data directory.
     pub folder: String,

@@ -10,7 +10,6 @@ use crate::shared::Shared;
 use crate::summary::page_cache::Page;
 use crate::summary::search::{MissingPage, find_pieces};
 
-/// What a read asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadTarget {
     Slot(Slot),
@@ -26,7 +25,6 @@ pub(super) struct PendingRead {
     pub upto: u64,
     /// How many lookups this read has made in the segment `upto`.
     pub lookups: u32,
-    /// The entry that is being read.
     pub entry: Option<LocatedEntry>,
     /// The pieces being read, if a record index makes it unnecessary to read the whole entry.
     pub pieces: Option<PieceRead>,

@@ -119,7 +119,6 @@ impl Scan {
     }
 }
 
-/// The scans of a log.
 #[derive(Default)]
 pub(crate) struct ReadAhead {
     /// Recent reads outside any scan, each with the length of the sequential run that it ends.
@@ -273,7 +272,6 @@ impl ReadAhead {
         }
     }
 
-    /// The read of a chunk has completed.
     pub(crate) fn on_chunk(&mut self, id: u64, event: DiskEvent) {
         self.in_flight.retain(|(other, _)| *other != id);
         for scan in &mut self.scans {

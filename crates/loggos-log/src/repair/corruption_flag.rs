@@ -44,7 +44,6 @@ const DURABLE_AT: usize = CHECKSUM_AT - 8;
 /// The longest description; the rest is cut off.
 const TEXT_BYTES_MAX: usize = DURABLE_AT - TEXT_AT;
 
-/// The content of the flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CorruptionFlag {
     /// What was found, and where.

@@ -158,7 +158,6 @@ pub(crate) struct Scrubber {
 
 /// The outcome of verifying the last read.
 enum Progress {
-    /// There is more to read.
     More,
     /// Every entry of the segment is as it was written.
     Verified,

@@ -136,7 +136,6 @@ enum Transfer {
     Write,
 }
 
-/// How a step of a recycling has ended.
 #[derive(Debug)]
 pub(crate) enum RecyclingStep {
     /// More is to be read or written.

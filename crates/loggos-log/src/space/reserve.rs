@@ -39,7 +39,6 @@ struct Reservation {
     file: Option<FileId>,
 }
 
-/// The two reserve files.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceReserve {
     /// For each file that exists, how many bytes are known to be allocated.

@@ -120,7 +120,6 @@ pub(super) struct Fixture {
     /// The slot of the last snapshot that was reported durable.
     pub snapshot: Option<Slot>,
     pub reads: Vec<(ReadHandle, Result<ReadEntry, ReadError>)>,
-    /// Recoveries that used a checkpoint.
     pub checkpoints_used: u32,
     /// Completions taken since the fixture was created.
     pub events: u32,
@@ -748,7 +747,6 @@ impl Fixture {
         inspect(&mut self.disk, &mut |_| {}).expect("the directory is formatted")
     }
 
-    /// The name of a segment's file.
     pub(super) fn segment(number: u64) -> String {
         format!("{}/{}", folder(), crate::format::headers::segment_name(number))
     }

@@ -64,7 +64,6 @@ enum CheckpointStage {
     SyncFolder,
 }
 
-/// The checkpoint that is being written.
 struct CheckpointWrite {
     header: CheckpointHeader,
     /// The state and the index.
@@ -90,7 +89,6 @@ struct CheckpointWrite {
     reserve: Option<&'static str>,
 }
 
-/// Why a checkpoint is written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CheckpointKind<'a> {
     /// To speed up the next startup, or to let peers remove segments.

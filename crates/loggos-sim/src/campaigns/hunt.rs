@@ -18,7 +18,6 @@ use crate::run::run;
 /// The seed budget for a mutant that the explorer is certain to detect.
 const SEEDS_BEFORE_EXPLORER: u64 = 64;
 
-/// How a mutant was detected.
 #[derive(Clone, Debug)]
 pub enum Detection {
     /// The run of this seed, with its violation.
@@ -27,11 +26,9 @@ pub enum Detection {
     Explorer(usize, String),
 }
 
-/// The result for one mutant.
 #[derive(Clone, Debug)]
 pub struct Hunt {
     pub mutant: Mutant,
-    /// How many seeds were run.
     pub seeds: u64,
     /// How often the bug has changed a decision.
     pub decisions: u64,

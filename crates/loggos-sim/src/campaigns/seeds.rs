@@ -16,7 +16,6 @@ use crate::run::{Report, run};
 /// Totals over many runs.
 #[derive(Debug, Default)]
 pub struct Summary {
-    /// Seeds that have run.
     pub runs: u64,
     pub coverage: Coverage,
     /// Virtual time in seconds.

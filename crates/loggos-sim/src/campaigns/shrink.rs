@@ -12,7 +12,6 @@ pub(crate) const TRIES_MAX: u64 = 400;
 /// The upper bound of the search for the smallest strike and operation counts.
 const NUMBER_MAX: u64 = 1 << 14;
 
-/// The result of shrinking.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shrunk {
     /// The smallest limits with which the seed still fails.

@@ -13,7 +13,6 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// Adds the time of a seed.
     pub fn add(&mut self, time: Duration, seed: u64) {
         let place = self.times.partition_point(|other| *other < (time, seed));
         self.times.insert(place, (time, seed));

@@ -29,7 +29,6 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// The bounds of a plan's nodes.
     pub(crate) fn of(plan: &Plan) -> Bounds {
         let entry = plan.log.entry_bytes_max;
         let peers = plan.nodes;

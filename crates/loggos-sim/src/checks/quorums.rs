@@ -29,7 +29,6 @@ impl Quorums {
         Quorums { votes: BTreeMap::new(), applied: Slot::NONE, reported: vec![Ballot::NONE; nodes] }
     }
 
-    /// Records a message sent by `node`.
     pub(super) fn sent<V>(&mut self, node: NodeId, message: &Message<V>) {
         let ballot = match message {
             Message::Promise { ballot, .. } => *ballot,

@@ -30,7 +30,6 @@ impl Transfers {
         Transfers { proposed: BTreeMap::new(), chosen: vec![Slot::NONE; nodes] }
     }
 
-    /// Records a message from `node` to `to`.
     pub(super) fn sent<V>(&mut self, node: NodeId, to: NodeId, message: &Message<V>) {
         if let Message::Accept { ballot, slot, .. } = message {
             let last = self.proposed.entry((*ballot, to)).or_default();

@@ -51,7 +51,6 @@ impl Values {
         self.logs.keys().copied()
     }
 
-    /// The position of a value.
     pub(super) fn position(&self, value: ValueId) -> Option<Position> {
         self.positions.get(&value).map(|(_, position)| *position)
     }

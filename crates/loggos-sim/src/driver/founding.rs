@@ -24,7 +24,6 @@ use crate::plan::{Plan, Stream};
 const FIRST_REQUEST: Duration = Duration::from_millis(10);
 /// The longest time between two requests.
 const REQUEST_INTERVAL_MAX: Duration = Duration::from_millis(400);
-/// How long a request may wait.
 const REQUEST_WAIT: Duration = Duration::from_secs(1);
 /// The deadline for the founding, which only this module's faults can delay.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(60);

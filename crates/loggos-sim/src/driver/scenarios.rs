@@ -73,7 +73,6 @@ pub(crate) enum Scenario {
 }
 
 impl Scenario {
-    /// The scenario of the cluster's plan.
     pub(crate) fn new(cluster: &mut Cluster) -> Scenario {
         let plan = cluster.plan();
         let classes = [Some(Fault::UnequalDisks), scenario::class_of(plan.seed, plan.faults)];

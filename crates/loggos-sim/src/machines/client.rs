@@ -142,7 +142,6 @@ pub(crate) struct Context<'a> {
     pub coverage: &'a mut Coverage,
 }
 
-/// The location of a client in the cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientLocation {
     pub host: HostId,
@@ -199,7 +198,6 @@ pub(crate) struct SimClient {
 }
 
 impl SimClient {
-    /// The client with this index.
     pub(crate) fn new(
         index: usize,
         location: ClientLocation,

@@ -16,7 +16,6 @@ pub(crate) const RATE_TRUE: u64 = 1_000_000;
 /// The slowest rate: a stopped clock would never wake its node.
 pub(crate) const RATE_MIN: u64 = RATE_TRUE / 100;
 
-/// The clock of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeClock {
     anchor: Time,

@@ -47,7 +47,6 @@ use loggos_base::rng::Rng;
 use loggos_io::Event;
 use loggos_paxos::Role;
 
-/// The phases of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// Nearly everything may fail.
@@ -327,7 +326,6 @@ impl Cluster {
         self.apply_faults(target);
     }
 
-    /// Ends every fault on the target.
     pub(crate) fn end_faults(&mut self, target: FaultTarget) {
         self.faults.heal(target);
         self.apply_faults(target);

@@ -33,7 +33,6 @@ const REPLY_WITHIN: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLLS_MAX: usize = 300;
 
-/// A record that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadRecord {
     pub timestamp_ms: u64,

@@ -161,7 +161,6 @@ impl SimNode {
         self.down = reason;
     }
 
-    /// How often it was started.
     pub(crate) fn starts(&self) -> u64 {
         self.starts
     }

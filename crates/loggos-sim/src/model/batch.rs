@@ -19,7 +19,6 @@ const MAGIC: &[u8] = b"LGB1";
 /// Takes the place of a retention in a command that changes the tier.
 const TIER_MARKER: &[u8] = &[0xff; 24];
 
-/// A command of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command<'a> {
     Append(Append<'a>),
@@ -129,7 +128,6 @@ pub(crate) struct Append<'a> {
 pub(super) struct Bytes<'a>(pub(super) &'a [u8]);
 
 impl<'a> Bytes<'a> {
-    /// The next `size` bytes.
     pub(super) fn take(&mut self, size: usize) -> Result<&'a [u8], String> {
         let (taken, rest) = self.0.split_at_checked(size).ok_or("it ends too early")?;
         self.0 = rest;

@@ -16,7 +16,6 @@ macro_rules! named {
             /// All variants, in the order of reports.
             pub const ALL: &[$enum] = &[$($enum::$variant,)*];
 
-            /// The name in reports.
             pub fn name(self) -> &'static str {
                 match self { $($enum::$variant => $name,)* }
             }
@@ -169,7 +168,6 @@ impl Fault {
     }
 }
 
-/// A set of fault classes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FaultSet(u128);
 

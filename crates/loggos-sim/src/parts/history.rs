@@ -50,7 +50,6 @@ impl KeyCall {
     }
 }
 
-/// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// There is no reply, or the client has given up: it may have an effect, now or later.
@@ -130,7 +129,6 @@ pub enum Request {
     Follow(LogId),
 }
 
-/// A reply as a client has observed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObservedReply {
     pub request: Request,

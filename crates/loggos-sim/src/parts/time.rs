@@ -115,7 +115,6 @@ impl<T> Schedule<T> {
         self.heap.push(Reverse(Scheduled { at, sequence: self.sequence, what }));
     }
 
-    /// Schedules an event after `delay`.
     pub(crate) fn after(&mut self, delay: Duration, what: T) {
         self.at(self.now + delay, what);
     }

@@ -9,7 +9,6 @@ use std::fmt::Write;
 use super::host::HostId;
 use super::time::Time;
 
-/// Entries kept per host.
 const KEPT_PER_HOST: usize = 60;
 
 /// A short entry, which is spelled out only for a report.

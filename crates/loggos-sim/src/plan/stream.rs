@@ -66,7 +66,6 @@ impl Stream {
         rng.next_u64()
     }
 
-    /// The generator of the stream.
     pub(crate) fn rng(self, seed: u64) -> Rng {
         Rng::new(self.seed(seed, 0))
     }

@@ -84,7 +84,6 @@ pub(super) enum Job {
 pub(super) enum Done {
     /// The bytes transferred, or 0.
     Count(u32),
-    /// The file that was opened.
     Opened(OwnedFd),
 }
 

@@ -103,18 +103,12 @@ impl Default for PosixOptions {
 pub enum PosixError {
     /// The data directory cannot be used.
     #[error("cannot use the data directory {path}: {source}")]
-    DataDir {
-        /// The path of the directory.
-        path: String,
-        /// The error of the system call.
-        source: io::Error,
-    },
+    DataDir { path: String, source: io::Error },
     /// The process lacks descriptors or threads.
     #[error("{what}: {source}; see the limits of the process (ulimit -n, ulimit -u)")]
     Setup {
         /// A description of the step that failed.
         what: &'static str,
-        /// The error of the system call.
         source: io::Error,
     },
 }

@@ -36,7 +36,6 @@ impl RecvPool {
         self.free.borrow_mut().pop()
     }
 
-    /// Returns a buffer to the pool.
     pub(crate) fn give_back(&self, buffer: Box<[u8]>) {
         self.free.borrow_mut().push(buffer);
     }

@@ -51,7 +51,6 @@ struct Conn {
     failed: Option<io::Error>,
 }
 
-/// A send in progress.
 struct Sending {
     parts: Vec<SendPart>,
     /// The index of the first part that is not fully sent. `offset` bytes of it have been sent.

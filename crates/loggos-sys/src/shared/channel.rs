@@ -18,7 +18,6 @@ struct Shared {
     /// Whether the receiver may be asleep. If the sender clears this flag, it must wake the
     /// receiver.
     sleeps: AtomicBool,
-    /// The size of all queued values.
     queued_bytes: AtomicUsize,
 }
 

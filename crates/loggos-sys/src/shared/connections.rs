@@ -18,7 +18,6 @@ pub(crate) struct ConnectionTable<C> {
 }
 
 impl<C> ConnectionTable<C> {
-    /// A table for up to `max` connections.
     pub(crate) fn new(max: usize) -> ConnectionTable<C> {
         assert!(max <= 1 << INDEX_BITS, "too many connections");
         ConnectionTable { places: Vec::new(), free: Vec::new(), max, next_serial: 1 }

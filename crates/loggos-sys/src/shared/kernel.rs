@@ -40,9 +40,7 @@ impl fmt::Display for KernelVersion {
 /// The alignment that O_DIRECT needs, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct DirectIoAlignment {
-    /// Alignment of the memory.
     pub memory_bytes: u32,
-    /// Alignment of offsets and lengths.
     pub offset_bytes: u32,
 }
 

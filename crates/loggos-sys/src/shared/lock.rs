@@ -41,18 +41,10 @@ impl DirLock {
 pub enum LockError {
     /// Another process holds the lock.
     #[error("{} is in use by another process: stop that one first", path.display())]
-    InUse {
-        /// The path of the directory.
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     /// The lock file cannot be opened or locked.
     #[error("cannot lock {}: {source}", path.display())]
-    Failed {
-        /// The path of the directory.
-        path: PathBuf,
-        /// The error of the system call.
-        source: std::io::Error,
-    },
+    Failed { path: PathBuf, source: std::io::Error },
 }
 
 /// Locks the directory `path` for this process. Waits up to three seconds for the last operations

@@ -102,7 +102,6 @@ pub enum Dispatched {
     Asleep(WakeTarget),
 }
 
-/// How to wake a thread.
 pub enum WakeTarget {
     /// Send a `MSG_RING` to the ring with this descriptor.
     Ring(RawFd),

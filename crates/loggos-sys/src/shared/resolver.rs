@@ -22,7 +22,6 @@ const NAMES_MAX: usize = 16;
 /// abandoned requests.
 const WAITING_MAX: usize = 256;
 
-/// The result of a look-up.
 pub type Found = Result<Vec<SocketAddr>, String>;
 
 /// The results waiting for one event loop. There is at most one for each of its requests.

@@ -24,7 +24,6 @@ pub const FILES_MAX: usize = 1024;
 
 /// Access rights of files: the owner writes, the group may read.
 const FILE_MODE: u32 = 0o640;
-/// Access rights of folders.
 const FOLDER_MODE: u32 = 0o750;
 
 /// Ids are unique in the process, so that open files can move to another thread's storage.
@@ -163,7 +162,6 @@ pub(crate) fn check_folder(folder: &str) -> io::Result<&str> {
     if folder.is_empty() { Ok(".") } else { check_name(folder) }
 }
 
-/// The flags of `openat` for `options`.
 pub(crate) fn open_flags(options: FileOptions) -> OFlags {
     let direct = OFlags::DIRECT | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     match options {

@@ -69,7 +69,6 @@ pub enum BaselineError {
     /// A system call failed.
     #[error("cannot measure the hardware baseline: {0}")]
     Io(#[from] io::Error),
-    /// A disk operation failed.
     #[error("cannot measure the hardware baseline: {0}")]
     Disk(#[from] loggos_io::DiskError),
 }
@@ -86,7 +85,6 @@ impl BaselineError {
 pub struct Latency {
     /// The number of measured operations.
     pub count: u64,
-    /// The median in microseconds.
     pub us_p50: f64,
     /// The 99th percentile in microseconds.
     pub us_p99: f64,

@@ -66,7 +66,6 @@ pub struct Filesystem {
     pub in_container: bool,
     /// Bytes free for this process.
     pub free_bytes: u64,
-    /// The size in bytes.
     pub total_bytes: u64,
 }
 
@@ -81,11 +80,8 @@ pub struct BlockDevice {
     pub write_cache: Option<String>,
     /// Whether one write can be made durable by itself (force unit access).
     pub fua: Option<bool>,
-    /// Whether it is a rotating disk.
     pub rotational: Option<bool>,
-    /// The physical block size in bytes.
     pub physical_block_bytes: Option<u64>,
-    /// The logical block size in bytes.
     pub logical_block_bytes: Option<u64>,
     /// The I/O scheduler in use.
     pub scheduler: Option<String>,
@@ -102,9 +98,7 @@ pub struct HostReport {
     pub ring: RingProbe,
     /// The number of processors that this process may use.
     pub cpus: usize,
-    /// The name of the processor.
     pub cpu_model: Option<String>,
-    /// Main memory in bytes.
     pub memory_bytes: u64,
     /// The limit of locked memory in bytes; absent when there is none.
     pub memlock_bytes: Option<u64>,

@@ -122,7 +122,6 @@ pub(super) struct Write {
     pub token: Token,
     pub file: FileId,
     pub offset: u64,
-    /// The number of bytes to write.
     pub length: u32,
     pub sync: Sync,
     /// Owns the memory that `iovecs` points to.
@@ -188,12 +187,10 @@ impl OpSlab {
         op
     }
 
-    /// The number of operations in the slab.
     pub(super) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
-    /// The number of [`Op::Lent`] entries in the slab.
     pub(super) fn lent_count(&self) -> usize {
         self.slots.iter().filter(|slot| matches!(slot.op, Some(Op::Lent { .. }))).count()
     }

@@ -11,7 +11,6 @@ use super::{
     EventOf, Fixture, NODE, PEER, ROUNDS_MAX, SECOND, expect_quiet, panics, step, turn_until,
 };
 
-/// One end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct End {
     thread: usize,

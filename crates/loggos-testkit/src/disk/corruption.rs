@@ -72,13 +72,11 @@ impl Region {
     }
 }
 
-/// Where a bit was flipped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flipped {
     pub file: String,
     /// The byte's offset in the file.
     pub offset: u64,
-    /// Which bit of the byte.
     pub bit: u32,
     /// The offset of the enclosing structure, as a checksum error would report it.
     pub structure: u64,

@@ -77,13 +77,11 @@ impl DiskTiming {
     };
 }
 
-/// Parameters of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskOptions {
     pub faults: DiskFaults,
     /// The disk's latencies and throughput.
     pub timing: DiskTiming,
-    /// The disk's capacity, in bytes.
     pub capacity_bytes: u64,
     /// Files open at once; more are refused with EMFILE.
     pub files_max: usize,
@@ -181,7 +179,6 @@ pub mod names {
     pub const FLUSH_ERROR: &str = "disk: flush error";
     /// Opens and renames that failed.
     pub const NAME_ERROR: &str = "disk: open or rename error";
-    /// Writes that were short.
     pub const SHORT_WRITE: &str = "disk: short write";
     /// Writes acknowledged and not stored.
     pub(crate) const LOST_WRITE: &str = "disk: lost write";
@@ -195,7 +192,6 @@ pub mod names {
     /// Crashes of the process.
     pub(crate) const KILLED: &str = "disk: process killed";
     pub(crate) const POWER_LOSS: &str = "disk: power loss";
-    /// Operations in flight at a crash.
     pub(crate) const IN_FLIGHT: &str = "disk: operation in flight at a crash";
     /// Blocks not flushed and lost at a power loss.
     pub const BLOCKS_LOST: &str = "disk: unflushed block lost";
@@ -205,35 +201,25 @@ pub mod names {
     pub const BLOCKS_TORN: &str = "disk: block torn";
     /// Names lost at a power loss.
     pub const NAMES_LOST: &str = "disk: name lost";
-    /// Bits flipped in an entry's header.
     pub(crate) const FLIP_HEADER: &str = "disk: bit flip in an entry header";
-    /// Bits flipped in a value.
     pub(crate) const FLIP_PAYLOAD: &str = "disk: bit flip in a value";
     /// Bits flipped in the padding after a value.
     pub(crate) const FLIP_PADDING: &str = "disk: bit flip in padding";
-    /// Bits flipped in a segment's header.
     pub(crate) const FLIP_SEGMENT: &str = "disk: bit flip in a segment header";
-    /// Bits flipped in an index footer.
     pub(crate) const FLIP_FOOTER: &str = "disk: bit flip in an index footer";
-    /// Bits flipped in one copy of the promise.
     pub(crate) const FLIP_PROMISE: &str = "disk: bit flip in a promise";
-    /// Bits flipped in the identity.
     pub(crate) const FLIP_IDENTITY: &str = "disk: bit flip in the identity";
-    /// Bits flipped in a checkpoint.
     pub(crate) const FLIP_CHECKPOINT: &str = "disk: bit flip in a checkpoint";
     pub(crate) const CHECKPOINT_LOST: &str = "disk: checkpoint lost";
     /// Checkpoints overwritten by others.
     pub(crate) const CHECKPOINT_STALE: &str = "disk: checkpoint replaced by another";
-    /// Bits flipped in the last entry of the log.
     pub(crate) const FLIP_TAIL: &str = "disk: bit flip in the last entry";
     /// Bits flipped where nothing was written.
     pub(crate) const FLIP_BLANK: &str = "disk: bit flip in blank space";
     /// Blocks that cannot be read any more.
     pub(crate) const UNREADABLE: &str = "disk: unreadable block";
-    /// Blocks turned to zeros.
     pub(crate) const ZEROED: &str = "disk: zeroed block";
     pub(crate) const WIPED: &str = "disk: wiped";
-    /// Old copies put back.
     pub(crate) const COPY_RESTORED: &str = "disk: old copy put back";
 
     /// Every fault counter, so that coverage reports can list the unused ones.

@@ -17,7 +17,6 @@ use crate::lies;
 /// How much longer a straggler takes.
 const STRAGGLER_FACTOR: u32 = 10;
 
-/// A write of a file.
 pub(super) struct Write {
     pub file: FileId,
     pub offset: u64,
@@ -258,7 +257,6 @@ impl SimDisk {
         }
     }
 
-    /// The inode behind a handle.
     pub(super) fn inode(&self, file: FileId) -> io::Result<Inode> {
         self.handles.get(&file.0).map(|handle| handle.inode).ok_or_else(ebadf)
     }
@@ -321,7 +319,6 @@ impl SimDisk {
         DiskEvent { token, result, buffer }
     }
 
-    /// The name of an open file.
     pub(super) fn name(&self, file: FileId) -> &str {
         self.handles.get(&file.0).map_or("a closed file", |handle| &handle.name)
     }

@@ -16,7 +16,6 @@ use super::ops::Op;
 pub enum Milestone {
     /// A file gets its final name.
     Rename,
-    /// A folder is flushed.
     FolderSync,
     /// The second copy of a promise is written: the first one is durable.
     SecondPromiseCopy,

@@ -16,7 +16,6 @@ impl SimDisk {
         self.options.files_max = count;
     }
 
-    /// The number of open files.
     pub fn open_files(&self) -> usize {
         self.handles.len()
     }

@@ -359,7 +359,6 @@ impl Cache {
         self.folder(folder)?.names.get(name).copied().ok_or(Errno::NOENT)
     }
 
-    /// The names in a folder.
     pub(crate) fn list(&mut self, folder: Ino) -> Result<Vec<(String, Ino)>, Errno> {
         let names = self.folder(folder)?.names.iter();
         Ok(names.map(|(name, ino)| (name.clone(), *ino)).collect())

@@ -33,7 +33,6 @@ pub(crate) struct RestoredCheckpoint {
     pub missing: MissingSlots,
 }
 
-/// The checkpoints of a log.
 pub(crate) struct Checkpoints<'a> {
     folder: &'a str,
     options: &'a LogOptions,

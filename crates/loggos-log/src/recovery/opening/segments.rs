@@ -4,7 +4,6 @@ use loggos_base::{Ballot, Checksum, Slot};
 
 use crate::index::segment::{PositionSummary, SegmentOutline};
 
-/// A segment of the chain.
 pub(crate) struct FoundSegment {
     pub number: u64,
     pub generation: u32,
@@ -20,7 +19,6 @@ pub(crate) struct FoundSegment {
     pub last: Checksum,
 }
 
-/// The index footer of a segment.
 pub(crate) struct FoundIndex {
     pub outline: SegmentOutline,
     pub positions: PositionSummary,

@@ -23,7 +23,6 @@ use crate::index::segment::SegmentOutline;
 use crate::options::LogOptions;
 use crate::summary::merge::CHUNK_PAGES;
 
-/// The summary files of a log.
 pub(super) struct FoundSummaries {
     pub files: BTreeSet<SummaryId>,
     /// By number, the outline of every segment that those files cover.

@@ -69,7 +69,6 @@ impl Habits {
         }
     }
 
-    /// The habits of the client with this index.
     pub(super) fn of(plan: &Plan, index: usize, has_session: bool) -> Habits {
         let has = |class: Fault| plan.faults.has(class);
         let trims_logs = has(Fault::LogTrimmed);

@@ -16,7 +16,6 @@ pub(super) struct KnownLog {
     pub tail_of_connection: Position,
 }
 
-/// The logs of one client.
 pub(super) struct KnownLogs {
     group: GroupId,
     group_count: u16,

@@ -29,7 +29,6 @@ pub(super) struct Queued {
     pub operation: usize,
 }
 
-/// A session and its appends.
 pub(super) struct SessionQueue {
     pub queue: AppendQueue<Queued>,
     /// When the appends that were refused are sent again.
@@ -85,7 +84,6 @@ impl SessionQueue {
     }
 }
 
-/// The records of an append.
 pub(super) fn records(operation: &Operation) -> Vec<NewRecord> {
     let Kind::Append { first, records, size, .. } = &operation.kind else { return Vec::new() };
     let value = |index| ValueId { number: first.number + index, ..*first };

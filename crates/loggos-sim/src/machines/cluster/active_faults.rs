@@ -35,7 +35,6 @@ impl ActiveFaults {
         amounts.first_key_value().map(|(_, amount)| *amount)
     }
 
-    /// Ends all faults on the target.
     pub(super) fn heal(&mut self, target: FaultTarget) {
         self.amounts.remove(&target);
     }

@@ -22,7 +22,6 @@ use crate::parts::host::HostId;
 /// The maximum number of bytes that one write accepts.
 const WRITE_BYTES_MAX: usize = 64 * 1024;
 
-/// One end of a connection.
 #[derive(Debug, Default)]
 struct End {
     connected: bool,
@@ -56,7 +55,6 @@ struct Lookup {
     waker: Option<Waker>,
 }
 
-/// A command of a task.
 #[derive(Debug)]
 enum Command {
     LookUp(LookupId, String),

@@ -60,7 +60,6 @@ pub(super) enum Report {
     Complaint(String),
 }
 
-/// How a call ended.
 #[derive(Clone, Debug)]
 pub(super) enum Ended {
     Appended(Position),

@@ -253,7 +253,6 @@ pub(crate) struct LogProgress {
 /// much as a checkpoint.
 const COMPARE_INTERVAL_SLOTS: u64 = 32;
 
-/// The server of one group.
 pub(crate) struct GroupServer {
     server: Server,
     tier_worker: TierWorker,

@@ -13,7 +13,6 @@ pub(crate) enum OwnDisk {
     In(usize),
 }
 
-/// The wrong disk of a node.
 pub(crate) struct WrongDisk {
     own: OwnDisk,
     is_older_copy: bool,

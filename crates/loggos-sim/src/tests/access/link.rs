@@ -17,7 +17,6 @@ use crate::parts::host::{HostId, address_of};
 
 const INFLIGHT_MAX: usize = 16;
 
-/// How a request has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Appended(Position),

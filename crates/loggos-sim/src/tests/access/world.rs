@@ -27,7 +27,6 @@ pub(super) const CLUSTER: &str = "access";
 pub(super) const NODES: usize = 3;
 const SEGMENT_BYTES: u64 = 256 * KIB as u64;
 const ENTRY_BYTES_MAX: usize = 16 * KIB;
-/// The duration of one turn.
 const TURN: Duration = Duration::from_micros(20);
 
 pub(super) fn root_secret() -> Secret {

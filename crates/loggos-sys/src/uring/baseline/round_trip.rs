@@ -17,7 +17,6 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use super::super::host::read_line;
 use super::{SAMPLES_MAX, STALL_MAX};
 
-/// Bytes of one message.
 const MESSAGE_BYTES: usize = 64;
 
 type Samples = io::Result<Vec<Duration>>;
