@@ -8,4 +8,6 @@
 
 pub mod posix;
 pub mod shared;
+#[cfg(test)]
+mod tests;
 pub mod uring;

@@ -63,13 +63,11 @@ const DRAIN_MAX: Duration = Duration::from_secs(10);
 pub struct PosixOptions {
     /// Receive buffers shared by all connections.
     pub recv_buffers: usize,
-    /// Size of one receive buffer in bytes.
     pub recv_buffer_bytes: usize,
     /// The maximum number of open connections, at most 65536.
     pub connections_max: usize,
     /// The length of the kernel's queue of connections waiting to be accepted.
     pub listen_backlog: i32,
-    /// The options applied to every socket.
     pub sockets: SocketOptions,
     /// Whether a durable write uses `RWF_DSYNC` or a separate flush.
     pub log_sync: LogSync,
@@ -101,7 +99,6 @@ impl Default for PosixOptions {
 /// Why a [`Posix`] cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum PosixError {
-    /// The data directory cannot be used.
     #[error("cannot use the data directory {path}: {source}")]
     DataDir { path: String, source: io::Error },
     /// The process lacks descriptors or threads.
@@ -240,13 +237,6 @@ impl Posix {
     pub fn set_migration_endpoint(&mut self, endpoint: MigrationEndpoint) {
         endpoint.attach(0, self.waker());
         self.migration = Some(endpoint);
-    }
-
-    /// Notifies the accepting thread that this thread is ready to receive connections.
-    pub fn start_serving(&mut self) {
-        if let Some(endpoint) = &self.migration {
-            endpoint.start_serving();
-        }
     }
 
     /// Takes over the connections that other threads have sent.

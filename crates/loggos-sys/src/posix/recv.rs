@@ -18,7 +18,6 @@ pub(super) struct RecvPool {
 }
 
 impl RecvPool {
-    /// Allocates `count` buffers of `buffer_bytes` each.
     pub(crate) fn new(count: usize, buffer_bytes: usize) -> Rc<RecvPool> {
         assert!(count > 0 && buffer_bytes > 0, "{count} receive buffers of {buffer_bytes} bytes");
         let free = (0..count).map(|_| vec![0; buffer_bytes].into()).collect();

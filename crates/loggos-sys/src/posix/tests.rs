@@ -1,7 +1,6 @@
 //! Tests of the backend without io_uring on the real kernel, with real files, sockets and threads.
 
 mod conformance;
-mod death;
 mod disk;
 mod faults;
 mod sockets;

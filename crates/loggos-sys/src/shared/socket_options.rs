@@ -16,7 +16,6 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_COUNT: u32 = 3;
 
-/// The options applied to every socket.
 #[derive(Clone, Copy, Debug)]
 pub struct SocketOptions {
     /// See the field of the same name in [`crate::uring::UringOptions`].

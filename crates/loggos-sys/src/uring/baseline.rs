@@ -74,7 +74,6 @@ pub enum BaselineError {
 }
 
 impl BaselineError {
-    /// Wraps an error from creating the backend.
     pub fn backend(error: impl std::fmt::Display) -> BaselineError {
         BaselineError::Backend(error.to_string())
     }
@@ -83,7 +82,6 @@ impl BaselineError {
 /// Latencies of one kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Latency {
-    /// The number of measured operations.
     pub count: u64,
     pub us_p50: f64,
     /// The 99th percentile in microseconds.

@@ -249,7 +249,6 @@ fn direct_io_works(path: &Path) -> bool {
     rustix::fs::open(file.path(), flags, Mode::empty()).is_ok()
 }
 
-/// The block device of the file system of `path`.
 pub(crate) fn device_of(path: &Path) -> Option<BlockDevice> {
     let number = rustix::fs::stat(path).ok()?.st_dev;
     let (major, minor) = (rustix::fs::major(number), rustix::fs::minor(number));

@@ -5,7 +5,6 @@
 
 mod busy;
 mod conformance;
-mod death;
 mod disk;
 mod faults;
 mod flood;

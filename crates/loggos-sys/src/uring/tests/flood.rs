@@ -16,7 +16,6 @@ use crate::uring::{RecvChunk, Uring, UringOptions};
 
 /// Connections that send as fast as they can.
 const CONNECTIONS: usize = 24;
-/// The number of bytes that each connection sends.
 const BYTES_EACH: usize = 2 * MIB;
 /// The number of log writes during the flood, with two in flight.
 const WRITES: u64 = 200;

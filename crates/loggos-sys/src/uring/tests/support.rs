@@ -1,8 +1,6 @@
-//! Helpers of the tests, here and in `posix/`.
+//! Helpers of the tests of both backends.
 
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
 
 use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::{BlockBuf, BlockPool};
@@ -37,46 +35,22 @@ pub(crate) fn ring_or_skip() -> Option<()> {
     }
 }
 
-/// The environment variable that passes the data directory to a child process.
-pub(crate) const CHILD_DIR: &str = "LOGGOS_TEST_CHILD_DIR";
-/// The line that a child prints once its writes are in flight.
-pub(crate) const READY: &str = "the writes are in flight";
-
-/// Starts the test `child_process_to_be_killed` of a module in a process of its own, waits until
-/// its writes are in flight, kills it, and waits for its end. Returns the line that it has printed.
-pub(crate) fn kill_a_child_with_writes_in_flight(module: &str, dir: &Path) -> String {
-    let mut child = Command::new(std::env::current_exe().unwrap())
-        .arg(format!("{module}::child_process_to_be_killed"))
-        .args(["--exact", "--ignored", "--nocapture", "--test-threads=1"])
-        .env(CHILD_DIR, dir)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("this very test program can be started");
-    let output = BufReader::new(child.stdout.take().unwrap());
-    let ready = output.lines().map_while(Result::ok).find(|line| line.contains(READY));
-    child.kill().unwrap();
-    child.wait().unwrap();
-    ready.expect("the child has said that its writes are in flight")
-}
-
-/// Creates a ring with `dir` as its data directory.
 pub(super) fn ring_in(dir: &TempDir, options: UringOptions) -> Uring {
     Uring::new(Some(dir.path()), options).expect("io_uring works here")
 }
 
 /// Creates a file of `bytes` zeros. Like a log segment, it is written rather than just reserved.
-pub(super) fn zeroed_file(uring: &mut Uring, name: &str, bytes: usize) -> FileId {
+pub(crate) fn zeroed_file(storage: &mut impl Storage, name: &str, bytes: usize) -> FileId {
     const STEP: usize = 1 << 20;
-    let file = uring.open(name, FileOptions::CreateNew).expect("the file can be made");
+    let file = storage.open(name, FileOptions::CreateNew).expect("the file can be made");
     let mut zeros = BlockPool::new(0).take(STEP);
     zeros.fill(0);
     for offset in (0..bytes).step_by(STEP) {
         let length = STEP.min(bytes - offset);
-        uring.write_at(file, offset as u64, &zeros, length).expect("the disk has room");
+        storage.write_at(file, offset as u64, &zeros, length).expect("the disk has room");
     }
-    uring.sync(file).expect("the file can be flushed");
-    uring.sync_folder("").expect("the folder can be flushed");
+    storage.sync(file).expect("the file can be flushed");
+    storage.sync_folder("").expect("the folder can be flushed");
     file
 }
 
