@@ -74,23 +74,21 @@ macro_rules! delegate_storage {
     };
 }
 
-/// Implements `Storage`, `Disk` and `Clock` for `Wrapper<'_, I>` by delegating to its field
-/// `io: &mut I`.
+/// Implements [`Disk`](crate::Disk) for a type by delegating to one of its fields. If `then` names
+/// a method of the type, it is called after each operation is started.
 #[doc(hidden)]
 #[macro_export]
-macro_rules! delegate_disk_and_clock {
-    ($wrapper:ident) => {
+macro_rules! delegate_disk {
+    (impl[$($generics:tt)*] $type:ty, $disk:ident: $inner:ty $(, then $then:ident)?) => {
         const _: () = {
-            use $crate::{BlockBuf, Clock, Disk, FileId, FileOptions};
-            use $crate::{Instant, Sync, Token, WritePart};
+            use $crate::{BlockBuf, Disk, FileId, FileOptions, Sync, Token, WritePart};
 
-    $crate::delegate_storage!(impl[I: Io] $wrapper<'_, I>, |own| *own.io);
-
-            impl<I: Io> Disk for $wrapper<'_, I> {
-                const WRITE_PARTS_MAX: usize = I::WRITE_PARTS_MAX;
+            impl<$($generics)*> Disk for $type {
+                const WRITE_PARTS_MAX: usize = <$inner>::WRITE_PARTS_MAX;
 
                 fn read(&mut self, token: Token, file: FileId, at: u64, to: BlockBuf, size: usize) {
-                    self.io.read(token, file, at, to, size);
+                    self.$disk.read(token, file, at, to, size);
+                    $(self.$then();)?
                 }
 
                 fn write(
@@ -101,55 +99,74 @@ macro_rules! delegate_disk_and_clock {
                     parts: Vec<WritePart>,
                     sync: Sync,
                 ) {
-                    self.io.write(token, file, offset, parts, sync);
+                    self.$disk.write(token, file, offset, parts, sync);
+                    $(self.$then();)?
                 }
 
                 fn allocate(&mut self, token: Token, file: FileId, length: u64) {
-                    self.io.allocate(token, file, length);
+                    self.$disk.allocate(token, file, length);
+                    $(self.$then();)?
                 }
 
                 fn allocate_ahead(&mut self, token: Token, file: FileId, length: u64) {
-                    self.io.allocate_ahead(token, file, length);
+                    self.$disk.allocate_ahead(token, file, length);
+                    $(self.$then();)?
                 }
 
                 fn flush(&mut self, token: Token, file: FileId) {
-                    self.io.flush(token, file);
+                    self.$disk.flush(token, file);
+                    $(self.$then();)?
                 }
 
                 fn open_async(&mut self, token: Token, name: &str, options: FileOptions) {
-                    self.io.open_async(token, name, options);
+                    self.$disk.open_async(token, name, options);
+                    $(self.$then();)?
                 }
 
                 fn rename_async(&mut self, token: Token, from: &str, to: &str) {
-                    self.io.rename_async(token, from, to);
+                    self.$disk.rename_async(token, from, to);
+                    $(self.$then();)?
                 }
 
                 fn remove_async(&mut self, token: Token, name: &str) {
-                    self.io.remove_async(token, name);
+                    self.$disk.remove_async(token, name);
+                    $(self.$then();)?
                 }
 
                 fn sync_folder_async(&mut self, token: Token, folder: &str) {
-                    self.io.sync_folder_async(token, folder);
+                    self.$disk.sync_folder_async(token, folder);
+                    $(self.$then();)?
                 }
 
                 fn free_bytes(&self) -> std::io::Result<u64> {
-                    self.io.free_bytes()
-                }
-            }
-
-            impl<I: Io> Clock for $wrapper<'_, I> {
-                fn now(&self) -> Instant {
-                    self.io.now()
-                }
-
-                fn measure(&self) -> Instant {
-                    self.io.measure()
-                }
-
-                fn time_of_day_ms(&self) -> u64 {
-                    self.io.time_of_day_ms()
+                    self.$disk.free_bytes()
                 }
             }
         };
+    };
+}
+
+/// Implements `Storage`, `Disk` and `Clock` for `Wrapper<'_, I>` by delegating to its field
+/// `io: &mut I`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! delegate_disk_and_clock {
+    ($wrapper:ident) => {
+        $crate::delegate_storage!(impl[I: Io] $wrapper<'_, I>, |own| *own.io);
+        $crate::delegate_disk!(impl[I: Io] $wrapper<'_, I>, io: I);
+
+        impl<I: Io> $crate::Clock for $wrapper<'_, I> {
+            fn now(&self) -> $crate::Instant {
+                self.io.now()
+            }
+
+            fn measure(&self) -> $crate::Instant {
+                self.io.measure()
+            }
+
+            fn time_of_day_ms(&self) -> u64 {
+                self.io.time_of_day_ms()
+            }
+        }
     };
 }

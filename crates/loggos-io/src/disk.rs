@@ -3,8 +3,8 @@
 //!
 //! Names are relative to the data directory, with `/` between folders.
 
+use std::io;
 use std::path::{Component, Path};
-use std::{fmt, io};
 
 use loggos_base::{Batch, BlockBuf};
 
@@ -91,7 +91,8 @@ impl WritePart {
 /// Why a disk operation has failed. Any failed write or flush of the log ends the process, because
 /// the disk's contents are unknown afterwards. The kind of the error decides only the message and
 /// the exit code.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{what}: {source}")]
 pub struct DiskError {
     /// The operation and its file.
     pub what: String,
@@ -120,18 +121,6 @@ pub fn is_full(error: &io::Error) -> bool {
 /// Like [`DiskError::is_out_of_files`], for the errors of a [`Storage`].
 pub fn is_out_of_files(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
-}
-
-impl fmt::Display for DiskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.what, self.source)
-    }
-}
-
-impl std::error::Error for DiskError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.source)
-    }
 }
 
 /// The completion of a [`Disk`] operation.

@@ -7,7 +7,6 @@
 mod lineage;
 mod upkeep;
 
-use std::fmt;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -209,7 +208,8 @@ impl RecordBlock {
 }
 
 /// Why a job has failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
 pub struct TierError {
     pub kind: TierErrorKind,
     /// Names the object and the cause.
@@ -227,11 +227,3 @@ pub enum TierErrorKind {
     /// The store is out of space, so retrying from another member would not help.
     Full,
 }
-
-impl fmt::Display for TierError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for TierError {}

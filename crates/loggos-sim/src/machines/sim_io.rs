@@ -8,11 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
-use loggos_base::{BlockBuf, GroupId, Instant};
-use loggos_io::{
-    Clock, ConnId, Disk, Event, FileId, FileOptions, Io, LookupId, MIGRATION_BYTES_MAX, Net,
-    SendPart, Sync, Token, Wait, WritePart,
-};
+use loggos_base::{GroupId, Instant};
+use loggos_io::{Clock, ConnId, Event, Io, LookupId, MIGRATION_BYTES_MAX, Net, SendPart, Wait};
 use loggos_log::group_of_token;
 use loggos_testkit::disk::SimDisk;
 
@@ -174,43 +171,4 @@ impl Net for SimIo {
 }
 
 loggos_io::delegate_storage!(SimIo, disk);
-
-impl Disk for SimIo {
-    fn read(&mut self, token: Token, file: FileId, offset: u64, buffer: BlockBuf, length: usize) {
-        self.disk.read(token, file, offset, buffer, length);
-    }
-    fn write(
-        &mut self,
-        token: Token,
-        file: FileId,
-        offset: u64,
-        parts: Vec<WritePart>,
-        sync: Sync,
-    ) {
-        self.disk.write(token, file, offset, parts, sync);
-    }
-    fn allocate(&mut self, token: Token, file: FileId, length: u64) {
-        self.disk.allocate(token, file, length);
-    }
-    fn allocate_ahead(&mut self, token: Token, file: FileId, length: u64) {
-        self.disk.allocate_ahead(token, file, length);
-    }
-    fn flush(&mut self, token: Token, file: FileId) {
-        self.disk.flush(token, file);
-    }
-    fn open_async(&mut self, token: Token, name: &str, options: FileOptions) {
-        self.disk.open_async(token, name, options);
-    }
-    fn rename_async(&mut self, token: Token, from: &str, to: &str) {
-        self.disk.rename_async(token, from, to);
-    }
-    fn remove_async(&mut self, token: Token, name: &str) {
-        self.disk.remove_async(token, name);
-    }
-    fn free_bytes(&self) -> io::Result<u64> {
-        self.disk.free_bytes()
-    }
-    fn sync_folder_async(&mut self, token: Token, folder: &str) {
-        self.disk.sync_folder_async(token, folder);
-    }
-}
+loggos_io::delegate_disk!(impl[] SimIo, disk: SimDisk);
