@@ -35,6 +35,7 @@ use loggos_client::blocking::Client;
 use loggos_client::{ClientConnection, Incoming, Welcome};
 use loggos_client::{ClientOptions, ReadLevel, ReadOptions, RefuseReason};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use serde_json::Value;
 
 pub(crate) use secure::{inherit, spawn};
 pub(crate) use settings::{number, scaled, skip};
@@ -57,6 +58,28 @@ pub(crate) fn loggos() -> Command {
 pub(crate) fn run(args: &[&str]) -> Output {
     let output = loggos().args(args).stdin(Stdio::null()).output();
     output.expect("the binary can be started")
+}
+
+/// The standard output of a command, which must have succeeded.
+pub(crate) fn stdout(output: &Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout.clone()).expect("the output is text")
+}
+
+pub(crate) fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+pub(crate) fn json_output(output: &Output) -> Value {
+    serde_json::from_str(&stdout(output)).expect("one JSON object")
+}
+
+pub(crate) fn json_lines(output: &Output) -> Vec<Value> {
+    stdout(output).lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+}
+
+pub(crate) fn signal(child: &Child, signal: Signal) {
+    kill_process(Pid::from_child(child), signal).expect("our own child can be signalled");
 }
 
 /// Idle nodes of a test leave the disk to the others.
@@ -138,6 +161,10 @@ pub(crate) fn free_ports(count: usize) -> Vec<u16> {
     free
 }
 
+pub(crate) fn free_address() -> String {
+    format!("127.0.0.1:{}", free_ports(1)[0])
+}
+
 #[derive(Debug)]
 pub(crate) struct NodeProcess {
     pub id: u16,
@@ -181,9 +208,21 @@ impl NodeProcess {
         self.signal(Signal::TERM);
     }
 
-    fn signal(&self, signal: Signal) {
-        let id = Pid::from_raw(self.process_id() as i32).expect("a process has a number");
-        kill_process(id, signal).expect("our own child can be signalled");
+    fn signal(&self, kind: Signal) {
+        signal(self.child.as_ref().expect("the node runs"), kind);
+    }
+
+    /// The binary under test, in the node's network namespace.
+    fn program(&self) -> Command {
+        match &self.netns {
+            None => loggos(),
+            // Becomes the command: the child's number is the node's.
+            Some(netns) => {
+                let mut ip = Command::new("ip");
+                ip.args(["netns", "exec", netns, env!("CARGO_BIN_EXE_loggos")]);
+                ip
+            }
+        }
     }
 
     /// What the node has logged so far.
@@ -218,6 +257,10 @@ impl NodeProcess {
     }
 }
 
+pub(crate) fn patient_options() -> ClientOptions {
+    ClientOptions { operation_timeout: TEST_TIMEOUT, ..secure::options() }
+}
+
 fn quick() -> ClientOptions {
     ClientOptions {
         operation_timeout: Duration::from_secs(2),
@@ -236,10 +279,13 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Formats `count` nodes and starts them.
     pub(crate) fn start(count: usize) -> Cluster {
-        let mut cluster = Cluster::formatted(count);
-        for index in 0..count {
-            cluster.start_node(index);
-        }
+        Cluster::start_with(count, &[], &[])
+    }
+
+    /// As [`Cluster::start`], with additional flags for `format` and for `serve`.
+    pub(crate) fn start_with(count: usize, format: &[&str], serve: &[&str]) -> Cluster {
+        let mut cluster = Cluster::formatted_with(count, format);
+        (0..count).for_each(|index| cluster.start_node_with(index, serve));
         cluster
     }
 
@@ -316,14 +362,7 @@ impl Cluster {
 
     /// Runs `loggos init`.
     pub(crate) fn init(&self, targets: &str) -> Output {
-        let mut command = match &self.nodes[0].netns {
-            None => loggos(),
-            Some(netns) => {
-                let mut ip = Command::new("ip");
-                ip.args(["netns", "exec", netns, env!("CARGO_BIN_EXE_loggos")]);
-                ip
-            }
-        };
+        let mut command = self.nodes[0].program();
         command.args(["init", "--target", targets, "--timeout", "10"]).stdin(Stdio::null());
         command.envs(secure::variables());
         command.output().expect("the binary can be started")
@@ -376,23 +415,14 @@ impl Cluster {
 
     /// As [`Cluster::start_node`], with these flags for `serve` besides.
     pub(crate) fn start_node_with(&mut self, index: usize, flags: &[&str]) {
-        let command = match &self.nodes[index].netns {
-            None => loggos(),
-            // Becomes the command: the child's number is the node's.
-            Some(netns) => {
-                let mut ip = Command::new("ip");
-                ip.args(["netns", "exec", netns, env!("CARGO_BIN_EXE_loggos")]);
-                ip
-            }
-        };
-        self.spawn(index, command, flags);
+        self.spawn(index, self.nodes[index].program(), flags);
     }
 
     /// As [`Cluster::start_node_with`], from a shell that has done `first` to itself: limits,
     /// signals.
     pub(crate) fn start_node_under(&mut self, index: usize, first: &str, flags: &[&str]) {
         let mut shell = Command::new("sh");
-        // Becomes the command, as above.
+        // Becomes the command: the child's number is the node's.
         let script = format!("{first} && exec \"$0\" \"$@\"");
         shell.args(["-c", &script, env!("CARGO_BIN_EXE_loggos")]);
         self.spawn(index, shell, flags);
@@ -492,8 +522,7 @@ impl Cluster {
     /// A client that waits as long as [`wait_for`] does. All nodes share one disk, so no quorum can
     /// commit while that disk stalls.
     pub(crate) fn client(&self) -> Client {
-        let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..secure::options() };
-        Client::connect(self.addresses(), options).expect("the cluster answers")
+        Client::connect(self.addresses(), patient_options()).expect("the cluster answers")
     }
 
     /// A client with the library's own timeouts, for tests of how quickly a cluster reacts.

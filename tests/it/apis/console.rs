@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::harness::http::{Gateways, get, send, try_request, wait_until_ready};
 use crate::harness::secure::{self, Keys};
-use crate::harness::{Cluster, free_ports, scratch_dir, wait_for};
+use crate::harness::{Cluster, free_address, scratch_dir, wait_for};
 
 #[test]
 fn logs_are_found_by_prefix_and_by_substring() {
@@ -59,7 +59,7 @@ fn the_history_records_appends() {
 /// Starts one node with these additional flags, and returns its HTTP address.
 fn start_node(flags: &[&str]) -> (Cluster, String) {
     let mut cluster = Cluster::formatted(1);
-    let http = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let http = free_address();
     cluster.start_node_with(0, &[&["--http", &http], flags].concat());
     wait_until_ready(&http);
     (cluster, http)

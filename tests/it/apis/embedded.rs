@@ -4,11 +4,11 @@ use loggos::embedded::{EmbeddedNode, EmbeddedOptions};
 use loggos_client::blocking::Client;
 use loggos_client::{ClientOptions, LogConfig};
 
-use crate::harness::{free_ports, scratch_dir};
+use crate::harness::{free_address, scratch_dir};
 
 #[test]
 fn start_reports_damage_in_any_group() {
-    let (data, address) = (scratch_dir(), format!("127.0.0.1:{}", free_ports(1)[0]));
+    let (data, address) = (scratch_dir(), free_address());
     let mut options = EmbeddedOptions::new(data.path(), &address);
     (options.groups, options.preallocate_bytes) = (2, Some(0));
     let node = EmbeddedNode::start(&options).unwrap();

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::harness;
 use crate::harness::http::{get, open, send, start_cluster, try_request, wait_until_ready};
-use crate::harness::{Cluster, free_ports, loggos, scratch_dir, wait_for};
+use crate::harness::{Cluster, free_address, loggos, scratch_dir, signal, wait_for};
 
 /// What an append of bytes says that it is.
 const BYTES: [(&str, &str); 1] = [("content-type", "application/octet-stream")];
@@ -313,7 +313,7 @@ impl Drop for Gateway {
 #[test]
 fn a_gateway_runs_alone_and_starts_before_its_cluster() {
     let mut cluster = Cluster::formatted(1);
-    let http = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let http = free_address();
     let start = || {
         let target = &cluster.nodes[0].address;
         let mut command = loggos();
@@ -332,15 +332,14 @@ fn a_gateway_runs_alone_and_starts_before_its_cluster() {
         String::from_utf8_lossy(&metrics)
             .contains(r#"loggos_role{node="1",group="0",role="leader"} 1"#)
     );
-    let id = rustix::process::Pid::from_raw(gateway.0.id() as i32).expect("a process has a number");
-    rustix::process::kill_process(id, rustix::process::Signal::TERM).expect("it is our child");
+    signal(&gateway.0, rustix::process::Signal::TERM);
     assert!(gateway.0.wait().expect("it ends").success());
 }
 
 #[test]
 fn idle_connections_make_room_and_busy_ones_do_not() {
     let mut cluster = Cluster::formatted(1);
-    let http = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let http = free_address();
     // So the gateway takes 32 connections.
     cluster.start_node_under(0, "ulimit -n 256", &["--http", &http]);
     wait_until_ready(&http);
@@ -361,7 +360,7 @@ fn idle_connections_make_room_and_busy_ones_do_not() {
 #[test]
 fn the_packaged_settings_start_a_node_that_tells_systemd() {
     let (mut cluster, folder) = (Cluster::formatted(1), tempfile::tempdir().unwrap());
-    let (http, path) = (format!("127.0.0.1:{}", free_ports(1)[0]), folder.path().join("notify"));
+    let (http, path) = (free_address(), folder.path().join("notify"));
     let systemd = UnixDatagram::bind(&path).unwrap();
     systemd.set_read_timeout(Some(harness::TEST_TIMEOUT)).unwrap();
     let command = || {

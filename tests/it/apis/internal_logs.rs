@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 
 use super::kafka::client::Kafka;
 use crate::harness::http::{Gateways, get, send, try_request};
-use crate::harness::{free_ports, wait_for};
+use crate::harness::{free_address, wait_for};
 
 #[test]
 fn every_route_refuses_to_destroy_a_catalog() {
-    let broker = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let broker = free_address();
     let Gateways { cluster, http, .. } = &Gateways::start(&["--kafka", &broker]);
     Kafka::connect(&broker).create_topic("orders", 1);
     for basin in ["first-basin", "second-basin"] {

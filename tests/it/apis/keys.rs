@@ -16,7 +16,7 @@ use loggos_client::kv::{
     Event, KeyRange, KeySpace, KeyValue, KvError, LeaseId, Put, Range, Revision, SortBy, Txn,
 };
 use loggos_client::recipes::{Lease, Lock};
-use loggos_client::{AppendError, AppendOptions, Client, ClientOptions, Position, ReadOptions};
+use loggos_client::{AppendError, AppendOptions, Client, Position, ReadOptions};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -24,13 +24,13 @@ use tokio::task::JoinSet;
 use crate::harness;
 use crate::harness::http::{get, open, send, start_cluster};
 use crate::harness::secure::{self, Keys};
-use crate::harness::{Cluster, loggos, scratch_dir, wait_for};
+use crate::harness::{Cluster, loggos, patient_options, scratch_dir, wait_for};
 
 const KILL_INTERVAL: Duration = Duration::from_secs(5);
 const TTL: Duration = Duration::from_secs(2);
 
 fn connect(runtime: &Runtime, cluster: &Cluster) -> KeySpace {
-    let options = ClientOptions { operation_timeout: harness::TEST_TIMEOUT, ..secure::options() };
+    let options = patient_options();
     let client = runtime.block_on(Client::connect(cluster.addresses(), options)).unwrap();
     runtime.block_on(KeySpace::open(&client, "default")).unwrap()
 }
@@ -255,8 +255,7 @@ fn ended(output: Output) -> (i32, String) {
 fn commands_keep_to_their_tokens() {
     let folder = scratch_dir();
     secure::choose(Some(&Keys::make(folder.path().join("keys"), "test", 1)));
-    let mut cluster = Cluster::formatted_with(1, &["--groups", "3"]);
-    cluster.start_node(0);
+    let cluster = Cluster::start_with(1, &["--groups", "3"], &[]);
     cluster.wait_for_leader();
     let run = |token, line| ended(command(&cluster, token, line).output().unwrap());
     let (_, reader) = run(None, "token,create,reader,--allow,read,--log,kv/shop");

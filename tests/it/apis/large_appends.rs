@@ -6,7 +6,7 @@ use loggos_protocol::{LARGE_APPEND_BYTES_MAX, RECORD_PREFIX_SIZE};
 use serde_json::{Value, json};
 
 use crate::harness::http::{Gateways, try_request, wait_until_ready};
-use crate::harness::{Cluster, free_ports, read_all, secure, segments, wait_for};
+use crate::harness::{Cluster, free_address, read_all, secure, segments, wait_for};
 
 const METERED_BYTES_MAX: usize = 1 << 20;
 
@@ -56,7 +56,7 @@ fn full_batch(records: usize, headers: usize, name: &[u8], value: &[u8]) -> Vec<
 fn every_full_s2_batch_is_stored_compacted_and_restored() {
     secure::choose(None);
     let mut cluster = Cluster::formatted_with(1, &["--segment-bytes", "4194304"]);
-    let http = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let http = free_address();
     let flags = ["--http", &http, "--compaction-slack-bytes", "0", "--gateway-compression", "lz4"];
     cluster.start_node_with(0, &flags);
     wait_until_ready(&http);

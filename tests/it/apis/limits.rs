@@ -92,8 +92,7 @@ fn number_of_key_spaces_is_named() {
 
 #[test]
 fn key_spaces_stay_within_the_memory_budget() {
-    let mut cluster = Cluster::formatted(1);
-    cluster.start_node_with(0, &["--memory-bytes", "64M"]);
+    let cluster = Cluster::start_with(1, &[], &["--memory-bytes", "64M"]);
     let (stored, refusal) = cluster.client().block_on(async |client| {
         for number in 0..40 {
             let space = KeySpace::open(client, &format!("s{number}")).await.expect("it leads");

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::harness::http::{
     Gateways, get, open, send, start_cluster, try_request, wait_until_ready,
 };
-use crate::harness::{self, Cluster, free_ports, loggos, secure, wait_for};
+use crate::harness::{self, Cluster, free_address, loggos, secure, wait_for};
 
 const FOLLOW: &str = "/api/v1/logs/orders/follow?from=tail";
 const RECORDS: &str = "/api/v1/logs/orders/records";
@@ -207,7 +207,7 @@ fn separate_gateway_moves_on_to_the_cluster_that_replaces_its_own() {
     secure::choose(None);
     let mut cluster = Cluster::start(1);
     run(&cluster, &["log create orders"]);
-    let http = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let http = free_address();
     let line = ["gateway", "--target", &cluster.targets(), "--http", &http];
     let _gateway = super::http::Gateway(loggos().args(line).spawn().unwrap());
     wait_until_ready(&http);
@@ -252,7 +252,7 @@ fn event_streams_start_without_a_quorum() {
 fn a_temporary_error_does_not_close_an_event_source() {
     secure::choose(None);
     let mut cluster = Cluster::blank(1);
-    let http = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let http = free_address();
     cluster.start_node_with(0, &["--http", &http]);
     wait_for("it listens", || try_request(&http, "GET /healthz", &[], &[]).ok());
     for path in [FOLLOW, WATCH] {

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
@@ -10,17 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::harness;
-use crate::harness::{Cluster, loggos, run, wait_for};
-
-pub(super) fn stdout(output: &Output) -> String {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}");
-    String::from_utf8(output.stdout.clone()).expect("UTF-8")
-}
-
-pub(super) fn reports(output: &Output) -> Vec<Value> {
-    stdout(output).lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
-}
+use crate::harness::{Cluster, json_lines, loggos, run, stdout, wait_for};
 
 fn number(report: &Value, pointer: &str) -> f64 {
     let found = report.pointer(pointer).and_then(Value::as_f64);
@@ -80,7 +70,7 @@ const SHORT: [&str; 4] = ["--duration", "0.5", "--warmup", "0.1"];
 #[test]
 fn a_null_server_is_measured_and_named() {
     let output = run(&[&["bench", "--null", "--json"], &SHORT[..]].concat());
-    let report = &reports(&output)[0];
+    let report = &json_lines(&output)[0];
     assert_eq!(report["cluster"]["durability"], "none (null server)");
     assert_eq!(report["cluster"]["nodes"], 0);
     for missing in ["floor", "batching", "stages", "reads", "pace", "agents"] {
@@ -95,7 +85,7 @@ fn a_null_server_is_measured_and_named() {
     let disk = harness::scratch_dir();
     let data = disk.path().to_str().expect("a plain path");
     let args = ["bench", "--null", "--json", "--floor", "--data", data];
-    let report = &reports(&run(&[&args[..], &SHORT[..]].concat()))[0];
+    let report = &json_lines(&run(&[&args[..], &SHORT[..]].concat()))[0];
     assert!(number(report, "/floor/commit_us") > 0.0 && report["cluster"]["nodes"] == 0);
     assert!(report["cluster"]["preallocate_bytes"].is_null(), "{report}");
 
@@ -110,7 +100,7 @@ fn a_preallocated_log_is_in_the_report() {
     let data = harness::scratch_dir();
     let data = data.path().to_str().expect("a plain path");
     let args = ["bench", "--local", "1", "--data", data, "--preallocate-bytes", "1"];
-    let report = &reports(&run(&[&args[..], &["--json"], &SHORT[..]].concat()))[0];
+    let report = &json_lines(&run(&[&args[..], &["--json"], &SHORT[..]].concat()))[0];
     assert_eq!(number(report, "/cluster/preallocate_bytes"), 1.0, "{report}");
     let text = stdout(&run(&[&args[..], &SHORT[..]].concat()));
     assert!(text.contains("1 B of log preallocated on each"), "{text}");
@@ -119,7 +109,7 @@ fn a_preallocated_log_is_in_the_report() {
 #[test]
 fn a_sweep_is_a_line_for_each_combination() {
     let sweep = ["bench", "--null", "--record-bytes", "64,256", "--inflight", "1,16", "--json"];
-    let found = reports(&run(&[&sweep[..], &SHORT[..]].concat()));
+    let found = json_lines(&run(&[&sweep[..], &SHORT[..]].concat()));
     let loads: Vec<_> = found
         .iter()
         .map(|report| {
@@ -156,7 +146,7 @@ fn a_ramp_finds_a_knee() {
     // Bounded by one in flight over one connection, so that the search is short.
     let ramp = ["bench", "--null", "--ramp", "--connections", "1", "--inflight", "1"];
     let steps = ["--duration", "0.3", "--warmup", "0.1", "--json"];
-    let report = &reports(&run(&[&ramp[..], &steps[..]].concat()))[0];
+    let report = &json_lines(&run(&[&ramp[..], &steps[..]].concat()))[0];
     let knee = number(report, "/knee/records_per_s");
     let steps = report["steps"].as_array().expect("a list");
     assert!(knee > 0.0 && steps.len() <= 40, "{report}");
@@ -205,7 +195,7 @@ fn two_agents_load_a_cluster_and_make_one_report() {
     let list = format!("{},{}", agents[0].address, agents[1].address);
     let args = ["bench", "--agents", &list, "--target", &cluster.nodes[0].address];
     let load = ["--connections", "3", "--inflight", "4", "--json"];
-    let report = &reports(&run(&[&args[..], &load[..], &SHORT[..]].concat()))[0];
+    let report = &json_lines(&run(&[&args[..], &load[..], &SHORT[..]].concat()))[0];
     assert_eq!(report["cluster"]["durability"], "fsync");
     assert_eq!(number(report, "/appends/failed") + number(report, "/appends/unknown"), 0.0);
     let parts = report["agents"].as_array().expect("a list");
@@ -218,7 +208,7 @@ fn two_agents_load_a_cluster_and_make_one_report() {
     // They are free for the next, also of another kind of server, which is named.
     let null = Role::start("null");
     let args = ["bench", "--agents", &list, "--target", &null.address];
-    let report = &reports(&run(&[&args[..], &load[..], &SHORT[..]].concat()))[0];
+    let report = &json_lines(&run(&[&args[..], &load[..], &SHORT[..]].concat()))[0];
     assert_eq!(report["cluster"]["durability"], "none (null server)");
 }
 
@@ -261,7 +251,7 @@ fn an_agent_that_is_killed_leaves_no_report() {
         let output = run(&[&args[..], &SHORT[..]].concat());
         output.status.success().then_some(output)
     });
-    assert!(number(&reports(&again)[0], "/appends/ok") > 0.0);
+    assert!(number(&json_lines(&again)[0], "/appends/ok") > 0.0);
 }
 
 #[test]
@@ -277,7 +267,7 @@ fn every_protocol_appends_what_it_counts() {
             http.join(",")
         );
         let before = stored();
-        let report = &reports(&run(&line.split(' ').collect::<Vec<_>>()))[0];
+        let report = &json_lines(&run(&line.split(' ').collect::<Vec<_>>()))[0];
         let records = (stored() - before) as f64;
         assert_eq!(3.0 * number(report, "/appends/ok"), records, "{report}");
         assert_eq!(number(report, "/follow/records"), records, "{report}");
@@ -287,8 +277,7 @@ fn every_protocol_appends_what_it_counts() {
 #[test]
 fn an_interrupted_open_loop_counts_only_the_operations_that_were_due() {
     // The default connections must also be enough for these groups.
-    let mut cluster = Cluster::formatted_with(1, &["--groups", "5", "--segment-bytes", "4M"]);
-    cluster.start_node(0);
+    let cluster = Cluster::start_with(1, &["--groups", "5", "--segment-bytes", "4M"], &[]);
     cluster.wait_for_leader();
     let flags =
         "bench --rate 50 --inflight 1024 --warmup 0 --duration 10m --logs 5 --json --target";

@@ -6,15 +6,8 @@ use std::process::{Output, Stdio};
 use serde_json::{Value, json};
 
 use crate::harness;
-use crate::harness::{Cluster, loggos, run, scratch_dir, wait_for};
+use crate::harness::{Cluster, loggos, run, scratch_dir, stdout, wait_for};
 
-fn stdout(output: &Output) -> String {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}");
-    String::from_utf8(output.stdout.clone()).expect("the output is text")
-}
-
-/// Runs the binary with `input` on its standard input.
 fn run_with_input(args: &[&str], input: &str) -> Output {
     let mut child = loggos()
         .args(args)

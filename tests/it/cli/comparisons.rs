@@ -7,8 +7,7 @@ use std::process::Output;
 use serde_json::{Value, json};
 
 use super::bad_input::assert_refused;
-use super::bench::{reports, stdout};
-use crate::harness::{loggos, scratch_dir};
+use crate::harness::{json_lines, loggos, scratch_dir, stdout};
 
 fn bench(folder: &Path, line: &str) -> Output {
     loggos().arg("bench").args(line.split(' ')).current_dir(folder).output().unwrap()
@@ -37,7 +36,7 @@ fn sizes_alternate_and_saved_runs_give_the_same_page() {
                 --preallocate-bytes 0 --json --report live.html";
     let output = bench(folder.path(), line);
     let (closed, open): (Vec<_>, Vec<_>) =
-        reports(&output).into_iter().partition(|run| run["workload"]["loop"] == "closed");
+        json_lines(&output).into_iter().partition(|run| run["workload"]["loop"] == "closed");
     let sizes: Vec<_> = closed.iter().map(|run| run["cluster"]["nodes"].clone()).collect();
     assert_eq!(sizes, [1, 2, 1, 2]);
     assert_eq!(open.len(), 8);

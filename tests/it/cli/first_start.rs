@@ -9,7 +9,9 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::bad_input::assert_refused;
-use crate::harness::{Cluster, free_ports, http, loggos, read_all, scratch_dir, secure, wait_for};
+use crate::harness::{
+    Cluster, free_address, free_ports, http, loggos, read_all, scratch_dir, secure, wait_for,
+};
 
 struct Dev(Child);
 
@@ -134,7 +136,7 @@ fn serve_founds_once_and_not_again_after_losing_every_disk() {
 #[test]
 fn a_gateway_serves_as_soon_as_init_returns() {
     secure::choose(None);
-    let (mut cluster, gateway) = (Cluster::blank(1), format!("127.0.0.1:{}", free_ports(1)[0]));
+    let (mut cluster, gateway) = (Cluster::blank(1), free_address());
     cluster.start_node_with(0, &["--http", &gateway]);
     wait_for("the gateway", || TcpStream::connect(&gateway).ok());
     let logs = || http::get(&gateway, "/api/v1/logs");

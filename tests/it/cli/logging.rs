@@ -12,12 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use loggos_client::ClientOptions;
-use loggos_client::blocking::Client;
-
 use crate::harness;
 use crate::harness::history::History;
-use crate::harness::{Cluster, TEST_TIMEOUT, check_cluster, wait_for};
+use crate::harness::{Cluster, check_cluster, wait_for};
 
 /// What a shell does to its standard error before it becomes the node.
 const CLOSED: &str = "exec 2>&-";
@@ -88,11 +85,6 @@ fn send_stray_request(address: &str) {
     }
 }
 
-fn client(cluster: &Cluster) -> Client {
-    let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..ClientOptions::default() };
-    Client::connect(cluster.addresses(), options).expect("the cluster answers")
-}
-
 /// Asks every node that runs to stop: each does so by itself, and well.
 fn stop_all(cluster: &mut Cluster) {
     for node in cluster.nodes.iter_mut().filter(|node| node.is_running()) {
@@ -111,13 +103,13 @@ fn a_pipe_without_reader_ends_no_node() {
         cluster.start_node_under(index, &pipe.redirection(), &[]);
     }
     let leader = cluster.wait_for_leader();
-    client(&cluster).append(&["before"]).expect("the cluster commits");
+    cluster.client().append(&["before"]).expect("the cluster commits");
     pipes.iter_mut().for_each(Pipe::close_reader);
     cluster.kill_node(leader);
     // The survivors log an election into closed pipes.
-    client(&cluster).append(&["after"]).expect("two of three commit");
+    cluster.client().append(&["after"]).expect("two of three commit");
     cluster.addresses().iter().for_each(|address| send_stray_request(address));
-    client(&cluster).append(&["after"]).expect("two of three commit");
+    cluster.client().append(&["after"]).expect("two of three commit");
     stop_all(&mut cluster);
 }
 
@@ -128,7 +120,7 @@ fn a_full_or_closed_standard_error_at_start_ends_no_node() {
         cluster.start_node_under(index, first, &[]);
     }
     cluster.wait_for_leader();
-    client(&cluster).append(&["one"]).expect("the cluster commits");
+    cluster.client().append(&["one"]).expect("the cluster commits");
     for node in &cluster.nodes {
         // No file of the node is open under a number of the standard streams.
         for number in 0..3 {
@@ -143,7 +135,7 @@ fn a_full_or_closed_standard_error_at_start_ends_no_node() {
         }
         send_stray_request(&node.address);
     }
-    client(&cluster).append(&["two"]).expect("the cluster commits");
+    cluster.client().append(&["two"]).expect("the cluster commits");
     wait_for("the node with a full log counts what it dropped", || {
         let status = cluster.nodes[0].status()?;
         (status.resources.log_lines_dropped > 0).then_some(())
@@ -160,12 +152,12 @@ fn an_undrained_pipe_freezes_no_node() {
         cluster.start_node_under(index, &pipe.redirection(), &[]);
     }
     cluster.wait_for_leader();
-    client(&cluster).append(&["before"]).expect("the cluster commits");
+    cluster.client().append(&["before"]).expect("the cluster commits");
     pipes.iter().for_each(Pipe::fill);
     for _ in 0..3 {
         cluster.addresses().iter().for_each(|address| send_stray_request(address));
     }
-    client(&cluster).append(&["after"]).expect("the cluster commits");
+    cluster.client().append(&["after"]).expect("the cluster commits");
     // Once the pipe is read again, the lines that waited come.
     pipes[0].read_until("refusing a connection");
     stop_all(&mut cluster);
@@ -201,7 +193,7 @@ fn appends_go_on_under_faults_with_broken_logs() {
     let history = Arc::new(History::default());
     let stop = Arc::new(AtomicBool::new(false));
     let writer = {
-        let (client, history, stop) = (client(&cluster), history.clone(), stop.clone());
+        let (client, history, stop) = (cluster.client(), history.clone(), stop.clone());
         harness::spawn(move || {
             for number in 0u64.. {
                 if stop.load(Ordering::Relaxed) {

@@ -141,8 +141,7 @@ fn every_log_arrives_and_the_directories_are_unchanged() {
         files(old.0.path()).into_iter().map(describe).collect::<Vec<_>>()
     };
     let before = state();
-    let mut cluster = Cluster::formatted_with(3, &["--groups", "3"]);
-    (0..3).for_each(|index| cluster.start_node(index));
+    let cluster = Cluster::start_with(3, &["--groups", "3"], &[]);
     let report = old.migrate(&ALL, &cluster);
     assert!(old.verify(&cluster));
     assert!(report["recovered_slots"].as_u64() > Some(0), "{report}");

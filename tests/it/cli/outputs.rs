@@ -8,16 +8,9 @@ use loggos::base::limits::RECORD_BYTES_MAX;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, TEST_TIMEOUT, loggos, run, scratch_dir, wait_for};
-
-fn stdout(output: &Output) -> String {
-    assert!(output.status.success(), "{}", stderr(output));
-    String::from_utf8(output.stdout.clone()).expect("the output is text")
-}
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
+use crate::harness::{
+    Cluster, TEST_TIMEOUT, json_lines, loggos, run, scratch_dir, signal, stderr, stdout, wait_for,
+};
 
 /// Starts the binary with `input` on its way to standard input.
 fn start(args: &[&str], input: Vec<u8>, out: Stdio) -> Child {
@@ -50,10 +43,6 @@ fn ended(mut child: Child) -> (Option<i32>, String) {
     (status.code(), said)
 }
 
-fn objects(output: &Output) -> Vec<Value> {
-    stdout(output).lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
-}
-
 #[test]
 fn lost_output_after_an_effect_is_exit_4() {
     let cluster = Cluster::start(1);
@@ -80,7 +69,7 @@ fn lost_output_after_an_effect_is_exit_4() {
     assert_eq!(run_into_full(&["--help"], b"").status.code(), Some(3));
     // All of it has happened.
     assert_eq!(stdout(&run(&["read", "--target", &at])), "one\n");
-    let shown = objects(&run(&["log", "show", "orders", "--json", "--target", &at]));
+    let shown = json_lines(&run(&["log", "show", "orders", "--json", "--target", &at]));
     assert_eq!(shown[0]["fence"], 3);
 }
 
@@ -126,23 +115,23 @@ fn append_tail_and_fence_speak_json() {
     cluster.wait_for_leader();
     let at = cluster.targets();
     let appended = run_with_input(&["append", "--json", "--target", &at], b"one\ntwo\nthree\n");
-    let appended = objects(&appended);
+    let appended = json_lines(&appended);
     let count: u64 = appended.iter().map(|append| append["count"].as_u64().expect("a count")).sum();
     assert_eq!((appended[0]["first"].as_u64(), count), (Some(0), 3), "{appended:?}");
     assert_eq!(appended[0]["name"], "default");
-    let tail = objects(&run(&["tail", "--json", "--target", &at]));
+    let tail = json_lines(&run(&["tail", "--json", "--target", &at]));
     assert_eq!(tail, [json!({ "log": 0, "name": "default", "first": 0, "tail": 3 })]);
-    let listed = objects(&run(&["log", "list", "--json", "--target", &at]));
+    let listed = json_lines(&run(&["log", "list", "--json", "--target", &at]));
     assert_eq!(listed[0]["fence"], Value::Null, "{listed:?}");
 
     let fence = |token: &str| run(&["log", "fence", "--token", token, "--json", "--target", &at]);
-    let fenced = objects(&fence("9"));
+    let fenced = json_lines(&fence("9"));
     assert_eq!(fenced, [json!({ "log": 0, "name": "default", "tail": 3, "fence": 9 })]);
     let lower = fence("8");
     assert_eq!(lower.status.code(), Some(3), "{}", stderr(&lower));
     let shut_out = run_with_input(&["append", "--target", &at], b"four\n");
     assert_eq!(shut_out.status.code(), Some(3), "{}", stderr(&shut_out));
-    let listed = objects(&run(&["log", "list", "--json", "--target", &at]));
+    let listed = json_lines(&run(&["log", "list", "--json", "--target", &at]));
     assert_eq!(listed[0]["fence"], 9);
 }
 
@@ -155,7 +144,7 @@ fn an_append_of_nothing_says_so() {
     assert_eq!(empty.status.code(), Some(2));
     assert!(stderr(&empty).contains("nothing was appended"), "{}", stderr(&empty));
     assert!(stderr(&empty).contains("loggos log fence"), "{}", stderr(&empty));
-    let listed = objects(&run(&["log", "list", "--json", "--target", &at]));
+    let listed = json_lines(&run(&["log", "list", "--json", "--target", &at]));
     assert_eq!(listed[0]["fence"], Value::Null);
     // An empty input without a fence asks for nothing.
     assert_eq!(run_with_input(&["append", "--target", &at], b"").status.code(), Some(0));
@@ -229,7 +218,7 @@ fn a_copy_is_inspected_without_a_trace() {
     assert!(copied.expect("cp can be started").success());
     std::fs::remove_file(copy.join("LOCK")).expect("the node has made it");
     let inspect = || run(&["inspect", "--json", copy.to_str().expect("a plain path")]);
-    assert_eq!(objects(&inspect())[0]["sound"], true);
+    assert_eq!(json_lines(&inspect())[0]["sound"], true);
     assert!(!copy.join("LOCK").exists(), "inspect changes nothing");
     // Read-only, where the host permits a mount.
     let mount = |args: &[&str]| {
@@ -243,7 +232,7 @@ fn a_copy_is_inspected_without_a_trace() {
     let made = mount(&["-o", "remount,bind,ro"]).then(inspect);
     let unmounted = Command::new("umount").arg(&copy).status();
     assert!(unmounted.expect("umount can be started").success());
-    assert_eq!(objects(&made.expect("it can be made read-only"))[0]["sound"], true);
+    assert_eq!(json_lines(&made.expect("it can be made read-only"))[0]["sound"], true);
 }
 
 /// An embedded cluster under load, once it is there.
@@ -258,11 +247,6 @@ fn wait_for_load(child: &mut Child) {
     let stderr = BufReader::new(child.stderr.as_mut().expect("it was piped"));
     let live = stderr.lines().map_while(Result::ok).filter(|line| line.contains("appends/s"));
     assert_eq!(live.take(2).count(), 2, "it says how it goes");
-}
-
-fn signal(child: &Child, signal: Signal) {
-    let id = Pid::from_raw(child.id() as i32).expect("a process has a number");
-    kill_process(id, signal).expect("our own child can be signalled");
 }
 
 #[test]
@@ -303,7 +287,7 @@ fn sim_prints_a_trace_hash_that_replays() {
     let hash = |more: &[&str]| {
         let args = ["sim", "--seed", "13", "--runs", "3", "--json"];
         let output = run(&[&args[..], more].concat());
-        objects(&output)[0]["trace_hash"].as_str().expect("a hash").to_owned()
+        json_lines(&output)[0]["trace_hash"].as_str().expect("a hash").to_owned()
     };
     let first = hash(&["--threads", "1"]);
     assert_eq!(first, hash(&["--threads", "2"]));

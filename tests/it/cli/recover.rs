@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::harness;
 use crate::harness::segments::{append, check_records, read_own};
-use crate::harness::{Cluster, free_ports, run, wait_for};
+use crate::harness::{Cluster, free_address, run, wait_for};
 
 /// The report, or the message of a refusal.
 fn recover(cluster: &Cluster, index: usize, flags: &str) -> Result<Value, String> {
@@ -26,8 +26,7 @@ fn member_ids(cluster: &Cluster, index: usize, group: u16) -> Option<Vec<u16>> {
 
 #[test]
 fn two_survivors_of_five_keep_what_either_has() {
-    let mut cluster = Cluster::formatted_with(5, &["--groups", "2"]);
-    (0..5).for_each(|index| cluster.start_node(index));
+    let mut cluster = Cluster::start_with(5, &["--groups", "2"], &[]);
     append(&cluster, 0..3);
     // Node 2 is needed for these, and node 1 misses them.
     [0, 4].into_iter().for_each(|index| cluster.kill_node(index));
@@ -64,7 +63,7 @@ fn recovered_cluster_refuses_its_former_life_and_grows_again() {
         pin_to_targets: true,
         ..harness::secure::options()
     };
-    let new = cluster.format_newcomer(format!("127.0.0.1:{}", free_ports(1)[0]));
+    let new = cluster.format_newcomer(free_address());
     (1..3).for_each(|index| cluster.kill_node(index));
     wait_for("nobody leads", || cluster.nodes[0].status()?.leader.is_none().then_some(()));
     let former = Client::connect([cluster.nodes[0].address.clone()], options).expect("it runs");
@@ -86,7 +85,7 @@ fn recovered_cluster_refuses_its_former_life_and_grows_again() {
     });
     cluster.kill_node(1);
 
-    let new = cluster.format_newcomer(format!("127.0.0.1:{}", free_ports(1)[0]));
+    let new = cluster.format_newcomer(free_address());
     cluster.start_node_with(new, &["--join-as", "voter"]);
     wait_for("it has joined", || cluster.nodes[new].log().contains("is a member").then_some(()));
     for index in [0, new] {
@@ -140,7 +139,7 @@ fn survivor_names_the_records_that_it_had_not_fetched_and_grows_again() {
     assert!(status.contains(&format!("log abandon --group 0 --slots {slot}")), "{status}");
     cluster.command(&format!("log abandon --slots {slot}")).expect("the slot is lost");
 
-    let new = cluster.format_newcomer(format!("127.0.0.1:{}", free_ports(1)[0]));
+    let new = cluster.format_newcomer(free_address());
     cluster.start_node_with(new, &["--join-as", "voter"]);
     wait_for("it has joined", || cluster.nodes[new].log().contains("is a member").then_some(()));
     for position in KEPT {

@@ -3,13 +3,11 @@
 //! A seccomp filter on the test's thread denies the calls (`harness/seccomp.rs`). Every process
 //! that the thread starts inherits it.
 
-use std::process::Output;
-
 use loggos::wire::status::IoBackend;
 use serde_json::Value;
 
 use crate::harness::seccomp::deny_io_uring;
-use crate::harness::{Cluster, IO_VARIABLE, loggos, run, scratch_dir};
+use crate::harness::{Cluster, IO_VARIABLE, json_output, loggos, run, scratch_dir, stderr};
 
 /// How the one line for the user says why: a filter denies it, or the kernel lacks it anyway.
 const REASONS: [&str; 2] = ["io_uring is not available: ", " is too old: io_uring "];
@@ -26,15 +24,6 @@ fn without_io_uring<T: Send>(errno: i32, test: impl FnOnce() -> T + Send) -> T {
         let thread = scope.spawn(filtered);
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
-}
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-fn json(output: &Output) -> Value {
-    assert!(output.status.success(), "{}", stderr(output));
-    serde_json::from_slice(&output.stdout).expect("one JSON object")
 }
 
 fn says_why(text: &str) -> bool {
@@ -54,7 +43,7 @@ fn bench_runs_and_names_its_backend() {
         let flags = ["--preallocate-bytes", "0", "--duration", "1", "--warmup", "0.2", "--json"];
         run(&[&["bench", "--data", data], &flags[..]].concat())
     });
-    let report = json(&output);
+    let report = json_output(&output);
     assert_eq!(warnings(&stderr(&output)).len(), 1, "{}", stderr(&output));
     assert_eq!(
         (&report["cluster"]["io"], &report["host"]["io"]),
@@ -107,7 +96,7 @@ fn doctor_takes_it_as_advice() {
     let dir = scratch_dir();
     let data = dir.path().to_str().expect("a plain path");
     let diagnosis =
-        json(&without_io_uring(libc::EPERM, || run(&["doctor", "--data", data, "--json"])));
+        json_output(&without_io_uring(libc::EPERM, || run(&["doctor", "--data", data, "--json"])));
     assert_eq!(diagnosis["io"], "posix");
     assert!(diagnosis["floor"]["durable_write"]["us_p50"].as_f64().unwrap() > 5.0, "{diagnosis}");
     let findings = diagnosis["findings"].as_array().expect("a list");

@@ -6,7 +6,7 @@ use loggos_client::blocking::Client;
 use loggos_client::{ClientError, ClientOptions, RefuseReason, Secret};
 
 use super::security::secure_cluster;
-use crate::harness::{Cluster, free_ports, http, skip};
+use crate::harness::{Cluster, free_address, http, skip};
 
 const CREATE: &str = "token create shop --certificate-subject shop --log * --allow";
 
@@ -60,7 +60,7 @@ fn gateways_hold_a_certificate_to_its_current_token() {
     }
     let (mut cluster, keys, _folder) = secure_cluster(1, &[]);
     keys.cert(&["client", "shop"]);
-    let [web, etcd] = [(); 2].map(|()| format!("127.0.0.1:{}", free_ports(1)[0]));
+    let [web, etcd] = [(); 2].map(|()| free_address());
     cluster.kill_node(0);
     cluster.start_node_with(0, &["--http", &web, "--etcd", &etcd]);
     http::wait_until_ready(&web);

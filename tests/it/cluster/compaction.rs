@@ -24,8 +24,7 @@ fn contents(cluster: &Cluster, index: usize, logs: &[LogId]) -> Vec<Vec<String>>
 
 #[test]
 fn old_records_pin_no_segments() {
-    let mut cluster = Cluster::formatted_with(3, &["--segment-bytes", "4194304"]);
-    (0..3).for_each(|index| cluster.start_node_with(index, &FLAGS));
+    let mut cluster = Cluster::start_with(3, &["--segment-bytes", "4194304"], &FLAGS);
     let client = cluster.client();
     let create = |number| client.create_log(&LogConfig::named(&format!("kept-{number}")));
     let logs: Vec<LogId> = (0..LOGS).map(|number| create(number).expect("it leads")).collect();

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use loggos::base::{FenceToken, Position};
 use loggos_client::blocking::Client;
-use loggos_client::{AppendError, AppendOptions, ClientOptions, ReadLevel, ReadOptions};
+use loggos_client::{AppendError, AppendOptions, ReadLevel, ReadOptions};
 
 use crate::harness;
-use crate::harness::{Cluster, TEST_TIMEOUT, read_all, wait_for};
+use crate::harness::{Cluster, TEST_TIMEOUT, patient_options, read_all, wait_for};
 
 /// Clients that race.
 const CLIENTS: usize = 4;
@@ -18,10 +18,6 @@ const CLIENTS: usize = 4;
 const KILLS: usize = 5;
 /// Wins between two kills.
 const WINS: usize = 40;
-
-fn long_timeouts() -> ClientOptions {
-    ClientOptions { operation_timeout: TEST_TIMEOUT, ..harness::secure::options() }
-}
 
 /// What one client has done.
 #[derive(Default)]
@@ -90,7 +86,8 @@ fn of_racing_conditional_appends_one_wins_each_position_over_kills() {
     let wins = Arc::new(AtomicUsize::new(0));
     let racers: Vec<_> = (0..CLIENTS)
         .map(|name| {
-            let client = Client::connect(cluster.addresses(), long_timeouts()).expect("it answers");
+            let client =
+                Client::connect(cluster.addresses(), patient_options()).expect("it answers");
             let (stop, wins) = (stop.clone(), wins.clone());
             harness::spawn(move || race(&client, name, &stop, &wins))
         })
@@ -141,7 +138,7 @@ fn a_fenced_off_writer_stays_so_over_kills_and_restarts() {
     let mut cluster = Cluster::start(3);
     cluster.wait_for_leader();
     let [old, new] = [1, 2].map(|token| {
-        let client = Client::connect(cluster.addresses(), long_timeouts()).expect("it answers");
+        let client = Client::connect(cluster.addresses(), patient_options()).expect("it answers");
         (client, AppendOptions { fence: Some(FenceToken(token)), ..AppendOptions::default() })
     });
     old.0.append_if(old.1, &["by the first"]).expect("it holds the fence");

@@ -12,7 +12,7 @@ use loggos_client::{ClientOptions, ReadLevel, ReadOptions, RefuseReason};
 use serde_json::Value;
 
 use crate::harness;
-use crate::harness::{Cluster, format_node_with, handshake, loggos, run, wait_for};
+use crate::harness::{Cluster, format_node_with, handshake, json_output, loggos, run, wait_for};
 
 const GROUPS: u16 = 3;
 const FLAGS: [&str; 2] = ["--groups", "3"];
@@ -20,9 +20,7 @@ const FLAGS: [&str; 2] = ["--groups", "3"];
 const PROGRESS: usize = 200;
 
 fn start() -> Cluster {
-    let mut cluster = Cluster::formatted_with(3, &FLAGS);
-    (0..3).for_each(|index| cluster.start_node(index));
-    cluster
+    Cluster::start_with(3, &FLAGS, &[])
 }
 
 /// The index of the node that leads a group, if one does.
@@ -210,8 +208,7 @@ fn the_commands_find_every_log_and_tell_of_every_group() {
 fn unknown_groups_other_group_counts_and_damage_in_one_group_are_refused() {
     // It shakes hands in plain text.
     harness::secure::choose(None);
-    let mut cluster = Cluster::formatted_with(1, &FLAGS);
-    cluster.start_node(0);
+    let mut cluster = Cluster::start_with(1, &FLAGS, &[]);
     let address = cluster.nodes[0].address.clone();
     cluster.wait_for_leader();
     for group in 0..GROUPS {
@@ -247,8 +244,7 @@ fn unknown_groups_other_group_counts_and_damage_in_one_group_are_refused() {
 
 #[test]
 fn a_signal_stops_every_group_in_good_order() {
-    let mut cluster = Cluster::formatted_with(1, &FLAGS);
-    cluster.start_node(0);
+    let mut cluster = Cluster::start_with(1, &FLAGS, &[]);
     for group in 0..GROUPS {
         wait_for("it leads", || (leader_of(&cluster, group) == Some(0)).then_some(()));
     }
@@ -269,8 +265,7 @@ fn bench_spreads_its_load_over_the_groups() {
         "--connections", "4", "--inflight", "8", "--sessions", "--follow", "4", "--json",
         "--data", data,
     ]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let report: Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
+    let report = json_output(&output);
     assert_eq!(report["cluster"]["groups"], 3);
     assert_eq!(report["workload"]["logs"], 4);
     let count = |pointer: &str| report.pointer(pointer).and_then(Value::as_f64).unwrap();
@@ -293,8 +288,7 @@ fn client_finds_a_group_after_its_target_died() {
 
 #[test]
 fn many_groups_share_a_thread_and_take_one_segment_each() {
-    let mut cluster = Cluster::formatted_with(1, &["--groups", "12"]);
-    cluster.start_node_with(0, &["--pin", "0"]);
+    let cluster = Cluster::start_with(1, &["--groups", "12"], &["--pin", "0"]);
     let (client, node) = (cluster.client(), &cluster.nodes[0]);
     for number in 0..60 {
         let name = format!("log-{number}");

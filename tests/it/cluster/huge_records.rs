@@ -13,7 +13,7 @@ use crate::harness::disk::{Disk, Mains, available};
 use crate::harness::loop_disk::LoopDisk;
 use crate::harness::proxy::Proxies;
 use crate::harness::segments::{append, read_own};
-use crate::harness::{self, Cluster, LARGE_SEGMENTS, http, old_client, wait_for};
+use crate::harness::{self, Cluster, LARGE_SEGMENTS, free_address, http, old_client, wait_for};
 
 /// One for each number of checksum levels and for each kind of frame.
 const SIZES: [usize; 4] = [1_500_000, 3 << 20, 10, HUGE_RECORD_BYTES_MAX];
@@ -29,9 +29,7 @@ fn config() -> LogConfig {
 }
 
 fn start() -> Cluster {
-    let mut cluster = Cluster::formatted_with(1, &LARGE_SEGMENTS);
-    cluster.start_node(0);
-    cluster
+    Cluster::start_with(1, &LARGE_SEGMENTS, &[])
 }
 
 fn impatient_client(cluster: &Cluster, log: LogId) -> Client {
@@ -154,8 +152,7 @@ fn they_need_a_log_segments_and_a_reader_that_take_them() {
         );
     }
 
-    let mut small = Cluster::formatted_with(1, &["--segment-bytes", "4194304"]);
-    small.start_node(0);
+    let small = Cluster::start_with(1, &["--segment-bytes", "4194304"], &[]);
     small.command("log create huge --record-bytes-max 16MiB").unwrap();
     let file = small.dir.path().join("record");
     std::fs::write(&file, record(0, 3 << 20)).unwrap();
@@ -206,8 +203,7 @@ fn more_clients_than_may_upload_at_once_all_get_through() {
 #[test]
 fn their_segments_are_recycled() {
     // With tokens, the audit log holds on to the first segment until its records are compacted.
-    let mut cluster = Cluster::formatted_with(1, &LARGE_SEGMENTS);
-    cluster.start_node_with(0, &["--compaction-slack-bytes", "0"]);
+    let cluster = Cluster::start_with(1, &LARGE_SEGMENTS, &["--compaction-slack-bytes", "0"]);
     let (client, record) = (cluster.client(), record(0, 12 << 20));
     let client = client.of_log(client.create_log(&config()).unwrap());
     for position in 0..40 {
@@ -250,10 +246,7 @@ fn a_trim_makes_room_for_one_that_was_refused() {
 #[test]
 fn only_a_few_http_responses_hold_one_at_a_time() {
     harness::secure::choose(None);
-    let (mut cluster, address) = (
-        Cluster::formatted_with(1, &LARGE_SEGMENTS),
-        format!("127.0.0.1:{}", harness::free_ports(1)[0]),
-    );
+    let (mut cluster, address) = (Cluster::formatted_with(1, &LARGE_SEGMENTS), free_address());
     cluster.start_node_with(0, &["--http", &address]);
     fill(&cluster);
     let path = "/api/v1/logs/huge/records/3";

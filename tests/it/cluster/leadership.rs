@@ -11,7 +11,7 @@ use loggos_client::AppendError;
 use loggos_client::blocking::Client;
 
 use crate::harness;
-use crate::harness::{Cluster, read_all, run, wait_for};
+use crate::harness::{Cluster, json_output, read_all, run, wait_for};
 
 /// How often the leadership goes on to the next node.
 const TRANSFERS: usize = 12;
@@ -90,13 +90,30 @@ fn round(cluster: &Cluster) -> u64 {
     rounds.max().expect("some node answers")
 }
 
-/// The longest time without an acknowledgement between two moments.
-fn longest_gap(seen: &Seen, from: Instant, to: Instant) -> Duration {
-    let mut at = seen.acknowledged_at.clone();
-    at.retain(|at| (from..=to).contains(at));
-    at.extend([from, to]);
-    at.sort_unstable();
-    at.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
+/// The longest time without an acknowledgement in each interval, in ascending order.
+fn sorted_gaps(seen: &Seen, intervals: &[(Instant, Instant)]) -> Vec<Duration> {
+    let mut gaps = Vec::new();
+    for &(from, to) in intervals {
+        let mut at = seen.acknowledged_at.clone();
+        at.retain(|at| (from..=to).contains(at));
+        at.extend([from, to]);
+        at.sort_unstable();
+        gaps.push(at.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default());
+    }
+    gaps.sort_unstable();
+    gaps
+}
+
+/// Checks that no append was refused or lost. Returns the number of records in the log.
+fn check_log(cluster: &Cluster, seen: &Seen) -> usize {
+    let tail = cluster.wait_until_equal();
+    let records = read_all(&cluster.nodes[0].address);
+    assert_eq!(records.len() as u64, tail);
+    for (position, value) in &seen.acknowledged {
+        assert_eq!(records[*position as usize], value.as_bytes(), "position {position}");
+    }
+    assert_eq!(seen.refused.len(), 0, "the clients find the new leader: {:?}", seen.refused);
+    records.len()
 }
 
 #[test]
@@ -119,17 +136,8 @@ fn the_leadership_goes_round_under_load_and_no_append_is_lost_or_in_doubt() {
     }
     let elections = round(&cluster) - began;
     let seen = load.end();
-    let tail = cluster.wait_until_equal();
-
-    let records = read_all(&cluster.nodes[0].address);
-    assert_eq!(records.len() as u64, tail);
-    for (position, value) in &seen.acknowledged {
-        assert_eq!(records[*position as usize], value.as_bytes(), "position {position}");
-    }
-    assert_eq!(seen.refused.len(), 0, "the clients find the new leader: {:?}", seen.refused);
-    let mut gaps: Vec<Duration> =
-        moments.iter().map(|(from, to)| longest_gap(&seen, *from, *to)).collect();
-    gaps.sort_unstable();
+    let records = check_log(&cluster, &seen);
+    let gaps = sorted_gaps(&seen, &moments);
     println!(
         "{TRANSFERS} transfers, {elections} elections, {} appends: gaps {gaps:?}",
         seen.acknowledged.len()
@@ -139,7 +147,7 @@ fn the_leadership_goes_round_under_load_and_no_append_is_lost_or_in_doubt() {
     // leave appends in doubt.
     if elections == TRANSFERS as u64 {
         assert_eq!(seen.unknown, 0, "a transfer leaves nothing in doubt");
-        assert_eq!(records.len(), seen.acknowledged.len(), "every append is there once");
+        assert_eq!(records, seen.acknowledged.len(), "every append is there once");
     }
 }
 
@@ -169,17 +177,8 @@ fn stopped_leader_transfers_first() {
         wait_for("it follows", || cluster.nodes[leader].status()?.leader);
     }
     let seen = load.end();
-    let tail = cluster.wait_until_equal();
-
-    let records = read_all(&cluster.nodes[0].address);
-    assert_eq!(records.len() as u64, tail);
-    for (position, value) in &seen.acknowledged {
-        assert_eq!(records[*position as usize], value.as_bytes(), "position {position}");
-    }
-    assert_eq!(seen.refused.len(), 0, "the clients find the new leader: {:?}", seen.refused);
-    let mut gaps: Vec<Duration> =
-        moments.iter().map(|(from, to)| longest_gap(&seen, *from, *to)).collect();
-    gaps.sort_unstable();
+    check_log(&cluster, &seen);
+    let gaps = sorted_gaps(&seen, &moments);
     println!("{STOPS} leaders stopped, {} unknown: gaps {gaps:?}", seen.unknown);
     assert!(gaps[0] < LEASE_LEFT_MIN && gaps[STOPS - 1] < GAP_MAX, "{gaps:?}");
 }
@@ -194,8 +193,7 @@ fn the_command_says_who_leads_or_why_not() {
     let lead = |node: &str| run(&["lead", "--target", &targets, "--node", node, "--json"]);
 
     let output = lead(&id(next));
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one object");
+    let report = json_output(&output);
     assert_eq!(report["leader"], next as u64 + 1, "{report}");
     assert!(report["took_ms"].as_f64().expect("a number") > 0.0);
 

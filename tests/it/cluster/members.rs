@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use loggos::base::rng::Rng;
-use loggos_client::blocking::Client;
-use loggos_client::{ChangeOptions, ClientOptions, LogConfig, MemberChange, NodeId, Position};
+use loggos_client::{ChangeOptions, LogConfig, MemberChange, NodeId, Position};
 use serde_json::{Value, json};
 
 use crate::harness;
@@ -16,23 +15,13 @@ use crate::harness::segments::{
     append, check_records, entry_offsets, flip, segment_numbers, segment_path, segments,
 };
 use crate::harness::{
-    Cluster, NodeProcess, TEST_TIMEOUT, check_cluster, free_ports, linearizable_readers, read_log,
-    run, wait_for, writer,
+    Cluster, NodeProcess, TEST_TIMEOUT, check_cluster, free_address, linearizable_readers,
+    read_log, run, wait_for, writer,
 };
 
 const SMALL_SEGMENTS: [&str; 2] = ["--segment-bytes", "4194304"];
 const EXIT_DAMAGED: Option<i32> = Some(6);
 const EXIT_REMOVED: Option<i32> = Some(8);
-
-fn started(nodes: usize, flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::formatted_with(nodes, flags);
-    (0..nodes).for_each(|index| cluster.start_node(index));
-    cluster
-}
-
-fn free_address() -> String {
-    format!("127.0.0.1:{}", free_ports(1)[0])
-}
 
 /// Starts a node that waits to be added. Returns `N=HOST:PORT`.
 fn newcomer(cluster: &mut Cluster) -> String {
@@ -71,7 +60,7 @@ fn wait_until_newcomers_need_a_snapshot(cluster: &Cluster) {
 
 #[test]
 fn dead_member_is_replaced_in_every_group() {
-    let mut cluster = started(3, &[SMALL_SEGMENTS, ["--groups", "2"]].concat());
+    let mut cluster = Cluster::start_with(3, &[SMALL_SEGMENTS, ["--groups", "2"]].concat(), &[]);
     append(&cluster, 0..60);
     cluster.client().trim(Position(50), None).expect("it leads");
     wait_until_newcomers_need_a_snapshot(&cluster);
@@ -137,7 +126,7 @@ fn lone_node_moves_to_another_host_and_address() {
 
 #[test]
 fn all_members_move_at_once() {
-    let mut cluster = started(3, &["--groups", "2"]);
+    let mut cluster = Cluster::start_with(3, &["--groups", "2"], &[]);
     append(&cluster, 0..3);
     (0..3).for_each(|index| cluster.kill_node(index));
     cluster.nodes.iter_mut().for_each(|node| node.address = free_address());
@@ -161,7 +150,7 @@ fn all_members_move_at_once() {
 
 #[test]
 fn witness_keeps_only_what_a_voter_lacks() {
-    let mut cluster = started(2, &SMALL_SEGMENTS);
+    let mut cluster = Cluster::start_with(2, &SMALL_SEGMENTS, &[]);
     let add = format!("member add {} --witness", newcomer(&mut cluster));
     assert_eq!(roles(&cluster, &add), "1v 2v 3w");
     // The first slots have no records, so they get checkpoints a few seconds after a segment is
@@ -342,8 +331,7 @@ fn change_and_kill(cluster: &mut Cluster, rng: &mut Rng, line: String) {
 fn every_member_is_exchanged_under_load_while_leaders_are_killed() {
     let rounds = harness::scaled("LOGGOS_MEMBER_ROUNDS", 1);
     let (mut cluster, rng) = (Cluster::start(3), &mut Rng::new(std::process::id().into()));
-    let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..harness::secure::options() };
-    let client = Client::connect(cluster.addresses(), options).expect("the cluster answers");
+    let client = cluster.client();
     let (history, stop) = (Arc::new(History::default()), Arc::new(AtomicBool::new(false)));
     let start_writer = |name| writer(name, client.clone(), history.clone(), stop.clone());
     let writers: Vec<_> = (0..256).map(start_writer).collect();
@@ -371,12 +359,11 @@ fn every_member_is_exchanged_under_load_while_leaders_are_killed() {
 /// The new members get the kept records after their snapshots, so no checkpoint lists those at
 /// first. Each round replaces every member under load, and then kills them all.
 fn replace_all_and_crash(members: usize, rounds: u32) {
-    let mut cluster = started(members, &SMALL_SEGMENTS);
+    let mut cluster = Cluster::start_with(members, &SMALL_SEGMENTS, &[]);
     append(&cluster, 0..20);
     cluster.client().trim(Position(20), None).expect("it leads");
     wait_until_newcomers_need_a_snapshot(&cluster);
-    let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..harness::secure::options() };
-    let client = Client::connect(cluster.addresses(), options).expect("the cluster answers");
+    let client = cluster.client();
     let log = client.create_log(&LogConfig::named("kept")).expect("it leads");
     let history = Arc::new(History::default());
     for round in 0..rounds {

@@ -3,7 +3,7 @@
 use loggos_client::{Compression, LogConfig, ReadLevel};
 use loggos_protocol::FEATURE_LEVEL_MAX;
 
-use crate::harness::{Cluster, free_ports, http, run, secure, wait_for};
+use crate::harness::{Cluster, free_address, http, run, secure, wait_for};
 
 #[test]
 fn new_cluster_takes_keys_with_a_member_down_and_status_checks_its_quorum() {
@@ -55,8 +55,7 @@ fn level_of_a_used_cluster_rises_only_on_request_and_with_every_member() {
 #[test]
 fn node_and_gateway_that_start_without_a_quorum_serve_local_reads() {
     secure::choose(None);
-    let mut cluster = Cluster::formatted_with(2, &["--groups", "2"]);
-    (0..2).for_each(|index| cluster.start_node(index));
+    let mut cluster = Cluster::start_with(2, &["--groups", "2"], &[]);
     let token = cluster.command("token create reader --allow read --log *").unwrap();
     cluster.command("kv put colour blue").unwrap();
     let client = cluster.client();
@@ -72,7 +71,7 @@ fn node_and_gateway_that_start_without_a_quorum_serve_local_reads() {
         std::fs::write(&path, secret).unwrap();
         path.display().to_string()
     });
-    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let address = free_address();
     cluster.start_node_with(0, &["--root-token-file", &root, "--http", &address]);
     let local = |line| cluster.command(&format!("{line} --level local --token-file {reader}"));
     for (line, printed) in [
@@ -106,7 +105,7 @@ fn node_and_gateway_that_start_without_a_quorum_serve_local_reads() {
 #[test]
 fn a_gateway_that_started_before_init_reports_only_the_stopped_member() {
     secure::choose(None);
-    let (mut cluster, web) = (Cluster::blank(3), format!("127.0.0.1:{}", free_ports(1)[0]));
+    let (mut cluster, web) = (Cluster::blank(3), free_address());
     cluster.start_node_with(0, &["--http", &web]);
     (1..3).for_each(|index| cluster.start_node(index));
     let quorum = || {

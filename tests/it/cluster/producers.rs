@@ -1,14 +1,14 @@
 //! Idempotent producers with real processes: a batch takes effect once through any client.
 
 use loggos_client::{
-    AppendError, AppendOptions, AsRecord, Client, ClientOptions, Compression, ErrorCode, LogConfig,
-    NewRecord, Position, ProduceError, ProducerBatch, QueuedAppend, ReadOptions,
+    AppendError, AppendOptions, AsRecord, Client, Compression, ErrorCode, LogConfig, NewRecord,
+    Position, ProduceError, ProducerBatch, QueuedAppend, ReadOptions,
 };
 use loggos_protocol::{LARGE_APPEND_BYTES_MAX, RECORD_PREFIX_SIZE, push_record_parts};
 use tokio::runtime::Runtime;
 
 use crate::harness::segments::{append, read_own};
-use crate::harness::{Cluster, TEST_TIMEOUT, read_all, run, secure, wait_for};
+use crate::harness::{Cluster, patient_options, read_all, run, secure, wait_for};
 
 /// A client with a session of its own, which sends the batches of one producer.
 struct Gateway {
@@ -20,7 +20,7 @@ struct Gateway {
 impl Gateway {
     fn connect(cluster: &Cluster) -> Gateway {
         let runtime = Runtime::new().unwrap();
-        let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..secure::options() };
+        let options = patient_options();
         let client = runtime.block_on(Client::connect(cluster.addresses(), options)).unwrap();
         Gateway { runtime, client, epoch: 1 }
     }

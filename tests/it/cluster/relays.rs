@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::security::secure_cluster;
 use crate::harness::proxy::Proxies;
-use crate::harness::{Cluster, TEST_TIMEOUT, free_ports, run, secure, wait_for};
+use crate::harness::{Cluster, TEST_TIMEOUT, free_address, run, secure, wait_for};
 
 /// Translates some addresses. Connections to any other get no answer.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ fn outside(entry: &str, wrong: &[(&str, &str)], options: ClientOptions) -> Clien
 }
 
 fn add(cluster: &mut Cluster, role: &str) -> String {
-    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let address = free_address();
     let index = cluster.format_newcomer(address.clone());
     cluster.start_node(index);
     cluster.command(&format!("member add {}={address} --{role}", index + 1)).unwrap();

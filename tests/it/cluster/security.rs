@@ -14,8 +14,8 @@ use crate::harness;
 use crate::harness::history::History;
 use crate::harness::secure::{self, Keys};
 use crate::harness::{
-    Cluster, TEST_TIMEOUT, check_cluster, free_ports, http, loggos, run, scratch_dir, wait_for,
-    writer,
+    Cluster, TEST_TIMEOUT, check_cluster, free_address, free_ports, http, loggos, run, scratch_dir,
+    wait_for, writer,
 };
 
 /// A running cluster that requires TLS and tokens. Commands of this thread show the root token.
@@ -26,8 +26,7 @@ pub(super) fn secure_cluster(
     let folder = scratch_dir();
     let keys = Keys::make(folder.path().join("keys"), "test", count as u16);
     secure::choose(Some(&keys));
-    let mut cluster = Cluster::formatted_with(count, format_flags);
-    (0..count).for_each(|index| cluster.start_node_with(index, &["--require-auth"]));
+    let cluster = Cluster::start_with(count, format_flags, &["--require-auth"]);
     cluster.wait_for_leader();
     (cluster, keys, folder)
 }
@@ -354,7 +353,7 @@ impl Gateway {
     fn start() -> Gateway {
         let mut cluster = Cluster::formatted(1);
         let keys = Keys::make(cluster.dir.path().join("keys"), "test", 0);
-        let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+        let address = free_address();
         cluster.start_node_with(
             0,
             &["--http", &address, "--root-token-file", &keys.file("root.token")],

@@ -7,8 +7,7 @@ use crate::harness::{Cluster, wait_for};
 
 #[test]
 fn a_new_cluster_indexes_its_small_logs_once_it_is_large() {
-    let mut cluster = Cluster::formatted_with(1, &["--segment-bytes", "4M"]);
-    cluster.start_node(0);
+    let cluster = Cluster::start_with(1, &["--segment-bytes", "4M"], &[]);
     let client = cluster.client();
     let create = |number| client.create_log(&LogConfig::named(&format!("small-{number}"))).unwrap();
     let small = Vec::from_iter((0..16).map(create))[3];

@@ -7,7 +7,7 @@ use std::time::Duration;
 use loggos_client::{LogId, Position, ReadLevel};
 
 use crate::harness::segments::{append, check_records, read_own, segments};
-use crate::harness::{Cluster, format_node_with, free_ports, run, wait_for};
+use crate::harness::{Cluster, format_node_with, free_address, run, wait_for};
 
 const SEGMENT_BYTES: &str = "4194304";
 const HELD_SEGMENTS: usize = 2;
@@ -17,8 +17,7 @@ const SEGMENTS_LEFT_MAX: usize = 14 + HELD_SEGMENTS;
 
 #[test]
 fn member_that_was_away_for_long_gets_a_snapshot() {
-    let mut cluster = Cluster::formatted_with(3, &["--segment-bytes", SEGMENT_BYTES]);
-    (0..3).for_each(|index| cluster.start_node_with(index, &HELD_BYTES));
+    let mut cluster = Cluster::start_with(3, &["--segment-bytes", SEGMENT_BYTES], &HELD_BYTES);
     append(&cluster, 0..10);
     cluster.wait_until_equal();
     let away = (cluster.wait_for_leader() + 1) % 3;
@@ -78,8 +77,7 @@ fn checkpoints_of_a_newcomer_do_not_grow_with_the_slots_that_it_fetches() {
     const RECORDS_MIN: u64 = 2_400_000;
     /// The table of layouts, the state, and the index of the open segments.
     const CHECKPOINT_BYTES_MAX: u64 = 21 << 20;
-    let mut cluster = Cluster::formatted_with(1, &["--segment-bytes", SEGMENT_BYTES]);
-    cluster.start_node(0);
+    let mut cluster = Cluster::start_with(1, &["--segment-bytes", SEGMENT_BYTES], &[]);
     append(&cluster, 0..20);
     let client = cluster.client();
     client.trim(Position(20), None).expect("it leads");
@@ -92,7 +90,7 @@ fn checkpoints_of_a_newcomer_do_not_grow_with_the_slots_that_it_fetches() {
         cluster.command(load).expect("it leads");
     }
 
-    let new = cluster.format_newcomer(format!("127.0.0.1:{}", free_ports(1)[0]));
+    let new = cluster.format_newcomer(free_address());
     cluster.start_node(new);
     wait_for("the newcomer answers", || cluster.nodes[new].status());
     let (folder, is_added) = (cluster.nodes[new].data.join("group-0000"), AtomicBool::new(false));

@@ -7,7 +7,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use crate::apis::kafka::client::{Kafka, batch, record};
-use crate::harness::{Cluster, free_ports, loggos, run, scratch_dir, secure, wait_for};
+use crate::harness::{Cluster, free_address, loggos, run, scratch_dir, secure, wait_for};
 
 const RELEASES: [&str; 2] = ["023e4e8", "7e09f597"];
 const RELEASES_WITH_TIERS: [&str; 1] = ["7e09f597"];
@@ -114,7 +114,7 @@ fn check_tiered_logs(cluster: &Cluster, broker: &str) {
 fn tier_and_topics_work_before_and_after_the_upgrade_is_finalized() {
     secure::choose(None);
     for release in RELEASES_WITH_TIERS {
-        let (dir, broker) = (unpack(release), format!("127.0.0.1:{}", free_ports(1)[0]));
+        let (dir, broker) = (unpack(release), free_address());
         let cluster = serve(&dir.path().join("tiered"), &["--kafka", &broker]);
         let level = || cluster.client().status().unwrap().feature_level;
         let wait_until_intact = |records: u64| {
@@ -140,9 +140,8 @@ fn tier_and_topics_work_before_and_after_the_upgrade_is_finalized() {
 fn backup_with_tiered_objects_and_topics_restores_whole() {
     secure::choose(None);
     for release in RELEASES_WITH_TIERS {
-        let (dir, broker) = (unpack(release), format!("127.0.0.1:{}", free_ports(1)[0]));
-        let mut cluster = Cluster::formatted(1);
-        cluster.start_node_with(0, &["--kafka", &broker]);
+        let (dir, broker) = (unpack(release), free_address());
+        let cluster = Cluster::start_with(1, &[], &["--kafka", &broker]);
         cluster.command(&format!("restore --from {}/tiered-backup", dir.path().display())).unwrap();
         check_tiered_logs(&cluster, &broker);
     }

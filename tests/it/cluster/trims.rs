@@ -1,18 +1,10 @@
 //! Logs that are trimmed, on real nodes: every replica reports the same first position, at once and
 //! after restarts, and what was trimmed is reported.
 
-use std::process::Output;
-
 use loggos_client::{ClientError, FenceToken, Position, ReadLevel, ReadOptions};
 use serde_json::Value;
 
-use crate::harness::{Cluster, run, wait_for};
-
-fn stdout(output: &Output) -> String {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}");
-    String::from_utf8(output.stdout.clone()).expect("the output is text")
-}
+use crate::harness::{Cluster, run, stdout, wait_for};
 
 /// `loggos trim` at the log `default`.
 fn trim(cluster: &Cluster, before: u64) -> u64 {

@@ -8,7 +8,7 @@ use loggos_client::{Position, ReadOptions};
 use serde_json::{Value, json};
 
 use crate::harness::http::{try_request, wait_until_ready};
-use crate::harness::{self, Cluster, free_ports, loggos, secure, wait_for};
+use crate::harness::{self, Cluster, free_address, loggos, secure, wait_for};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
@@ -30,7 +30,7 @@ impl WithWrongClocks {
         let library = String::from_utf8(found.ok()?.stdout).expect("it is a path");
         let cluster = Cluster::formatted(nodes);
         let offset_file = cluster.dir.path().join("offset");
-        let http = format!("127.0.0.1:{}", free_ports(1)[0]);
+        let http = free_address();
         let mut wrong = WithWrongClocks { cluster, offset_file, http };
         wrong.set(offset);
         for index in 0..nodes {

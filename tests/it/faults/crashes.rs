@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
+use loggos_client::AppendError;
 use loggos_client::blocking::Client;
-use loggos_client::{AppendError, ClientOptions};
 
 use crate::harness;
-use crate::harness::{Cluster, TEST_TIMEOUT, read_all, wait_for};
+use crate::harness::{Cluster, TEST_TIMEOUT, patient_options, read_all, wait_for};
 
 /// Appends one record after the other until told to stop.
 struct Writer {
@@ -33,8 +33,7 @@ fn start_writer(name: usize, addresses: Vec<String>, stop: Arc<AtomicBool>) -> W
     let acknowledged_count = Arc::new(AtomicU64::new(0));
     let count = acknowledged_count.clone();
     let thread = harness::spawn(move || {
-        let options =
-            ClientOptions { operation_timeout: TEST_TIMEOUT, ..harness::secure::options() };
+        let options = patient_options();
         assert!(options.exactly_once, "appends are sent again until their outcome is known");
         let client = Client::connect(addresses, options).expect("the cluster answers");
         let mut written = Written::default();

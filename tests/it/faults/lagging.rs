@@ -4,11 +4,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use loggos_client::blocking::Client;
-use loggos_client::{ClientOptions, ReadLevel};
+use loggos_client::ReadLevel;
 
 use crate::harness;
-use crate::harness::{Cluster, TEST_TIMEOUT, wait_for};
+use crate::harness::{Cluster, wait_for};
 
 /// Rounds, unless `LOGGOS_LAGGING_ROUNDS` says more.
 const ROUNDS: u64 = 3;
@@ -20,15 +19,10 @@ const TRICKLE: Duration = Duration::from_millis(4);
 /// second.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(5);
 
-fn client(cluster: &Cluster) -> Client {
-    let options = ClientOptions { operation_timeout: TEST_TIMEOUT, ..harness::secure::options() };
-    Client::connect(cluster.addresses(), options).expect("it answers")
-}
-
 /// Appends one record after the other, each in a slot of its own, until the leader has chosen so
 /// many slots.
 fn append_slots(cluster: &Cluster, leader: usize, slots: u64) -> u64 {
-    let client = client(cluster);
+    let client = cluster.client();
     let chosen = || cluster.nodes[leader].status().expect("it runs").chosen;
     let goal = chosen() + slots;
     let mut appended = 0;
@@ -56,7 +50,7 @@ impl Traffic {
         let begun = Arc::new(Mutex::new(None));
         let threads = (0..3).map(|_| {
             let (stop, acknowledged) = (stop.clone(), acknowledged.clone());
-            let (begun, client) = (begun.clone(), client(cluster));
+            let (begun, client) = (begun.clone(), cluster.client());
             harness::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     let now = Instant::now();
@@ -111,7 +105,7 @@ fn a_follower_far_behind_and_the_third_node_are_a_quorum_at_once() {
         cluster.start_node(leader);
         cluster.wait_until_equal();
     }
-    let tail = client(&cluster).tail(ReadLevel::ReadIndex).expect("a quorum runs");
+    let tail = cluster.client().tail(ReadLevel::ReadIndex).expect("a quorum runs");
     // Appends are in sessions: none is there twice, whatever was sent again.
     assert_eq!(tail.0, records);
 }
@@ -120,7 +114,7 @@ fn a_follower_far_behind_and_the_third_node_are_a_quorum_at_once() {
 fn a_follower_that_reads_nothing_does_not_fill_the_leaders_memory() {
     let cluster = Cluster::start(3);
     let leader = cluster.wait_for_leader();
-    let client = client(&cluster);
+    let client = cluster.client();
     cluster.nodes[(leader + 1) % 3].stop_and_wait();
     let record = vec![7; 1_000_000];
     for appended in 0..160 {

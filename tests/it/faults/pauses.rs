@@ -12,7 +12,9 @@ use loggos_client::{ClientOptions, ReadLevel, ReadOptions};
 
 use crate::harness;
 use crate::harness::history::History;
-use crate::harness::{Cluster, TEST_TIMEOUT, check_cluster, linearizable_readers, run, wait_for};
+use crate::harness::{
+    Cluster, TEST_TIMEOUT, check_cluster, json_output, linearizable_readers, run, wait_for,
+};
 
 /// How often a leader is stopped.
 const ROUNDS: usize = 5;
@@ -127,9 +129,7 @@ fn default_clients_leave_a_stopped_leader() {
     let mut worst = Duration::ZERO;
     for round in 0..ROUNDS {
         let leader = cluster.wait_for_leader();
-        let options =
-            ClientOptions { operation_timeout: TEST_TIMEOUT, ..harness::secure::options() };
-        let client = Client::connect(cluster.addresses(), options).expect("it answers");
+        let client = cluster.client();
         client.append(&[format!("before {round}")]).expect("the leader takes it");
         cluster.nodes[leader].stop();
         let stopped = Instant::now();
@@ -154,8 +154,7 @@ fn status_passes_over_a_stopped_member() {
     let start = Instant::now();
     let output = run(&["status", "--json", "--target", &cluster.targets()]);
     let took = start.elapsed();
-    assert!(output.status.success(), "{output:?}");
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one object");
+    let report = json_output(&output);
     for node in report["nodes"].as_array().expect("a list") {
         let answers = node["node"] != stopped.id;
         assert_eq!(node["status"].is_object(), answers, "{node}");

@@ -29,8 +29,7 @@ fn damage(data: &Path, round: u64) {
 #[test]
 fn flipped_bits_are_repaired_from_peers() {
     let size = SEGMENT_BYTES.to_string();
-    let mut cluster = Cluster::formatted_with(3, &["--segment-bytes", &size]);
-    (0..3).for_each(|index| cluster.start_node(index));
+    let mut cluster = Cluster::start_with(3, &["--segment-bytes", &size], &[]);
     append(&cluster, 0..40);
     cluster.wait_until_equal();
     for (round, index) in [0, 1, 2, 0].into_iter().enumerate() {
@@ -59,8 +58,7 @@ fn flipped_bits_are_repaired_from_peers() {
 #[test]
 fn damage_that_a_start_meets_is_repaired() {
     let size = SEGMENT_BYTES.to_string();
-    let mut cluster = Cluster::formatted_with(3, &["--segment-bytes", &size]);
-    (0..3).for_each(|index| cluster.start_node(index));
+    let mut cluster = Cluster::start_with(3, &["--segment-bytes", &size], &[]);
     append(&cluster, 0..15);
     cluster.wait_until_equal();
     for (index, segment, warning) in [(0, 2, "has no vote until"), (1, 4, "found a damaged entry")]
@@ -86,8 +84,7 @@ fn damage_that_a_start_meets_is_repaired() {
 #[test]
 fn record_that_nobody_has_is_abandoned() {
     let size = SEGMENT_BYTES.to_string();
-    let mut cluster = Cluster::formatted_with(3, &["--segment-bytes", &size]);
-    (0..3).for_each(|index| cluster.start_node(index));
+    let mut cluster = Cluster::start_with(3, &["--segment-bytes", &size], &[]);
     // Each member gets the records in order, and so has them at the same places.
     for number in 0..20 {
         append(&cluster, number..number + 1);
@@ -135,8 +132,7 @@ fn record_that_nobody_has_is_abandoned() {
 
 #[test]
 fn a_repaired_member_keeps_running_when_it_is_left_alone() {
-    let mut cluster = Cluster::formatted_with(2, &["--segment-bytes", &SEGMENT_BYTES.to_string()]);
-    (0..2).for_each(|index| cluster.start_node(index));
+    let mut cluster = Cluster::start_with(2, &["--segment-bytes", &SEGMENT_BYTES.to_string()], &[]);
     append(&cluster, 0..15);
     cluster.wait_until_equal();
     for round in 0..3 {

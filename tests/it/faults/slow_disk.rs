@@ -7,12 +7,12 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use loggos::base::Position;
+use loggos_client::ReadOptions;
 use loggos_client::blocking::Client;
-use loggos_client::{ClientOptions, ReadOptions};
 
 use crate::harness;
 use crate::harness::disk::{Disk, Mains, available};
-use crate::harness::{Cluster, TEST_TIMEOUT, wait_for};
+use crate::harness::{Cluster, TEST_TIMEOUT, patient_options, wait_for};
 
 const NODES: usize = 3;
 /// `--election-timeout` as it is by default.
@@ -49,8 +49,7 @@ impl Loaded {
         let (told, appends) = channel();
         let stopped = stop.clone();
         harness::spawn(move || {
-            let options =
-                ClientOptions { operation_timeout: TEST_TIMEOUT, ..harness::secure::options() };
+            let options = patient_options();
             let client = Client::connect(addresses, options).expect("the cluster answers");
             while !stopped.load(Ordering::Relaxed) {
                 let start = Instant::now();

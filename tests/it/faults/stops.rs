@@ -11,7 +11,7 @@ use std::process::{Child, ExitStatus, Stdio};
 use crate::harness;
 use crate::harness::loop_disk::{LoopDisk, command};
 use crate::harness::segments::segments;
-use crate::harness::{free_ports, loggos, run, wait_for};
+use crate::harness::{free_address, loggos, run, signal, wait_for};
 
 /// Of the file system, in bytes: enough for a few small segments.
 const DISK_BYTES: u64 = 256 << 20;
@@ -99,8 +99,7 @@ impl Node<'_> {
     }
 
     fn terminate(&self) {
-        let id = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(id, rustix::process::Signal::TERM).expect("it is our child");
+        signal(&self.child, rustix::process::Signal::TERM);
     }
 
     fn wait(&mut self) -> ExitStatus {
@@ -126,7 +125,7 @@ fn a_stop_does_not_wait_for_a_disk_that_hangs() {
             return;
         }
     };
-    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let address = free_address();
     let (data, members) = (disk.0.mount().join("node"), format!("1={address}"));
     let data = data.to_str().expect("the path is UTF-8");
     let format = ["format", "--data", data, "--cluster", "stops", "--node", "1", "--members"];

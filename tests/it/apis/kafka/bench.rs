@@ -1,10 +1,9 @@
 //! `bench --protocol kafka`.
 
 use loggos_client::ReadLevel;
-use serde_json::Value;
 
 use super::client::{Kafka, start};
-use crate::harness::run;
+use crate::harness::{json_output, run};
 
 #[test]
 fn the_load_generator_produces_and_fetches_what_it_counts() {
@@ -19,8 +18,7 @@ fn the_load_generator_produces_and_fetches_what_it_counts() {
             brokers[0]
         );
         let output = run(&Vec::from_iter(line.split(' ')));
-        assert!(output.status.success(), "{output:?}");
-        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let report = json_output(&output);
         let appends = &report["appends"];
         let records = 3 * appends["ok"].as_u64().unwrap();
         assert!(records > 0 && appends["failed"] == 0 && appends["unknown"] == 0, "{report}");

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::client::{Kafka, batch, record, start};
 use crate::harness::http::try_request;
-use crate::harness::{Cluster, free_ports, run, scratch_dir, wait_for};
+use crate::harness::{Cluster, free_address, run, scratch_dir, wait_for};
 
 /// Partition 0 of the topic `t`, in the consumers' format.
 const ASSIGNMENT: &[u8] = b"\0\0\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0\0\0\0\0";
@@ -177,7 +177,7 @@ fn a_token_uses_and_sees_only_its_groups_and_topics() {
     let (folder, root) = (scratch_dir(), Secret::of_random([7; 32]));
     let file = folder.path().join("token").display().to_string();
     std::fs::write(&file, root.expose()).unwrap();
-    let http = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let http = free_address();
     let (cluster, brokers) = start(1, &["--root-token-file", &file, "--http", &http]);
     let log_in = |secret: &Secret, group| {
         let mut kafka = Kafka::connect(&brokers[0]);

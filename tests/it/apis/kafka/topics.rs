@@ -9,7 +9,7 @@ use loggos_kafka::Code;
 use serde_json::{Value, json};
 
 use super::client::{Kafka, batch, record, start};
-use crate::harness::{Cluster, free_ports, scratch_dir, wait_for};
+use crate::harness::{Cluster, free_address, scratch_dir, wait_for};
 
 const CATALOG: &str = "loggos/kafka/topics";
 const UNKNOWN: i16 = Code::UnknownTopicOrPartition as i16;
@@ -152,7 +152,7 @@ fn a_trimmed_catalog_is_restored_into_more_groups() {
     source.command(&format!("backup --to {}", set.display())).unwrap();
 
     let mut target = Cluster::formatted_with(1, &["--groups", "3"]);
-    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let address = free_address();
     target.start_node_with(0, &["--kafka", &address]);
     let (mut kafka, client) = (Kafka::connect(&address), target.client());
     target.command(&format!("restore --from {}", set.display())).unwrap();
