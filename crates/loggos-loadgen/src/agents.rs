@@ -103,7 +103,6 @@ pub enum AgentError {
     /// The workload's logs could not be set up.
     #[error(transparent)]
     Logs(#[from] LogsError),
-    /// A thread of the coordinator has failed.
     #[error(transparent)]
     Thread(#[from] ThreadError),
 }

@@ -54,7 +54,6 @@ pub struct FollowPlan {
     pub logs: Arc<[LogId]>,
     /// The nodes' addresses, assigned to subscribers round-robin.
     pub addresses: Vec<String>,
-    /// The credentials presented to the nodes.
     pub credentials: Credentials,
     /// Reports once that all subscribers are connected, or why they failed.
     pub ready: SyncSender<Result<(), FollowError>>,

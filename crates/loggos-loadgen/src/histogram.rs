@@ -122,7 +122,6 @@ impl Latencies {
 /// Why an encoded histogram was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum InterchangeError {
-    /// The histogram could not be deserialized.
     #[error("not a histogram: {0}")]
     Damaged(DeserializeError),
     /// The input does not start with an uncompressed V2 header.

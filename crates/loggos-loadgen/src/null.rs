@@ -25,7 +25,8 @@ use loggos_base::records::{RECORD_PREFIX_SIZE, push_record};
 use loggos_base::{ClusterDigest, ClusterId, LogId, NodeId, Position, SessionId};
 use loggos_client::INFLIGHT_MAX;
 use loggos_protocol::{
-    ErrorCode, Limits, PROTOCOL_VERSION, Request, Response, Standing, Timestamps, Welcome,
+    ErrorCode, Limits, PROTOCOL_VERSION, Request, RequestId, Response, Standing, Timestamps,
+    Welcome,
 };
 use loggos_protocol::{NodeStatus, ResourceStatus, RoleStatus};
 
@@ -64,7 +65,7 @@ impl Default for NullState {
 
 impl NullState {
     /// The welcome for a client that has connected to `address`.
-    fn welcome(address: String) -> Welcome {
+    pub(crate) fn welcome(address: String) -> Welcome {
         Welcome {
             standing: Standing { cluster: Some(ClusterId(1)), ..Standing::default() },
             pending: None,
@@ -87,14 +88,8 @@ impl NullState {
                     return Some(unknown_log(request));
                 };
                 if records as usize > APPEND_RECORDS_MAX || block.len() > APPEND_BYTES_MAX {
-                    let (error, text) = (ErrorCode::TooLarge, "the append is over its limits");
-                    return Some(Response::Failed {
-                        request,
-                        error,
-                        leader: None,
-                        detail: 0,
-                        text,
-                    });
+                    let text = "the append is over its limits";
+                    return Some(failed(request, ErrorCode::TooLarge, text));
                 }
                 if records > 0 {
                     let record =
@@ -160,9 +155,7 @@ impl NullState {
             | Request::Restore { request, .. }
             | Request::ChangeMembers { request, .. }
             | Request::Follow { request, .. } => {
-                let text = "a null server stores nothing";
-                let error = ErrorCode::Unsupported;
-                Response::Failed { request, error, leader: None, detail: 0, text }
+                failed(request, ErrorCode::Unsupported, "a null server stores nothing")
             }
             Request::Credit { .. } | Request::Unfollow { .. } => return None,
         })
@@ -203,8 +196,11 @@ impl NullState {
     }
 }
 
-fn unknown_log(request: loggos_protocol::RequestId) -> Response<'static> {
-    let (error, text) = (ErrorCode::NoSuchLog, "a null server has no such log");
+fn unknown_log(request: RequestId) -> Response<'static> {
+    failed(request, ErrorCode::NoSuchLog, "a null server has no such log")
+}
+
+pub(crate) fn failed(request: RequestId, error: ErrorCode, text: &str) -> Response<'_> {
     Response::Failed { request, error, leader: None, detail: 0, text }
 }
 
@@ -213,7 +209,7 @@ mod tests {
     use super::*;
     use loggos_base::AppendConditions;
     use loggos_base::records::Records;
-    use loggos_protocol::{ReadLevel, RequestId};
+    use loggos_protocol::ReadLevel;
 
     const ID: RequestId = RequestId(7);
 

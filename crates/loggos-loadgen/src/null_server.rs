@@ -13,10 +13,11 @@ use loggos_base::{
     ClusterDigest, ClusterId, GroupId, LogId, NodeId, Position, Sequence, SessionId,
 };
 use loggos_protocol::{
-    ErrorCode, FrameDecoder, FrameEncoder, FrameKind, HelloReply, Limits, PROTOCOL_VERSION,
-    Request, Response, Standing, Timestamps, Welcome, decode_hello, decode_request,
-    encode_hello_reply, encode_response,
+    ErrorCode, FrameDecoder, FrameEncoder, FrameKind, HelloReply, Limits, Request, Response,
+    Timestamps, Welcome, decode_hello, decode_request, encode_hello_reply, encode_response,
 };
+
+use crate::null::{NullState, failed};
 
 /// How the server behaves, changed while it runs.
 #[derive(Debug, Default)]
@@ -132,16 +133,13 @@ fn serve(
                     leader => NodeId(leader as u16),
                 };
                 let welcome = Welcome {
-                    standing: Standing { cluster: Some(ClusterId(1)), ..Standing::default() },
-                    pending: None,
-                    protocol_version: PROTOCOL_VERSION,
                     node,
                     cluster: ClusterDigest::of_name("null"),
                     cluster_name: "null".to_owned(),
-                    group_count: 1,
                     members: members.clone(),
                     leader: Some(leader),
                     limits: Limits::default(),
+                    ..NullState::welcome(String::new())
                 };
                 encode_hello_reply(&HelloReply::Welcome(welcome), &mut encoder, &mut out);
                 continue;
@@ -174,8 +172,7 @@ fn answer(request: &Request<'_>, behaviour: &Behaviour) -> Response<'static> {
     let every = behaviour.fail_every.load(Ordering::Relaxed);
     if every > 0 && seen.is_multiple_of(every) {
         let error = behaviour.error.lock().unwrap().unwrap_or(ErrorCode::Overloaded);
-        let (request, text) = (request.id(), "planted");
-        return Response::Failed { request, error, leader: None, detail: 0, text };
+        return failed(request.id(), error, "planted");
     }
     match *request {
         Request::Append { request, records, conditions, .. } => {
@@ -188,8 +185,7 @@ fn answer(request: &Request<'_>, behaviour: &Behaviour) -> Response<'static> {
                     None => Some(ErrorCode::SessionExpired),
                 };
                 if let Some(error) = error {
-                    let text = "not in turn";
-                    return Response::Failed { request, error, leader: None, detail: 0, text };
+                    return failed(request, error, "not in turn");
                 }
                 sessions.insert(conditions.session, conditions.sequence.next());
             }
@@ -224,22 +220,11 @@ fn answer(request: &Request<'_>, behaviour: &Behaviour) -> Response<'static> {
             Response::LogsReply { request, json: b"[]" }
         }
         Request::Trim { request, before, .. } => Response::Trimmed { request, first: before },
-        Request::DeleteLog { request, .. }
-        | Request::SetRetention { request, .. }
-        | Request::Abandon { request, .. }
-        | Request::ConfirmClock { request }
-        | Request::Access { request, .. }
-        | Request::ChangeKeys { request, .. }
-        | Request::QueryKeys { request, .. }
-        | Request::Restore { request, .. }
-        | Request::ChangeMembers { request, .. }
-        | Request::Follow { request, .. }
-        | Request::Credit { request, .. }
-        | Request::Unfollow { request } => Response::Done { request },
         Request::TransferLeadership { request, node } => {
             Response::LeadershipTransferred { request, node }
         }
         Request::Init { request, .. } => Response::Founded { request, cluster: ClusterId(1) },
         Request::Status { request } => Response::StatusReply { request, json: b"{}" },
+        _ => Response::Done { request: request.id() },
     }
 }

@@ -105,7 +105,6 @@ pub const DURABILITY_FSYNC: &str = "fsync";
 /// Durability is unknown, because the load generator sees only gateways and not their cluster.
 pub const DURABILITY_UNKNOWN: &str = "unknown";
 
-/// The requested workload parameters.
 #[derive(Clone, Debug, Serialize)]
 pub struct WorkloadReport {
     pub connections: usize,

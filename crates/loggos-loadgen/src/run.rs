@@ -19,7 +19,6 @@ pub struct RunOptions {
     pub workload: Workload,
     /// Where nodes of the cluster can be reached (`host:port`).
     pub addresses: Vec<String>,
-    /// The credentials presented to the cluster.
     pub credentials: Credentials,
     /// Processors that the workers may use.
     pub cpus: usize,
@@ -83,7 +82,6 @@ pub struct RunResult {
     pub agents: Option<Vec<AgentReport>>,
 }
 
-/// A failure of one of the run's threads.
 #[derive(Debug, thiserror::Error)]
 pub enum ThreadError {
     /// The thread could not be spawned.

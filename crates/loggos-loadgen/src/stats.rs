@@ -174,7 +174,6 @@ impl Tally {
 /// One worker's counts of one interval.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
-    /// The interval's append statistics.
     pub appends: TallySnapshot,
     pub reads: TallySnapshot,
     /// The delays from scheduled to actual send time in an open loop, if any.

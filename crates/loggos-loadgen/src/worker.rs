@@ -67,7 +67,6 @@ pub(crate) struct WorkerPlan {
     pub logs: Arc<[LogId]>,
     /// Where nodes of the cluster can be reached.
     pub addresses: Vec<String>,
-    /// The credentials presented to the nodes.
     pub credentials: Credentials,
     /// The I/O backend of the worker's runtime.
     pub io: IoBackend,

@@ -36,7 +36,6 @@ pub(super) struct WorkerPoolPlan<'a> {
     pub logs: Arc<[LogId]>,
     /// Where nodes of the cluster can be reached.
     pub addresses: &'a [String],
-    /// The credentials presented to the nodes.
     pub credentials: &'a Credentials,
     /// Processors that the workers may use.
     pub cpus: usize,

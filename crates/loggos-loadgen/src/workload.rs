@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::payload::Payload;
 
-/// The most connections of one run.
 pub const CONNECTIONS_MAX: usize = 1024;
 /// The most operations in flight on one connection.
 pub(crate) const INFLIGHT_MAX: usize = 64 * 1024;

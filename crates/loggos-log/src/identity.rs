@@ -75,7 +75,6 @@ pub struct Identity {
     pub reachability: Option<Reachability>,
     /// How many groups the node serves; each has its folder.
     pub group_count: u16,
-    /// The size of a segment file in bytes.
     pub segment_bytes: u64,
     /// The founding of the cluster; none while the directory is blank.
     pub founding: Option<Founding>,
@@ -102,9 +101,7 @@ pub struct FormatRequest {
     pub node: NodeId,
     /// All members, the node included, in any order.
     pub members: Vec<Member>,
-    /// How many groups the node serves.
     pub group_count: u16,
-    /// The size of a segment file in bytes.
     pub segment_bytes: u64,
     /// The largest entry that will ever be appended, in bytes. A segment must hold one.
     pub entry_bytes_max: usize,
@@ -151,7 +148,6 @@ pub enum IdentityError {
     Io {
         /// The operation and its file.
         what: String,
-        /// The error that the system returned.
         source: io::Error,
     },
     /// A group's log could not be created.
@@ -396,7 +392,6 @@ impl DataDir {
     }
 }
 
-/// How many segments each group preallocates.
 fn segments_per_group(request: &FormatRequest) -> u64 {
     let share = request.preallocate_bytes.div_ceil(u64::from(request.group_count).max(1));
     share.div_ceil(request.segment_bytes.max(1))

@@ -94,7 +94,6 @@ pub const fn segment_bytes_min(entry_bytes_max: usize) -> u64 {
     (BLOCK_SIZE + entry_bytes_max + footer) as u64
 }
 
-/// The limits on reads and their caches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLimits {
     /// The most reads in flight; more are rejected with [`super::NotStored::Busy`].

@@ -35,7 +35,6 @@ use std::fmt;
 
 pub use search::explore;
 
-/// The maximum number of replicas in a world.
 pub(crate) const REPLICAS_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

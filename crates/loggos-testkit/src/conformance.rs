@@ -43,7 +43,6 @@ pub enum ProcessEnd {
 /// What a backend needs to run the suite: three threads that reach each other ([`NODE`],
 /// [`SECOND`], [`PEER`]), of which [`NODE`] has an empty data directory.
 pub trait Fixture: Sized {
-    /// The implementation that is tested.
     type Io: Io;
     /// The number of configurations ("worlds") in which each test runs. They vary the buffer sizes
     /// or the seed.

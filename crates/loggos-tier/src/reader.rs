@@ -21,7 +21,6 @@ use crate::store::Pending;
 
 /// The most blocks that one read, or one step of a verification, waits for.
 const BLOCKS_MAX: usize = 16;
-/// The most blocks that are read ahead.
 const BLOCKS_AHEAD_MAX: usize = 64;
 /// About the most bytes in one step of a verification.
 const VERIFIED_BYTES_MAX: usize = 8 * MIB;

@@ -41,7 +41,6 @@ struct Agent {
     workers: usize,
 }
 
-/// The result of one agent's part of the run.
 struct PartResult {
     result: WorkerResult,
     cpu: Duration,

@@ -304,14 +304,14 @@ pub(crate) fn read_body(
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use loggos_base::{GroupId, IncarnationTag, NodeId};
 
     use super::*;
     use crate::format::block_header::CHECKSUM_AT;
     use crate::format::headers::get_u16;
 
-    fn header() -> CheckpointHeader {
+    pub(crate) fn header() -> CheckpointHeader {
         CheckpointHeader {
             owner: Owner { incarnation: IncarnationTag(9), group: GroupId(1), node: NodeId(2) },
             number: 7,

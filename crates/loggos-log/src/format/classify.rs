@@ -71,7 +71,6 @@ pub enum BlockKind {
     Other,
 }
 
-/// Classifies a block of a segment.
 pub fn block_kind(block: &[u8]) -> BlockKind {
     if block.len() < BLOCK_SIZE || is_zero(block) {
         return BlockKind::Blank;

@@ -148,7 +148,6 @@ pub(crate) fn describe(layout: &SlotLayout) -> String {
     parts.join(", ")
 }
 
-/// How many commands were rejected.
 pub(crate) fn rejected_count(layout: &SlotLayout) -> u64 {
     layout.refused.iter().map(|byte| u64::from(byte.count_ones())).sum()
 }

@@ -146,7 +146,6 @@ impl TextFile {
     }
 }
 
-/// Prepends the checksum line to `body`.
 pub(super) fn with_checksum(body: &str) -> String {
     format!("{CHECKSUM_PREFIX}{}\n{body}", Checksum::of(body.as_bytes()))
 }

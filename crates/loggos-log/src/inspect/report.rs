@@ -37,9 +37,7 @@ pub struct IdentityReport {
     pub node: u16,
     /// All members as `id=address`.
     pub members: Vec<String>,
-    /// How many groups the node serves.
     pub group_count: u16,
-    /// The size of a segment file in bytes.
     pub segment_bytes: u64,
 }
 

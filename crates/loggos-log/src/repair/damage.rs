@@ -178,7 +178,6 @@ impl Repairs {
         (self.unread.len() + self.lost.len()) as u64 + u64::from(self.reading.is_some())
     }
 
-    /// The number of slots that have been repaired.
     pub(crate) fn repaired(&self) -> u64 {
         self.repaired
     }

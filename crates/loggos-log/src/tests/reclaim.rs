@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use Step::*;
 use loggos_base::rng::Rng;
-use loggos_base::{Ballot, Batch, Checksum, NodeId, Slot};
+use loggos_base::{Ballot, Batch, NodeId, Slot};
 use loggos_io::Storage;
 use loggos_testkit::disk::{OpFault, OpKind, Region};
 
 use super::fixture::{Fixture, Step, encode_tails, folder, options};
 use super::reading::{assert_positions, read_slot};
 use crate::format::block_header::Owner;
-use crate::format::checkpoint::CheckpointHeader;
+use crate::format::checkpoint::{self, CheckpointHeader};
 use crate::format::headers::segment_numbers;
 use crate::write::checkpointer::Checkpointer;
 use crate::{Entry, Log, LogError, LogOptions, layout_bytes_worst};
@@ -246,20 +246,7 @@ fn one_checkpoint_frees_nothing() {
 }
 
 pub(super) fn one_intact_checkpoint() {
-    let header = CheckpointHeader {
-        owner: Owner::of(&options()),
-        number: 7,
-        slot: Slot(100),
-        sequence: 120,
-        segment: 3,
-        first_sequence: 90,
-        previous: Checksum(77),
-        state_bytes: 5000,
-        index_bytes: 100,
-        permits_large_footers: false,
-        snapshot: Slot::NONE,
-        body: Checksum(5),
-    };
+    let header = CheckpointHeader { owner: Owner::of(&options()), ..checkpoint::tests::header() };
     assert_eq!(Checkpointer::new(Some(&header), true).coverage(), None);
 }
 

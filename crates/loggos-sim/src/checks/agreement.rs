@@ -66,7 +66,6 @@ impl Agreement {
         slots.map(|truth| entry_size(truth.size) as u64).sum()
     }
 
-    /// How many slots have been chosen.
     pub(super) fn slots(&self) -> usize {
         self.truth.len()
     }

@@ -24,7 +24,6 @@ use loggos_testkit::disk::{DiskCopy, DiskOptions, TestDisk};
 
 use super::Script;
 
-/// The maximum number of edits to one disk.
 const EDITS_MAX: usize = 16;
 /// The number of disk completions within which a log must become idle.
 const EVENTS_MAX: usize = 100_000;

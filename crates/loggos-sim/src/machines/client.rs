@@ -15,6 +15,7 @@ mod requests;
 mod session;
 
 pub(crate) use logs::log_name;
+pub(crate) use requests::pick_level;
 pub(crate) use session::fence_at;
 
 use std::time::Duration;
@@ -260,7 +261,6 @@ impl SimClient {
         self.complaint.take()
     }
 
-    /// How many appends were acknowledged.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.acknowledged
     }

@@ -112,22 +112,12 @@ impl SimDisk {
 
     /// Flips one bit of the region; `None` if the disk has no such region.
     pub fn flip_bit(&mut self, region: Region, rng: &mut Rng) -> Option<Flipped> {
-        let span = self.pick(region, rng)?;
-        let offset = span.start + rng.below(span.length);
-        let bit = rng.below(8) as u32;
-        self.files.get_mut(&span.inode).expect("a named file stands").flip(offset, bit);
-        self.counters.hit(region.counter());
-        Some(Flipped { file: span.file, offset, bit, structure: span.structure })
+        self.pick(region, rng).map(|span| self.flip_in(span, rng))
     }
 
     /// Makes one block of the region unreadable (EIO) until it is written again.
     pub fn make_unreadable(&mut self, region: Region, rng: &mut Rng) -> Option<Flipped> {
-        let span = self.pick(region, rng)?;
-        let offset = span.start + rng.below(span.length);
-        let file = self.files.get_mut(&span.inode).expect("a named file stands");
-        file.make_unreadable(offset / BLOCK_SIZE as u64);
-        self.counters.hit(counts::UNREADABLE);
-        Some(Flipped { file: span.file, offset, bit: 0, structure: span.structure })
+        self.pick(region, rng).map(|span| self.make_unreadable_in(span, rng))
     }
 
     /// Turns one block of the region to zeros.
@@ -142,21 +132,27 @@ impl SimDisk {
 
     /// Flips one bit of an entry in a segment that has an index footer; `None` when there is none.
     pub fn flip_sealed(&mut self, rng: &mut Rng) -> Option<Flipped> {
-        let span = self.pick_sealed(rng)?;
-        let (offset, bit) = (span.start + rng.below(span.length), rng.below(8) as u32);
-        self.files.get_mut(&span.inode).expect("a named file stands").flip(offset, bit);
-        self.counters.hit(span.region.counter());
-        Some(Flipped { file: span.file, offset, bit, structure: span.structure })
+        self.pick_sealed(rng).map(|span| self.flip_in(span, rng))
     }
 
     /// Makes one block of an entry unreadable, in a segment that has an index footer.
     pub fn make_sealed_unreadable(&mut self, rng: &mut Rng) -> Option<Flipped> {
-        let span = self.pick_sealed(rng)?;
+        self.pick_sealed(rng).map(|span| self.make_unreadable_in(span, rng))
+    }
+
+    fn flip_in(&mut self, span: Span, rng: &mut Rng) -> Flipped {
+        let (offset, bit) = (span.start + rng.below(span.length), rng.below(8) as u32);
+        self.files.get_mut(&span.inode).expect("a named file stands").flip(offset, bit);
+        self.counters.hit(span.region.counter());
+        Flipped { file: span.file, offset, bit, structure: span.structure }
+    }
+
+    fn make_unreadable_in(&mut self, span: Span, rng: &mut Rng) -> Flipped {
         let offset = span.start + rng.below(span.length);
         let file = self.files.get_mut(&span.inode).expect("a named file stands");
         file.make_unreadable(offset / BLOCK);
         self.counters.hit(counts::UNREADABLE);
-        Some(Flipped { file: span.file, offset, bit: 0, structure: span.structure })
+        Flipped { file: span.file, offset, bit: 0, structure: span.structure }
     }
 
     fn pick_sealed(&self, rng: &mut Rng) -> Option<Span> {

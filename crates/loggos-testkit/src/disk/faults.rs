@@ -80,7 +80,6 @@ impl DiskTiming {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskOptions {
     pub faults: DiskFaults,
-    /// The disk's latencies and throughput.
     pub timing: DiskTiming,
     pub capacity_bytes: u64,
     /// Files open at once; more are refused with EMFILE.
@@ -203,7 +202,6 @@ pub mod names {
     pub const NAMES_LOST: &str = "disk: name lost";
     pub(crate) const FLIP_HEADER: &str = "disk: bit flip in an entry header";
     pub(crate) const FLIP_PAYLOAD: &str = "disk: bit flip in a value";
-    /// Bits flipped in the padding after a value.
     pub(crate) const FLIP_PADDING: &str = "disk: bit flip in padding";
     pub(crate) const FLIP_SEGMENT: &str = "disk: bit flip in a segment header";
     pub(crate) const FLIP_FOOTER: &str = "disk: bit flip in an index footer";

@@ -68,7 +68,6 @@ impl Follower {
         self.log
     }
 
-    /// The position of the next expected record.
     pub(super) fn next(&self) -> Position {
         self.next
     }
@@ -136,7 +135,6 @@ impl Follower {
         }
     }
 
-    /// The time at which credit is next due.
     pub(super) fn credit_at(&self) -> Option<Time> {
         (self.owed_bytes > 0).then_some(self.credit_at)
     }

@@ -492,6 +492,6 @@ impl SimClient {
     }
 }
 
-fn pick_level(rng: &mut Rng) -> ReadLevel {
+pub(crate) fn pick_level(rng: &mut Rng) -> ReadLevel {
     [ReadLevel::Local, ReadLevel::ReadIndex, ReadLevel::Lease][rng.below(3) as usize]
 }

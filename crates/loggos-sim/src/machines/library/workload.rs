@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use super::ClientSetup;
 use crate::machines::client::checklist::{Checklist, Demand, POLL_WAIT_MS, log_of_checklist};
-use crate::machines::client::{EASE_PAUSE_MAX, fence_at};
+use crate::machines::client::{EASE_PAUSE_MAX, fence_at, pick_level};
 use crate::parts::history::{BackupPoint, KeyCall, Kind, Outcome};
 use crate::parts::record::{Record, ValueId};
 use crate::parts::time::Time;
@@ -375,10 +375,6 @@ async fn append(
         Err(_) => Ended::Unknown,
     };
     reports.end(operation, ended)
-}
-
-fn pick_level(rng: &mut Rng) -> ReadLevel {
-    [ReadLevel::Local, ReadLevel::ReadIndex, ReadLevel::Lease][rng.below(3) as usize]
 }
 
 async fn read(worker: u32, demand: Demand, log: &Log, reports: &Reports, rng: &mut Rng) -> bool {
