@@ -2,22 +2,19 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
-use loggos_client::meters::Meters;
 pub(crate) use loggos_client::meters::Usage;
-use loggos_client::{Client, ClientError, ClientOptions, Compression, Quota, Secret, Token};
+use loggos_client::{Client, ClientError, Compression, Quota, Secret, Token};
+use loggos_gateway_common::credentials::{Credential, Lookups, REFUSAL_DELAY};
+use loggos_gateway_common::metrics::METRICS;
 use loggos_protocol::GROUPS_MAX;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::budget::Budgets;
-use crate::metrics::METRICS;
 use crate::options::KafkaOptions;
 use crate::pacer::Pacer;
 
-/// An unknown secret is rejected after this delay, which slows guessing down.
-const REFUSAL_DELAY: Duration = Duration::from_millis(250);
 /// The most concurrent lookups of secrets, so that strangers cannot crowd out other requests.
 const LOOKUPS_MAX: usize = 16;
 /// Accounts without a connection are kept up to this number, so that reconnecting does not reset a
@@ -27,15 +24,12 @@ const ACCOUNTS_KEPT_MAX: usize = 256;
 /// A token that was valid when it was last presented.
 #[derive(Debug)]
 pub(crate) struct Account {
-    pub(crate) token: Token,
-    /// `None` if the gateway requires no token.
-    secret: Option<Secret>,
+    pub(crate) credential: Credential,
     client: OnceCell<Client>,
     compresses: OnceCell<()>,
     pub(crate) budgets: Budgets,
     /// Has a permit for each connection that the quota allows.
     pub(crate) connections: Arc<Semaphore>,
-    meters: Meters,
     pub(crate) written_bytes: Pacer,
     /// A node counts each batch as a request.
     pub(crate) written_batches: Pacer,
@@ -43,32 +37,33 @@ pub(crate) struct Account {
 
 impl Account {
     fn new(token: Token, secret: Option<Secret>, default: Quota, budgets: Budgets) -> Account {
-        let meters = Meters::new(&token, default);
-        let connections = meters.quota.connections.unwrap_or(u64::MAX).min(u32::MAX.into());
+        let has_secret = secret.is_some();
+        let credential = Credential::new(token, secret, default);
+        let connections =
+            credential.meters.quota.connections.unwrap_or(u64::MAX).min(u32::MAX.into());
         // Without tokens, each group limits the gateway as a whole, by its address.
         let (quota, byte_meters) =
-            if secret.is_some() { (meters.quota, 1) } else { (default, GROUPS_MAX) };
+            if has_secret { (credential.meters.quota, 1) } else { (default, GROUPS_MAX) };
         Account {
             written_bytes: Pacer::new(quota.write_bytes_per_s, byte_meters),
             written_batches: Pacer::new(quota.requests_per_s, GROUPS_MAX),
-            token,
-            secret,
+            credential,
             client: OnceCell::new(),
             compresses: OnceCell::new(),
             budgets,
             connections: Arc::new(Semaphore::new(connections as usize)),
-            meters,
         }
+    }
+
+    pub(crate) fn token(&self) -> &Token {
+        &self.credential.token
     }
 
     /// Returns the client that presents this token to the nodes. Records travel over it, so that
     /// they do not delay the gateway's own requests.
     pub(crate) async fn client(&self, options: &KafkaOptions) -> Result<Client, ClientError> {
         let connect = async || {
-            let secrets = self.secret.as_ref().zip(options.client.token.as_ref());
-            let token = secrets.map(|(secret, own)| secret.vouched_by(own));
-            let with_token = ClientOptions { token, ..options.client.clone() };
-            Client::connect(&options.targets, with_token)
+            Client::connect(&options.targets, self.credential.client_options(&options.client))
                 .await
                 .inspect(Client::order_appends_by_log)
         };
@@ -82,15 +77,9 @@ impl Account {
         }
     }
 
-    /// Asks the cluster whether the token has been revoked or has expired.
-    pub(crate) async fn is_valid(&self, gateway: &Client) -> Result<bool, ClientError> {
-        let Some(secret) = &self.secret else { return Ok(true) };
-        Ok(gateway.check_token(secret, true).await?.as_ref() == Some(&self.token))
-    }
-
     /// Counts `amount` against the quota. Returns when the debt will be paid, if there is one.
     pub(crate) fn count(&self, usage: Usage, amount: usize) -> Option<Instant> {
-        self.meters.count(usage, amount)
+        self.credential.meters.count(usage, amount)
     }
 
     /// Counts `amount`, and waits until the quota has paid for it.
@@ -108,7 +97,7 @@ pub(crate) struct Accounts {
     /// The account of all clients, if the gateway requires no token.
     open: Option<Arc<Account>>,
     by_secret: Mutex<HashMap<Secret, Arc<Account>>>,
-    lookups: Semaphore,
+    lookups: Lookups,
     quota: Quota,
     budgets: Budgets,
 }
@@ -118,7 +107,7 @@ impl Accounts {
         let (quota, budgets) = (options.quota, Budgets::default());
         let open = || Arc::new(Account::new(Token::root(), None, quota, budgets.clone()));
         let open = options.client.token.is_none().then(open);
-        let lookups = Semaphore::new(LOOKUPS_MAX);
+        let lookups = Lookups::new(LOOKUPS_MAX);
         Accounts { client, open, by_secret: Mutex::default(), lookups, quota, budgets }
     }
 
@@ -128,13 +117,13 @@ impl Accounts {
         secret: Option<Secret>,
     ) -> Result<Option<Arc<Account>>, ClientError> {
         let (None, Some(secret)) = (&self.open, secret) else { return Ok(self.open.clone()) };
-        let Some(token) = self.look_up(&secret).await? else {
+        let Some(token) = self.lookups.token_of(&self.client, &secret, true).await? else {
             sleep(REFUSAL_DELAY).await;
             return Ok(None);
         };
         let mut known = self.by_secret.lock().unwrap_or_else(PoisonError::into_inner);
         // A certificate's subject may have been bound to another token since.
-        if let Some(account) = known.get(&secret).filter(|account| account.token == token) {
+        if let Some(account) = known.get(&secret).filter(|account| *account.token() == token) {
             return Ok(Some(account.clone()));
         }
         if known.len() >= ACCOUNTS_KEPT_MAX {
@@ -142,13 +131,5 @@ impl Accounts {
         }
         let account = Account::new(token, Some(secret.clone()), self.quota, self.budgets.share());
         Ok(Some(known.entry(secret).insert_entry(Arc::new(account)).get().clone()))
-    }
-
-    async fn look_up(&self, secret: &Secret) -> Result<Option<Token>, ClientError> {
-        let _turn = self.lookups.acquire().await;
-        match secret.certificate_subject() {
-            Some(subject) => self.client.certificate_token(subject).await,
-            None => self.client.check_token(secret, true).await,
-        }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use loggos_client::{Client, ClientError, Quota};
+use loggos_gateway_common::pauses::ProcessPauses;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::sleep;
 
@@ -12,7 +13,6 @@ use crate::accounts::Accounts;
 use crate::brokers::Brokers;
 use crate::groups::Groups;
 use crate::options::KafkaOptions;
-use crate::pauses::ProcessPauses;
 use crate::tails::Tails;
 use crate::time_bounds::TimeBounds;
 use crate::topics::Topics;

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use loggos_gateway_common::metrics::METRICS;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::unconstrained;
-
-use crate::metrics::METRICS;
 
 /// The size of a gateway's budgets, except that for huge requests.
 const GATEWAY_BYTES: usize = 64 << 20;

@@ -26,11 +26,11 @@ pub(crate) struct Caller {
 
 impl Caller {
     pub(crate) fn permits(&self, action: Action, log: &str) -> bool {
-        self.account.token.permits(action, log)
+        self.account.token().permits(action, log)
     }
 
     pub(crate) fn sees(&self, log: &str) -> bool {
-        self.account.token.sees(log)
+        self.account.token().sees(log)
     }
 
     /// Whether the caller may learn if a topic exists: its token must cover one of the partitions.
@@ -44,7 +44,7 @@ impl Caller {
         if self.app.options.client.token.is_none() {
             return Ok(());
         }
-        self.app.client.audit(&self.account.token.name, action, subject).await
+        self.app.client.audit(&self.account.token().name, action, subject).await
     }
 
     /// Fails unless the caller may see the partition, and may perform `action` on it.
@@ -54,7 +54,7 @@ impl Caller {
         topic: &str,
         index: i32,
     ) -> Result<(), Failure> {
-        let token = &self.account.token;
+        let token = self.account.token();
         if !token.has(Action::Admin) {
             let log = log_name(topic, index);
             if !token.sees(&log) || action.is_some_and(|action| !token.has(action)) {

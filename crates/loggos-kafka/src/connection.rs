@@ -18,7 +18,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use backlog::Backlog;
+use frames::{Closed, FrameReader};
 use futures_util::FutureExt;
+use loggos_gateway_common::metrics::METRICS;
+use loggos_gateway_common::pauses::SETTLING_TIME;
+use responses::{Response, Responses};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,11 +32,6 @@ use crate::api::{Fetch, FirstBatches, Key, Produce, Request, Rotation};
 use crate::app::App;
 use crate::budget::{Reservation, SHARE_BYTES};
 use crate::caller::Caller;
-use crate::metrics::METRICS;
-use crate::pauses::SETTLING_TIME;
-use backlog::Backlog;
-use frames::{Closed, FrameReader};
-use responses::{Response, Responses};
 
 /// The same as Kafka's default. Java's client closes idle connections a minute earlier.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
@@ -181,7 +181,8 @@ impl Connection {
         if is_recent && matches!(key, Key::Produce | Key::Fetch) {
             return Ok(());
         }
-        if !Box::pin(self.caller.account.is_valid(&self.caller.app.client)).await? {
+        if !Box::pin(self.caller.account.credential.is_valid(&self.caller.app.client, true)).await?
+        {
             return Err(Closed::because("its token was revoked or has expired"));
         }
         self.checked_at = Some(Instant::now());

@@ -1,5 +1,7 @@
 //! Kafka's error codes, and the messages that explain them.
 
+use loggos_gateway_common::metrics::METRICS;
+
 /// The error codes that this gateway returns, under the names of Kafka's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[allow(missing_docs)]
@@ -77,6 +79,14 @@ impl Code {
     /// Adds a message for the user.
     pub(crate) fn because(self, message: impl ToString) -> Failure {
         Failure { code: self, message: message.to_string(), records: Vec::new() }
+    }
+
+    /// Counts the code in the metrics as the outcome for one partition, and returns it.
+    pub(crate) fn counted(self) -> Code {
+        if self != Code::None {
+            METRICS.errors.get_or_create(&[("code", format!("{self:?}"))]).inc();
+        }
+        self
     }
 
     /// The code that reports this result.

@@ -10,10 +10,7 @@ mod group;
 mod members;
 mod membership;
 mod messages;
-mod names;
 mod offsets;
-mod record;
-pub mod report;
 mod rewind;
 pub(crate) mod seek;
 mod settings;
@@ -24,12 +21,12 @@ mod store;
 mod tests;
 
 pub use driver::Ownership;
+pub use loggos_gateway_common::kafka::group_report as report;
+pub(crate) use loggos_gateway_common::kafka::groups::{METADATA_BYTES_MAX, scope_name};
 pub use messages::{
     Claim, Description, Header, Identity, Join, Joined, Offset, OffsetsByTopic, Partitions,
     Profile, State, Synchronize, TopicOffsets,
 };
-pub(crate) use names::scope_name;
-pub(crate) use offsets::METADATA_BYTES_MAX;
 pub use rewind::rewind_offsets;
 pub use settings::Settings;
 pub use shard::Shard;
@@ -41,8 +38,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use loggos_client::{Client, GroupId};
+use loggos_gateway_common::kafka::groups::{SHARDS, log_name, shard_of};
 
-use self::names::{SHARDS, log_name, shard_of};
 use crate::brokers::{Broker, Brokers};
 use crate::error::Code;
 

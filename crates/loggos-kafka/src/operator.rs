@@ -9,8 +9,8 @@ use serde::Serialize;
 use crate::api::{Changes, Search, TopicKey};
 use crate::error::Code;
 use crate::groups::{Offset, OffsetsByTopic, seek};
-use crate::settings::{Edit, OF_TOPICS, Operation};
-use crate::topics::{self, Topic, Topics};
+use crate::settings::{self, Edit, OF_TOPICS, Operation};
+use crate::topics::{self, Topic, Topics, new_topic};
 
 /// The errors are messages for the operator.
 pub type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -87,8 +87,8 @@ impl Operator {
         settings: &[NewSetting],
     ) -> Outcome<()> {
         topics::check_name(name)?;
-        let mut topic = Topic::new(name, partitions);
-        topic.settings = topic.settings.edited(OF_TOPICS, &edits(settings))?;
+        let mut topic = new_topic(name, partitions);
+        topic.settings = settings::edited(topic.settings, OF_TOPICS, &edits(settings))?;
         topic.inherited = self.topics.defaults().await?;
         self.audit("create-topic", name).await?;
         Ok(Changes::of_operator(&self.topics).create(&topic).await?)
@@ -110,7 +110,7 @@ impl Operator {
                 return Err(Code::InvalidPartitions.because(why));
             }
             topic.partitions = partitions.unwrap_or(topic.partitions);
-            topic.settings = topic.settings.clone().edited(OF_TOPICS, &edits(settings))?;
+            topic.settings = settings::edited(topic.settings.clone(), OF_TOPICS, &edits(settings))?;
             Ok(())
         };
         self.audit("alter-topic", name).await?;

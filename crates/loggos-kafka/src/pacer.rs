@@ -6,11 +6,10 @@
 use std::time::Duration;
 
 use loggos_client::GroupId;
+use loggos_gateway_common::metrics::METRICS;
 use loggos_protocol::Meter;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep_until};
-
-use crate::metrics::METRICS;
 
 #[derive(Debug)]
 pub(crate) struct Pacer {

@@ -12,11 +12,11 @@ use loggos_client::{
     Client, ClientError, ClientOptions, ErrorCode, LogId, LogStatus, Position, ReadLevel,
     ReadOptions,
 };
+use loggos_gateway_common::metrics::METRICS;
 use rustc_hash::FxHashMap;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::metrics::METRICS;
 use crate::options::KafkaOptions;
 
 /// The most long polls. This leaves a quarter of a node's limit to other clients.

@@ -7,32 +7,60 @@ mod names;
 mod reconciler;
 #[cfg(test)]
 mod tests;
-mod topic;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::try_join_all;
-use loggos_client::{Client, ClientError, LogId, LogStatus, ReadLevel, Retention};
+use loggos_client::{Client, ClientError, LogId, Retention};
+use loggos_gateway_common::kafka::table::{Row, Rows, Table, random};
+use loggos_gateway_common::kafka::topics::{CATALOG_LOG, live_topics};
+pub(crate) use loggos_gateway_common::kafka::topics::{
+    Phase, Topic, log_name, read_all, read_partitions,
+};
+use loggos_protocol::kafka::fields::Codec;
 use loggos_protocol::tier::LocalRetention;
 use tokio::sync::{Notify, OnceCell};
 
-pub(crate) use self::names::{check_name, log_name};
+pub(crate) use self::names::check_name;
 use self::reconciler::Reconciler;
-pub(crate) use self::topic::{Phase, Topic};
-use crate::settings::Settings;
-use crate::table::{Row, Rows, Table};
+use crate::epoch_clock::epoch_min;
+use crate::records::Encoding;
+use crate::settings::{self, Settings};
 
-const PAGE_LOGS: usize = 4096;
 const SETTINGS_LOG: &str = "loggos/kafka/broker-settings";
-const CATALOG_LOG: &str = "loggos/kafka/topics";
 /// The most topics that one request works on at a time.
 pub(crate) const TOPICS_AT_ONCE: usize = 16;
 
-/// Reads all topics, sorted by name, without writing to the cluster. After a restore, only the
-/// names of their logs are valid.
-pub(crate) async fn read_all(client: &Client) -> Result<Vec<Arc<Topic>>, ClientError> {
-    Ok(live_topics(&Table::inspect(client.clone(), CATALOG_LOG).await?))
+/// A topic that is yet to be created.
+pub(crate) fn new_topic(name: &str, partitions: i32) -> Topic {
+    Topic {
+        name: name.to_owned(),
+        id: u128::from_le_bytes(random()),
+        logs: Vec::new(),
+        partitions,
+        settings: Settings::default(),
+        inherited: Settings::default(),
+        applied_local: None,
+        manages_local: false,
+        assignments: BTreeMap::new(),
+        phase: Phase::Changing,
+        cluster: None,
+        base_epoch: Some(epoch_min()),
+    }
+}
+
+/// How batches are to be compressed, unless that is left to the producers.
+pub(crate) fn encoding(topic: &Topic) -> Option<Encoding> {
+    let (codec, level) = match topic.setting(&settings::COMPRESSION_TYPE) {
+        "uncompressed" => (Codec::None, None),
+        "gzip" => (Codec::Gzip, Some(&settings::GZIP_LEVEL)),
+        "snappy" => (Codec::Snappy, None),
+        "lz4" => (Codec::Lz4, None),
+        "zstd" => (Codec::Zstd, Some(&settings::ZSTD_LEVEL)),
+        _ => return None,
+    };
+    Some(Encoding { codec, level: level.and_then(|level| topic.setting(level).parse().ok()) })
 }
 
 /// The partitions whose topics have a local retention of their own, which a new tier must respect.
@@ -62,40 +90,6 @@ pub async fn retentions(client: &Client) -> Result<BTreeMap<String, Retention>, 
         .iter()
         .flat_map(|topic| topic.log_names().map(|name| (name, topic.retention())))
         .collect())
-}
-
-/// The partitions of a topic whose logs exist, by their indexes.
-pub(crate) async fn read_partitions(
-    client: &Client,
-    topic: &Topic,
-) -> Result<BTreeMap<i32, LogStatus>, ClientError> {
-    let first = log_name(&topic.name, 0);
-    let mut logs =
-        read_logs(client, first.trim_end_matches('0'), topic.partitions as usize).await?;
-    Ok((0..)
-        .zip(topic.log_names())
-        .filter_map(|(index, name)| Some((index, logs.remove(&name)?)))
-        .collect())
-}
-
-/// Reads at least the logs whose names begin with `prefix`, of which there are about `expected`.
-pub(crate) async fn read_logs(
-    client: &Client,
-    prefix: &str,
-    expected: usize,
-) -> Result<BTreeMap<String, LogStatus>, ClientError> {
-    let (mut logs, mut after) = (BTreeMap::new(), prefix.to_owned());
-    let limit = expected.saturating_add(1).min(PAGE_LOGS);
-    while after.starts_with(prefix) {
-        let page = client.list_logs_after(&after, limit, ReadLevel::ReadIndex).await?;
-        after = page.last().map(|log| log.name.clone()).unwrap_or_default();
-        logs.extend(page.into_iter().map(|log| (log.name.clone(), log)));
-    }
-    Ok(logs)
-}
-
-fn live_topics(rows: &Rows<Topic>) -> Vec<Arc<Topic>> {
-    rows.values().filter(|row| row.value.is_live()).map(|row| row.value.clone()).collect()
 }
 
 #[derive(Debug)]

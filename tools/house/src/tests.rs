@@ -152,18 +152,21 @@ fn arrows_against_the_map_are_found() {
         (node, "use crate::wire::Y;\n#[cfg(test)]\nmod tests {\n use crate::server::Z;\n}\n"),
         ("crates/loggos-paxos/src/interface/batch_value.rs", "use loggos_state::X;\n"),
         ("crates/loggos-loadgen/Cargo.toml", "tokio.workspace = true\n"),
+        ("crates/loggos-gateway/Cargo.toml", "[dependencies]\nloggos-kafka.workspace = true\n"),
     ];
     assert_eq!(found("arrows", &good), [""; 0]);
     let bad = [
         (node, "use crate::wire::X;\nuse crate::{node::Z, server::Y};\n"),
         ("crates/loggos-paxos/src/b.rs", "use std::fs;\nuse loggos_state::X;\n"),
         ("crates/loggos-log/Cargo.toml", "[dependencies]\ntokio.workspace = true\n"),
+        ("crates/loggos-gateway/Cargo.toml", "[dependencies]\nloggos-kafka.workspace = true\n"),
     ];
     let wanted = [
         "crates/loggos-node/src/node/a.rs:2: imports server",
         "crates/loggos-paxos/src/b.rs:0: holds std::fs",
         "crates/loggos-paxos/src/b.rs:0: holds loggos_state",
         "crates/loggos-log/Cargo.toml:2: depends on tokio",
+        "crates/loggos-gateway/Cargo.toml:2: depends on loggos-kafka",
     ];
     assert_eq!(found("arrows", &bad), wanted);
 }

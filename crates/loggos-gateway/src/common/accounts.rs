@@ -6,11 +6,10 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
 
-use loggos_client::meters::Meters;
 pub(crate) use loggos_client::meters::Usage;
-use loggos_client::{Client, ClientOptions, Compression, Quota, Secret, Token};
+use loggos_client::{Client, ClientError, ClientOptions, Compression, Quota, Secret, Token};
+use loggos_gateway_common::credentials::{Credential, Lookups, REFUSAL_DELAY};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -18,22 +17,18 @@ use crate::common::connecting::Clients;
 use crate::common::error::ApiError;
 use crate::common::limits::{ACCOUNTS_MAX, NEW_SECRETS_MAX};
 
-/// The delay before an unknown secret is rejected, which slows down guessing.
-const REFUSAL_DELAY: Duration = Duration::from_millis(250);
-
 /// The start time and the result of a token lookup.
 type Checked = Option<(Instant, Result<(), ApiError>)>;
 
 /// A valid access token and the resources that its clients use.
 #[derive(Debug)]
 pub(crate) struct Account {
-    pub(crate) token: Token,
+    pub(crate) credential: Credential,
     secret: Secret,
     /// Connections that present this token, so the nodes enforce its permissions and quota.
     clients: OnceLock<Clients>,
     /// The latest lookup of each kind: possibly stale at index 0, linearizable at index 1.
     checks: [tokio::sync::Mutex<Checked>; 2],
-    meters: Meters,
     /// The reference counts of these two fields track the token's open requests and streams.
     pub(crate) requests: Arc<()>,
     pub(crate) followers: Arc<()>,
@@ -46,15 +41,17 @@ fn invalid_token(secret: &Secret) -> ApiError {
     })
 }
 
+fn check_failed(error: ClientError) -> ApiError {
+    ApiError::unavailable(format!("the token cannot be checked: {error}"))
+}
+
 impl Account {
     fn new(token: Token, secret: Secret, default: Quota) -> Account {
-        let meters = Meters::new(&token, default);
         Account {
-            token,
+            credential: Credential::new(token, Some(secret.clone()), default),
             secret,
             clients: OnceLock::new(),
             checks: Default::default(),
-            meters,
             requests: Arc::default(),
             followers: Arc::default(),
         }
@@ -66,8 +63,7 @@ impl Account {
         options: &ClientOptions,
         codec: Compression,
     ) -> &Clients {
-        let token = || options.token.as_ref().map(|own| self.secret.vouched_by(own));
-        let options = || ClientOptions { token: token(), ..options.clone() };
+        let options = || self.credential.client_options(options);
         self.clients.get_or_init(|| Clients::new(targets, options(), codec))
     }
 
@@ -85,13 +81,10 @@ impl Account {
             return result.clone();
         }
         let asked_at = Instant::now();
-        let result = match client.check_token(&self.secret, is_linearizable).await {
-            // A certificate's subject may have been bound to another token since.
-            Ok(token) if token.as_ref() == Some(&self.token) => Ok(()),
-            Ok(_) => Err(invalid_token(&self.secret)),
-            Err(error) => {
-                Err(ApiError::unavailable(format!("the token cannot be checked: {error}")))
-            }
+        let result = match self.credential.is_valid(client, is_linearizable).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(invalid_token(&self.secret)),
+            Err(error) => Err(check_failed(error)),
         };
         *last = Some((asked_at, result.clone()));
         result
@@ -99,7 +92,7 @@ impl Account {
 
     /// Charges `amount` to the quota and waits if it is exceeded. Returns whether it waited.
     pub(crate) async fn charge(&self, usage: Usage, amount: usize) -> bool {
-        let Some(paid_at) = self.meters.count(usage, amount) else { return false };
+        let Some(paid_at) = self.credential.meters.count(usage, amount) else { return false };
         sleep_until(paid_at).await;
         true
     }
@@ -130,19 +123,14 @@ impl Admission {
 #[derive(Debug)]
 pub(crate) struct Accounts {
     by_secret: Mutex<HashMap<Secret, (Arc<Account>, Instant)>>,
-    /// Limits concurrent lookups of unknown secrets, so they cannot flood the cluster connection.
-    new_secrets: Semaphore,
+    new_secrets: Lookups,
     /// The default for each limit that a token does not set.
     quota: Quota,
 }
 
 impl Accounts {
     pub(crate) fn new(quota: Quota) -> Accounts {
-        Accounts {
-            by_secret: Mutex::default(),
-            new_secrets: Semaphore::new(NEW_SECRETS_MAX),
-            quota,
-        }
+        Accounts { by_secret: Mutex::default(), new_secrets: Lookups::new(NEW_SECRETS_MAX), quota }
     }
 
     fn known(&self) -> MutexGuard<'_, HashMap<Secret, (Arc<Account>, Instant)>> {
@@ -172,16 +160,8 @@ impl Accounts {
 
     /// Looks up a secret, and retries once after a delay in case the node lags behind a new token.
     async fn ask(&self, client: &Client, secret: &Secret) -> Result<Token, ApiError> {
-        let ask = async || {
-            let _turn = self.new_secrets.acquire().await;
-            let token = match secret.certificate_subject() {
-                Some(subject) => client.certificate_token(subject).await,
-                None => client.check_token(secret, false).await,
-            };
-            token.map_err(|error| {
-                ApiError::unavailable(format!("the token cannot be checked: {error}"))
-            })
-        };
+        let ask =
+            async || self.new_secrets.token_of(client, secret, false).await.map_err(check_failed);
         if let Some(token) = ask().await? {
             return Ok(token);
         }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use loggos_client::health::ClusterHealth;
 use loggos_client::tier::TierStatus;
 use loggos_client::{Client, ClientOptions, ClusterStatus, Compression, LogId};
-use loggos_kafka::groups::report::{self, GroupReport};
+use loggos_gateway_common::kafka::group_report::{self, GroupReport};
 use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
@@ -163,7 +163,7 @@ impl App {
         {
             return Ok(groups.clone());
         }
-        let groups = report::read_all(&self.client().await?).await?;
+        let groups = group_report::read_all(&self.client().await?).await?;
         Ok(known.insert((Instant::now(), groups.into())).1.clone())
     }
 

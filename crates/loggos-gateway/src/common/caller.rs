@@ -72,7 +72,7 @@ impl Caller {
 
     /// The caller's access token, or `None` if the caller has full access.
     pub(crate) fn token(&self) -> Option<&Token> {
-        self.account.as_ref().map(|account| &account.token)
+        self.account.as_ref().map(|account| &account.credential.token)
     }
 
     /// Fails unless the caller may administer the cluster.

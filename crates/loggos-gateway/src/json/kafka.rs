@@ -1,7 +1,7 @@
 //! Kafka's topics and consumer groups, as far as the caller's token covers them.
 
-use loggos_kafka::groups::report::GroupReport;
-use loggos_kafka::topic_report::{self, TopicReport};
+use loggos_gateway_common::kafka::group_report::GroupReport;
+use loggos_gateway_common::kafka::topic_report::{self, TopicReport};
 use serde::{Deserialize, Serialize};
 
 use crate::common::body::{JsonReply, SortedJson};

@@ -14,19 +14,19 @@ use std::time::Duration;
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use dangers::Dangers;
 use loggos_client::tier::TierStatus;
 use loggos_client::{GroupId, NodeStatus};
+use nodes::Nodes;
 use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
+use tier::TierReports;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::common::app::App;
 use crate::common::caller::Caller;
 use crate::common::error::{ApiCode, ApiError};
-use dangers::Dangers;
-use nodes::Nodes;
-use tier::TierReports;
 
 /// How long the gateway's own node may take to answer a scrape.
 const OWN_NODE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -70,7 +70,7 @@ pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
         &registry,
         app.requests.registry(),
         &crate::monitoring::etcd_metrics::METRICS.registry,
-        &loggos_kafka::metrics::METRICS.registry,
+        &loggos_gateway_common::metrics::METRICS.registry,
     ];
     let encoded = registries.into_iter().try_for_each(|registry| encode(&mut text, registry));
     encoded.map_err(|_| {

@@ -14,7 +14,7 @@ use loggos_client::{
     AppendError, AppendOptions, Client, ClientError, FenceToken, LOST_HEADER, LogConfig, LogId,
     Position, ReadLevel, ReadOptions,
 };
-use loggos_kafka::require_no_restore;
+use loggos_gateway_common::restore_marker::require_no_restore;
 use s2_api::v1::config::{BasinConfig, StreamConfig};
 use s2_api::v1::error::ErrorCode;
 use s2_common::record::FencingToken;

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::{Request, Version};
-use loggos_kafka::ProcessPauses;
+use loggos_gateway_common::pauses::ProcessPauses;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::common::limits::DISCARDED_BYTES_MAX;

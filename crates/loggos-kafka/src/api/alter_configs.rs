@@ -1,6 +1,8 @@
 //! AlterConfigs, which replaces all settings of a topic or broker, and IncrementalAlterConfigs,
 //! which changes some of them.
 
+use loggos_gateway_common::kafka::table::{ATTEMPTS_MAX, contended};
+
 use super::admin::change_each;
 use super::call::Call;
 use super::operations::require_admin;
@@ -10,7 +12,6 @@ use crate::brokers::Cluster;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
 use crate::settings::{self, Edit, Operation, Setting, Settings};
-use crate::table::{ATTEMPTS_MAX, contended};
 use crate::wire::{Decoded, Malformed, Reader, Writer};
 
 pub(super) type AlterConfigs = Alter<false>;
@@ -47,7 +48,7 @@ fn read_edits(input: &mut Reader) -> Decoded<Vec<Edit>> {
 impl<const IS_INCREMENTAL: bool> Alter<IS_INCREMENTAL> {
     fn apply(old: &Settings, known: &[Setting], edits: &[Edit]) -> Result<Settings, Failure> {
         let base = if IS_INCREMENTAL { old.clone() } else { Settings::default() };
-        base.edited(known, edits)
+        settings::edited(base, known, edits)
     }
 
     async fn alter(

@@ -12,7 +12,7 @@ use crate::brokers::Cluster;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
 use crate::settings::{self, Edit};
-use crate::topics::Topic;
+use crate::topics::{Topic, new_topic};
 use crate::wire::{Decoded, Reader, Writer};
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl NewTopic {
     ) -> Result<Topic, Failure> {
         self.check_replicas(cluster)?;
         let default = caller.app.options.partitions.try_into().unwrap_or(i32::MAX);
-        let mut topic = Topic::new(name, self.partitions.unwrap_or(default));
+        let mut topic = new_topic(name, self.partitions.unwrap_or(default));
         if !self.assignments.is_empty() {
             topic.partitions = self.assignments.len() as i32;
             topic.assignments = self.assignments.iter().cloned().collect();
@@ -74,7 +74,7 @@ impl NewTopic {
                 return Err(Code::InvalidReplicaAssignment.because(why));
             }
         }
-        topic.settings = topic.settings.edited(settings::OF_TOPICS, &self.settings)?;
+        topic.settings = settings::edited(topic.settings, settings::OF_TOPICS, &self.settings)?;
         topic.inherited = caller.app.topics.defaults().await.map_err(admin_failure)?;
         changes.create(&topic).await?;
         Ok(topic)

@@ -24,7 +24,7 @@ impl Call for DescribeGroups {
         for group in &self.groups {
             results.push((group, async { shard(caller, group)?.describe(group).await }.await));
         }
-        let operations = on_group_with(|action| caller.account.token.has(action));
+        let operations = on_group_with(|action| caller.account.token().has(action));
         out.since(1, Writer::throttle_time);
         out.structs(results, |out, (group, result)| {
             let (code, state) = match &result {

@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use loggos_gateway_common::metrics::METRICS;
+use partition::Partition;
+pub(crate) use rotation::Rotation;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::topic_lookup::TopicKey;
@@ -16,10 +19,7 @@ use crate::accounts::Usage;
 use crate::budget::Reservation;
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::metrics::METRICS;
 use crate::wire::{Decoded, Reader, Writer};
-use partition::Partition;
-pub(crate) use rotation::Rotation;
 
 /// The most bytes of records in a response. A single batch is sent whatever the limits are.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;

@@ -18,7 +18,7 @@ impl InitProducerId {
             // Clients take this code as final, whereas librdkafka retries most others for ever.
             return Err(Code::TransactionalIdAuthorizationFailed);
         }
-        if !caller.account.token.has(Action::Append) {
+        if !caller.account.token().has(Action::Append) {
             return Err(Code::ClusterAuthorizationFailed);
         }
         caller.app.enable_producers().await.map_err(|error| {

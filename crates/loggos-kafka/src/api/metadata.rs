@@ -15,7 +15,7 @@ use super::topic_changes::Changes;
 use super::topic_lookup::{Found, TopicKey, find, identify};
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::topics::Topic;
+use crate::topics::new_topic;
 use crate::wire::{Decoded, Reader, Writer};
 
 const CREATION_TIME_MAX: Duration = Duration::from_secs(3);
@@ -107,7 +107,7 @@ async fn create_missing(caller: &Caller, found: &mut Found) {
     }));
     let partitions = caller.app.options.partitions.try_into().unwrap_or(i32::MAX);
     let new = missing.iter().take(CREATIONS_MAX);
-    let new = Vec::from_iter(new.map(|&(name, _)| (name.clone(), Topic::new(name, partitions))));
+    let new = Vec::from_iter(new.map(|&(name, _)| (name.clone(), new_topic(name, partitions))));
     let changes = Changes::of(caller, false);
     let results =
         timeout(CREATION_TIME_MAX, change_each(&new, |_, topic| changes.create(topic))).await;

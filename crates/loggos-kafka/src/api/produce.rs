@@ -19,7 +19,6 @@ use crate::app::App;
 use crate::brokers::Broker;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
-use crate::metrics::METRICS;
 use crate::records::Batch;
 use crate::wire::{Decoded, Reader, Writer};
 
@@ -190,7 +189,7 @@ impl StartedProduce {
             let mut outcomes = Vec::with_capacity(partitions.len());
             for (index, appending) in partitions {
                 let outcome = outcome(appending, self.deadline).await;
-                match METRICS.count(Code::of(&outcome)) {
+                match Code::of(&outcome).counted() {
                     Code::NotLeaderOrFollower
                     | Code::RequestTimedOut
                     | Code::KafkaStorageError

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use loggos_client::{Action, ClientError, ErrorCode};
+use loggos_gateway_common::kafka::table::{ATTEMPTS_MAX, Row, Rows, contended};
 
 use super::topic_lookup::TopicKey;
 use crate::caller::{Caller, unknown_topic_id};
 use crate::error::{Code, Failure};
-use crate::table::{ATTEMPTS_MAX, Row, Rows, contended};
 use crate::topics::{Phase, Topic, Topics, check_name, log_name};
 
 /// The most partitions of a topic. Its entry must fit into one record.

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use loggos_client::{Client, ClientError, LogId, ReadLevel};
+use loggos_gateway_common::kafka::table::{Row, Table};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::Broker;
-use crate::table::{Row, Table};
 
 /// The cluster's id follows, so the registrations in a restored backup do not count.
 const LOG_PREFIX: &str = "loggos/kafka/brokers/";

@@ -41,7 +41,7 @@ pub(super) async fn log_in(
         None => app.accounts.find(certificate).await?.ok_or_else(|| Closed::because(NO_TOKEN))?,
     };
     let place = account.connections.clone().try_acquire_owned().map_err(|_| {
-        Closed::because(format!("the token `{}` has too many connections", account.token.name))
+        Closed::because(format!("the token `{}` has too many connections", account.token().name))
     })?;
     let client = account.client(&app.options).await?;
     // The cached ids of logs would lead to other logs in a restored cluster.

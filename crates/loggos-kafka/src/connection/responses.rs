@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use loggos_gateway_common::pauses::ProcessPauses;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::frames::{Closed, FrameWriter};
 use crate::api::StartedProduce;
 use crate::budget::Reservation;
-use crate::pauses::ProcessPauses;
 use crate::wire::Writer;
 
 /// A connection is not read from while this many of its batches are unanswered.

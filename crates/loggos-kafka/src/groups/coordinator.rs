@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use loggos_gateway_common::kafka::groups::{Record, Stored};
+
 use super::group::Group;
 use super::messages::{Handle, Reply, Request};
-use super::record::Record;
 use super::settings::Settings;
 use super::step::{Effects, Step};
 use crate::error::Code;
@@ -17,20 +18,6 @@ use crate::error::Code;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// The longest name of a group. Every record repeats it.
 const NAME_BYTES_MAX: usize = 1024;
-
-/// The state that a shard's records describe.
-#[derive(Debug, Default)]
-pub(super) struct Stored {
-    pub groups: BTreeMap<String, Group>,
-    pub time: Duration,
-}
-
-impl Stored {
-    pub(super) fn replay(&mut self, Record { time, group, change }: Record) {
-        self.time = self.time.max(time);
-        self.groups.entry(group).or_default().replay(time, change);
-    }
-}
 
 #[derive(Debug)]
 pub(super) struct Coordinator {
@@ -48,9 +35,10 @@ pub(super) struct Coordinator {
 impl Coordinator {
     /// Member ids are numbered from `nonce`, which must be far from that of any other coordinator.
     pub(super) fn new(stored: Stored, settings: Settings, nonce: u128) -> Coordinator {
-        let Stored { mut groups, time: now } = stored;
-        groups.retain(|_, group| group.exists());
-        groups.values_mut().for_each(|group| group.membership.resume(now));
+        let Stored { groups, time: now } = stored;
+        let groups = groups.into_iter().filter(|(_, group)| group.exists());
+        let groups =
+            BTreeMap::from_iter(groups.map(|(name, group)| (name, Group::resume(group, now))));
         Coordinator {
             settings,
             active: groups.keys().cloned().collect(),

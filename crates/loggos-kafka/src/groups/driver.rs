@@ -9,17 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_client::{Client, ReadLevel};
+use loggos_gateway_common::kafka::groups::Stored;
+use loggos_gateway_common::metrics::METRICS;
+use loggos_gateway_common::restore_marker::require_no_restore;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::coordinator::{Coordinator, Stored};
+use super::coordinator::Coordinator;
 use super::messages::{Handle, Reply, Request};
 use super::settings::Settings;
 use super::step::Effects;
 use super::store::{Store, StoreError};
 use crate::error::Code;
-use crate::metrics::METRICS;
-use crate::table::require_no_restore;
 
 /// The most requests in a shard's queue. Further callers wait.
 pub(super) const JOBS_MAX: usize = 1024;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use loggos_gateway_common::kafka::groups::{Change, Offsets, StoredGroup};
+
 use super::membership::Membership;
 use super::messages::{Handle, Partitions, Reply, Request, State};
-use super::offsets::Offsets;
-use super::record::Change;
+use super::offsets;
 use super::step::Step;
 use crate::error::Code;
 
@@ -21,16 +22,10 @@ pub(super) struct Group {
 }
 
 impl Group {
-    /// Applies a record of the log.
-    pub(super) fn replay(&mut self, time: Duration, change: Change) {
-        match change {
-            Change::Offsets { topic, offsets } => self.offsets.put(topic, offsets, time),
-            Change::OffsetsRemoved { topic, partitions } => {
-                self.offsets.remove(&topic, &partitions)
-            }
-            Change::GroupRemoved => *self = Group::default(),
-            change => self.membership.replay(time, change),
-        }
+    /// Continues a stored group under a new coordinator.
+    pub(super) fn resume(stored: StoredGroup, now: Duration) -> Group {
+        let StoredGroup { header, changed_at, members, offsets } = stored;
+        Group { membership: Membership::resume(header, changed_at, members, now), offsets }
     }
 
     /// A group exists from its first join or commit until it is deleted or expires.
@@ -60,7 +55,7 @@ impl Group {
             Request::Leave(leavers) => self.membership.leave(&leavers, step)?,
             Request::Commit(claim, offsets) => {
                 self.membership.permit_commit(&claim, step.now)?;
-                self.offsets.commit(offsets, step)?;
+                offsets::commit(&mut self.offsets, offsets, step)?;
                 Reply::Done
             }
             Request::Fetch(None) => Reply::Offsets(self.offsets.all()),
@@ -80,7 +75,7 @@ impl Group {
     fn delete_offsets(&mut self, mut unwanted: Partitions, step: &mut Step) -> Result<Reply, Code> {
         let subscribed = self.membership.subscribed_topics().ok_or(Code::NonEmptyGroup)?;
         unwanted.retain(|topic, _| !subscribed.contains(topic));
-        self.offsets.delete(unwanted, step);
+        offsets::delete(&mut self.offsets, unwanted, step);
         Ok(Reply::Subscribed(subscribed))
     }
 
@@ -97,7 +92,7 @@ impl Group {
             state => state == State::Stable,
         };
         if is_settled && let Some(subscribed) = self.membership.subscribed_topics() {
-            self.offsets.expire(&subscribed, step);
+            offsets::expire(&mut self.offsets, &subscribed, step);
         }
         if self.offsets.is_empty() && !self.membership.is_active() && unchanged_for >= LINGER {
             self.delete(step);

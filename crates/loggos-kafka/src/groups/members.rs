@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_gateway_common::kafka::groups::find_member;
 
 use super::messages::{Handle, Identity, Profile};
 use super::step::Step;
@@ -22,6 +23,12 @@ pub(super) struct Member {
     pub stored_silence: Duration,
     /// Its unanswered join or request for an assignment, depending on the phase.
     pub waiting: Option<Handle>,
+}
+
+impl AsRef<Profile> for Member {
+    fn as_ref(&self) -> &Profile {
+        &self.profile
+    }
 }
 
 impl Member {
@@ -77,11 +84,7 @@ impl Members {
 
     /// Finds a static member by its instance id, and any other by its member id.
     pub(super) fn find(&self, identity: &Identity) -> Option<&Profile> {
-        match self.by_id.get(&identity.member).map(|member| &member.profile) {
-            Some(profile) if profile.identity == *identity => Some(profile),
-            found if identity.instance.is_none() => found,
-            _ => self.profiles().find(|profile| profile.identity.instance == identity.instance),
-        }
+        find_member(&self.by_id, identity)
     }
 
     /// Returns the member, unless it is unknown or a newer process has taken its instance id.

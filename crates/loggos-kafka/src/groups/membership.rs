@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_gateway_common::kafka::groups::{Change, ENTRY_BYTES, StoredMember, take_former_member};
 
 use super::members::{Member, Members};
 use super::messages::{
-    Claim, Description, ENTRY_BYTES, Handle, Header, Identity, Join, Joined, Profile, Reply, State,
-    Synchronize,
+    Claim, Description, Handle, Header, Identity, Join, Joined, Profile, Reply, State, Synchronize,
 };
-use super::record::Change;
 use super::step::Step;
 use crate::error::Code;
 
@@ -37,32 +36,35 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    /// Applies a record of the log.
-    pub(super) fn replay(&mut self, time: Duration, change: Change) {
-        match change {
-            Change::Header(header) => (self.header, self.changed_at) = (header, time),
-            Change::Member(profile) => _ = self.put(profile),
-            Change::MemberRemoved(member) => _ = self.members.by_id.remove(&member),
-            Change::Assignment { member, assignment } => {
-                self.members.by_id.entry(member).and_modify(|it| it.assignment = assignment);
-            }
-            Change::Silence { member, silence } => {
-                self.members.by_id.entry(member).and_modify(|it| it.stored_silence = silence);
-            }
-            _ => {}
-        }
-    }
-
     /// Gives every member its full timeouts to find the new coordinator, unless it has not found
     /// the previous one either. Otherwise a dead member would keep its partitions for as long as
     /// failovers come faster than its session ends.
-    pub(super) fn resume(&mut self, now: Duration) {
-        self.resumed_at = now;
-        for member in self.members.by_id.values_mut() {
-            member.heard_at = now.saturating_sub(member.stored_silence);
-        }
-        if self.header.state != State::Empty {
-            self.changed_at = now;
+    pub(super) fn resume(
+        header: Header,
+        changed_at: Duration,
+        members: BTreeMap<String, StoredMember>,
+        now: Duration,
+    ) -> Membership {
+        let members =
+            members.into_iter().map(|(id, StoredMember { profile, assignment, silence })| {
+                let heard_at = now.saturating_sub(silence);
+                (
+                    id,
+                    Member {
+                        profile,
+                        assignment,
+                        heard_at,
+                        stored_silence: silence,
+                        waiting: None,
+                    },
+                )
+            });
+        Membership {
+            changed_at: if header.state == State::Empty { changed_at } else { now },
+            header,
+            resumed_at: now,
+            members: Members { by_id: members.collect() },
+            ..Membership::default()
         }
     }
 
@@ -192,11 +194,8 @@ impl Membership {
     /// Adds a member, or updates the one with the same identity, which keeps its assignment.
     fn put(&mut self, profile: Profile) -> &mut Member {
         let id = profile.identity.member.clone();
-        let former = self.members.find(&profile.identity).map(|it| it.identity.member.clone());
-        if former.as_ref() == Some(&self.header.leader) {
-            self.header.leader.clone_from(&id);
-        }
-        let former = former.and_then(|id| self.members.by_id.remove(&id)).unwrap_or_default();
+        let former =
+            take_former_member(&mut self.members.by_id, &mut self.header, &profile.identity);
         self.members.by_id.entry(id).or_insert(Member { profile, ..former })
     }
 

@@ -6,10 +6,9 @@
 use std::error::Error;
 
 use loggos_client::Client;
+use loggos_gateway_common::kafka::group_report::read_ends;
+use loggos_gateway_common::kafka::groups::{Change, Record, SHARDS, log_name, read_shard};
 
-use super::names::{SHARDS, log_name};
-use super::record::{Change, Record};
-use super::report::{read_ends, read_shard};
 use super::settings::Settings;
 use super::store::Store;
 

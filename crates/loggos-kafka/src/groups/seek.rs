@@ -6,16 +6,14 @@
 use std::error::Error;
 
 use loggos_client::Client;
+use loggos_gateway_common::kafka::groups::{
+    Record, Stored, changes, log_name, read_shard, shard_of,
+};
+use loggos_gateway_common::restore_marker::require_no_restore;
 
-use super::coordinator::Stored;
-use super::messages::OffsetsByTopic;
-use super::names::{log_name, shard_of};
-use super::offsets::changes;
-use super::record::Record;
-use super::report::read_shard;
+use super::messages::{OffsetsByTopic, State};
 use super::settings::Settings;
 use super::store::{Store, StoreError};
-use crate::table::require_no_restore;
 
 /// The coordinator may take the log back before the offsets are written.
 const ATTEMPTS_MAX: usize = 5;
@@ -51,7 +49,7 @@ pub(crate) async fn commit(
 }
 
 fn is_idle(stored: &Stored, group: &str) -> bool {
-    stored.groups.get(group).is_none_or(|group| !group.membership.is_active())
+    stored.groups.get(group).is_none_or(|group| group.header.state == State::Empty)
 }
 
 async fn commit_if_idle(

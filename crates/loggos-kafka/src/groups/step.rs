@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use loggos_gateway_common::kafka::groups::{Change, Record};
+
 use super::messages::{Handle, Reply};
-use super::record::{Change, Record};
 use super::settings::Settings;
 use crate::error::Code;
 

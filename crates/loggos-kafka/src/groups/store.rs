@@ -7,13 +7,12 @@
 use std::time::Duration;
 
 use loggos_client::{
-    AppendError, AppendOptions, Client, ClientError, FenceToken, LOST_HEADER, LogConfig, LogId,
-    LogStatus, Position, ReadLevel, ReadOptions,
+    AppendError, AppendOptions, Client, ClientError, FenceToken, LogConfig, LogId, Position,
+    ReadLevel,
 };
+use loggos_gateway_common::kafka::groups::{Record, Stored, replay};
 use loggos_protocol::APPEND_RECORDS_MAX;
 
-use super::coordinator::Stored;
-use super::record::Record;
 use super::settings::Settings;
 
 const LEVEL: ReadLevel = ReadLevel::ReadIndex;
@@ -98,25 +97,4 @@ impl Store {
         self.client.trim(start, self.fence).await?;
         Ok(())
     }
-}
-
-/// Reads the state of a shard as of `status`, or later. Fails if a trim overtakes the read.
-pub(super) async fn replay(client: &Client, status: &LogStatus) -> Result<Stored, ClientError> {
-    let client = client.of_log(LogId(status.log));
-    let (mut stored, mut next) = (Stored::default(), Position(status.first));
-    while next.0 < status.tail {
-        let batch = client.read(next, ReadOptions { level: LEVEL, ..Default::default() }).await?;
-        for record in batch.iter() {
-            if record.headers.iter().any(|(name, _)| name == LOST_HEADER) {
-                continue; // An operator has abandoned it.
-            }
-            // Skipping any other record could move an offset back.
-            stored.replay(Record::decode(record.bytes).map_err(|why| ClientError::BadAnswer {
-                target: format!("the log {}", status.name),
-                why: format!("record {}: {why}", record.position),
-            })?);
-        }
-        next = batch.next();
-    }
-    Ok(stored)
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_gateway_common::kafka::groups::{Record, Stored};
 
-use super::coordinator::{Coordinator, Stored};
+use super::coordinator::Coordinator;
 use super::messages::*;
-use super::record::Record;
 use super::settings::Settings;
 use crate::error::Code;
 
@@ -340,7 +340,7 @@ fn a_full_shard_rejects_growth_but_lets_offsets_advance() {
 
 #[test]
 fn the_stored_format_is_stable() {
-    assert_eq!(super::names::shard_of("123456789"), 3);
+    assert_eq!(super::shard_of("123456789"), 3);
     let record: [&[u8]; 4] = [
         b"\0\0\0\0\0\0\0\0\x06group\x05\x02t",
         &1u128.to_be_bytes(),

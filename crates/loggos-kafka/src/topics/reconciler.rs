@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use loggos_client::{Client, ClientError, LogConfig, LogId, ReadLevel, Retention};
+use loggos_gateway_common::kafka::table::{ATTEMPTS_MAX, Row, Table, contended};
 use loggos_protocol::tier;
 use tokio::time::sleep;
 
-use super::topic::{Phase, Topic};
+use super::{Phase, Topic};
 use crate::settings::Settings;
-use crate::table::{ATTEMPTS_MAX, Row, Table, contended};
 
 /// The most logs of one topic that are worked on at a time.
 const LOGS_AT_ONCE: usize = 256;

@@ -2,14 +2,15 @@
 
 use loggos_client::{LogConfig, LogId};
 
-use super::{Topic, check_name, log_name};
+use super::{Topic, check_name, log_name, new_topic};
 use crate::error::Code;
 use crate::settings::Operation::{Append, Delete, Set, Subtract};
-use crate::settings::{CLEANUP_POLICY, Edit, OF_TOPICS, Operation};
+use crate::settings::{self, CLEANUP_POLICY, Edit, OF_TOPICS, Operation};
 
 fn edit(topic: &mut Topic, operation: Operation, name: &str, value: &str) -> Result<(), Code> {
     let edits = [Edit { name: name.to_owned(), operation, value: Some(value.to_owned()) }];
-    topic.settings = topic.settings.clone().edited(OF_TOPICS, &edits).map_err(|of| of.code)?;
+    topic.settings =
+        settings::edited(topic.settings.clone(), OF_TOPICS, &edits).map_err(|of| of.code)?;
     Ok(())
 }
 
@@ -29,7 +30,7 @@ fn every_valid_name_has_valid_logs_of_its_own() {
 
 #[test]
 fn retention_is_rounded_up_and_needs_the_delete_policy() {
-    let mut topic = Topic::new("t", 1);
+    let mut topic = new_topic("t", 1);
     assert!(topic.retention().is_unlimited());
     for (operation, name, value, expected) in [
         (Set, "retention.ms", "0", (Some(1), None)),
@@ -48,7 +49,7 @@ fn retention_is_rounded_up_and_needs_the_delete_policy() {
 
 #[test]
 fn settings_are_validated() {
-    let mut topic = Topic::new("t", 1);
+    let mut topic = new_topic("t", 1);
     for setting in OF_TOPICS {
         assert_eq!(edit(&mut topic, Set, setting.name, setting.default), Ok(()), "{setting:?}");
     }

@@ -1,5 +1,5 @@
 //! The rules on imports that Cargo cannot check: between the folders of one crate, which
-//! dependencies the lower crates may have, and the purity of the protocol core.
+//! dependencies the crates may have, and the purity of the protocol core.
 
 use crate::Finding;
 use crate::source::{Code, Tree};
@@ -58,11 +58,11 @@ fn check_file(file: &Code<'_>) -> Vec<Finding> {
     found
 }
 
-fn check_manifest(tree: &Tree, name: &str) -> Vec<Finding> {
+fn check_manifest(tree: &Tree, name: &str, forbidden: &[&str]) -> Vec<Finding> {
     let path = format!("crates/loggos-{name}/Cargo.toml");
     let lines = tree.texts.get(&path).into_iter().flat_map(|text| text.lines()).zip(1..);
     let heavy = lines.filter_map(|(line, number)| {
-        let heavy = TOO_HEAVY.iter().find(|heavy| line.starts_with(*heavy))?;
+        let heavy = forbidden.iter().find(|heavy| line.starts_with(*heavy))?;
         Some(Finding::new(&path, number, format!("depends on {heavy}")))
     });
     heavy.collect()
@@ -70,6 +70,8 @@ fn check_manifest(tree: &Tree, name: &str) -> Vec<Finding> {
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut found: Vec<Finding> = tree.product().iter().flat_map(check_file).collect();
-    found.extend(LOWER_CRATES.iter().flat_map(|name| check_manifest(tree, name)));
+    found.extend(LOWER_CRATES.iter().flat_map(|name| check_manifest(tree, name, &TOO_HEAVY)));
+    // The code that both gateways need belongs in `loggos-gateway-common`.
+    found.extend(check_manifest(tree, "gateway", &["loggos-kafka"]));
     found
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::atomic::AtomicU64;
 
-use loggos_kafka::groups::report::GroupReport;
+use loggos_gateway_common::kafka::group_report::GroupReport;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
@@ -41,7 +41,7 @@ pub(super) fn register(registry: &mut Registry, mut groups: Vec<GroupReport>) {
 
 #[cfg(test)]
 mod tests {
-    use loggos_kafka::groups::report::PartitionReport;
+    use loggos_gateway_common::kafka::group_report::PartitionReport;
     use prometheus_client::encoding::prometheus_text::encode;
 
     use super::*;

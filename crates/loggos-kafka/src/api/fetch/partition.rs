@@ -12,7 +12,6 @@ use super::read_ahead::{Chunk, Read, ReadAhead};
 use crate::api::topic_lookup::TopicKey;
 use crate::caller::{Caller, partition_failure};
 use crate::error::Code;
-use crate::metrics::METRICS;
 use crate::records::Fetched;
 use crate::store_errors;
 use crate::tails::{Bounds, Tail};
@@ -275,7 +274,7 @@ impl Partition {
     }
 
     pub(super) fn write(self, out: &mut Writer) {
-        let code = METRICS.count(self.source.err().unwrap_or(Code::None));
+        let code = self.source.err().unwrap_or(Code::None).counted();
         let offset = |position: u64| if code == Code::None { position as i64 } else { -1 };
         out.i32(self.index);
         out.i16(code);

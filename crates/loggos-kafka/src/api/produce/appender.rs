@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::Either;
 use loggos_client::{Action, AppendError, ClientError, GroupId, ProduceError};
+use loggos_gateway_common::metrics::METRICS;
 use loggos_protocol::kafka::StoredBatch;
 use loggos_protocol::kafka::fields::Codec;
 use loggos_protocol::{LARGE_APPEND_BYTES_MAX, LogId};
@@ -19,10 +20,9 @@ use crate::budget::SHARE_BYTES;
 use crate::caller::{Caller, partition_failure};
 use crate::error::{Code, Failure};
 use crate::leadership::Permit;
-use crate::metrics::METRICS;
 use crate::pacer::Turn;
 use crate::records::{Batch, Block, Intake, Rules};
-use crate::topics::Topic;
+use crate::topics::{self, Topic};
 
 /// How long a request waits for its broker to start, or to begin an epoch.
 const TAKE_OVER_TIME_MAX: Duration = Duration::from_secs(5);
@@ -108,7 +108,7 @@ impl Appender<'_> {
         let mut intake = Intake {
             rules: Rules { append_time_ms, requires_keys: topic.is_compacted() },
             valid_ms: topic.valid_timestamps(now_ms),
-            encoding: topic.encoding(),
+            encoding: topics::encoding(topic),
             time_bound: app.time_bounds.of(log),
             inflated_bytes: 0,
         };
@@ -166,7 +166,7 @@ impl Appender<'_> {
             );
         }
         let turns = self.pace(account, log.group()).await?;
-        let may_grow = topic.encoding().is_some_and(|of| of.codec != batch.codec());
+        let may_grow = topics::encoding(&topic).is_some_and(|of| of.codec != batch.codec());
         let expected_bytes = if may_grow { limit } else { size };
         let mut memory = account
             .budgets

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use loggos_gateway_common::metrics::METRICS;
 use tokio::time::{Instant, sleep_until};
-
-use crate::metrics::METRICS;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Throttle {

@@ -6,20 +6,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use loggos_client::{Client, ClientError, ErrorCode, ReadLevel, Token};
+use loggos_client::{Client, ClientError, ErrorCode, Token};
 use serde::Serialize;
 
-use super::coordinator::Stored;
-use super::group::Group;
-use super::messages::{Description, State};
-use super::names::{SHARDS, log_name, scope_name};
-use super::store::replay;
-use crate::topics;
-use crate::wire::{Decoded, Reader};
+use super::groups::{SHARDS, State, StoredGroup, StoredMember, read_shard, scope_name};
+use crate::kafka::topics;
+use crate::kafka::wire::{Decoded, Reader};
 
-const LEVEL: ReadLevel = ReadLevel::ReadIndex;
-/// How often a shard is read again after a trim has overtaken the read.
-const RETRIES_MAX: usize = 8;
 /// A row is many times larger than the assignment that it comes from.
 const PARTITION_ROWS_BYTES_MAX: usize = 128 << 20;
 const PARTITION_PREFIX: &str = "kafka/";
@@ -120,7 +113,7 @@ pub async fn read_all(client: &Client) -> Result<Vec<GroupReport>, ClientError> 
     let ends = read_ends(client).await?;
     let mut room_bytes = PARTITION_ROWS_BYTES_MAX;
     let reports = groups.into_iter().map(|(name, group)| {
-        let report = report(name, &group, &ends);
+        let report = report(name, group, &ends);
         room_bytes = room_bytes.checked_sub(report.partitions.iter().map(row_bytes).sum())?;
         Some(report)
     });
@@ -134,24 +127,16 @@ fn row_bytes(row: &PartitionReport) -> usize {
     size_of::<PartitionReport>() + row.topic.len() + row.member.as_ref().map_or(0, String::len)
 }
 
-pub(super) async fn read_shard(client: &Client, shard: usize) -> Result<Stored, ClientError> {
-    let mut retries = 0;
-    while let Some(status) = client.find_log(&log_name(shard), LEVEL).await? {
-        match replay(client, &status).await {
-            Err(ClientError::Trimmed { .. }) if retries < RETRIES_MAX => retries += 1,
-            result => return result,
-        }
-    }
-    Ok(Stored::default())
-}
-
 /// A topic's id, and the end offsets of its partitions.
-pub(super) struct TopicEnds {
+pub struct TopicEnds {
+    /// Offsets that were committed under another id belong to a deleted topic.
     pub id: u128,
+    /// The end offset of each partition whose log exists.
     pub partitions: BTreeMap<i32, u64>,
 }
 
-pub(super) async fn read_ends(client: &Client) -> Result<BTreeMap<String, TopicEnds>, ClientError> {
+/// Reads the end offsets of all topics.
+pub async fn read_ends(client: &Client) -> Result<BTreeMap<String, TopicEnds>, ClientError> {
     let logs = topics::read_logs(client, PARTITION_PREFIX, usize::MAX).await?;
     let topics = topics::read_all(client).await?.into_iter().map(|topic| {
         let ends = (0..)
@@ -162,11 +147,10 @@ pub(super) async fn read_ends(client: &Client) -> Result<BTreeMap<String, TopicE
     Ok(topics.collect())
 }
 
-fn report(name: String, group: &Group, ends: &BTreeMap<String, TopicEnds>) -> GroupReport {
-    let description = group.membership.describe();
-    let partitions = report_partitions(group, &description, ends);
-    let Description { header, members } = description;
-    let members = members.into_iter().map(|(profile, _)| MemberReport {
+fn report(name: String, group: StoredGroup, ends: &BTreeMap<String, TopicEnds>) -> GroupReport {
+    let partitions = report_partitions(&group, ends);
+    let StoredGroup { header, members, .. } = group;
+    let members = members.into_values().map(|StoredMember { profile, .. }| MemberReport {
         id: profile.identity.member,
         instance_id: profile.identity.instance,
         client_id: profile.client_id,
@@ -185,13 +169,12 @@ fn report(name: String, group: &Group, ends: &BTreeMap<String, TopicEnds>) -> Gr
 }
 
 fn report_partitions(
-    group: &Group,
-    Description { header, members }: &Description,
+    StoredGroup { header, members, offsets, .. }: &StoredGroup,
     ends: &BTreeMap<String, TopicEnds>,
 ) -> Vec<PartitionReport> {
     // The committed offset and the consumer of each partition.
     let mut rows = BTreeMap::<(&str, i32), (Option<u64>, Option<&String>)>::new();
-    for (name, offsets) in group.offsets.all() {
+    for (name, offsets) in offsets.all() {
         let topic = ends.get_key_value(&name).filter(|(_, topic)| topic.id == offsets.topic_id);
         let Some((name, _)) = topic else { continue };
         for (index, committed) in offsets.partitions {
@@ -199,7 +182,7 @@ fn report_partitions(
         }
     }
     let is_assigned = header.state == State::Stable && header.protocol_type == "consumer";
-    for (profile, assignment) in members.iter().filter(|_| is_assigned) {
+    for StoredMember { profile, assignment, .. } in members.values().filter(|_| is_assigned) {
         for (name, indexes) in parse_assignment(assignment).unwrap_or_default() {
             let Some((name, topic)) = ends.get_key_value(&name) else { continue };
             for index in indexes.into_iter().filter(|it| topic.partitions.contains_key(it)) {

@@ -7,19 +7,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::messages::{Header, Identity, Offset, Profile, State, TopicOffsets};
-use crate::wire::{Decoded, Malformed, Reader, Writer};
+use super::values::{Header, Identity, Offset, Profile, State, TopicOffsets};
+use crate::kafka::wire::{Decoded, Malformed, Reader, Writer};
 
+/// A change to one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Record {
+pub struct Record {
     /// When the change happened, on the shard's clock.
     pub time: Duration,
+    /// The group's name.
     pub group: String,
+    /// The part of the group that is set or removed.
     pub change: Change,
 }
 
+/// The kinds of records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+#[allow(missing_docs, reason = "`docs/formats.md` describes the kinds and their fields")]
+pub enum Change {
     /// Records only the time, and belongs to no group.
     Clock,
     Header(Header),
@@ -47,11 +52,13 @@ pub(super) enum Change {
 }
 
 impl Record {
-    pub(super) fn clock(time: Duration) -> Record {
+    /// A record that stores only the time.
+    pub fn clock(time: Duration) -> Record {
         Record { time, group: String::new(), change: Change::Clock }
     }
 
-    pub(super) fn encode(&self) -> Bytes {
+    /// Returns the stored form.
+    pub fn encode(&self) -> Bytes {
         let mut out = Writer::new(0, true);
         write_duration(&mut out, self.time);
         out.string(&self.group);
@@ -94,7 +101,8 @@ impl Record {
         out.into_bytes()
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Decoded<Record> {
+    /// Parses the stored form.
+    pub fn decode(bytes: Bytes) -> Decoded<Record> {
         let input = &mut Reader::new(bytes, 0, true);
         let (time, group) = (read_duration(input)?, input.string()?);
         let change = match input.i8()? {

@@ -11,32 +11,30 @@ const fn setting(name: &'static str, kind: Kind, default: &'static str) -> Setti
     Setting { name, kind, default }
 }
 
-pub(crate) const GZIP_LEVEL: Setting = setting("compression.gzip.level", Int(-1), "-1");
-pub(crate) const COMPRESSION_TYPE: Setting =
-    setting("compression.type", Choice(CODECS), "producer");
-pub(crate) const ZSTD_LEVEL: Setting = setting("compression.zstd.level", Int(-131_072), "3");
-pub(crate) const LOCAL_RETENTION_BYTES: Setting = setting("local.retention.bytes", Long(-2), "-2");
-pub(crate) const LOCAL_RETENTION_MS: Setting = setting("local.retention.ms", Long(-2), "-2");
-pub(crate) const MIN_INSYNC_REPLICAS: Setting = setting("min.insync.replicas", Int(1), "1");
-pub(crate) const REMOTE_COPY_DISABLE: Setting =
-    setting("remote.log.copy.disable", Boolean, "false");
-pub(crate) const REMOTE_STORAGE: Setting = setting("remote.storage.enable", Boolean, "false");
-pub(crate) const CLEANUP_POLICY: Setting =
+pub const GZIP_LEVEL: Setting = setting("compression.gzip.level", Int(-1), "-1");
+pub const COMPRESSION_TYPE: Setting = setting("compression.type", Choice(CODECS), "producer");
+pub const ZSTD_LEVEL: Setting = setting("compression.zstd.level", Int(-131_072), "3");
+pub const LOCAL_RETENTION_BYTES: Setting = setting("local.retention.bytes", Long(-2), "-2");
+pub const LOCAL_RETENTION_MS: Setting = setting("local.retention.ms", Long(-2), "-2");
+pub const MIN_INSYNC_REPLICAS: Setting = setting("min.insync.replicas", Int(1), "1");
+pub const REMOTE_COPY_DISABLE: Setting = setting("remote.log.copy.disable", Boolean, "false");
+pub const REMOTE_STORAGE: Setting = setting("remote.storage.enable", Boolean, "false");
+pub const CLEANUP_POLICY: Setting =
     setting("cleanup.policy", Choices(&["compact", "delete"]), "delete");
-pub(crate) const MAX_MESSAGE_BYTES: Setting = setting("max.message.bytes", Int(0), "1048588");
-pub(crate) const RETENTION_BYTES: Setting = setting("retention.bytes", Long(i64::MIN), "-1");
-pub(crate) const RETENTION_MS: Setting = setting("retention.ms", Long(-1), "-1");
-pub(crate) const TIMESTAMP_AFTER_MAX_MS: Setting =
+pub const MAX_MESSAGE_BYTES: Setting = setting("max.message.bytes", Int(0), "1048588");
+pub const RETENTION_BYTES: Setting = setting("retention.bytes", Long(i64::MIN), "-1");
+pub const RETENTION_MS: Setting = setting("retention.ms", Long(-1), "-1");
+pub const TIMESTAMP_AFTER_MAX_MS: Setting =
     setting("message.timestamp.after.max.ms", Long(0), NEVER);
-pub(crate) const TIMESTAMP_BEFORE_MAX_MS: Setting =
+pub const TIMESTAMP_BEFORE_MAX_MS: Setting =
     setting("message.timestamp.before.max.ms", Long(0), NEVER);
-pub(crate) const TIMESTAMP_DIFFERENCE_MAX_MS: Setting =
+pub const TIMESTAMP_DIFFERENCE_MAX_MS: Setting =
     setting("message.timestamp.difference.max.ms", Long(0), NEVER);
-pub(crate) const TIMESTAMP_TYPE: Setting =
+pub const TIMESTAMP_TYPE: Setting =
     setting("message.timestamp.type", Choice(&["CreateTime", "LogAppendTime"]), "CreateTime");
 
 /// The named ones have an effect. Applications set the others routinely, so they are stored.
-pub(crate) const OF_TOPICS: &[Setting] = &[
+pub const OF_TOPICS: &[Setting] = &[
     CLEANUP_POLICY,
     MAX_MESSAGE_BYTES,
     RETENTION_BYTES,
@@ -76,7 +74,7 @@ pub(crate) const OF_TOPICS: &[Setting] = &[
 ];
 
 /// These tune parts of Kafka that Loggos does not have. They are stored, and have no effect.
-pub(crate) const OF_BROKERS: &[Setting] = &[
+pub const OF_BROKERS: &[Setting] = &[
     setting("background.threads", Int(1), "10"),
     setting("log.cleaner.backoff.ms", Long(0), "15000"),
     setting("log.cleaner.threads", Int(0), "1"),
@@ -88,7 +86,7 @@ pub(crate) const OF_BROKERS: &[Setting] = &[
 ];
 
 /// The name of the brokers' setting that is the default of a topic's setting.
-pub(crate) fn default_of(setting: &Setting) -> Option<&'static str> {
+pub fn default_of(setting: &Setting) -> Option<&'static str> {
     Some(match setting.name {
         "cleanup.policy" => "log.cleanup.policy",
         "delete.retention.ms" => "log.cleaner.delete.retention.ms",
@@ -121,7 +119,7 @@ pub(crate) fn default_of(setting: &Setting) -> Option<&'static str> {
 }
 
 /// What may be set for all brokers together. The defaults of topics cannot differ between them.
-pub(crate) fn of_all_brokers() -> Vec<Setting> {
+pub fn of_all_brokers() -> Vec<Setting> {
     let defaults = OF_TOPICS
         .iter()
         .filter_map(|setting| Some(Setting { name: default_of(setting)?, ..*setting }));

@@ -9,15 +9,17 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// A type that a table can store.
-pub(crate) trait Value: Serialize + DeserializeOwned + Send + Sync + 'static {}
+pub trait Value: Serialize + DeserializeOwned + Send + Sync + 'static {}
 
 impl<V: Serialize + DeserializeOwned + Send + Sync + 'static> Value for V {}
 
+/// A value with the version that a compare-and-swap checks.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "V: Value")]
-pub(crate) struct Row<V> {
+pub struct Row<V> {
     /// Drawn at random by each write, so that the writer can recognize its own.
     pub version: u64,
+    /// Shared by all clones of the table.
     #[serde(serialize_with = "V::serialize", deserialize_with = "read_shared")]
     pub value: Arc<V>,
 }
@@ -42,7 +44,7 @@ pub(super) struct Swap<V> {
 }
 
 /// The rows of a table by their keys. A clone takes constant time.
-pub(crate) type Rows<V> = OrdMap<String, Row<V>>;
+pub type Rows<V> = OrdMap<String, Row<V>>;
 
 #[derive(Debug)]
 pub(super) struct Contents<V>(pub Rows<V>);
@@ -59,7 +61,11 @@ impl<V: Value> StateMachine for Contents<V> {
     fn apply(&mut self, command: &Record, _effects: &mut Vec<Bytes>) {
         let Ok(Swap { key, expected, row }) = serde_json::from_slice(&command.bytes) else {
             let position = command.position.0;
-            return tracing::warn!(position, "skipping an invalid record under loggos/kafka/");
+            return tracing::warn!(
+                target: super::LOG_TARGET,
+                position,
+                "skipping an invalid record under loggos/kafka/"
+            );
         };
         if self.0.get(&key).map(|row| row.version) == expected {
             match row {

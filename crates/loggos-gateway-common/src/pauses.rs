@@ -12,7 +12,7 @@ const TICK: Duration = Duration::from_millis(250);
 /// Clients rarely give up on a request sooner than this.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// A few round trips to a distant client.
-pub(crate) const SETTLING_TIME: Duration = Duration::from_millis(500);
+pub const SETTLING_TIME: Duration = Duration::from_millis(500);
 
 /// When the process was last seen running, and when its last pause ended.
 #[derive(Debug)]

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use loggos_client::{Client, ClientError, Token};
 use serde::Serialize;
 
-use crate::groups::report::GroupReport;
-use crate::settings::OF_TOPICS;
-use crate::topics::{self, Topic};
+use crate::kafka::group_report::GroupReport;
+use crate::kafka::settings::OF_TOPICS;
+use crate::kafka::topics::{self, Topic};
 
 /// A topic with its partitions, settings and consumers.
 #[derive(Clone, Debug, Serialize)]

@@ -20,6 +20,7 @@ pub struct Writer {
 
 impl Writer {
     /// Starts an empty message. A flexible message has compact lengths and tags.
+    #[inline]
     pub fn new(version: i16, is_flexible: bool) -> Writer {
         Writer {
             chunks: Vec::new(),
@@ -31,6 +32,7 @@ impl Writer {
     }
 
     /// The number of bytes written so far.
+    #[inline]
     pub fn size(&self) -> usize {
         self.chunks.iter().map(Bytes::len).sum::<usize>() + self.bytes.len()
     }
@@ -54,16 +56,19 @@ impl Writer {
     }
 
     /// Writes a throttle time of zero. Only Produce reports another.
+    #[inline]
     pub fn throttle_time(&mut self) {
         self.i32(0);
     }
 
     /// Writes a one-byte boolean.
+    #[inline]
     pub fn bool(&mut self, value: bool) {
         self.bytes.push(value.into());
     }
 
     /// Writes an 8-bit integer.
+    #[inline]
     pub fn i8(&mut self, value: i8) {
         self.bytes.extend(value.to_be_bytes());
     }
@@ -74,27 +79,33 @@ impl Writer {
     }
 
     /// Writes a 32-bit integer.
+    #[inline]
     pub fn i32(&mut self, value: i32) {
         self.bytes.extend(value.to_be_bytes());
     }
 
     /// Writes a 64-bit integer.
+    #[inline]
     pub fn i64(&mut self, value: i64) {
         self.bytes.extend(value.to_be_bytes());
     }
 
     /// Writes a 128-bit UUID.
+    #[inline]
     pub fn uuid(&mut self, value: u128) {
         self.bytes.extend(value.to_be_bytes());
     }
 
-    pub(crate) fn length(&mut self, length: Option<usize>) {
+    /// Writes the length of an array or a byte string. `None` stands for null.
+    #[inline]
+    pub fn length(&mut self, length: Option<usize>) {
         if !self.is_flexible {
             return self.i32(length.map_or(-1, |length| length as i32));
         }
         self.varint(length.map_or(0, |length| length + 1));
     }
 
+    #[inline]
     fn varint(&mut self, mut value: usize) {
         while value >= 0x80 {
             self.bytes.push(value as u8 | 0x80);
@@ -117,6 +128,7 @@ impl Writer {
     }
 
     /// Writes a string with its length.
+    #[inline]
     pub fn string(&mut self, text: &str) {
         self.nullable_string(Some(text));
     }
@@ -134,7 +146,7 @@ impl Writer {
     }
 
     /// Adds bytes without a length, and copies them only if they are short.
-    pub(crate) fn share(&mut self, bytes: Bytes) {
+    pub fn share(&mut self, bytes: Bytes) {
         if bytes.len() < SHARED_BYTES_MIN {
             self.bytes.extend_from_slice(&bytes);
         } else {
@@ -143,11 +155,13 @@ impl Writer {
     }
 
     /// Writes an array without elements.
+    #[inline]
     pub fn empty_array(&mut self) {
         self.length(Some(0));
     }
 
     /// Writes null in place of an array.
+    #[inline]
     pub fn null_array(&mut self) {
         self.length(None);
     }
@@ -176,7 +190,7 @@ impl Writer {
     }
 
     /// Gives the current structure a field with tag 0. It must follow all of the other fields.
-    pub(crate) fn first_tagged_field(&mut self, write: impl FnOnce(&mut Writer)) {
+    pub fn first_tagged_field(&mut self, write: impl FnOnce(&mut Writer)) {
         let mut field = Writer::new(self.version, self.is_flexible);
         write(&mut field);
         self.tagged = Some(field.into_bytes());

@@ -29,11 +29,13 @@ pub struct Reader {
 
 impl Reader {
     /// Starts at the beginning of `bytes`. A flexible message has compact lengths and tags.
+    #[inline]
     pub fn new(bytes: Bytes, version: i16, is_flexible: bool) -> Reader {
         Reader { rest: bytes, version, is_flexible, elements_left: ELEMENTS_MAX }
     }
 
     /// Returns the bytes that have not been read.
+    #[inline]
     pub fn into_rest(self) -> Bytes {
         self.rest
     }
@@ -48,31 +50,37 @@ impl Reader {
     }
 
     /// Reads a one-byte boolean.
+    #[inline]
     pub fn bool(&mut self) -> Decoded<bool> {
         Ok(self.i8()? != 0)
     }
 
     /// Reads an 8-bit integer.
+    #[inline]
     pub fn i8(&mut self) -> Decoded<i8> {
         self.rest.try_get_i8().or(Err(TRUNCATED))
     }
 
     /// Reads a 16-bit integer.
+    #[inline]
     pub fn i16(&mut self) -> Decoded<i16> {
         self.rest.try_get_i16().or(Err(TRUNCATED))
     }
 
     /// Reads a 32-bit integer.
+    #[inline]
     pub fn i32(&mut self) -> Decoded<i32> {
         self.rest.try_get_i32().or(Err(TRUNCATED))
     }
 
     /// Reads a 64-bit integer.
+    #[inline]
     pub fn i64(&mut self) -> Decoded<i64> {
         self.rest.try_get_i64().or(Err(TRUNCATED))
     }
 
     /// Reads a 128-bit UUID.
+    #[inline]
     pub fn uuid(&mut self) -> Decoded<u128> {
         self.rest.try_get_u128().or(Err(TRUNCATED))
     }
@@ -89,6 +97,7 @@ impl Reader {
         Err(Malformed("a variable-length integer is too long"))
     }
 
+    #[inline]
     fn length(&mut self, classic: fn(&mut Reader) -> Decoded<i32>) -> Decoded<Option<usize>> {
         if self.is_flexible {
             Ok(self.varint()?.checked_sub(1))
@@ -97,6 +106,7 @@ impl Reader {
         }
     }
 
+    #[inline]
     fn take(&mut self, size: usize) -> Decoded<Bytes> {
         if size <= self.rest.len() { Ok(self.rest.split_to(size)) } else { Err(TRUNCATED) }
     }
@@ -113,6 +123,7 @@ impl Reader {
     }
 
     /// Reads a string that must not be null.
+    #[inline]
     pub fn string(&mut self) -> Decoded<String> {
         self.nullable_string()?.ok_or(NULL)
     }
@@ -125,11 +136,13 @@ impl Reader {
 
     /// Reads bytes that may be null. They keep the whole message in memory, so copy them if they
     /// outlive the request.
+    #[inline]
     pub fn nullable_bytes(&mut self) -> Decoded<Option<Bytes>> {
         self.length(Reader::i32)?.map(|size| self.take(size)).transpose()
     }
 
     /// Like [`Reader::nullable_bytes`], for bytes that must not be null.
+    #[inline]
     pub fn bytes(&mut self) -> Decoded<Bytes> {
         self.nullable_bytes()?.ok_or(NULL)
     }

@@ -1,4 +1,5 @@
 //! The primitive types of Kafka's protocol, in their classic and their flexible encoding.
+//! The records of consumer groups are stored in the flexible one.
 
 mod reader;
 mod writer;

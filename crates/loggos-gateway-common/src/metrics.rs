@@ -8,28 +8,27 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Metric, Registry};
 
-use crate::error::Code;
-
 /// The counters of this process.
 pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);
 
 type Labelled = Family<[(&'static str, &'static str); 1], Counter>;
 
-/// What the Kafka port has served.
+/// The counters and gauges of the Kafka port.
 #[derive(Debug)]
+#[allow(missing_docs, reason = "`new` gives each metric a help text")]
 pub struct Metrics {
     /// Contains all of the counters.
     pub registry: Registry,
-    pub(crate) requests: Labelled,
-    errors: Family<[(&'static str, String); 1], Counter>,
-    pub(crate) connections: Gauge,
-    pub(crate) rejected_connections: Counter,
-    pub(crate) produced_records: Counter,
-    pub(crate) fetched_bytes: Counter,
-    pub(crate) watched_partitions: Gauge,
-    pub(crate) memory_waits: Counter,
-    pub(crate) throttles: Counter,
-    pub(crate) shard_bytes: Family<[(&'static str, String); 1], Gauge>,
+    pub requests: Labelled,
+    pub errors: Family<[(&'static str, String); 1], Counter>,
+    pub connections: Gauge,
+    pub rejected_connections: Counter,
+    pub produced_records: Counter,
+    pub fetched_bytes: Counter,
+    pub watched_partitions: Gauge,
+    pub memory_waits: Counter,
+    pub throttles: Counter,
+    pub shard_bytes: Family<[(&'static str, String); 1], Gauge>,
 }
 
 /// Registers a new metric, and returns it.
@@ -56,13 +55,5 @@ impl Metrics {
             shard_bytes: add(to, "shard_bytes", "Memory of the consumer groups in a shard"),
             registry,
         }
-    }
-
-    /// Counts the outcome for one partition, and returns it.
-    pub(crate) fn count(&self, code: Code) -> Code {
-        if code != Code::None {
-            self.errors.get_or_create(&[("code", format!("{code:?}"))]).inc();
-        }
-        code
     }
 }

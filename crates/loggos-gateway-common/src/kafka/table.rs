@@ -3,7 +3,6 @@
 //! The topics and the brokers are such tables. Only a write creates the log, so a cluster stays
 //! unused, and can be restored into, until a Kafka client arrives.
 
-mod restore_marker;
 mod rows;
 
 use std::sync::Arc;
@@ -18,24 +17,27 @@ use loggos_protocol::internal_logs::KAFKA_BROKERS_PREFIX;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
-pub use self::restore_marker::require_no_restore;
 use self::rows::{Contents, Swap};
-pub(crate) use self::rows::{Row, Rows, Value};
+pub use self::rows::{Row, Rows, Value};
+use crate::restore_marker::require_no_restore;
 
+/// The name under which log filters select the messages about tables.
+const LOG_TARGET: &str = "loggos_kafka::table";
 /// How often a log that is missing or unreachable is looked for.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const LONG_POLL: Duration = Duration::from_secs(2);
 /// The log is replaced by a snapshot when it has this many records more than two for each row.
 const SPARE_RECORDS_MAX: u64 = 256;
 /// How often a change begins again because other gateways have changed its row.
-pub(crate) const ATTEMPTS_MAX: usize = 32;
+pub const ATTEMPTS_MAX: usize = 32;
 
 /// The error after [`ATTEMPTS_MAX`] attempts.
-pub(crate) fn contended(key: &str) -> ClientError {
+pub fn contended(key: &str) -> ClientError {
     ClientError::Unavailable { why: format!("other requests keep changing {key}") }
 }
 
-pub(crate) fn random<const N: usize>() -> [u8; N] {
+/// Returns random bytes from the operating system.
+pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)
         .expect("the kernel provides random bytes");
@@ -49,8 +51,9 @@ struct Reader<V> {
     last: (u64, Result<(), ClientError>),
 }
 
+/// One gateway's cache of a table, through which it also writes.
 #[derive(Debug)]
-pub(crate) struct Table<V> {
+pub struct Table<V> {
     client: Client,
     name: String,
     log: watch::Sender<Option<LogId>>,
@@ -62,7 +65,8 @@ pub(crate) struct Table<V> {
 }
 
 impl<V: Value> Table<V> {
-    pub(crate) fn new(client: Client, name: &str) -> Table<V> {
+    /// Creates an empty cache of the table in the log `name`, without contacting the cluster.
+    pub fn new(client: Client, name: &str) -> Table<V> {
         Table {
             client,
             name: name.to_owned(),
@@ -77,27 +81,27 @@ impl<V: Value> Table<V> {
     }
 
     /// Reads a table once, even during a restore.
-    pub(crate) async fn inspect(client: Client, name: &str) -> Result<Rows<V>, ClientError> {
+    pub(super) async fn inspect(client: Client, name: &str) -> Result<Rows<V>, ClientError> {
         Table { waits_for_restore: false, ..Table::<V>::new(client, name) }.read().await
     }
 
     /// The rows as of the last read.
-    pub(crate) fn cached(&self) -> Rows<V> {
+    pub fn cached(&self) -> Rows<V> {
         self.rows.borrow().clone()
     }
 
     /// Notifies the caller after each read.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Rows<V>> {
+    pub fn subscribe(&self) -> watch::Receiver<Rows<V>> {
         self.rows.subscribe()
     }
 
     /// The table's log, if the last read has found it.
-    pub(crate) fn log(&self) -> Option<Client> {
+    pub fn log(&self) -> Option<Client> {
         self.log.borrow().map(|log| self.client.of_log(log))
     }
 
     /// A linearizable read. Concurrent calls share their requests to the cluster.
-    pub(crate) async fn read(&self) -> Result<Rows<V>, ClientError> {
+    pub async fn read(&self) -> Result<Rows<V>, ClientError> {
         let begun_before = self.reads_begun.load(Ordering::SeqCst);
         let mut reader = self.reader.lock().await;
         if reader.last.0 <= begun_before {
@@ -145,7 +149,7 @@ impl<V: Value> Table<V> {
 
     /// Writes or removes a row, unless it has changed since it was `seen`. Returns whether the row
     /// now is as written. It may also differ because a later write has replaced this one.
-    pub(crate) async fn swap(
+    pub async fn swap(
         &self,
         key: &str,
         seen: Option<&Row<V>>,
@@ -170,7 +174,7 @@ impl<V: Value> Table<V> {
     }
 
     /// Trims the log if it has grown long. Only writers do so, to avoid redundant snapshots.
-    pub(crate) async fn compact_if_due(&self) -> Result<(), ClientError> {
+    pub async fn compact_if_due(&self) -> Result<(), ClientError> {
         if !self.has_written.swap(false, Ordering::Relaxed) {
             return Ok(());
         }
@@ -185,10 +189,10 @@ impl<V: Value> Table<V> {
     }
 
     /// Keeps the cache current and the log short, until the runtime ends.
-    pub(crate) async fn keep_following(&self) {
+    pub async fn keep_following(&self) {
         loop {
             if let Err(error) = self.follow().await {
-                tracing::debug!(log = self.name, %error, "cannot follow a table");
+                tracing::debug!(target: LOG_TARGET, log = self.name, %error, "cannot follow a table");
             }
             sleep(RETRY_INTERVAL).await;
         }

@@ -1,0 +1,75 @@
+//! Checks the secrets that clients present to a gateway, and meters their quotas.
+//!
+//! Each gateway caches credentials in its own way: HTTP authenticates every request, while Kafka
+//! authenticates a connection.
+
+use std::time::Duration;
+
+use loggos_client::meters::Meters;
+use loggos_client::{Client, ClientError, ClientOptions, Quota, Secret, Token};
+use tokio::sync::Semaphore;
+
+/// The delay before an unknown secret is rejected, which slows down guessing.
+pub const REFUSAL_DELAY: Duration = Duration::from_millis(250);
+
+/// An access token that was valid when it was looked up, and the secret that a client presented.
+#[derive(Debug)]
+pub struct Credential {
+    /// The client's permissions.
+    pub token: Token,
+    /// `None` if the gateway requires no token.
+    secret: Option<Secret>,
+    /// The token's usage at this gateway.
+    pub meters: Meters,
+}
+
+impl Credential {
+    /// Takes the limits that the token does not set from `default`.
+    pub fn new(token: Token, secret: Option<Secret>, default: Quota) -> Credential {
+        Credential { meters: Meters::new(&token, default), token, secret }
+    }
+
+    /// Adapts the gateway's options for connections that present this token, so that the nodes
+    /// enforce its permissions and quota.
+    pub fn client_options(&self, gateway: &ClientOptions) -> ClientOptions {
+        let secrets = self.secret.as_ref().zip(gateway.token.as_ref());
+        let token = secrets.map(|(secret, own)| secret.vouched_by(own));
+        ClientOptions { token, ..gateway.clone() }
+    }
+
+    /// Asks the cluster whether the secret still stands for this token. The token may have expired
+    /// or been revoked, or a certificate's subject may have been bound to another one.
+    pub async fn is_valid(
+        &self,
+        gateway: &Client,
+        is_linearizable: bool,
+    ) -> Result<bool, ClientError> {
+        let Some(secret) = &self.secret else { return Ok(true) };
+        Ok(gateway.check_token(secret, is_linearizable).await?.as_ref() == Some(&self.token))
+    }
+}
+
+/// Looks up secrets a few at a time, so that unauthenticated clients cannot crowd out others.
+#[derive(Debug)]
+pub struct Lookups(Semaphore);
+
+impl Lookups {
+    /// Further lookups wait while `concurrent_max` are running.
+    pub fn new(concurrent_max: usize) -> Lookups {
+        Lookups(Semaphore::new(concurrent_max))
+    }
+
+    /// Returns the token that a secret or a certificate's subject stands for, if any.
+    pub async fn token_of(
+        &self,
+        gateway: &Client,
+        secret: &Secret,
+        is_linearizable: bool,
+    ) -> Result<Option<Token>, ClientError> {
+        let _turn = self.0.acquire().await;
+        match secret.certificate_subject() {
+            Some(subject) => gateway.certificate_token(subject).await,
+            None => gateway.check_token(secret, is_linearizable).await,
+        }
+    }
+}

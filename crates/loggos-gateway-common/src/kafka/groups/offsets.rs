@@ -1,0 +1,118 @@
+//! The committed offsets of one group.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::record::Change;
+use super::values::{ENTRY_BYTES, Offset, OffsetsByTopic, Partitions, TopicOffsets};
+
+/// The longest note on an offset, as with Kafka's `offset.metadata.max.bytes`.
+pub const METADATA_BYTES_MAX: usize = 4096;
+/// This many offsets fit a record, even with the longest notes.
+pub const RECORD_OFFSETS_MAX: usize = 128;
+
+#[derive(Debug, Default)]
+struct Topic {
+    offsets: TopicOffsets,
+    committed_at: Duration,
+    /// The size of the offsets in memory.
+    bytes: usize,
+}
+
+/// A group's offsets, with the time of the last commit in each topic.
+#[derive(Debug, Default)]
+pub struct Offsets {
+    topics: BTreeMap<String, Topic>,
+}
+
+impl Offsets {
+    /// Whether the group has no offset in any topic.
+    pub fn is_empty(&self) -> bool {
+        self.topics.is_empty()
+    }
+
+    /// The approximate size in memory.
+    pub fn bytes(&self) -> usize {
+        self.topics.iter().map(|(name, topic)| topic_bytes(name) + topic.bytes).sum()
+    }
+
+    /// Stores offsets, and drops any from another topic of the same name.
+    pub fn put(&mut self, name: String, offsets: TopicOffsets, time: Duration) {
+        let topic = self.topics.entry(name).or_default();
+        if topic.offsets.topic_id != offsets.topic_id {
+            *topic = Topic::default();
+        }
+        (topic.offsets.topic_id, topic.committed_at) = (offsets.topic_id, time);
+        for (index, offset) in offsets.partitions {
+            topic.bytes += offset_bytes(&offset);
+            let replaced = topic.offsets.partitions.insert(index, offset);
+            topic.bytes -= replaced.as_ref().map_or(0, offset_bytes);
+        }
+    }
+
+    /// Removes the offsets of some partitions of a topic.
+    pub fn remove(&mut self, name: &str, partitions: &[i32]) {
+        let Some(topic) = self.topics.get_mut(name) else { return };
+        for index in partitions {
+            topic.bytes -= topic.offsets.partitions.remove(index).as_ref().map_or(0, offset_bytes);
+        }
+        if topic.offsets.partitions.is_empty() {
+            self.topics.remove(name);
+        }
+    }
+
+    /// How much more memory the group would take with these offsets.
+    pub fn growth_bytes(&self, name: &str, offsets: &TopicOffsets) -> usize {
+        let added: usize = offsets.partitions.values().map(offset_bytes).sum();
+        let Some(topic) = self.topics.get(name) else { return topic_bytes(name) + added };
+        let replaced = offsets.partitions.keys().filter_map(|it| topic.offsets.partitions.get(it));
+        added.saturating_sub(replaced.map(offset_bytes).sum())
+    }
+
+    /// Returns a copy of all offsets.
+    pub fn all(&self) -> OffsetsByTopic {
+        self.topics.iter().map(|(name, topic)| (name.clone(), topic.offsets.clone())).collect()
+    }
+
+    /// Returns the offsets of the wanted partitions that have one.
+    pub fn select(&self, wanted: Partitions) -> OffsetsByTopic {
+        let topics = wanted.into_iter().filter_map(|(name, indexes)| {
+            let TopicOffsets { topic_id, partitions } = &self.topics.get(&name)?.offsets;
+            let found = indexes.iter().filter_map(|it| Some((*it, partitions.get(it)?.clone())));
+            Some((name, TopicOffsets { topic_id: *topic_id, partitions: found.collect() }))
+        });
+        topics.collect()
+    }
+
+    /// The partitions of the topics that `is_wanted` accepts, given the time of their last commit.
+    pub fn partitions_where(&self, is_wanted: impl Fn(&str, Duration) -> bool) -> Partitions {
+        let wanted = self.topics.iter().filter(|(name, topic)| is_wanted(name, topic.committed_at));
+        let indexes = |topic: &Topic| topic.offsets.partitions.keys().copied().collect();
+        wanted.map(|(name, topic)| (name.clone(), indexes(topic))).collect()
+    }
+
+    /// The changes that recreate all offsets, each with the time of its commit.
+    pub fn snapshot(&self) -> impl Iterator<Item = (Duration, Change)> {
+        self.topics.iter().flat_map(|(name, topic)| {
+            changes(name, &topic.offsets).map(|change| (topic.committed_at, change))
+        })
+    }
+}
+
+fn topic_bytes(name: &str) -> usize {
+    6 * ENTRY_BYTES + name.len()
+}
+
+fn offset_bytes(offset: &Offset) -> usize {
+    ENTRY_BYTES + offset.metadata.len()
+}
+
+/// Splits offsets into changes that each fit a record.
+pub fn changes(topic: &str, offsets: &TopicOffsets) -> impl Iterator<Item = Change> {
+    let mut rest = offsets.partitions.iter().map(|(index, offset)| (*index, offset.clone()));
+    (0..rest.len().div_ceil(RECORD_OFFSETS_MAX)).map(move |_| {
+        let partitions = rest.by_ref().take(RECORD_OFFSETS_MAX).collect();
+        let offsets = TopicOffsets { topic_id: offsets.topic_id, partitions };
+        Change::Offsets { topic: topic.to_owned(), offsets }
+    })
+}

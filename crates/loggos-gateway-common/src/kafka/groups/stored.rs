@@ -1,0 +1,116 @@
+//! Replays a shard's records. Coordinators start from the result, and reports are made from it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::offsets::Offsets;
+use super::record::{Change, Record};
+use super::values::{Header, Identity, Profile, State};
+
+/// The state that a shard's records describe.
+#[derive(Debug, Default)]
+pub struct Stored {
+    /// Every group that a record names, even if it no longer [exists](StoredGroup::exists).
+    pub groups: BTreeMap<String, StoredGroup>,
+    /// The latest time on the shard's clock.
+    pub time: Duration,
+}
+
+impl Stored {
+    /// Applies the next record of the log.
+    pub fn replay(&mut self, Record { time, group, change }: Record) {
+        self.time = self.time.max(time);
+        self.groups.entry(group).or_default().replay(time, change);
+    }
+}
+
+/// The part of a group that survives a change of coordinator.
+#[derive(Debug, Default)]
+pub struct StoredGroup {
+    /// Its phase, generation, assignor and leader.
+    pub header: Header,
+    /// When the current phase began.
+    pub changed_at: Duration,
+    /// The members by id.
+    pub members: BTreeMap<String, StoredMember>,
+    /// The committed offsets.
+    pub offsets: Offsets,
+}
+
+impl StoredGroup {
+    fn replay(&mut self, time: Duration, change: Change) {
+        match change {
+            Change::Clock => {}
+            Change::Header(header) => (self.header, self.changed_at) = (header, time),
+            Change::Member(profile) => {
+                let former =
+                    take_former_member(&mut self.members, &mut self.header, &profile.identity);
+                let id = profile.identity.member.clone();
+                self.members.entry(id).or_insert(StoredMember { profile, ..former });
+            }
+            Change::MemberRemoved(member) => _ = self.members.remove(&member),
+            Change::Assignment { member, assignment } => {
+                self.members.entry(member).and_modify(|it| it.assignment = assignment);
+            }
+            Change::Silence { member, silence } => {
+                self.members.entry(member).and_modify(|it| it.silence = silence);
+            }
+            Change::Offsets { topic, offsets } => self.offsets.put(topic, offsets, time),
+            Change::OffsetsRemoved { topic, partitions } => {
+                self.offsets.remove(&topic, &partitions)
+            }
+            Change::GroupRemoved => *self = StoredGroup::default(),
+        }
+    }
+
+    /// Whether the group has had a join or a commit, and has not been removed since.
+    pub fn exists(&self) -> bool {
+        self.header.state != State::Empty || self.header.generation != 0 || !self.offsets.is_empty()
+    }
+}
+
+/// The part of a member that survives a change of coordinator.
+#[derive(Debug, Default)]
+pub struct StoredMember {
+    /// The data that the member sent when it joined.
+    pub profile: Profile,
+    /// Its latest assignment.
+    pub assignment: Bytes,
+    /// How much of its session timeout has passed without a heartbeat.
+    pub silence: Duration,
+}
+
+impl AsRef<Profile> for StoredMember {
+    fn as_ref(&self) -> &Profile {
+        &self.profile
+    }
+}
+
+/// Finds a static member by its instance id, and any other by its member id.
+pub fn find_member<'a>(
+    by_id: &'a BTreeMap<String, impl AsRef<Profile>>,
+    identity: &Identity,
+) -> Option<&'a Profile> {
+    let mut profiles = by_id.values().map(AsRef::as_ref);
+    match by_id.get(&identity.member).map(AsRef::as_ref) {
+        Some(profile) if profile.identity == *identity => Some(profile),
+        found if identity.instance.is_none() => found,
+        _ => profiles.find(|profile| profile.identity.instance == identity.instance),
+    }
+}
+
+/// Removes and returns the member that `joining` replaces, or a default if there is none. If that
+/// member was the leader, `joining` becomes the leader.
+pub fn take_former_member<M: AsRef<Profile> + Default>(
+    by_id: &mut BTreeMap<String, M>,
+    header: &mut Header,
+    joining: &Identity,
+) -> M {
+    let former = find_member(by_id, joining).map(|it| it.identity.member.clone());
+    if former.as_ref() == Some(&header.leader) {
+        header.leader.clone_from(&joining.member);
+    }
+    former.and_then(|id| by_id.remove(&id)).unwrap_or_default()
+}

@@ -1,0 +1,72 @@
+//! Reads the catalog of topics, and finds the logs behind their partitions.
+
+mod topic;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use loggos_client::{Client, ClientError, LogStatus, ReadLevel};
+use loggos_protocol::LOG_NAME_BYTES_MAX;
+use ring::digest::{SHA256, digest};
+
+pub use self::topic::{Phase, Topic};
+use super::table::{Rows, Table};
+
+/// The log that stores the table of topics.
+pub const CATALOG_LOG: &str = "loggos/kafka/topics";
+const PAGE_LOGS: usize = 4096;
+/// The longest name that fits into the names of all its logs.
+const PLAIN_BYTES_MAX: usize = LOG_NAME_BYTES_MAX - "kafka//99999".len();
+/// A longer name is cut to this length, and followed by its digest.
+const PREFIX_CHARS: usize = 200;
+
+/// The name of a partition's log, which the patterns of access tokens are matched against.
+pub fn log_name(topic: &str, index: i32) -> String {
+    if topic.len() <= PLAIN_BYTES_MAX {
+        return format!("kafka/{topic}/{index}");
+    }
+    let digest = digest(&SHA256, topic.as_bytes());
+    let digest = u128::from_be_bytes(*digest.as_ref().first_chunk().expect("16 of 32 bytes"));
+    format!("kafka/{topic:.PREFIX_CHARS$}/{digest:032x}/{index}")
+}
+
+/// Reads all topics, sorted by name, without writing to the cluster. After a restore, only the
+/// names of their logs are valid.
+pub async fn read_all(client: &Client) -> Result<Vec<Arc<Topic>>, ClientError> {
+    Ok(live_topics(&Table::inspect(client.clone(), CATALOG_LOG).await?))
+}
+
+/// The partitions of a topic whose logs exist, by their indexes.
+pub async fn read_partitions(
+    client: &Client,
+    topic: &Topic,
+) -> Result<BTreeMap<i32, LogStatus>, ClientError> {
+    let first = log_name(&topic.name, 0);
+    let mut logs =
+        read_logs(client, first.trim_end_matches('0'), topic.partitions as usize).await?;
+    Ok((0..)
+        .zip(topic.log_names())
+        .filter_map(|(index, name)| Some((index, logs.remove(&name)?)))
+        .collect())
+}
+
+/// Reads at least the logs whose names begin with `prefix`, of which there are about `expected`.
+pub(super) async fn read_logs(
+    client: &Client,
+    prefix: &str,
+    expected: usize,
+) -> Result<BTreeMap<String, LogStatus>, ClientError> {
+    let (mut logs, mut after) = (BTreeMap::new(), prefix.to_owned());
+    let limit = expected.saturating_add(1).min(PAGE_LOGS);
+    while after.starts_with(prefix) {
+        let page = client.list_logs_after(&after, limit, ReadLevel::ReadIndex).await?;
+        after = page.last().map(|log| log.name.clone()).unwrap_or_default();
+        logs.extend(page.into_iter().map(|log| (log.name.clone(), log)));
+    }
+    Ok(logs)
+}
+
+/// The topics that have been created, and are not being deleted.
+pub fn live_topics(rows: &Rows<Topic>) -> Vec<Arc<Topic>> {
+    rows.values().filter(|row| row.value.is_live()).map(|row| row.value.clone()).collect()
+}
