@@ -3,8 +3,15 @@
 
 #![forbid(unsafe_code)]
 
+// For the edits that `tools/hunt-mutants` plants.
+#[cfg(feature = "mutants")]
+#[allow(unused_imports, reason = "only a planted copy uses the macro")]
+#[macro_use]
+extern crate loggos_mutants;
+
 pub mod credentials;
 pub mod kafka;
 pub mod metrics;
 pub mod pauses;
 pub mod restore_marker;
+pub mod table_log;

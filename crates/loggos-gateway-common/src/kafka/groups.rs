@@ -6,9 +6,7 @@ mod record;
 mod stored;
 mod values;
 
-use loggos_client::{
-    Client, ClientError, LOST_HEADER, LogId, LogStatus, Position, ReadLevel, ReadOptions,
-};
+use loggos_client::{Client, ClientError, LogId, LogStatus, Position, ReadLevel};
 
 pub use self::names::{SHARDS, log_name, scope_name, shard_of};
 pub use self::offsets::{METADATA_BYTES_MAX, Offsets, RECORD_OFFSETS_MAX, changes};
@@ -17,6 +15,7 @@ pub use self::stored::{Stored, StoredGroup, StoredMember, find_member, take_form
 pub use self::values::{
     ENTRY_BYTES, Header, Identity, Offset, OffsetsByTopic, Partitions, Profile, State, TopicOffsets,
 };
+use crate::table_log::{Replay, TableLog, Until};
 
 const LEVEL: ReadLevel = ReadLevel::ReadIndex;
 /// How often a shard is read again after a trim has overtaken the read.
@@ -36,21 +35,26 @@ pub async fn read_shard(client: &Client, shard: usize) -> Result<Stored, ClientE
 
 /// Reads the state of a shard as of `status`, or later. Fails if a trim overtakes the read.
 pub async fn replay(client: &Client, status: &LogStatus) -> Result<Stored, ClientError> {
-    let client = client.of_log(LogId(status.log));
-    let (mut stored, mut next) = (Stored::default(), Position(status.first));
-    while next.0 < status.tail {
-        let batch = client.read(next, ReadOptions { level: LEVEL, ..Default::default() }).await?;
-        for record in batch.iter() {
-            if record.headers.iter().any(|(name, _)| name == LOST_HEADER) {
-                continue; // An operator has abandoned it.
-            }
-            // Skipping any other record could move an offset back.
-            stored.replay(Record::decode(record.bytes).map_err(|why| ClientError::BadAnswer {
-                target: format!("the log {}", status.name),
-                why: format!("record {}: {why}", record.position),
-            })?);
-        }
-        next = batch.next();
+    let mut log = TableLog::new(client.of_log(LogId(status.log)), None, Position(status.first));
+    let mut shard = ShardReplay { log_name: &status.name, stored: Stored::default() };
+    log.replay(&mut shard, Until::AtLeast(Position(status.tail))).await?;
+    Ok(shard.stored)
+}
+
+struct ShardReplay<'a> {
+    log_name: &'a str,
+    stored: Stored,
+}
+
+impl Replay for ShardReplay<'_> {
+    type Error = ClientError;
+
+    /// Fails on an invalid record, because skipping it could move an offset back.
+    fn apply(&mut self, record: loggos_client::Record) -> Result<(), ClientError> {
+        self.stored.replay(Record::decode(record.bytes).map_err(|why| ClientError::BadAnswer {
+            target: format!("the log {}", self.log_name),
+            why: format!("record {}: {why}", record.position),
+        })?);
+        Ok(())
     }
-    Ok(stored)
 }

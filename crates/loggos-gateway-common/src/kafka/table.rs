@@ -4,6 +4,7 @@
 //! unused, and can be restored into, until a Kafka client arrives.
 
 mod rows;
+mod snapshot;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use loggos_client::{
     AppendError, Client, ClientError, ErrorCode, LogConfig, LogId, Position, ReadLevel,
-    ReadOptions, Replica, ReplicaError,
+    ReadOptions, ReplicaError,
 };
 use loggos_protocol::internal_logs::KAFKA_BROKERS_PREFIX;
 use tokio::sync::{Mutex, watch};
@@ -46,7 +47,7 @@ pub fn random<const N: usize>() -> [u8; N] {
 
 #[derive(Debug)]
 struct Reader<V> {
-    replica: Option<Replica<Contents<V>>>,
+    contents: Option<Contents<V>>,
     /// The number of the last read that has ended, and its result.
     last: (u64, Result<(), ClientError>),
 }
@@ -72,7 +73,7 @@ impl<V: Value> Table<V> {
             name: name.to_owned(),
             log: watch::Sender::default(),
             rows: watch::Sender::default(),
-            reader: Mutex::new(Reader { replica: None, last: (0, Ok(())) }),
+            reader: Mutex::new(Reader { contents: None, last: (0, Ok(())) }),
             reads_begun: AtomicU64::new(0),
             has_written: AtomicBool::new(false),
             // Brokers are not restored.
@@ -106,12 +107,12 @@ impl<V: Value> Table<V> {
         let mut reader = self.reader.lock().await;
         if reader.last.0 <= begun_before {
             let number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
-            reader.last = (number, Box::pin(self.catch_up(&mut reader.replica)).await);
+            reader.last = (number, Box::pin(self.catch_up(&mut reader.contents)).await);
         }
         reader.last.1.clone().map(|()| self.cached())
     }
 
-    async fn catch_up(&self, slot: &mut Option<Replica<Contents<V>>>) -> Result<(), ClientError> {
+    async fn catch_up(&self, slot: &mut Option<Contents<V>>) -> Result<(), ClientError> {
         if slot.is_none() {
             let mut found = self.client.find_log(&self.name, ReadLevel::ReadIndex).await?;
             if self.waits_for_restore && found.is_some() {
@@ -120,10 +121,10 @@ impl<V: Value> Table<V> {
                 found = found.filter(|status| status.tail > 0);
             }
             self.log.send_replace(found.map(|status| LogId(status.log)));
-            *slot = self.log().map(|log| Replica::new(log, None));
+            *slot = self.log().map(Contents::new);
         }
         let rows = match slot {
-            Some(replica) => replica.sync().await.map(|contents| contents.0.clone()),
+            Some(contents) => contents.sync().await,
             None => Ok(Rows::new()),
         };
         let rows = rows.map_err(|error| self.explain(error));
@@ -181,9 +182,9 @@ impl<V: Value> Table<V> {
         let records_max = SPARE_RECORDS_MAX + 2 * self.cached().len() as u64;
         let status = self.client.find_log(&self.name, ReadLevel::ReadIndex).await?;
         if status.is_some_and(|log| log.tail - log.first > records_max)
-            && let Some(replica) = &mut self.reader.lock().await.replica
+            && let Some(contents) = &mut self.reader.lock().await.contents
         {
-            replica.compact().await.map_err(|error| self.explain(error))?;
+            contents.compact().await.map_err(|error| self.explain(error))?;
         }
         Ok(())
     }

@@ -11,10 +11,10 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use loggos_client::{
-    AppendError, AppendOptions, Client, ClientError, FenceToken, LOST_HEADER, LogConfig, LogId,
-    Position, ReadLevel, ReadOptions,
+    AppendError, ClientError, FenceToken, LogConfig, LogId, Position, ReadLevel, Record,
 };
 use loggos_gateway_common::restore_marker::require_no_restore;
+use loggos_gateway_common::table_log::{Replay, TableLog, Until};
 use s2_api::v1::config::{BasinConfig, StreamConfig};
 use s2_api::v1::error::ErrorCode;
 use s2_common::record::FencingToken;
@@ -130,10 +130,9 @@ struct Change {
     entry: Option<Entry>,
 }
 
-/// The catalog's state after replaying all records before `next`.
+/// The catalog's state as far as its log has been replayed.
 #[derive(Debug, Default)]
 pub(super) struct View {
-    next: Position,
     entries: BTreeMap<Arc<str>, (Position, Box<Entry>)>,
     /// The keys, indexed by the position of each key's newest record.
     keys: BTreeMap<Position, Arc<str>>,
@@ -188,27 +187,26 @@ impl View {
             .take_while(move |(key, _)| key.starts_with(prefix))
     }
 
-    fn apply(&mut self, Change { key, entry }: Change) {
+    fn apply(&mut self, position: Position, Change { key, entry }: Change) {
         if let Some((older, _)) = self.entries.remove(&*key) {
             self.keys.remove(&older);
         }
         if let Some(entry) = entry {
             let key = Arc::<str>::from(key);
-            self.keys.insert(self.next, key.clone());
-            self.entries.insert(key, (self.next, Box::new(entry)));
+            self.keys.insert(position, key.clone());
+            self.entries.insert(key, (position, Box::new(entry)));
         }
-        self.next = self.next.plus(1);
     }
 
-    /// No record before this one is needed.
-    fn first_needed(&self) -> Position {
-        self.keys.first_key_value().map_or(self.next, |(position, _)| *position)
+    /// The oldest record that is still needed, in a log that ends at `tail`.
+    fn first_needed(&self, tail: Position) -> Position {
+        self.keys.first_key_value().map_or(tail, |(position, _)| *position)
     }
 
     /// Returns the records to append for a change. Copies of old entries come first, so that a copy
     /// of the same key cannot overwrite the change.
-    fn with_copies(&self, change: Change) -> Vec<Change> {
-        let length = self.next.0 - self.first_needed().0;
+    fn with_copies(&self, tail: Position, change: Change) -> Vec<Change> {
+        let length = tail.0 - self.first_needed(tail).0;
         let is_long = length > 2 * self.entries.len() as u64 + SLACK_RECORDS;
         let oldest = self.keys.values().take(if is_long { COPIES_MAX } else { 0 });
         let copy = |key: &Arc<str>| Change { key: key.to_string(), entry: self.get(key).cloned() };
@@ -224,7 +222,7 @@ pub(super) fn basin_of(key: &str) -> &str {
 /// The catalog's log, once it exists.
 #[derive(Debug, Default)]
 struct CatalogLog {
-    client: Option<Client>,
+    table: Option<TableLog>,
     /// The position up to which this gateway has trimmed the log.
     trimmed: Position,
 }
@@ -285,80 +283,60 @@ impl Catalog {
 
     async fn catch_up(&self, log: &mut CatalogLog) -> S2Result<()> {
         // Until the log has a record, a restore may begin to fill it.
-        let is_unread = self.cached().next == Position(0);
+        let is_unread = log.table.as_ref().is_none_or(|table| table.next() == Position(0));
         if is_unread {
             let client = self.app.client().await?;
             let found = client.find_log(LOG_NAME, ReadLevel::ReadIndex).await?;
-            log.client = found.as_ref().map(|found| client.of_log(LogId(found.log)));
+            let open = |id| TableLog::new(client.of_log(LogId(id)), Some(FENCE), Position(0));
+            log.table = found.as_ref().map(|found| open(found.log));
             let Some(found) = found else { return Ok(()) };
             require_no_restore(&client).await?;
             if found.tail == 0 {
                 return Ok(());
             }
         }
-        while let Some(client) = &log.client {
-            let next = self.cached().next;
-            let read = client.read(next, ReadOptions::default()).await;
-            let mut view = self.cached();
-            let batch = match read {
-                // The trimmed records may include removals, so rebuild the view. Every live entry
-                // has a record at or after `first`.
-                Err(ClientError::Trimmed { first }) => {
-                    *view = View { next: first, ..View::default() };
-                    continue;
-                }
-                Err(ClientError::Server { code: loggos_client::ErrorCode::NoSuchLog, .. }) => {
-                    (*view, *log) = Default::default();
-                    return Err(S2Error::new(ErrorCode::Unavailable, "the catalog was deleted"));
-                }
-                read => read?,
-            };
-            for record in batch.iter() {
-                if record.headers.get(LOST_HEADER).is_some() {
-                    view.next = view.next.plus(1);
-                    continue;
-                }
-                view.apply(serde_json::from_slice(&record.bytes).map_err(|error| {
-                    let why = format!("record {} of {LOG_NAME}: {error}", record.position);
-                    S2Error::new(ErrorCode::Storage, why)
-                })?);
+        let Some(table) = &mut log.table else { return Ok(()) };
+        table.replay(&mut &*self, Until::Tail).await.map_err(|error| match error {
+            ReplayError::Deleted => {
+                (*self.cached(), *log) = Default::default();
+                S2Error::new(ErrorCode::Unavailable, "the catalog was deleted")
             }
-            if batch.next() >= batch.tail() {
-                break;
-            }
-        }
-        Ok(())
+            ReplayError::Other(error) => error,
+        })
     }
 
     /// Returns whether the change was made.
     async fn write(&self, log: &mut CatalogLog, change: Change) -> S2Result<bool> {
-        let Some(client) = &log.client else {
+        let Some(table) = &mut log.table else {
             self.app.client().await?.create_log(&LogConfig::named(LOG_NAME)).await?;
             return Ok(false);
         };
-        let (next, changes) = {
+        let tail = table.next();
+        let changes = {
             let view = self.cached();
             if view.entries.len() >= ENTRIES_MAX && view.get(&change.key).is_none() {
                 return Err(S2Error::new(ErrorCode::QuotaExhausted, "there are too many streams"));
             }
-            (view.next, view.with_copies(change))
+            view.with_copies(tail, change)
         };
         let encode = |change| serde_json::to_vec(change).expect("it has no map");
         let records: Vec<Vec<u8>> = changes.iter().map(encode).collect();
-        let options = AppendOptions { if_tail: Some(next), fence: Some(FENCE) };
         let had_begun = set_begun(true);
-        match client.append_if(options, &records).await {
+        match table.append(&records).await {
             Err(AppendError::TailMoved { .. }) => {
                 set_begun(had_begun);
                 return Ok(false);
             }
             appended => appended?,
         };
-        changes.into_iter().for_each(|change| self.cached().apply(change));
+        for (position, change) in (tail.0..).zip(changes) {
+            self.cached().apply(Position(position), change);
+        }
         // Keep some slack, so that a slightly lagging gateway need not rebuild its view.
-        let first = Position(self.cached().first_needed().0.saturating_sub(SLACK_RECORDS));
+        let first_needed = self.cached().first_needed(table.next());
+        let first = Position(first_needed.0.saturating_sub(SLACK_RECORDS));
         if first > log.trimmed.plus(SLACK_RECORDS) {
-            match client.trim(first, Some(FENCE)).await {
+            match table.trim(first).await {
                 Ok(first) => log.trimmed = first,
                 Err(error) => {
                     tracing::warn!(%error, "failed to trim the S2 catalog; the next change will \
@@ -367,6 +345,40 @@ impl Catalog {
             }
         }
         Ok(true)
+    }
+}
+
+pub(super) enum ReplayError {
+    /// The catalog's log no longer exists.
+    Deleted,
+    Other(S2Error),
+}
+
+impl From<ClientError> for ReplayError {
+    fn from(error: ClientError) -> ReplayError {
+        match error {
+            ClientError::Server { code: loggos_client::ErrorCode::NoSuchLog, .. } => Self::Deleted,
+            error => Self::Other(error.into()),
+        }
+    }
+}
+
+impl Replay for &Catalog {
+    type Error = ReplayError;
+
+    fn apply(&mut self, record: Record) -> Result<(), ReplayError> {
+        let change = serde_json::from_slice(&record.bytes).map_err(|error| {
+            let why = format!("record {} of {LOG_NAME}: {error}", record.position);
+            ReplayError::Other(S2Error::new(ErrorCode::Storage, why))
+        })?;
+        self.cached().apply(record.position, change);
+        Ok(())
+    }
+
+    /// Every live entry has a record that is not trimmed, so the view can be rebuilt.
+    fn restart(&mut self, _first: Position) -> Result<(), ReplayError> {
+        *self.cached() = View::default();
+        Ok(())
     }
 }
 
@@ -382,15 +394,16 @@ mod tests {
             let key = if id < 200 { format!("a/{id}") } else { format!("b/{}", id * id % 37) };
             let entry = (id % 3 > 0).then(|| Entry::Stream(Stream { id, ..Stream::default() }));
             model.insert(key.clone(), entry.clone());
-            for change in view.with_copies(Change { key, entry }) {
-                log.push(change.clone());
-                view.apply(change);
+            for change in view.with_copies(Position(log.len() as u64), Change { key, entry }) {
+                let position = Position(log.len() as u64);
+                log.push((position, change.clone()));
+                view.apply(position, change);
             }
         }
-        let kept = log.split_off(view.first_needed().0 as usize);
+        let kept = log.split_off(view.first_needed(Position(log.len() as u64)).0 as usize);
         assert!(kept.len() < 800, "{}", kept.len());
         let mut replayed = View::default();
-        kept.into_iter().for_each(|change| replayed.apply(change));
+        kept.into_iter().for_each(|(position, change)| replayed.apply(position, change));
         assert!(model.iter().all(|(key, entry)| replayed.get(key) == entry.as_ref()));
         let keys = |after| replayed.range("a/19", after).map(|(key, _)| key).collect::<Vec<_>>();
         assert_eq!((keys("")[0], keys("a/196")), ("a/19", vec!["a/197", "a/199"]));

@@ -6,11 +6,9 @@
 
 use std::time::Duration;
 
-use loggos_client::{
-    AppendError, AppendOptions, Client, ClientError, FenceToken, LogConfig, LogId, Position,
-    ReadLevel,
-};
+use loggos_client::{AppendError, Client, ClientError, ReadLevel};
 use loggos_gateway_common::kafka::groups::{Record, Stored, replay};
+use loggos_gateway_common::table_log::TableLog;
 use loggos_protocol::APPEND_RECORDS_MAX;
 
 use super::settings::Settings;
@@ -29,10 +27,8 @@ pub(super) enum StoreError {
 
 #[derive(Debug)]
 pub(super) struct Store {
-    client: Client,
+    log: TableLog,
     settings: Settings,
-    fence: Option<FenceToken>,
-    tail: Position,
     /// The size of the retained records, and how much of that the last snapshot took.
     bytes: usize,
     snapshot_bytes: usize,
@@ -45,43 +41,26 @@ impl Store {
         name: &str,
         settings: Settings,
     ) -> Result<(Store, Stored), StoreError> {
-        let (log, fence) = match client.find_log(name, LEVEL).await? {
-            Some(status) => (LogId(status.log), status.fence),
-            None => (client.create_log(&LogConfig::named(name)).await?, 0),
-        };
-        let (client, fence) = (client.of_log(log), Some(FenceToken(fence.saturating_add(1))));
-        let claim = [Record::clock(Duration::ZERO).encode()];
-        let claimed = client.append_if(AppendOptions { fence, if_tail: None }, &claim).await?;
-        let tail = claimed.first.plus(1);
-        let status = client.find_log(name, LEVEL).await?;
-        let status = status.filter(|status| status.tail == tail.0).ok_or(StoreError::Deposed)?;
-        let (stored, bytes) = (replay(&client, &status).await?, status.bytes as usize);
-        Ok((Store { client, settings, fence, tail, bytes, snapshot_bytes: 0 }, stored))
+        let claim = Record::clock(Duration::ZERO).encode();
+        let log = TableLog::take_over::<StoreError>(client, name, claim).await?;
+        let status = log.client().find_log(name, LEVEL).await?;
+        let status = status.filter(|it| it.tail == log.next().0).ok_or(StoreError::Deposed)?;
+        // The replay has its own position. If `log` moved past a rival's claim with the same
+        // fence, this coordinator could still append.
+        let (stored, bytes) = (replay(client, &status).await?, status.bytes as usize);
+        Ok((Store { log, settings, bytes, snapshot_bytes: 0 }, stored))
     }
 
     /// Returns once the records are durable.
     pub(super) async fn append(&mut self, records: &[Record]) -> Result<(), StoreError> {
-        let mut rest = records.iter();
-        while rest.len() > 0 {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            for record in rest.by_ref().take(APPEND_RECORDS_MAX).map(Record::encode) {
-                bytes += record.len();
-                batch.push(record);
-                if bytes >= self.settings.append_bytes {
-                    break;
-                }
-            }
-            let options = AppendOptions { fence: self.fence, if_tail: Some(self.tail) };
-            let appended = self.client.append_if(options, &batch).await?;
-            self.tail = appended.first.plus(appended.count.into());
-            self.bytes += bytes;
-        }
+        self.bytes += append_in_batches(&mut self.log, records, &self.settings).await?;
         Ok(())
     }
 
     /// Confirms that no other coordinator had taken over when this was called.
     pub(super) async fn confirm(&self) -> Result<(), StoreError> {
-        if self.client.tail(LEVEL).await? == self.tail { Ok(()) } else { Err(StoreError::Deposed) }
+        let tail = self.log.client().tail(LEVEL).await?;
+        if tail == self.log.next() { Ok(()) } else { Err(StoreError::Deposed) }
     }
 
     pub(super) fn wants_snapshot(&self) -> bool {
@@ -90,11 +69,32 @@ impl Store {
 
     /// Appends a snapshot, and trims the log before it once all of it is durable.
     pub(super) async fn rewrite(&mut self, snapshot: &[Record]) -> Result<(), StoreError> {
-        let start = self.tail;
-        self.bytes = 0;
-        self.append(snapshot).await?;
-        self.snapshot_bytes = self.bytes;
-        self.client.trim(start, self.fence).await?;
+        let write =
+            async |log: &mut TableLog| append_in_batches(log, snapshot, &self.settings).await;
+        self.snapshot_bytes = self.log.rewrite::<_, StoreError>(write).await?;
+        self.bytes = self.snapshot_bytes;
         Ok(())
     }
+}
+
+/// Returns the encoded size of the records.
+async fn append_in_batches(
+    log: &mut TableLog,
+    records: &[Record],
+    settings: &Settings,
+) -> Result<usize, AppendError> {
+    let (mut rest, mut total_bytes) = (records.iter(), 0);
+    while rest.len() > 0 {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for record in rest.by_ref().take(APPEND_RECORDS_MAX).map(Record::encode) {
+            bytes += record.len();
+            batch.push(record);
+            if bytes >= settings.append_bytes {
+                break;
+            }
+        }
+        log.append(&batch).await?;
+        total_bytes += bytes;
+    }
+    Ok(total_bytes)
 }

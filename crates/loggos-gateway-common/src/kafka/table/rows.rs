@@ -2,11 +2,16 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use imbl::OrdMap;
-use loggos_client::{Record, StateMachine};
+use loggos_client::{Client, ClientError, Position, ReadLevel, Record, ReplicaError};
+use loggos_protocol::internal_logs::SNAPSHOT_HEADER;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
+use tracing::warn;
+
+use super::LOG_TARGET;
+use super::snapshot::{self, Search};
+use crate::table_log::{Replay, TableLog, Until};
 
 /// A type that a table can store.
 pub trait Value: Serialize + DeserializeOwned + Send + Sync + 'static {}
@@ -46,41 +51,71 @@ pub(super) struct Swap<V> {
 /// The rows of a table by their keys. A clone takes constant time.
 pub type Rows<V> = OrdMap<String, Row<V>>;
 
-#[derive(Debug)]
-pub(super) struct Contents<V>(pub Rows<V>);
+impl<V: Value> Replay for Rows<V> {
+    type Error = ClientError;
 
-impl<V> Default for Contents<V> {
-    fn default() -> Self {
-        Contents(Rows::new())
+    fn apply(&mut self, record: Record) -> Result<(), ClientError> {
+        if record.headers.get(SNAPSHOT_HEADER).is_some() {
+            return Ok(());
+        }
+        let Ok(Swap { key, expected, row }) = serde_json::from_slice(&record.bytes) else {
+            self.skip_lost(record.position);
+            return Ok(());
+        };
+        if self.get(&key).map(|row| row.version) == expected {
+            match row {
+                Some(row) => self.insert(key, row),
+                None => self.remove(&key),
+            };
+        }
+        Ok(())
+    }
+
+    fn skip_lost(&mut self, Position(position): Position) {
+        warn!(target: LOG_TARGET, position, "skipping an invalid record under loggos/kafka/");
     }
 }
 
-impl<V: Value> StateMachine for Contents<V> {
-    type Output = ();
+/// A table's rows as of the position of its log.
+#[derive(Debug)]
+pub(super) struct Contents<V> {
+    log: TableLog,
+    rows: Rows<V>,
+}
 
-    fn apply(&mut self, command: &Record, _effects: &mut Vec<Bytes>) {
-        let Ok(Swap { key, expected, row }) = serde_json::from_slice(&command.bytes) else {
-            let position = command.position.0;
-            return tracing::warn!(
-                target: super::LOG_TARGET,
-                position,
-                "skipping an invalid record under loggos/kafka/"
-            );
-        };
-        if self.0.get(&key).map(|row| row.version) == expected {
-            match row {
-                Some(row) => self.0.insert(key, row),
-                None => self.0.remove(&key),
-            };
+impl<V: Value> Contents<V> {
+    pub(super) fn new(log: Client) -> Contents<V> {
+        Contents { log: TableLog::new(log, None, Position(0)), rows: Rows::new() }
+    }
+
+    /// Applies every record that was appended before this call.
+    pub(super) async fn sync(&mut self) -> Result<Rows<V>, ReplicaError> {
+        let tail = self.log.client().tail(ReadLevel::ReadIndex).await?;
+        loop {
+            match self.log.replay(&mut self.rows, Until::Exactly(tail)).await {
+                Ok(()) => return Ok(self.rows.clone()),
+                Err(ClientError::Trimmed { first }) => *self = self.load_snapshot(first).await?,
+                Err(error) => return Err(error.into()),
+            }
         }
     }
 
-    fn snapshot(&self) -> Vec<u8> {
-        serde_json::to_vec(&Vec::from_iter(&self.0)).expect("rows are plain data")
+    /// Leaves `self` unchanged. If a failure left the position ahead of the rows, the next
+    /// compaction would trim records that its snapshot lacks.
+    async fn load_snapshot(&self, first: Position) -> Result<Contents<V>, ReplicaError> {
+        let log_at = |position| TableLog::new(self.log.client().clone(), None, position);
+        let mut search = Search::new(first);
+        log_at(first).replay(&mut search, Until::Tail).await?;
+        let contents = search.found.and_then(|snapshot| {
+            let rows: Vec<(String, Row<V>)> = serde_json::from_slice(&snapshot.json).ok()?;
+            Some(Contents { log: log_at(snapshot.covered), rows: rows.into_iter().collect() })
+        });
+        contents.ok_or(ReplicaError::NoSnapshot(search.first))
     }
 
-    fn restore(snapshot: &[u8]) -> Option<Self> {
-        let rows: Vec<(String, Row<V>)> = serde_json::from_slice(snapshot).ok()?;
-        Some(Contents(rows.into_iter().collect()))
+    /// Replaces the applied records with a snapshot. Any gateway may do this at any time.
+    pub(super) async fn compact(&mut self) -> Result<(), ReplicaError> {
+        let json = serde_json::to_vec(&Vec::from_iter(&self.rows)).expect("rows are plain data");
+        self.log.rewrite(async move |log| snapshot::write(log, &json).await).await
     }
 }

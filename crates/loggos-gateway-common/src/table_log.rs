@@ -1,0 +1,153 @@
+//! Keeps a table in a log: replays the records into memory, appends changes, and trims the records
+//! that have been rewritten.
+//!
+//! Each user supplies the record format, as a [`Replay`], and decides when to compact:
+//!
+//! | table | concurrent writers | compaction |
+//! |---|---|---|
+//! | S2's catalog | retry if the tail has moved | each change copies a few old entries forward |
+//! | Kafka's topics and brokers | each record is a compare-and-swap | a labelled snapshot |
+//! | Kafka's consumer groups | a new writer fences the old one | the state as ordinary records |
+//!
+//! A record is trimmed only after its replacement is durable. In the other order, a crash between
+//! the two steps would lose the table.
+
+use loggos_client::{
+    AppendError, AppendOptions, AsRecord, Client, ClientError, FenceToken, LOST_HEADER, LogConfig,
+    LogId, Position, ReadLevel, ReadOptions, Record,
+};
+
+/// State that is built from a log's records.
+pub trait Replay {
+    /// The error that ends a replay.
+    type Error: From<ClientError>;
+
+    /// Applies the next record. After an error, the next replay begins with the same record.
+    fn apply(&mut self, record: Record) -> Result<(), Self::Error>;
+
+    /// Called instead of `apply` for an unreadable record that an operator has abandoned.
+    fn skip_lost(&mut self, _position: Position) {}
+
+    /// Called when unread records have been trimmed. They may have removed entries, so the state
+    /// must either reset itself, to be rebuilt from `first`, or fail.
+    fn restart(&mut self, first: Position) -> Result<(), Self::Error> {
+        Err(ClientError::Trimmed { first }.into())
+    }
+}
+
+/// Where a replay ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Until {
+    /// At the log's current tail, which makes the replay a linearizable read.
+    Tail,
+    /// At this position, which must not be beyond the tail.
+    Exactly(Position),
+    /// Like `Exactly`, but later records are applied too if the last read has returned them.
+    AtLeast(Position),
+}
+
+/// A table's log, and the position up to which the table in memory reflects it.
+#[derive(Debug)]
+pub struct TableLog {
+    client: Client,
+    fence: Option<FenceToken>,
+    next: Position,
+}
+
+impl TableLog {
+    /// Starts at `next` in the log of `client`. Appends and trims present `fence`.
+    pub fn new(client: Client, fence: Option<FenceToken>, next: Position) -> TableLog {
+        TableLog { client, fence, next }
+    }
+
+    /// Shuts out earlier writers by appending `claim` under a higher fence, and starts after that
+    /// record. Creates the log if necessary.
+    pub async fn take_over<E: From<ClientError> + From<AppendError>>(
+        client: &Client,
+        name: &str,
+        claim: impl AsRecord,
+    ) -> Result<TableLog, E> {
+        let (log, fence) = match client.find_log(name, ReadLevel::ReadIndex).await? {
+            Some(status) => (LogId(status.log), status.fence),
+            None => (client.create_log(&LogConfig::named(name)).await?, 0),
+        };
+        let (client, fence) = (client.of_log(log), Some(FenceToken(fence.saturating_add(1))));
+        let mut log = TableLog::new(client, fence, Position(0));
+        log.next = log.append_anywhere(claim).await?.plus(1);
+        Ok(log)
+    }
+
+    /// The client of the log.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The position of the first record that the table does not reflect.
+    pub fn next(&self) -> Position {
+        self.next
+    }
+
+    /// Applies the unread records to `state`. The position advances with each record, so a replay
+    /// that has failed or was cancelled can be continued.
+    pub async fn replay<S: Replay>(&mut self, state: &mut S, until: Until) -> Result<(), S::Error> {
+        let end = match until {
+            Until::Tail => None,
+            Until::Exactly(end) | Until::AtLeast(end) => Some(end),
+        };
+        while end.is_none_or(|end| self.next < end) {
+            let batch = match self.client.read(self.next, ReadOptions::default()).await {
+                Err(ClientError::Trimmed { first }) => {
+                    state.restart(first)?;
+                    self.next = first;
+                    continue;
+                }
+                batch => batch?,
+            };
+            for record in batch.iter().take_while(|it| until != Until::Exactly(it.position)) {
+                let position = record.position;
+                if record.headers.get(LOST_HEADER).is_some() {
+                    state.skip_lost(position);
+                } else {
+                    state.apply(record)?;
+                }
+                self.next = position.plus(1);
+            }
+            if until == Until::Tail && self.next >= batch.tail() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends records if the log still ends at [`TableLog::next`], and moves past them. They are
+    /// not replayed, so the caller must apply them itself. An error leaves the position unchanged.
+    pub async fn append(&mut self, records: &[impl AsRecord]) -> Result<(), AppendError> {
+        let options = AppendOptions { fence: self.fence, if_tail: Some(self.next) };
+        let appended = self.client.append_if(options, records).await?;
+        self.next = appended.first.plus(appended.count.into());
+        Ok(())
+    }
+
+    /// Appends a record wherever the log ends, and returns its position. A later replay reads it.
+    pub async fn append_anywhere(&self, record: impl AsRecord) -> Result<Position, AppendError> {
+        let options = AppendOptions { fence: self.fence, if_tail: None };
+        Ok(self.client.append_if(options, &[record]).await?.first)
+    }
+
+    /// Lets `write` append a snapshot of the table as of [`TableLog::next`]. Only if that succeeds
+    /// are the records before that position trimmed.
+    pub async fn rewrite<T, E: From<ClientError> + From<AppendError>>(
+        &mut self,
+        write: impl AsyncFnOnce(&mut TableLog) -> Result<T, AppendError>,
+    ) -> Result<T, E> {
+        let covered = self.next;
+        let written = write(self).await?;
+        self.trim(covered).await?;
+        Ok(written)
+    }
+
+    /// Trims records that later, durable ones have replaced. Returns the log's first position.
+    pub async fn trim(&self, before: Position) -> Result<Position, ClientError> {
+        self.client.trim(before, self.fence).await
+    }
+}
