@@ -4,6 +4,10 @@
 //! That is the JSON mapping of proto3: bytes in base64, 64-bit numbers as text, enums by name, and
 //! default values omitted. A request may spell a name in camel case, and give any number as a JSON
 //! number or a string. Unlike the API of `docs/http.md`, this one ignores unknown fields.
+//!
+//! `pbjson` would accept less. It matches only the two exact spellings of a name, whereas
+//! [`is_named`] ignores case and underscores. A lease grant of `{"ttl": 5}` would lose its time,
+//! because etcd spells that field `TTL`.
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
