@@ -32,6 +32,7 @@ const FILES: &[(&str, &str)] = embed![
     "health.js",
     "history.js",
     "json.js",
+    "kafka.js",
     "keys.js",
     "list.js",
     "logs.js",

@@ -1,13 +1,12 @@
 // Kafka's consumer groups: the list, and the partitions and members of one group.
 
-import { request } from "./api.js";
 import { div, element, field, figures, heading, table } from "./dom.js";
 import { MISSING, integer } from "./format.js";
-import { PAGE_ROWS, pagedList, searchInput } from "./list.js";
+import { readNamed, readPage } from "./kafka.js";
+import { pageOf, pagedList, searchInput } from "./list.js";
 import { link, remember } from "./route.js";
 
 const TITLE = "Kafka groups";
-const PATH = "api/v1/kafka/groups";
 const GROUP_COLUMNS = { Group: "text", State: "", Members: "", Partitions: "", Lag: "" };
 const PARTITION_COLUMNS =
   { Topic: "text", Partition: "", Committed: "", End: "", Lag: "", Consumer: "text" };
@@ -23,9 +22,7 @@ function groupList(route, signal) {
     empty: "No consumer groups match.",
     async load(after, signal) {
       remember("consumers", { prefix: prefix.value });
-      const query = { prefix: prefix.value, after, limit: PAGE_ROWS };
-      const page = await request(PATH, { query, signal });
-      return { items: page.groups, next: page.next_after };
+      return readPage("groups", { prefix: prefix.value, after }, signal);
     },
     row: group => [
       link(group.name, "consumers", { group: group.name }), stateOf(group),
@@ -48,17 +45,14 @@ function groupDetails(name, signal) {
     columns: PARTITION_COLUMNS,
     empty: "No partitions match.",
     async load(start = 0, signal) {
-      // A name sorts before all others that start with it.
-      const [group] = (await request(PATH, { query: { prefix: name, limit: 1 }, signal })).groups;
-      if (group?.name !== name) throw new Error("There is no such consumer group.");
+      const group = await readNamed("groups", name, signal);
+      if (!group) throw new Error("There is no such consumer group.");
       facts.replaceChildren(figures({
         State: stateOf(group), Lag: integer(group.lag), Members: integer(group.members.length),
         Generation: integer(group.generation), Assignor: group.protocol || MISSING,
       }));
       members.replaceChildren(...memberTable(group));
-      const partitions = group.partitions.filter(of => of.topic.startsWith(topic.value));
-      const end = start + PAGE_ROWS;
-      return { items: partitions.slice(start, end), next: end < partitions.length && end };
+      return pageOf(group.partitions.filter(of => of.topic.startsWith(topic.value)), start);
     },
     row: of => [
       link(of.topic, "topics", { topic: of.topic }), of.partition, integer(of.offset),

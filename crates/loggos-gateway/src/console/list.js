@@ -8,6 +8,12 @@ const TYPING_PAUSE_MS = 200;
 
 export const searchInput = (value = "") => element("input", { type: "search", value });
 
+/** The page of an array that begins at the index `start`, for `pagedList`. */
+export function pageOf(all, start) {
+  const end = start + PAGE_ROWS;
+  return { items: all.slice(start, end), next: end < all.length && end };
+}
+
 /**
  * `load(cursor, signal, report)` returns the `items` of a page and the cursor of the `next` one, if
  * any. It may `report` its progress as text. `row` returns an item's cells. A change to any of the

@@ -1,14 +1,13 @@
 // Kafka's topics: the list, and the partitions, settings and consumers of one topic.
 
-import { request } from "./api.js";
 import { div, element, field, figures, heading, hint, table } from "./dom.js";
 import { MISSING, bytes, integer } from "./format.js";
-import { PAGE_ROWS, pagedList, searchInput } from "./list.js";
+import { readNamed, readPage } from "./kafka.js";
+import { pageOf, pagedList, searchInput } from "./list.js";
 import { link, remember } from "./route.js";
 import { topicSearch } from "./topic-search.js";
 
 const TITLE = "Kafka topics";
-const PATH = "api/v1/kafka/topics";
 const TOPIC_COLUMNS = { Topic: "text", Partitions: "", Records: "", Size: "", "Highest lag": "" };
 const PARTITION_COLUMNS = { Partition: "left", Log: "text", Start: "", End: "", Size: "" };
 const SETTING_COLUMNS = { Setting: "text", Value: "text", "Set for": "" };
@@ -27,8 +26,7 @@ function topicList(route, signal) {
     async load(after, signal) {
       const filter = { prefix: prefix.value.trim() };
       remember("topics", filter);
-      const page = await request(PATH, { query: { ...filter, after, limit: PAGE_ROWS }, signal });
-      return { items: page.topics, next: page.next_after };
+      return readPage("topics", { ...filter, after }, signal);
     },
     row: topic => [
       link(topic.name, "topics", { topic: topic.name }), integer(topic.partitions.length),
@@ -61,9 +59,8 @@ function summaryOf(topic) {
 }
 
 async function readTopic(name, signal) {
-  // A name sorts before all others that start with it.
-  const [topic] = (await request(PATH, { query: { prefix: name, limit: 1 }, signal })).topics;
-  if (topic?.name !== name) throw new Error("There is no such topic.");
+  const topic = await readNamed("topics", name, signal);
+  if (!topic) throw new Error("There is no such topic.");
   return topic;
 }
 
@@ -76,8 +73,7 @@ function topicDetails(name, signal) {
     async load(start = 0, signal) {
       const topic = await readTopic(name, signal);
       summary.replaceChildren(...summaryOf(topic));
-      const [{ partitions }, end] = [topic, start + PAGE_ROWS];
-      return { items: partitions.slice(start, end), next: end < partitions.length && end };
+      return pageOf(topic.partitions, start);
     },
     row: of => [
       of.partition, link(of.log, "logs", { log: of.log }), integer(of.start_offset),

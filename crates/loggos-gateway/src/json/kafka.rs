@@ -1,5 +1,9 @@
 //! Kafka's topics and consumer groups, as far as the caller's token covers them.
 
+use std::future::ready;
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use loggos_client::ClientError;
 use loggos_gateway_common::kafka::group_report::GroupReport;
 use loggos_gateway_common::kafka::topic_report::{self, TopicReport};
 use serde::{Deserialize, Serialize};
@@ -65,16 +69,13 @@ pub(crate) async fn list(
     let limit = query.limit()?;
     let all = caller.app.kafka_groups().await?;
     let wanted = all.iter().filter(|group| query.selects(&group.name));
-    let (mut page, mut rows) = (GroupPage { groups: Vec::new(), next_after: None }, 0);
-    for group in wanted.filter_map(|group| group.visible_to(caller.token())) {
-        if page.groups.len() == limit || rows >= PAGE_ROWS_MAX {
-            page.next_after = page.groups.last().map(|last| last.name.clone());
-            break;
-        }
-        rows += group.partitions.len() + group.members.len();
-        page.groups.push(group);
-    }
-    Ok(SortedJson(page))
+    let visible = wanted.filter_map(|group| group.visible_to(caller.token()));
+    let reports = stream::iter(visible.map(|group| ready(Ok(group)))).boxed();
+    let (groups, next_after) = fill_page(reports, limit, |group| {
+        (&group.name, group.partitions.len() + group.members.len())
+    })
+    .await?;
+    Ok(SortedJson(GroupPage { groups, next_after }))
 }
 
 #[derive(Serialize)]
@@ -103,15 +104,29 @@ pub(crate) async fn topics(
     let groups = Vec::from_iter(groups.iter().filter_map(|group| group.visible_to(token)));
     let mut wanted = topic_report::list(&client, token).await?;
     wanted.retain(|topic| query.selects(topic.name()));
-    let (mut page, mut rows) = (TopicPage { topics: Vec::new(), next_after: None }, 0);
-    for topic in wanted {
-        if page.topics.len() == limit || rows >= PAGE_ROWS_MAX {
-            page.next_after = page.topics.last().map(|last| last.name.clone());
-            break;
+    let reports = stream::iter(&wanted).map(|topic| topic.report(&client, token, &groups)).boxed();
+    let (topics, next_after) = fill_page(reports, limit, |topic| {
+        (&topic.name, topic.partitions.len() + topic.lag_by_group.len())
+    })
+    .await?;
+    Ok(SortedJson(TopicPage { topics, next_after }))
+}
+
+/// Awaits items until the page is full. Returns them, and `after` for the next page if any remain.
+async fn fill_page<T>(
+    mut items: BoxStream<'_, impl Future<Output = Result<T, ClientError>>>,
+    limit: usize,
+    name_and_rows: fn(&T) -> (&str, usize),
+) -> Result<(Vec<T>, Option<String>), ClientError> {
+    let (mut page, mut rows) = (Vec::new(), 0);
+    while let Some(item) = items.next().await {
+        if page.len() == limit || rows >= PAGE_ROWS_MAX {
+            let next_after = page.last().map(|last| name_and_rows(last).0.to_owned());
+            return Ok((page, next_after));
         }
-        let topic = topic.report(&client, token, &groups).await?;
-        rows += topic.partitions.len() + topic.lag_by_group.len();
-        page.topics.push(topic);
+        let item = item.await?;
+        rows += name_and_rows(&item).1;
+        page.push(item);
     }
-    Ok(SortedJson(page))
+    Ok((page, None))
 }
