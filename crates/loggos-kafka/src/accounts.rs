@@ -77,12 +77,12 @@ impl Account {
         }
     }
 
-    /// Counts `amount` against the quota. Returns when the debt will be paid, if there is one.
+    /// Counts `amount`. If that exceeds the quota, returns the time at which it will be covered.
     pub(crate) fn count(&self, usage: Usage, amount: usize) -> Option<Instant> {
         self.credential.meters.count(usage, amount)
     }
 
-    /// Counts `amount`, and waits until the quota has paid for it.
+    /// Counts `amount`, and waits if that exceeds the quota.
     pub(crate) async fn charge(&self, usage: Usage, amount: usize) {
         if let Some(paid_at) = self.count(usage, amount) {
             METRICS.throttles.inc();

@@ -57,7 +57,7 @@ pub(crate) use sasl::{SaslAuthenticate, SaslHandshake};
 pub(crate) use topic_changes::Changes;
 pub(crate) use topic_lookup::TopicKey;
 
-/// The first flexible version of a request that has none.
+/// Used as the first flexible version of a request that never uses the flexible encoding.
 const NEVER: i16 = i16::MAX;
 
 /// One kind of request.

@@ -31,11 +31,11 @@ const START_TIME_MAX: Duration = Duration::from_secs(3);
 const GATHER_TIME_MAX: Duration = Duration::from_millis(750);
 /// How long a starting gateway waits for the feature level to rise. It tries again later.
 const RAISE_TIME_MAX: Duration = Duration::from_secs(2);
-/// How long Metadata waits for a newly named broker to begin its epoch.
+/// How long Metadata waits for a broker that was just chosen as a leader to begin its epoch.
 const CLAIM_TIME_MAX: Duration = Duration::from_millis(500);
 const ROLL_CALL_PAUSE: Duration = Duration::from_secs(1);
-/// How long a gateway may take to answer a roll call. That of a running node is gone only if the
-/// node was restarted without it.
+/// How long the gateway of a running node may take to answer a roll call. Such a gateway is gone
+/// only if the node was restarted without its Kafka port.
 const NODE_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const NODE_DOWN_TIMEOUT: Duration = Duration::from_millis(500);
 const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,7 +84,7 @@ impl Brokers {
         cluster::choose(&brokers, group, self.groups.borrow().get(usize::from(group.0))?).cloned()
     }
 
-    /// This broker's part in leading a group, or `None` while the group's state is unknown.
+    /// This broker's leadership state for a group, or `None` while the group's state is unknown.
     pub(crate) fn leadership(&self, group: GroupId) -> Option<&Arc<Leadership>> {
         self.leaderships.get()?.get(usize::from(group.0))
     }
@@ -211,7 +211,8 @@ impl Brokers {
         }
     }
 
-    /// Waits until a first answer would be complete, since clients keep it for minutes.
+    /// Waits for the other gateways to register, because clients cache their first list of brokers
+    /// for minutes.
     async fn gather(&self, registry: &Registry) {
         let (mut groups, mut rows) = (self.groups.subscribe(), registry.table.subscribe());
         _ = groups.wait_for(|groups| groups.iter().all(|view| !view.members.is_empty())).await;

@@ -15,10 +15,11 @@ pub(crate) const SHARE_BYTES: usize = GATEWAY_BYTES / 4;
 /// The same as Kafka's default. Some clients send their whole backlog in requests of this size.
 pub(crate) const PRODUCE_BYTES_MAX: usize = 100 << 20;
 
-/// A holder of one budget may wait for a later one, but never for the same or an earlier one.
+/// The memory budgets. To avoid deadlocks, a task that holds memory from one of them may wait only
+/// for a budget that is listed after it.
 #[derive(Clone, Debug)]
 pub(crate) struct Budgets {
-    /// Requests above [`SHARE_BYTES`]. They wait apart, so that they do not hold up ordinary ones.
+    /// Requests above [`SHARE_BYTES`]. A separate budget keeps them from delaying ordinary ones.
     pub(crate) huge_requests: Budget,
     /// Large requests, as they were received.
     pub(crate) requests: Budget,
@@ -26,7 +27,7 @@ pub(crate) struct Budgets {
     pub(crate) appends: Budget,
     /// Fetched records and other large responses that are not yet sent.
     pub(crate) fetches: Budget,
-    /// Responses with a batch above 1 MiB. They too wait apart from ordinary ones.
+    /// Responses with a batch above 1 MiB, which must not delay ordinary ones either.
     pub(crate) huge_fetches: Budget,
 }
 
@@ -98,8 +99,9 @@ impl Budget {
         unconstrained(self.reserve(bytes)).now_or_never()
     }
 
-    /// How much of `bytes` a holder should take if it can do with less. Once half of the budget is
-    /// used, this falls with the cube of the rest, so that hundreds of holders leave some room.
+    /// How much of `bytes` to reserve, for a caller that can manage with less. Once half of the
+    /// budget is used, the result shrinks with the cube of the free part, so that even hundreds of
+    /// callers leave some room.
     pub(crate) fn ration(&self, bytes: usize) -> usize {
         let plenty = |pool: &Pool| 2.0 * pool.free.available_permits() as f64 / pool.size as f64;
         (bytes as f64 * self.pools().map(plenty).fold(1.0, f64::min).powi(3)) as usize
@@ -124,14 +126,15 @@ impl Budget {
 pub(crate) struct Reservation([Option<OwnedSemaphorePermit>; 2]);
 
 impl Reservation {
-    /// Returns all but this many bytes.
+    /// Keeps this many bytes, and releases the rest.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
         for permit in self.0.iter_mut().flatten() {
             drop(permit.split(permit.num_permits().saturating_sub(bytes)));
         }
     }
 
-    /// Whether others need these bytes. A waiter takes whatever is free, so that nothing is left.
+    /// Whether other tasks may be waiting for this memory. A waiting task takes all free bytes, so
+    /// an empty budget is the sign of that.
     pub(crate) fn is_contended(&self) -> bool {
         let mut held = self.0.iter().flatten().filter(|permit| permit.num_permits() > 0);
         held.any(|permit| permit.semaphore().available_permits() == 0)

@@ -17,7 +17,7 @@ pub(crate) struct Caller {
     pub(crate) client: Client,
     /// The name that the client gave in its current request.
     pub(crate) client_id: String,
-    /// Belongs to the current request.
+    /// Lets all lookups of the current request share one read of the topic catalog.
     pub(crate) refresh: SharedRefresh,
     pub(crate) host: IpAddr,
     /// The index of the listener that the client has connected to.

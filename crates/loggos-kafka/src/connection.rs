@@ -4,8 +4,9 @@
 //! Any other request waits for the earlier responses, and runs alone.
 //!
 //! A client that times out disconnects, and retries on another connection. Its old request could
-//! then undo newer ones, so no change begins once the end of its connection has arrived. The end
-//! cannot arrive behind a full socket, so after a pause the connection is probed first.
+//! then undo newer ones, so no change begins once the client is known to have disconnected. A full
+//! socket hides the disconnection, so after a *pause* of this process, such as SIGSTOP, the gateway
+//! first *probes* the connection by sending one byte.
 
 mod backlog;
 mod frames;
@@ -40,9 +41,11 @@ const LOGIN_GRACE: Duration = Duration::from_secs(2);
 /// Nodes check the token of each append and read, so the gateway checks it only this often.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
-/// Long enough for a client that has stopped reading to be disconnected first.
+/// How long a response waits for memory. Within this time, a client that holds memory without
+/// reading is disconnected.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(6);
-/// A Produce that takes this long passes its time of arrival on to the request behind it.
+/// If starting a Produce takes this long, the request behind it is assumed to have arrived at the
+/// same time.
 const SLOW_REQUEST_TIME: Duration = Duration::from_millis(100);
 /// The least wait after a probe, if earlier responses have delayed it. It is well below the time
 /// after which clients retry, so that their refused batches stay together.
@@ -144,7 +147,7 @@ struct Connection {
 impl Connection {
     async fn serve_requests(mut self) -> Result<(), Closed> {
         loop {
-            // A request that is already there may have arrived before the last refusal left.
+            // A request that is already waiting may have arrived before the last refusal was sent.
             let is_early = !self.backlog.refused.is_empty()
                 && self.reader.wait_for_frame().now_or_never().transpose()?.is_some();
             timeout(IDLE_TIME_MAX, self.reader.wait_for_frame())
@@ -169,7 +172,7 @@ impl Connection {
                 }
                 self.responses.drained().await;
                 Box::pin(self.serve_alone(request, &memory)).await?;
-                // This reads what has arrived meanwhile.
+                // Polling `closed` buffers any requests that have arrived meanwhile.
                 self.reader.closed().now_or_never();
                 self.forget_drained_backlog();
             }
@@ -205,7 +208,7 @@ impl Connection {
                 sleep(SETTLING_TIME).await;
                 return Err(closed);
             }
-            // A pause may also begin during this wait.
+            // Wait for room before probing, because the process may be paused during this wait too.
             drop(self.responses.take_turn(produce.batch_count()).await);
             self.probe_after_pause().await;
         }
@@ -231,7 +234,7 @@ impl Connection {
         let throttle = started.throttle;
         self.responses.push(Response::Produce(started), out, turn);
         drop((request, memory));
-        // The next request is not read, and so takes no memory, until this one is paid for.
+        // The next request is not read, and so takes no memory, until the quota covers this one.
         throttle.wait_until_paid().await;
         Ok(())
     }
@@ -242,7 +245,8 @@ impl Connection {
         }
     }
 
-    /// Makes an end visible that a pause has hidden: a closed socket answers any byte with a reset.
+    /// Detects a client that disconnected while this process was paused. It sends one byte, which a
+    /// closed socket answers with a reset.
     async fn probe_after_pause(&mut self) {
         let settled_at = self.caller.app.pauses.settled_at();
         let may_be_old = settled_at.is_some_and(|at| self.reader.drained_at < at + WAKE_TIME_MAX);

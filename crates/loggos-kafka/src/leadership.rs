@@ -62,7 +62,7 @@ impl State {
     }
 }
 
-/// One broker's part in leading one group.
+/// Tracks a group's leader epoch for one broker, and whether that broker holds it.
 #[derive(Debug)]
 pub struct Leadership {
     client: Client,

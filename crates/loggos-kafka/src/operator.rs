@@ -124,8 +124,8 @@ impl Operator {
         Ok(())
     }
 
-    /// Works out a group's new offsets. No `names` means the topics in which it has offsets, and no
-    /// `indexes` means all partitions.
+    /// Computes a group's new offsets. If `names` is empty, it covers the topics in which the group
+    /// has offsets. If `indexes` is empty, it covers all their partitions.
     pub async fn plan_seek(
         &self,
         group: &str,

@@ -1,4 +1,4 @@
-//! Passes batches on no faster than their quota allows, in the order in which they ask.
+//! Delays batches so that they stay within their quota, first come, first served.
 //!
 //! Nodes enforce quotas too, but by not reading. A batch that waits there times out with an unknown
 //! outcome, and its retry duplicates it. A batch that waits here can still be refused cleanly.
@@ -30,7 +30,7 @@ impl Pacer {
         Pacer { created_at: Instant::now(), meters: meters.collect() }
     }
 
-    /// Waits until all earlier batches are paid for. Returns `None` if there is no limit.
+    /// Waits until the quota has covered all earlier batches. Returns `None` if there is no limit.
     pub(crate) async fn turn(&self, group: GroupId) -> Option<Turn<'_>> {
         let meter = self.meters[usize::from(group.0).checked_rem(self.meters.len())?].lock().await;
         let mut turn = Turn { created_at: self.created_at, meter };
@@ -43,7 +43,7 @@ impl Pacer {
 }
 
 impl Turn<'_> {
-    /// Returns when the debt will be paid, if there is one.
+    /// Charges `amount`. If that exceeds the quota, returns the time at which it will be covered.
     pub(crate) fn charge(&mut self, amount: usize) -> Option<Instant> {
         let now_ns = self.created_at.elapsed().as_nanos() as u64;
         Some(self.created_at + Duration::from_nanos(self.meter.charge(amount as u64, now_ns)?))

@@ -26,7 +26,7 @@ const POLL_TIME: Duration = Duration::from_secs(5);
 const POLLED_BYTES_MAX: usize = 8 << 10;
 /// A log that cannot be polled is looked up at this interval instead.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(200);
-/// While a consumer catches up, the first position that it is told may be this old.
+/// While a consumer catches up, the log start offset in its responses may be this old.
 const FIRST_AGE_MAX: Duration = Duration::from_secs(1);
 /// Unused entries are dropped whenever the table reaches a multiple of this size.
 const ENTRIES_KEPT_MAX: usize = 64 * 1024;
@@ -56,7 +56,7 @@ struct Entry {
 struct Shared {
     entry: watch::Sender<Entry>,
     first: AtomicU64,
-    /// One more than the tail while that is current, and otherwise 0.
+    /// The tail plus one, or 0 if the cached tail may be stale.
     after_current_tail: AtomicU64,
     /// Whether a fetch has asked for the entry since the last poll began.
     is_wanted: AtomicBool,

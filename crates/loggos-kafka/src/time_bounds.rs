@@ -12,7 +12,7 @@ use loggos_protocol::kafka::TimeBound;
 /// Acknowledgements may be handled out of order. Once this many wait behind a gap, the gap is taken
 /// for the records of another writer, and a new bound begins behind it.
 const EARLY_MAX: usize = 16;
-/// At this many logs, all bounds begin again.
+/// Once this many logs are tracked, all bounds are discarded.
 const LOGS_MAX: usize = 256 * 1024;
 
 #[derive(Debug)]

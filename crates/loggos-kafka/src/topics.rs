@@ -102,7 +102,8 @@ pub(crate) struct Topics {
     names: Mutex<(HashMap<u128, String>, Rows<Topic>)>,
     /// Set once the catalog has been read, and restored topics have found their logs.
     loaded: OnceCell<()>,
-    /// Set once the first topics that were read have found their logs.
+    /// Set once a non-empty catalog has been read, and the log ids of its restored topics have been
+    /// updated.
     bound: OnceCell<()>,
     first_use: Notify,
 }
@@ -256,6 +257,6 @@ impl Topics {
     }
 }
 
-/// The one read of the catalog that confirms all misses of a request.
+/// One read of the catalog per request, shared by all of its lookups that miss the cache.
 #[derive(Debug, Default)]
 pub(crate) struct SharedRefresh(OnceCell<Result<(), ClientError>>);

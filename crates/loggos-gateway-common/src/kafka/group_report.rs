@@ -13,7 +13,7 @@ use super::groups::{SHARDS, State, StoredGroup, StoredMember, read_shard, scope_
 use crate::kafka::topics;
 use crate::kafka::wire::{Decoded, Reader};
 
-/// A row is many times larger than the assignment that it comes from.
+/// Limits the memory of a report, whose rows are many times larger than the stored assignments.
 const PARTITION_ROWS_BYTES_MAX: usize = 128 << 20;
 const PARTITION_PREFIX: &str = "kafka/";
 

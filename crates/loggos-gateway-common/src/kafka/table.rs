@@ -29,7 +29,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const LONG_POLL: Duration = Duration::from_secs(2);
 /// The log is replaced by a snapshot when it has this many records more than two for each row.
 const SPARE_RECORDS_MAX: u64 = 256;
-/// How often a change begins again because other gateways have changed its row.
+/// The most attempts at a change while other gateways keep changing its row.
 pub const ATTEMPTS_MAX: usize = 32;
 
 /// The error after [`ATTEMPTS_MAX`] attempts.

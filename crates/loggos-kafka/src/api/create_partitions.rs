@@ -20,7 +20,7 @@ pub(super) struct CreatePartitions {
 struct Growth {
     /// The number of old and new partitions together.
     partitions: i32,
-    /// The replicas of each new partition. Empty if the client leaves them open.
+    /// The replicas of each new partition. Empty if the client lets the broker choose them.
     assignments: Vec<Vec<i32>>,
 }
 

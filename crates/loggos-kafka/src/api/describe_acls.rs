@@ -37,7 +37,8 @@ struct Pattern {
 }
 
 impl Pattern {
-    /// Translates a token's pattern, if it covers any topic or group, as `resource` says.
+    /// Translates a token's pattern of log names into a pattern of topics or of groups, depending
+    /// on `resource`. Returns `None` if it covers no resource of that type.
     fn of(resource: i8, logs: &str) -> Option<Pattern> {
         let root = if resource == TOPIC { "kafka/".to_owned() } else { scope_name("") };
         let (name, kind) = match logs.strip_suffix('*') {

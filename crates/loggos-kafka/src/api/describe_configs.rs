@@ -14,7 +14,7 @@ use crate::wire::{Decoded, Reader, Writer};
 
 #[derive(Debug)]
 pub(super) struct DescribeConfigs {
-    /// Each resource with the names of the wanted settings. No name stands for all.
+    /// Each resource with the names of the wanted settings. An empty list asks for all of them.
     resources: Vec<(Resource, Vec<String>)>,
     wants_synonyms: bool,
 }
@@ -35,7 +35,7 @@ pub(super) struct Entry {
     kind: Kind,
     /// The value that applies, followed by those that it overrides.
     values: Vec<(String, Source)>,
-    /// The name that the brokers have for it.
+    /// The name of the broker setting that provides its default.
     inherited_name: &'static str,
 }
 
@@ -105,7 +105,8 @@ impl Entry {
 
 pub(super) fn topic_entries(topic: &Topic, has_tier: bool) -> Vec<Entry> {
     let layers = [(&topic.settings, Source::Topic), (&topic.inherited, Source::AllBrokers)];
-    // Tools write back what they have read, which must not turn tiering off.
+    // Tools write back the settings that they read, so the reported default must not turn tiering
+    // off.
     let default = |setting: &Setting| {
         if has_tier && setting.name == settings::REMOTE_STORAGE.name {
             "true"

@@ -34,7 +34,8 @@ impl Call for DescribeTopicPartitions {
         let keys = Vec::from_iter(self.names.into_iter().map(TopicKey::Name));
         let mut found = find(caller, (!keys.is_empty()).then_some(keys)).await;
         if found.is_empty() && !caller.app.topics.is_loaded() {
-            // The response has no error code of its own, and an empty list would be a lie.
+            // The response has no top-level error code, and an empty list would mean that no topics
+            // exist.
             found.push((TopicKey::Name(self.cursor.0.clone()), Err(Code::LeaderNotAvailable)));
         }
         let cluster = caller.app.brokers.cluster().await;

@@ -1,5 +1,5 @@
 //! ElectLeaders. A group elects its own leader, and returns to its preferred one by itself, so the
-//! request starts no election. It reports the partitions that lack the leader that it asks for.
+//! request starts no election. It only reports whether each partition has the requested leader.
 
 use super::admin::write_result;
 use super::call::Call;
@@ -11,7 +11,7 @@ use crate::error::{Code, Failure};
 use crate::wire::{Decoded, Malformed, Reader, Writer};
 
 pub(super) struct ElectLeaders {
-    /// Otherwise any leader will do.
+    /// Whether the client asks for the preferred leader, as opposed to any leader.
     wants_preferred: bool,
     partitions: Selection,
 }

@@ -23,10 +23,10 @@ use crate::wire::{Decoded, Reader, Writer};
 
 /// The most bytes of records in a response. A single batch is sent whatever the limits are.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// The limit falls to this while other responses wait for their clients. A socket takes this much
-/// even if its client is not reading.
+/// The size limit of a response falls as low as this when unsent responses use up the memory. A
+/// socket's buffer accepts this much even if the client is not reading.
 const RESPONSE_BYTES_MIN: usize = 16 << 10;
-/// The most concurrent lookups of one fetch. They share their rounds with the quorum.
+/// The most concurrent lookups of one fetch. Concurrent ones share a round trip to the quorum.
 const LOOKUPS_MAX: usize = 256;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// A fetch that has records, but fewer than its minimum, reads them again after this pause,
@@ -151,7 +151,8 @@ impl Fetch {
             if lookups.len() == LOOKUPS_MAX {
                 is_available &= lookups.next().await == Some(true);
             }
-            // Otherwise each further lookup would wait for its own timeout.
+            // Skip this if the cluster is unavailable, or each lookup would wait for its own
+            // timeout.
             if is_available {
                 lookups.push(partition.look_up_bounds(caller));
             } else {

@@ -16,15 +16,16 @@ use crate::error::{Code, Failure};
 /// The most partitions and producers that a connection remembers.
 const ENTRIES_MAX: usize = 16 * 1024;
 
-/// Reports whether a first batch may be overtaken. Dropping it means no.
+/// Sending `true` lets a producer's later batches proceed. Dropping the sender without that means
+/// that the first batch has failed.
 pub(super) type Verdict = watch::Sender<bool>;
 
 /// The first batches on one connection. A client that reconnects starts again with its oldest
 /// unacknowledged batch.
 #[derive(Debug, Default)]
 pub(crate) struct FirstBatches {
-    /// The sequence and verdict of the first batch, until that is known to be positive. The key is
-    /// a hash, because a topic's name may be long.
+    /// The sequence and verdict of each first batch, or `None` once later batches may proceed. The
+    /// key is a hash of the partition and the producer, because a topic's name may be long.
     entries: HashMap<u64, Option<(u32, watch::Receiver<bool>)>>,
 }
 

@@ -11,7 +11,7 @@ use crate::groups::{Claim, Identity, Partitions, Shard, scope_name};
 use crate::topics::{Topic, log_name};
 use crate::wire::{Decoded, Malformed, Reader};
 
-/// Each group of a request costs a round trip to a quorum.
+/// The most groups in one request. Each costs a round trip to a quorum.
 const GROUPS_MAX: usize = 10_000;
 
 /// Reads a member id, and the instance id that follows it from version `instance_since` on.
@@ -68,8 +68,8 @@ pub(super) async fn audited_shard<'a>(
     Ok(caller.app.groups.shard(group))
 }
 
-/// Offsets belong to a topic's id, so a stale cache would lose those of a topic that was just
-/// created again.
+/// Brings the cache of topics up to date. Offsets are stored with their topic's id, so a stale id
+/// would lose the offsets of a topic that has just been re-created.
 pub(super) async fn refresh_topics(caller: &Caller) -> Result<(), Code> {
     caller.app.topics.refresh().await.or(Err(Code::CoordinatorLoadInProgress))
 }

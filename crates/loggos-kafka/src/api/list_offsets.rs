@@ -22,7 +22,8 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
 const CONCURRENCY: usize = 32;
-/// Below the clients' default timeout, so that they keep the results so far and ask for the rest.
+/// The time limit of a request. It is below the clients' default timeout, so they receive partial
+/// results and retry only the remaining partitions.
 const TIME_MAX: Duration = Duration::from_secs(20);
 
 /// For each topic, the index and the wanted timestamp of each partition.

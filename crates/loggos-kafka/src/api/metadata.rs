@@ -66,7 +66,8 @@ impl Call for Metadata {
         }
         caller.app.brokers.wait_for_claims().await;
         let cluster = caller.app.brokers.cluster().await;
-        // An empty list of topics would be a lie. Clients retry if there are no brokers either.
+        // An empty list would wrongly say that no topics exist. Clients retry instead if the list
+        // of brokers is empty too.
         let knows_nothing = found.is_empty() && !caller.app.topics.is_loaded();
         out.since(3, Writer::throttle_time);
         write_brokers(out, if knows_nothing { &[] } else { &cluster.brokers }, caller.listener, 1);

@@ -26,7 +26,8 @@ use crate::wire::{Decoded, Reader, Writer};
 const INFLATED_BYTES_MAX: usize = 128 << 20;
 /// A large request may instead inflate to this many times its size.
 const INFLATION_MAX: usize = 32;
-/// Kafka ignores the timeout unless it waits for replicas, so some clients send a tiny one.
+/// Shorter timeouts are raised to this. Some clients send a tiny one, because Kafka ignores the
+/// timeout unless it waits for replicas.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// A value for each partition of each topic.
@@ -237,7 +238,7 @@ impl StartedProduce {
     }
 }
 
-/// The broker that is named for a partition and its epoch, if it has taken over.
+/// The broker that should lead a partition, and its leader epoch, once it has taken over.
 fn current_leader(app: &App, topic: &str, index: i32) -> Option<(Broker, i32)> {
     let topic = app.topics.cached(topic)?;
     let group = topic.log(index)?.group();

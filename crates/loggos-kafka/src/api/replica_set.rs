@@ -10,7 +10,7 @@ pub(super) struct ReplicaSet {
     pub index: i32,
     pub leader: Option<i32>,
     epoch: i32,
-    /// Tools take the first one for the preferred leader.
+    /// The brokers that hold the partition. Tools treat the first as the preferred leader.
     pub replicas: Vec<i32>,
     pub offline: Vec<i32>,
 }
@@ -28,7 +28,8 @@ impl ReplicaSet {
         let order = topic.assignments.get(&index).map_or(view.leader.as_slice(), Vec::as_slice);
         let mut replicas = view.replicas.clone();
         replicas.sort_by_key(|id| order.iter().position(|of| of == id).unwrap_or(usize::MAX));
-        // Some clients keep the first leader that they are told for an epoch, even if it is none.
+        // Some clients keep the first leader that they see for an epoch, even "no leader". So an
+        // epoch is reported only together with the broker that holds it.
         let claim = caller.app.brokers.claim_of(group).filter(|of| Some(of.broker) == view.leader);
         Some(ReplicaSet {
             index,

@@ -12,7 +12,8 @@ use crate::groups::Partitions;
 use crate::topics::{Topic, check_name};
 use crate::wire::{Decoded, Reader};
 
-/// After this long, the cache answers: clients need leaders most while some group has none.
+/// If reading the catalog takes longer than this, the cached topics are used. The catalog's group
+/// may be electing a leader, which is just when clients need metadata most.
 const REFRESH_TIME_MAX: Duration = Duration::from_millis(250);
 /// The time limit if the cache cannot answer.
 const WAIT_MAX: Duration = Duration::from_secs(3);

@@ -20,7 +20,7 @@ pub(crate) struct Broker {
     pub more_addresses: Vec<(String, u16)>,
 }
 
-/// A hash that all versions agree on.
+/// A hash that must stay the same in every release, so that gateways agree during an upgrade.
 fn stable_hash(text: &str) -> i32 {
     let digest = digest(&SHA256, text.as_bytes());
     i32::from_be_bytes(*digest.as_ref().first_chunk().expect("4 of 32 bytes"))

@@ -1,4 +1,5 @@
-//! Takes over the groups for which this broker is named, and tracks the epochs of the others.
+//! Takes over the groups that this broker should lead, and tracks the epochs of the others. The
+//! broker that Metadata reports as a group's leader is called the *named* one.
 
 use std::time::Duration;
 
@@ -11,11 +12,11 @@ use super::{Brokers, GroupView};
 use crate::epoch_clock::epoch_min;
 use crate::leadership::Leadership;
 
-/// How often an epoch is read although its broker is still the named one.
+/// How often a group's epoch is read again while its holder is still the named broker.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_millis(50);
 
-/// Looks after the group of `client`, until the runtime ends.
+/// Tracks the epoch of the client's group, and takes over when named, until the runtime ends.
 pub(super) async fn maintain(
     brokers: &Brokers,
     registry: &Registry,

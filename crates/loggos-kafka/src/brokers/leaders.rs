@@ -67,7 +67,8 @@ async fn track_group(client: Client, views: &watch::Sender<Vec<GroupView>>) {
             sleep(POLL_INTERVAL).await;
         } else {
             sleep(ELECTION_POLL_INTERVAL).await;
-            // An isolated node reports its status for ever. A read makes the client leave it.
+            // An isolated node keeps answering status requests. A linearizable read fails there,
+            // which makes the client switch to another node.
             _ = timeout(READ_TIME_MAX, client.tail(ReadLevel::ReadIndex)).await;
         }
     }

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::Broker;
 
-/// The cluster's id follows, so the registrations in a restored backup do not count.
+/// The log's name ends with the cluster's id, so a restored cluster ignores the old registrations.
 const LOG_PREFIX: &str = "loggos/kafka/brokers/";
 const STALE_LOGS_MAX: usize = 16;
 const TICK: Duration = Duration::from_millis(100);
@@ -99,7 +99,8 @@ impl Registry {
         }
         let called = self.table.cached().get(key).filter(|row| row.value.is_called).cloned();
         let Some(called) = called else { return Ok(()) };
-        // Counting ticks leaves out elections, during which no broker can answer.
+        // Count ticks instead of elapsed time, to exclude elections, during which no broker can
+        // answer.
         let mut waited = Duration::ZERO;
         while waited < timeout(broker) {
             sleep(TICK).await;

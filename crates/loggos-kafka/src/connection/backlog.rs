@@ -15,7 +15,8 @@ const SOCKET_BYTES_MAX: usize = 16 << 20;
 /// How long the traffic of other partitions may keep a refused one from being accepted again.
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// It is reset once no request is waiting, and the client can know of all refusals.
+/// The age of the waiting requests, and the partitions that they may not write to. This is reset
+/// once no request is waiting and all refusals have been sent.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     /// The arrival of a request that was slow, or too old for its epoch. The next one inherits it.
@@ -33,7 +34,8 @@ impl Backlog {
         (self.received_at, self.throttled, self.was_drained) = (None, None, true);
     }
 
-    /// A request has arrived. While refusals are held back, it cannot be the retry of one.
+    /// Called when a request arrives. While refusals are still unsent, the request cannot be the
+    /// retry of a refused batch, so those partitions stay refused.
     pub(super) fn on_request(&mut self, holds_refusals: impl FnOnce() -> bool) {
         if std::mem::take(&mut self.was_drained)
             && self.refused_since.is_some()
@@ -73,7 +75,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(30);
 
-    /// After how many seconds a client with one request in each is disconnected.
+    /// The seconds until a client that sends one request per second is disconnected.
     fn lasts(mut backlog: Backlog, bytes: usize, is_throttled: bool) -> Option<u64> {
         let began = Instant::now();
         (0..100).find(|second| {

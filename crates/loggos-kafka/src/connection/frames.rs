@@ -21,7 +21,7 @@ use crate::wire::{Malformed, Writer};
 
 /// The limit for all requests except Produce, because their responses can be as large.
 const REQUEST_BYTES_MAX: usize = SHARE_BYTES;
-/// The time limits for a transfer apply to each part of a request of this size.
+/// A large request is read in parts of this size, each with its own time limit.
 const PART_BYTES: usize = 4 << 20;
 /// Requests up to this size need no budget. Larger ones are accepted only after authentication.
 const SMALL_REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -212,7 +212,8 @@ impl FrameReader {
     /// Completes if the client disconnects. Reads a little ahead to notice that.
     pub(super) async fn closed(&mut self) {
         while self.buffer.len() < SMALL_REQUEST_BYTES_MAX {
-            // A spent budget must not hide an end that has already arrived.
+            // Bypass tokio's cooperative scheduling, which could report a closed socket as not
+            // ready.
             if tokio::task::unconstrained(self.fill()).await.is_err() {
                 return;
             }

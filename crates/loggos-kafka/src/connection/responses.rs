@@ -85,15 +85,17 @@ impl Responses {
 
 /// Runs until the queue is closed and empty. Responses that are ready together share a write.
 ///
-/// The refusals of a backlog leave together too. A client moves to the next leader at the first
-/// one, and would send its newer batches there ahead of those that it still waits for.
+/// A *refusal* is a response that sends the client to another leader. The refusals of a backlog are
+/// gathered and sent together: a client switches leaders at the first one, and would send newer
+/// batches there ahead of those that are still unanswered.
 pub(super) async fn send_all(
     Outbox { mut queue, held_until }: Outbox,
     mut writer: FrameWriter,
     pauses: &ProcessPauses,
 ) -> Result<(), Closed> {
     let (mut awaits_retry, mut gathers_until, mut probed_for) = (false, None, None);
-    // The pause after which a refusal has left. Holding later ones would only delay their retries.
+    // The last process pause after which refusals were sent. Holding back further ones would only
+    // delay their retries.
     let mut released_for = None;
     while let Some((response, mut out, _turn, _refusal)) =
         flush_before(&mut writer, gathers_until, queue.recv()).await?
@@ -106,7 +108,8 @@ pub(super) async fn send_all(
                 writer.send(out, &memory).await?;
             }
             Response::Probe => {
-                // A probe must leave at once, unless one has preceded the gathered responses.
+                // Send the probe at once, unless the connection was already probed after this
+                // pause.
                 gathers_until.take_if(|_| probed_for != pauses.settled_at());
                 writer.begin_early();
             }
@@ -115,7 +118,7 @@ pub(super) async fn send_all(
                 let finished = started.finish(&mut awaits_retry, &mut out);
                 let finished = flush_before(&mut writer, gathers_until, finished).await??;
                 let Some(is_refusal) = finished else { continue };
-                // The requests behind this one wait after a pause.
+                // Just after a pause, probe the connection and give a reset time to arrive.
                 if let Some(at) = pauses.settled_at().filter(|at| Instant::now() < *at) {
                     probed_for = Some(at);
                     writer.begin_early();

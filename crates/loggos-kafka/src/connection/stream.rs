@@ -1,4 +1,4 @@
-//! A TCP stream whose end can be seen before the requests in front of it have been read.
+//! A TCP stream that can detect a disconnection while earlier requests are still unread.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -12,8 +12,8 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::unconstrained;
 
-/// One clone carries the data, perhaps below TLS, and another watches for the end. Both belong to
-/// the same task, so the lock is never contended.
+/// One clone carries the data, possibly for a TLS session, and another watches for a disconnection.
+/// Both belong to the same task, so the lock is never contended.
 #[derive(Clone)]
 pub(super) struct SharedStream(Arc<Mutex<TcpStream>>);
 

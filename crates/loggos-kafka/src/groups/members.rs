@@ -11,7 +11,7 @@ use super::step::Step;
 use crate::error::Code;
 use crate::wire::Reader;
 
-/// A silence is stored whenever it has grown by this much.
+/// The time since a member's last heartbeat, its *silence*, is stored in steps of this size.
 const SILENCE_STEP: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]

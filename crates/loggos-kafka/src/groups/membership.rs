@@ -175,7 +175,7 @@ impl Membership {
         Some(self.joined(id))
     }
 
-    /// A restarted static member takes the place of its former self.
+    /// Replaces a static member's old entry after the member has restarted.
     fn replace_static(&mut self, profile: &Profile, step: &mut Step) -> Option<Reply> {
         // This reply names the former leader, so that a restarted leader computes no assignment.
         let joined = self.joined(&profile.identity.member);

@@ -12,7 +12,7 @@ use crate::error::Code;
 /// A request to take part in the next generation.
 #[derive(Clone, Debug)]
 pub struct Join {
-    /// What the member states about itself.
+    /// The member's identity, timeouts and subscriptions.
     pub profile: Profile,
     /// The kind of group that it expects.
     pub protocol_type: String,
@@ -42,7 +42,7 @@ pub enum Joined {
 pub struct Claim {
     /// Negative for a client that commits offsets without being a member.
     pub generation: i32,
-    /// Empty for a client that is no member.
+    /// Empty for a client that is not a member.
     pub identity: Identity,
 }
 
@@ -55,7 +55,7 @@ pub struct Synchronize {
     pub protocol_type: Option<String>,
     /// The assignor that the sender expects, if it says so.
     pub protocol: Option<String>,
-    /// The assignments by member id. Only the leader's count.
+    /// The assignments by member id. They are ignored unless the sender is the leader.
     pub assignments: BTreeMap<String, Bytes>,
 }
 

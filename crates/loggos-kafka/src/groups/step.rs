@@ -25,7 +25,7 @@ pub(super) struct Step<'a> {
     pub settings: &'a Settings,
     /// How much the group may grow.
     pub room_bytes: usize,
-    /// The same with a reserve, so that existing members can still rebalance in a full shard.
+    /// Like `room_bytes`, plus a reserve so that existing members can rebalance in a full shard.
     pub rebalance_room_bytes: usize,
     pub last_member_number: &'a mut u128,
     pub effects: &'a mut Effects,

@@ -1,9 +1,10 @@
 //! Tells a forgotten producer from one whose first batch has been overtaken.
 //!
 //! Both send a sequence other than 0 to a log that does not know them, and both are refused. The
-//! log cannot tell them apart: rows expire, backups have none, and a topic may have been deleted
-//! and created again. The retry can. A client resumes with its oldest unacknowledged batch, so if
-//! it offers the same sequence again, its earlier batches were acknowledged and then forgotten.
+//! log cannot tell them apart: its producer state expires, is missing from backups, and is lost if
+//! the topic is re-created. The client's retry shows the difference. A client resumes with its
+//! oldest unacknowledged batch, so if it sends the same sequence again, its earlier batches were
+//! acknowledged and then forgotten.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -15,7 +15,7 @@ pub struct Fetched {
     size: usize,
     /// The offset that follows the records.
     pub next: u64,
-    /// Older clients cannot read such a batch.
+    /// Whether a batch is compressed with zstd, which older clients cannot read.
     pub(crate) has_zstd: bool,
 }
 

@@ -56,7 +56,7 @@ impl From<Rules> for Intake {
     }
 }
 
-/// What a valid batch has turned out to hold.
+/// The facts about a batch that its validation collects.
 pub(super) struct Findings {
     pub conditions: AppendOptions,
     pub highest_ms: i64,

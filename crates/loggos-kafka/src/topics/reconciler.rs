@@ -67,7 +67,7 @@ impl Reconciler<'_> {
                 Phase::Deleting => Box::pin(self.delete_logs(row)).await,
                 Phase::Changing | Phase::Ready => Box::pin(self.prepare_logs(row)).await,
             };
-            // A concurrent deletion makes requests fail.
+            // If the entry has changed, a concurrent deletion may have caused the error, so retry.
             if !matches!(outcome, Err(ClientError::Server { .. })) || self.is_current(row).await? {
                 outcome?;
             }
@@ -86,7 +86,8 @@ impl Reconciler<'_> {
         let inherited = self.defaults();
         if topic.inherited != inherited {
             let mut changing = Topic { inherited, ..topic.clone() };
-            // Any other default must leave a retention alone that was set on the logs directly.
+            // Update the logs only if the new defaults affect retention. Otherwise a retention that
+            // was set on the logs directly would be overwritten.
             if (changing.retention(), changing.local_retention())
                 != (wanted, topic.local_retention())
             {
@@ -102,7 +103,7 @@ impl Reconciler<'_> {
         let mut logs = Vec::new();
         for names in Vec::from_iter(topic.log_names()).chunks(LOGS_AT_ONCE) {
             let mut opened = try_join_all(names.iter().map(|name| self.open_log(name))).await?;
-            // Otherwise the logs may belong to a later topic of the same name.
+            // If the entry has changed, the logs may belong to a later topic of the same name.
             if !self.is_current(row).await? {
                 return Ok(());
             }

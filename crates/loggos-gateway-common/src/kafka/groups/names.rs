@@ -1,6 +1,6 @@
 //! Maps a group's name to its shard, its log and its name in the scopes of access tokens.
 
-/// Part of the stored format: another number would look for groups in the wrong logs.
+/// The number of shards. Changing it would make gateways look for groups in the wrong logs.
 pub const SHARDS: usize = 16;
 
 /// The name under which the scopes of access tokens cover a group.

@@ -33,7 +33,8 @@ pub const TIMESTAMP_DIFFERENCE_MAX_MS: Setting =
 pub const TIMESTAMP_TYPE: Setting =
     setting("message.timestamp.type", Choice(&["CreateTime", "LogAppendTime"]), "CreateTime");
 
-/// The named ones have an effect. Applications set the others routinely, so they are stored.
+/// The settings of topics. Only those with a constant above have an effect. The others are accepted
+/// and stored, because applications set them routinely.
 pub const OF_TOPICS: &[Setting] = &[
     CLEANUP_POLICY,
     MAX_MESSAGE_BYTES,

@@ -36,7 +36,7 @@ pub struct Topic {
     pub partitions: i32,
     /// The settings that were given a value for this topic.
     pub settings: Settings,
-    /// A copy of the cluster's defaults. They change here first, as its own settings do.
+    /// A copy of the cluster's defaults. A change is stored here before it is applied to the logs.
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     pub inherited: Settings,
     /// The local retention that its logs have been given. That has to wait until there is a tier.
@@ -72,7 +72,7 @@ impl Topic {
         self.logs.get(usize::try_from(index).ok()?).copied()
     }
 
-    /// The epoch that clients see for a partition whose group has this one.
+    /// Converts a consensus group's leader epoch into the one that clients see for this topic.
     pub fn leader_epoch(&self, of_group: i32) -> i32 {
         of_group.saturating_add(self.base_epoch.unwrap_or(0))
     }
@@ -87,7 +87,7 @@ impl Topic {
         self.phase != Phase::Deleting && !self.logs.is_empty()
     }
 
-    /// Whether the ids of its logs are those of this client's cluster.
+    /// Whether `logs` is valid in this client's cluster.
     pub fn is_bound_to(&self, client: &Client) -> bool {
         client.cluster_id().is_some_and(|id| Some(id.0) == self.cluster)
     }

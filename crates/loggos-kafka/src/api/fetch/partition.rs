@@ -20,14 +20,16 @@ use crate::wire::{Decoded, Reader, Writer};
 
 /// A node returns no more than this at a time.
 const READ_BYTES_MAX: i32 = 1 << 20;
-/// Fewer partitions are cheaper to look up one by one.
+/// The fewest partitions that are looked up by listing logs. Below this, single lookups are
+/// cheaper.
 const LISTED_MIN: usize = 64;
-/// A listing needs every group, while a lookup needs only that of its log.
+/// How long to wait for a listing. It needs every group to be available, whereas a single lookup
+/// needs only the group of its log.
 const LISTING_TIME_MAX: Duration = Duration::from_millis(200);
 
 pub(super) struct Partition {
     index: i32,
-    /// A negative offset becomes one that is beyond every tail.
+    /// The offset to read from. A negative one is mapped to a value beyond every tail.
     offset: u64,
     pub(super) bytes_max: usize,
     source: Result<(Arc<Topic>, Tail), Code>,
@@ -155,7 +157,8 @@ impl Partition {
         if (bounds.first..=bounds.tail).contains(&self.offset) {
             (self.bounds, self.was_looked_up) = (bounds, true);
         } else {
-            // This makes a consumer jump, so it must never rest on a stale tail.
+            // This error makes a consumer reset its offset, so it must never be based on a stale
+            // tail.
             self.fail(Code::OffsetOutOfRange);
         }
     }
@@ -189,7 +192,8 @@ impl Partition {
         }
     }
 
-    /// A busy consumer never waits, so each of its fetches would look its idle partitions up again.
+    /// Starts a long poll for an idle partition, which keeps its cached tail current. A busy
+    /// consumer's fetches never wait, so they would otherwise look that tail up every time.
     pub(super) fn watch_if_idle(&self, caller: &Caller) {
         if let Ok((_, tail)) = &self.source
             && self.was_looked_up
@@ -199,7 +203,7 @@ impl Partition {
         }
     }
 
-    /// Describes the read that continues behind the records so far.
+    /// Describes the read that continues after the records fetched so far.
     pub(super) fn next_read(&self, caller: &Caller, bytes_max: usize) -> Option<Read> {
         let (topic, tail) = self.source.as_ref().ok()?;
         Some(Read {

@@ -15,17 +15,18 @@ use crate::caller::Caller;
 
 /// The most concurrent reads of one fetch.
 const CONCURRENCY: usize = 32;
-/// The most that concurrent reads return if each meets its topic's largest batch.
+/// Limits the total size of concurrent reads, assuming that each returns the largest batch that its
+/// topic allows.
 const WAVE_BYTES_MAX: usize = 64 << 20;
 /// Each read gets at least this much room. A smaller backlog is not read ahead.
 const READ_BYTES_MIN: usize = 64 * 1024;
 /// Clients start up to this many partitions at once.
 const SMALL_ASSIGNMENT: usize = 32;
 
-/// What one fetch leaves for the next one on its connection.
+/// The state that a connection keeps from one fetch to the next.
 #[derive(Default)]
 pub(crate) struct Rotation {
-    /// The first log that was left out.
+    /// The first log that did not fit into the last response. The next fetch starts with it.
     start: Option<LogId>,
     ahead: Vec<ReadAhead>,
     /// The size of the last response, if its first batch exceeded the limits.
@@ -67,7 +68,8 @@ impl Rotation {
         }
     }
 
-    /// Returns no memory if a huge batch needs more than is free. The next call waits for that.
+    /// Returns no reservation if a huge batch needs more memory than is free. The next call then
+    /// waits for that memory.
     async fn try_read(
         &mut self,
         caller: &Caller,
@@ -126,7 +128,7 @@ impl Rotation {
         (bytes, Some(memory))
     }
 
-    /// Starts the reads of the next fetch, as far as memory is plentiful.
+    /// Starts reading for the next fetch, as long as there is spare memory.
     pub(super) fn read_ahead(
         &mut self,
         caller: &Caller,

@@ -29,7 +29,8 @@ const TAKE_OVER_TIME_MAX: Duration = Duration::from_secs(5);
 /// An upper bound on the bytes that a node charges to a quota for each append, in addition to its
 /// records.
 const APPEND_OVERHEAD_BYTES: usize = 128;
-/// While more than this is compressed, another thread serves the other connections.
+/// While a batch above this size is being compressed, another thread takes over the other
+/// connections.
 const INLINE_COMPRESSION_BYTES_MAX: usize = 16 << 10;
 
 /// Checks and queues the batches of one request.
@@ -37,7 +38,8 @@ pub(super) struct Appender<'a> {
     pub caller: &'a Caller,
     pub began_at: Instant,
     pub received_at: Option<Instant>,
-    /// Batches that still wait for their quota by then are refused, before the client times out.
+    /// Batches that are still waiting for their quota at this time are refused, before the client
+    /// times out.
     pub quota_deadline: Option<Instant>,
     pub throttle: Throttle,
     pub is_stale: bool,
@@ -116,7 +118,7 @@ impl Appender<'_> {
         let block = if !app.brokers.stores_batches(log.group()) {
             batch.translate_with(&mut intake)
         } else if is_plain && !app.options.compression.is_none() {
-            // The gateway's own compression must stay hidden from consumers, which may lack it.
+            // Consumers may not support the gateway's own codec, so they must never receive it.
             batch.translate_with(&mut intake).or_else(|_| batch.store(&mut intake))
         } else {
             batch.store(&mut intake)

@@ -1,4 +1,4 @@
-//! The time that a quota costs one request, and how much of it the client is told.
+//! Tracks how long a quota delays a request, and computes the throttle time for its response.
 
 use std::time::Duration;
 
@@ -9,15 +9,16 @@ use tokio::time::{Instant, sleep_until};
 pub(crate) struct Throttle {
     /// How long the request's batches have waited for their turns.
     pub(super) waited: Duration,
-    /// When the last of them will be paid for.
+    /// When the quota will have covered the last batch, if it does not yet.
     pub(super) paid_at: Option<Instant>,
     /// Further requests have been waiting behind this one.
     pub(crate) has_delayed_others: bool,
 }
 
 impl Throttle {
-    /// A client sends nothing for this long, and Java's also extends the timeouts of its requests
-    /// in flight. Past waiting counts only for their sake, or the client would pay for it twice.
+    /// The throttle time to report. A client sends nothing for this long, and Java's also extends
+    /// the timeouts of its requests in flight. Time already spent waiting is included only if it
+    /// delayed such requests, because the client will wait for that long a second time.
     pub(super) fn time_ms(self) -> i32 {
         let debt = self.paid_at.map_or(Duration::ZERO, |at| at.duration_since(Instant::now()));
         let time = if self.has_delayed_others { self.waited + debt } else { debt };
