@@ -15,7 +15,7 @@ pub const REFUSAL_DELAY: Duration = Duration::from_millis(250);
 /// An access token that was valid when it was looked up, and the secret that a client presented.
 #[derive(Debug)]
 pub struct Credential {
-    /// The client's permissions.
+    /// Determines the client's permissions and quota.
     pub token: Token,
     /// `None` if the gateway requires no token.
     secret: Option<Secret>,

@@ -12,7 +12,7 @@ pub use self::known::*;
 /// The values that a setting accepts.
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
-    /// `true` or `false`.
+    /// `true` or `false`, in upper or lower case.
     Boolean,
     /// A boolean for a feature that cannot be turned on.
     False,
@@ -22,7 +22,7 @@ pub enum Kind {
     Long(i64),
     /// A number from 0 to 1.
     Ratio,
-    /// Any text.
+    /// Any text within the size limit of values.
     Text,
     /// One of these words.
     Choice(&'static [&'static str]),

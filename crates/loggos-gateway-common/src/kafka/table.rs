@@ -17,6 +17,7 @@ use loggos_client::{
 use loggos_protocol::internal_logs::KAFKA_BROKERS_PREFIX;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
+use tracing::debug;
 
 use self::rows::{Contents, Swap};
 pub use self::rows::{Row, Rows, Value};
@@ -193,7 +194,7 @@ impl<V: Value> Table<V> {
     pub async fn keep_following(&self) {
         loop {
             if let Err(error) = self.follow().await {
-                tracing::debug!(target: LOG_TARGET, log = self.name, %error, "cannot follow a table");
+                debug!(target: LOG_TARGET, log = self.name, %error, "cannot follow a table");
             }
             sleep(RETRY_INTERVAL).await;
         }

@@ -15,7 +15,7 @@ use crate::kafka::wire::{Decoded, Malformed, Reader, Writer};
 pub struct Record {
     /// When the change happened, on the shard's clock.
     pub time: Duration,
-    /// The group's name.
+    /// The group's name, or empty for [`Change::Clock`].
     pub group: String,
     /// The part of the group that is set or removed.
     pub change: Change,

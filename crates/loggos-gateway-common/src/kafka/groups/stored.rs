@@ -35,7 +35,7 @@ pub struct StoredGroup {
     pub changed_at: Duration,
     /// The members by id.
     pub members: BTreeMap<String, StoredMember>,
-    /// The committed offsets.
+    /// The committed offsets, possibly including those of deleted topics.
     pub offsets: Offsets,
 }
 
@@ -76,7 +76,7 @@ impl StoredGroup {
 pub struct StoredMember {
     /// The data that the member sent when it joined.
     pub profile: Profile,
-    /// Its latest assignment.
+    /// Its latest assignment, as the group's leader encoded it.
     pub assignment: Bytes,
     /// How much of its session timeout has passed without a heartbeat.
     pub silence: Duration,
