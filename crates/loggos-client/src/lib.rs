@@ -61,6 +61,8 @@ pub mod recipes;
 mod replica;
 #[cfg(feature = "tokio")]
 mod sequences;
+#[doc(hidden)]
+pub mod snapshot;
 #[cfg(all(test, feature = "tokio"))]
 mod tests;
 

@@ -5,18 +5,13 @@
 //! if that log's tail is n. Source: Schneider, *Implementing fault-tolerant services using the
 //! state machine approach*; Balakrishnan et al., *Tango*, section 3.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use loggos_protocol::internal_logs::SNAPSHOT_HEADER;
 
 use crate::{
     AppendError, AppendOptions, Client, ClientError, NewRecord, Position, ReadLevel, ReadOptions,
-    Record,
+    Record, snapshot,
 };
-
-/// A snapshot is cut into records of this size.
-const PART_BYTES: usize = 512 * 1024;
 
 /// A deterministic state machine, whose behaviour depends only on its commands. It must not read
 /// clocks, use random numbers or perform I/O.
@@ -58,16 +53,6 @@ pub enum ReplicaError {
     /// by another replica yet.
     #[error("only a replica that writes the effects may compact")]
     EffectsDropped,
-}
-
-/// A snapshot that is being reassembled from its parts.
-#[derive(Debug)]
-struct Snapshot {
-    /// The snapshot covers all commands below this position. `effects` counts their effects.
-    covered: Position,
-    effects: u64,
-    parts_left: u64,
-    bytes: Vec<u8>,
 }
 
 /// A [`StateMachine`] that follows a log.
@@ -126,17 +111,7 @@ impl<M: StateMachine> Replica<M> {
         if self.effects.is_none() && self.written > 0 {
             return Err(ReplicaError::EffectsDropped);
         }
-        let state = Bytes::from(self.machine.snapshot());
-        let parts = state.len().div_ceil(PART_BYTES).max(1);
-        let mut label = format!("{} {} {parts}", self.next, self.written);
-        for part in 0..parts {
-            let bytes = state.slice(part * PART_BYTES..state.len().min((part + 1) * PART_BYTES));
-            let record = NewRecord::new(bytes).with_header(SNAPSHOT_HEADER, &label);
-            let position = self.commands.append(&[record]).await?.first;
-            if part == 0 {
-                label = format!("{label} {position}");
-            }
-        }
+        snapshot::write(&self.commands, self.next, self.written, self.machine.snapshot()).await?;
         self.commands.trim(self.next, None).await?;
         Ok(())
     }
@@ -191,46 +166,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// Restores the state from the first complete snapshot that covers all records below `first`.
     async fn restore(&mut self, mut first: Position) -> Result<(), ReplicaError> {
-        let (mut at, mut found) = (first, BTreeMap::new());
-        loop {
-            let batch = match self.commands.read(at, ReadOptions::default()).await {
-                Err(ClientError::Trimmed { first: later }) => {
-                    (first, at) = (later, later);
-                    continue;
-                }
-                batch => Some(batch?).filter(|batch| !batch.is_empty()),
-            };
-            for record in batch.ok_or(ReplicaError::NoSnapshot(first))?.iter() {
-                at = record.position.plus(1);
-                if let Some(whole) = add_part(&mut found, &record).filter(|of| of.covered >= first)
-                {
-                    self.machine =
-                        M::restore(&whole.bytes).ok_or(ReplicaError::NoSnapshot(first))?;
-                    (self.next, self.written) = (whole.covered, whole.effects);
-                    self.unwritten.clear();
-                    return Ok(());
-                }
-            }
-        }
+        let found = snapshot::find(&self.commands, &mut first)
+            .await?
+            .ok_or(ReplicaError::NoSnapshot(first))?;
+        self.machine = M::restore(&found.bytes).ok_or(ReplicaError::NoSnapshot(first))?;
+        (self.next, self.written) = (found.covered, found.effects);
+        self.unwritten.clear();
+        Ok(())
     }
-}
-
-/// Adds a record to its snapshot, if it is a part of one. Returns the snapshot once it is whole.
-fn add_part(found: &mut BTreeMap<u64, Snapshot>, record: &Record) -> Option<Snapshot> {
-    let label = str::from_utf8(record.headers.get(SNAPSHOT_HEADER)?).ok()?;
-    let numbers = label.split(' ').map(str::parse).collect::<Result<Vec<u64>, _>>().ok()?;
-    let id = match numbers[..] {
-        [covered, effects, parts_left @ 1..=u64::MAX] => {
-            let begun =
-                Snapshot { covered: Position(covered), effects, parts_left, bytes: Vec::new() };
-            found.insert(record.position.0, begun);
-            record.position.0
-        }
-        [_, _, _, first_part] => first_part,
-        _ => return None,
-    };
-    let snapshot = found.get_mut(&id)?;
-    snapshot.bytes.extend_from_slice(&record.bytes);
-    snapshot.parts_left -= 1;
-    if snapshot.parts_left == 0 { found.remove(&id) } else { None }
 }

@@ -72,9 +72,8 @@ impl TableLog {
             None => (client.create_log(&LogConfig::named(name)).await?, 0),
         };
         let (client, fence) = (client.of_log(log), Some(FenceToken(fence.saturating_add(1))));
-        let mut log = TableLog::new(client, fence, Position(0));
-        log.next = log.append_anywhere(claim).await?.plus(1);
-        Ok(log)
+        let claimed = client.append_if(AppendOptions { fence, if_tail: None }, &[claim]).await?;
+        Ok(TableLog::new(client, fence, claimed.first.plus(1)))
     }
 
     /// The client of the log.
@@ -126,12 +125,6 @@ impl TableLog {
         let appended = self.client.append_if(options, records).await?;
         self.next = appended.first.plus(appended.count.into());
         Ok(())
-    }
-
-    /// Appends a record wherever the log ends, and returns its position. A later replay reads it.
-    pub async fn append_anywhere(&self, record: impl AsRecord) -> Result<Position, AppendError> {
-        let options = AppendOptions { fence: self.fence, if_tail: None };
-        Ok(self.client.append_if(options, &[record]).await?.first)
     }
 
     /// Lets `write` append a snapshot of the table as of [`TableLog::next`]. Only if that succeeds

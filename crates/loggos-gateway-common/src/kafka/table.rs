@@ -4,7 +4,6 @@
 //! unused, and can be restored into, until a Kafka client arrives.
 
 mod rows;
-mod snapshot;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use loggos_client::{Client, ClientError, Position, ReadLevel, Record, ReplicaError};
+use loggos_client::{Client, ClientError, Position, ReadLevel, Record, ReplicaError, snapshot};
 use loggos_protocol::internal_logs::SNAPSHOT_HEADER;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use tracing::warn;
 
 use super::LOG_TARGET;
-use super::snapshot::{self, Search};
 use crate::table_log::{Replay, TableLog, Until};
 
 /// A type that a table can store.
@@ -102,20 +101,21 @@ impl<V: Value> Contents<V> {
 
     /// Leaves `self` unchanged. If a failure left the position ahead of the rows, the next
     /// compaction would trim records that its snapshot lacks.
-    async fn load_snapshot(&self, first: Position) -> Result<Contents<V>, ReplicaError> {
+    async fn load_snapshot(&self, mut first: Position) -> Result<Contents<V>, ReplicaError> {
         let log_at = |position| TableLog::new(self.log.client().clone(), None, position);
-        let mut search = Search::new(first);
-        log_at(first).replay(&mut search, Until::Tail).await?;
-        let contents = search.found.and_then(|snapshot| {
-            let rows: Vec<(String, Row<V>)> = serde_json::from_slice(&snapshot.json).ok()?;
+        let found = snapshot::find(self.log.client(), &mut first).await?;
+        let contents = found.and_then(|snapshot| {
+            let rows: Vec<(String, Row<V>)> = serde_json::from_slice(&snapshot.bytes).ok()?;
             Some(Contents { log: log_at(snapshot.covered), rows: rows.into_iter().collect() })
         });
-        contents.ok_or(ReplicaError::NoSnapshot(search.first))
+        contents.ok_or(ReplicaError::NoSnapshot(first))
     }
 
     /// Replaces the applied records with a snapshot. Any gateway may do this at any time.
     pub(super) async fn compact(&mut self) -> Result<(), ReplicaError> {
         let json = serde_json::to_vec(&Vec::from_iter(&self.rows)).expect("rows are plain data");
-        self.log.rewrite(async move |log| snapshot::write(log, &json).await).await
+        self.log
+            .rewrite(async move |log| snapshot::write(log.client(), log.next(), 0, json).await)
+            .await
     }
 }
