@@ -724,7 +724,10 @@ impl Client {
             (Err(Failure::NoEffect(_)), Some(why)) => Err(Failure::Unknown(why)),
             (Ok((Reply::Failed { code, .. }, _)), Some(why))
                 if may_retry(operation, code)
-                    || matches!(code, ErrorCode::Unauthenticated | ErrorCode::DiskFull)
+                    || matches!(
+                        code,
+                        ErrorCode::Unauthenticated | ErrorCode::DiskFull | ErrorCode::Fenced
+                    )
                     || matches!(
                         (code, operation),
                         (ErrorCode::LimitReached, Operation::Keys(..))

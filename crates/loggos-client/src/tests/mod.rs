@@ -256,6 +256,22 @@ async fn nobody_there_is_unavailable_and_without_effect() {
 }
 
 #[tokio::test]
+async fn a_refused_retry_leaves_the_outcome_of_a_trim_unknown() {
+    for code in [ErrorCode::Fenced, ErrorCode::DiskFull] {
+        let (address, server) = alone(move |listener, welcome| {
+            Served::welcome(&listener, &welcome).next();
+            let mut served = Served::welcome(&listener, &welcome);
+            let retry = served.next();
+            served.answer(&retry.failed(code, None));
+        });
+        let client = Client::connect([address], short(10_000)).await.unwrap();
+        let error = client.trim(Position(3), None).await.unwrap_err();
+        assert!(matches!(error, ClientError::OutcomeUnknown { .. }), "{error:?}");
+        tokio::task::spawn_blocking(move || join(server)).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn a_lost_answer_to_a_change_is_unknown() {
     let (address, server) = alone(|listener, welcome| {
         let mut served = Served::welcome(&listener, &welcome);
