@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{LogStatus, Retention};
+use loggos_protocol::internal_logs::is_internal;
 
 use super::KAFKA_CATALOG;
 use super::plan::{Contents, RestorePlan, Source};
@@ -72,7 +73,8 @@ impl<'a> Selection<'a> {
                     logs.insert(later.log, LogStatus { bytes: 0, ..later.clone() });
                     later.first > 0
                 }
-                None => false,
+                // The log was deleted and created again, and only the old one is restored.
+                None => !is_internal(&later.name),
             };
             incomplete.extend(has_gap.then_some(later.name.as_str()));
         }
@@ -145,9 +147,10 @@ impl<'a> Selection<'a> {
                 more => format!(" and {more} more"),
             };
             lines.push(format!(
-                "these logs may lack records of the target time, because some were trimmed before \
-                 a backup copied them: {names}{more}; --point {} restores the records after the gap",
- self.last_point().number));
+                "these logs may lack records of the target time, because they were trimmed or \
+                 replaced between two points: {names}{more}; --point {} has their later records",
+                self.last_point().number
+            ));
         }
         if self.until_ms.is_some()
             && self.logs.values().any(|log| log.retention != Retention::default())
