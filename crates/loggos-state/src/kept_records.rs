@@ -170,7 +170,7 @@ impl KeptRecords {
     }
 
     /// Drops the records of `log` below `before`, which must not exceed `tail`. Returns the first
-    /// retained position, and the slot from which [`KeptRecords::add`] is next due.
+    /// retained position, and the first slot in which an append must call [`KeptRecords::add`].
     pub(super) fn trim(
         &mut self,
         log: LogId,

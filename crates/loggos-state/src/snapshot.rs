@@ -88,7 +88,7 @@ pub enum DecodeError {
     /// The input does not begin with the magic number.
     #[error("the data is not an encoded state")]
     Magic,
-    /// An unsupported older version wrote the state.
+    /// The state has this format version, which is too old to be read.
     #[error("the state has version {0}, but version {VERSION} is expected")]
     Version(u16),
     /// A newer version wrote the state.

@@ -91,8 +91,8 @@ const APPEND_EXAMPLES: &str = "Examples:
   loggos append --file photo.jpg --key photo-7 --header type=image/jpeg
 
 Records are appended in order, in batches. Each position is printed once its record is durable on a
-quorum. Exits with 3 if the records after the last printed position were not appended. Exits with 4
-if that is unknown, or if positions could not be printed (the message says what was appended).";
+quorum. A failure exits with 3 if nothing was appended. It exits with 4 if some records were, or may
+have been; the message says which.";
 
 /// The flags of `loggos append`.
 #[derive(Debug, Args)]

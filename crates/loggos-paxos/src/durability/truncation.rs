@@ -1,6 +1,6 @@
 //! Truncation of a replica's log at startup, and how the replica regains its vote.
 //!
-//! `Core` calls it for its own truncation and for those that peers report.
+//! `Core` uses this module for its own truncation and for those that peers report.
 //!
 //! # What is lost
 //!
@@ -8,8 +8,8 @@
 //! provably never durable: it was never acknowledged, nothing is lost, and the replica keeps its
 //! vote. *Damage* may have hit acknowledged entries. The replica has then forgotten acceptances
 //! that leaders may have counted, and it must not take part in phase 1 as if it had none: it starts
-//! without a vote. The record of that is durable before anything is truncated, and survives
-//! restarts.
+//! without a vote. Before it truncates anything, it durably writes a *truncation record*, which
+//! survives restarts.
 //!
 //! Without a vote it answers no Prepare, grants no pre-vote, does not campaign and accepts no
 //! transfer of the leadership. Everything else works normally: its new acceptances are durable, and
@@ -23,17 +23,16 @@
 //!
 //! The replica tells every peer it is connected to, with an identifier of this process
 //! ([`Message::Truncation`]). A leader of ballot c that has finished phase 1 answers with the last
-//! slot that it has proposed so far ([`Message::TruncationBound`]). When the replica, whose promise
-//! was not above c then, knows every slot up to there to be chosen and holds them durably, it
-//! removes the record, durably, and votes again.
+//! slot that it has proposed so far, called the *bound* ([`Message::TruncationBound`]). The replica
+//! uses the bound only if its promise is at most c. Once every slot up to the bound is chosen and
+//! durable locally, the replica durably removes the truncation record and votes again.
 //!
 //! Invariant: *no acceptance that was lost, and that may have helped to choose a value, is of a
 //! slot above the bound.* Proof: consider a lost acceptance of slot s at ballot b. Before an
 //! acceptance of a new ballot is answered, the promise of that ballot is in the promise file
 //! (`acceptor`), which is separate from the log and intact: so b is not above the replica's
 //! promise, and not above c.
-//! - b = c: this same leader has proposed s, before the replica lost it, and so before it heard of
-//!   the loss.
+//! - b = c: this leader proposed s before the acceptance was lost, so before it sent the bound.
 //! - b < c: if a value was chosen in s at b, or will be, the leader's prepare quorum and the accept
 //!   quorum have a member in common that had accepted s when it promised c. It reported s, or an
 //!   older leader's proposal for s at a higher ballot, or knew s as chosen; and it is a member
@@ -41,9 +40,9 @@
 //!   from before the loss had everything. So the leader has proposed s by the end of phase 1, or
 //!   learnt it.
 //!
-//! So once it holds the chosen value of every slot up to the bound, each lost acceptance is either
-//! of such a slot, and its promises report that slot as chosen (restarted with an older watermark:
-//! as accepted at the ballot that it was chosen at, or a higher one), or it has chosen nothing. It
+//! So a lost acceptance above the bound has chosen nothing. Up to the bound, the replica now holds
+//! the chosen values, and its promises report them as chosen. After a restart with an older
+//! watermark, they report them as accepted at the ballot that chose them, or a higher one. It
 //! does not matter who had those slots chosen: leaders that came meanwhile did phase 1 without this
 //! replica. Nor does it matter that the leader which answered was deposed by then.
 //!

@@ -23,7 +23,8 @@ pub(crate) struct OnDurable {
     pub(crate) epoch: Epoch,
 }
 
-/// The writes in flight. Entries complete in order, and so do promises.
+/// The writes in flight. Entries and promises have separate queues, each of which completes in
+/// order.
 #[derive(Debug)]
 pub(crate) struct PendingWrites {
     entries: VecDeque<(AppendId, OnDurable)>,

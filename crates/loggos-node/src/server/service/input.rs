@@ -263,7 +263,7 @@ impl Server {
         }
         // A hello of another protocol version is answered here, because the format of its later
         // frames is unknown.
-        if hello.protocol_version == PROTOCOL_VERSION && self.is_for_other_thread(hello.group) {
+        if hello.protocol_version == PROTOCOL_VERSION && self.is_other_group(hello.group) {
             return match self.refuse_for_other_thread(io, conn, &hello) {
                 None => HandshakeOutcome::OtherGroup(hello.group),
                 Some(refused) => self.refuse(io, conn, &refused),
@@ -345,8 +345,8 @@ impl Server {
         }
     }
 
-    /// Whether another thread of this node serves the group.
-    fn is_for_other_thread(&self, group: GroupId) -> bool {
+    /// Whether `group` is another of this node's groups, on this thread or on another.
+    fn is_other_group(&self, group: GroupId) -> bool {
         group != self.node.options().group && group.0 < self.node.identity().group_count
     }
 
