@@ -71,7 +71,6 @@ pub(crate) struct CliError {
 }
 
 impl CliError {
-    /// Creates an error with the given exit code.
     pub(crate) fn new(exit: Exit, message: impl fmt::Display) -> CliError {
         // Keep the message on one line, even if its source has several.
         let message = message.to_string().replace('\n', "; ");

@@ -38,13 +38,11 @@ impl ValueEnum for LogSyncFlag {
     }
 }
 
-/// The default size of a log segment in bytes.
 pub(crate) const SEGMENT_BYTES_DEFAULT: u64 = 64 * MIB as u64;
 /// The default of `--held-bytes`.
 pub(crate) const HELD_BYTES_DEFAULT: u64 = 1 << 30;
 /// The smallest segment in bytes: the largest batch fits it.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 4 * MIB as u64;
-/// The largest segment in bytes.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 2048 * MIB as u64;
 
 const _: () = assert!(SEGMENT_BYTES_MIN >= segment_bytes_min(BUFFER_BYTES_MAX));
@@ -60,7 +58,6 @@ pub(crate) fn segment_bytes_default(groups: u16) -> u64 {
     SEGMENT_BYTES_DEFAULT.min(PREALLOCATE_BYTES_DEFAULT / u64::from(groups).next_power_of_two())
 }
 
-/// Longest name of a cluster in bytes.
 pub(crate) const CLUSTER_NAME_BYTES_MAX: usize = 64;
 
 /// Whether this is a valid cluster name, which must be safe in file names and URIs.
@@ -163,30 +160,20 @@ pub(crate) struct FormatOptions {
 /// Options that do not fit together.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OptionsError {
-    /// `--node` is not listed in `--members`.
     #[error("node {0} is not among the members {1}; list it in --members")]
     NotMember(NodeId, MemberList),
-    /// A segment size out of range.
     #[error(
         "--segment-bytes {0} is not a multiple of {BLOCK_SIZE} from {SEGMENT_BYTES_MIN} to \
          {SEGMENT_BYTES_MAX}"
     )]
     SegmentBytes(u64),
-    /// A number of groups out of range.
     #[error("--groups {0} is out of range; use 1 to {GROUPS_MAX}")]
     Groups(u16),
-    /// The election timeout is too short for the heartbeats.
     #[error(
         "--election-timeout {election_ms} ms is less than three times --heartbeat-interval \
          {heartbeat_ms} ms"
     )]
-    Timeouts {
-        /// The election timeout in ms.
-        election_ms: u128,
-        /// The heartbeat interval in ms.
-        heartbeat_ms: u128,
-    },
-    /// A cluster's name that cannot be used.
+    Timeouts { election_ms: u128, heartbeat_ms: u128 },
     #[error(
         "the cluster name `{0}` must be 1 to {CLUSTER_NAME_BYTES_MAX} letters, digits, `.`, `-` or \
          `_`"

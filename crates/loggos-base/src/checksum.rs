@@ -45,14 +45,12 @@ const fn shift_tables() -> [[u32; 256]; 4] {
     tables
 }
 
-/// A checksum that is computed incrementally.
 #[derive(Clone, Debug, Default)]
 pub struct RunningChecksum {
     hasher: crc32fast::Hasher,
 }
 
 impl RunningChecksum {
-    /// Adds the next piece.
     pub fn update(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
     }

@@ -54,7 +54,6 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         item
     }
 
-    /// Drops all items of a key.
     pub fn remove(&mut self, key: K) {
         if self.queues.remove(&key).is_some() {
             self.turns.retain(|other| *other != key);

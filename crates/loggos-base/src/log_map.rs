@@ -33,14 +33,12 @@ fn place(log: LogId) -> (u32, usize) {
 }
 
 impl<T: Copy + Default> LogMap<T> {
-    /// The value of a log, if it has one.
     pub fn get(&self, log: LogId) -> Option<&T> {
         let (page, at) = place(log);
         let page = self.pages.get(&page)?;
         (page.live >> at & 1 == 1).then(|| &page.values[at])
     }
 
-    /// A mutable reference to the log's value, if it has one.
     pub fn get_mut(&mut self, log: LogId) -> Option<&mut T> {
         let (page, at) = place(log);
         let page = self.pages.get_mut(&page)?;

@@ -43,7 +43,6 @@ const _: () = {
     assert!(entry_size(BLOCK_SIZE - ENTRY_HEADER_SIZE) == BLOCK_SIZE);
 };
 
-/// How many sectors a value has.
 const fn value_sectors(value_size: usize) -> usize {
     value_size.div_ceil(SECTOR_SIZE)
 }

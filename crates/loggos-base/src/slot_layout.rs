@@ -9,7 +9,6 @@ use super::{LogId, Position};
 /// The records of a slot in one log: contiguous, in the order of the slot's commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// The log that the records belong to.
     pub log: LogId,
     /// The position of the first record.
     pub first: Position,
@@ -18,7 +17,6 @@ pub struct Span {
 }
 
 impl Span {
-    /// Whether the span contains `position` of `log`.
     pub fn holds(&self, log: LogId, position: Position) -> bool {
         self.log == log
             && self.first <= position

@@ -101,7 +101,6 @@ pub struct DiskError {
 }
 
 impl DiskError {
-    /// Whether the device or the quota is full.
     pub fn is_full(&self) -> bool {
         is_full(&self.source)
     }

@@ -58,7 +58,6 @@ pub enum SendPart {
 }
 
 impl SendPart {
-    /// The bytes to send.
     pub fn bytes(&self) -> &[u8] {
         match self {
             SendPart::Bytes(bytes) => bytes,
@@ -75,7 +74,6 @@ impl SendPart {
     }
 }
 
-/// Why a connection has ended.
 #[derive(Debug)]
 pub enum CloseReason {
     /// The other side has closed the connection.

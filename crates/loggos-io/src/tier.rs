@@ -207,7 +207,6 @@ impl RecordBlock {
     }
 }
 
-/// Why a job has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct TierError {

@@ -44,7 +44,6 @@ use loggos_base::Secret;
 
 /// The version of the agent protocol, which must match on both ends.
 pub(crate) const VERSION: u32 = 2;
-/// The most agents of one run.
 pub(crate) const AGENTS_MAX: usize = 64;
 /// The timeout for connecting, and for receiving each handshake message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,7 +61,6 @@ const COUNT_MAX: u64 = 1 << 56;
 /// Histograms in a snapshot.
 const PARTS: usize = 5;
 
-/// Why a distributed benchmark failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     /// The agent is unreachable, has disconnected, or has timed out.
@@ -70,7 +68,6 @@ pub enum AgentError {
     Lost {
         /// The address of the agent.
         agent: String,
-        /// The underlying I/O error.
         source: io::Error,
     },
     #[error("agent {agent} rejected the request ({reason:?}): {text}")]
@@ -100,14 +97,12 @@ pub enum AgentError {
     /// An agent is listed twice, or the agents outnumber [`AGENTS_MAX`] or the connections.
     #[error("{0}")]
     Count(String),
-    /// The workload's logs could not be set up.
     #[error(transparent)]
     Logs(#[from] LogsError),
     #[error(transparent)]
     Thread(#[from] ThreadError),
 }
 
-/// Why an agent rejects a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rejection {
@@ -120,7 +115,6 @@ pub enum Rejection {
     Token,
 }
 
-/// Why a message could not be sent or received.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The stream ended or failed.
@@ -129,7 +123,6 @@ pub enum FrameError {
     /// The message does not start with the magic number.
     #[error("the data received is not a benchmark message")]
     Magic,
-    /// Part of the message exceeds its size limit.
     #[error("a message of {size} bytes is over the limit of {limit}")]
     TooLarge {
         /// The declared size in bytes.
@@ -139,7 +132,6 @@ pub enum FrameError {
     },
     #[error("a message cannot be read: {0}")]
     Json(#[from] serde_json::Error),
-    /// A histogram in the payload is invalid.
     #[error(transparent)]
     Histogram(#[from] InterchangeError),
     /// The message is out of sequence or has implausible content.

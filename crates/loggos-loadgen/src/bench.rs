@@ -26,13 +26,10 @@ use super::worker_pool::{WorkerPool, WorkerPoolError, WorkerPoolPlan};
 /// The delay between all workers being connected and the first operation.
 const HEAD_START_NS: u64 = 10_000_000;
 
-/// Why a benchmark run failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The workers could not start, or have failed.
     #[error(transparent)]
     Workers(#[from] WorkerPoolError),
-    /// The subscribers could not start.
     #[error(transparent)]
     Follow(#[from] FollowError),
     /// The workload's logs could not be set up, or their tails could not be read.
@@ -41,14 +38,8 @@ pub enum RunError {
     /// The subscriber thread failed to start or panicked.
     #[error(transparent)]
     Thread(#[from] ThreadError),
-    /// The history could not be written.
     #[error("the history {path}: {source}")]
-    History {
-        /// The file that cannot be written.
-        path: PathBuf,
-        /// The underlying I/O error.
-        source: std::io::Error,
-    },
+    History { path: PathBuf, source: std::io::Error },
 }
 
 /// Runs the benchmark. Setting `stop` ends it early and returns the results so far.

@@ -22,7 +22,6 @@ const DIRECT_HEAD_START: Duration = Duration::from_millis(250);
 /// The read buffer size during the handshake.
 const HELLO_READ_BYTES: usize = 8 * 1024;
 
-/// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The address cannot be resolved, or nothing answers there.
@@ -30,7 +29,6 @@ pub enum ConnectError {
     Unreachable {
         /// The address that was dialled.
         address: String,
-        /// The underlying I/O error.
         source: io::Error,
     },
     /// The peer does not speak the Loggos protocol.
@@ -47,12 +45,8 @@ pub enum ConnectError {
         /// The node's explanation of the refusal.
         text: String,
     },
-    /// The nodes answer, and none knows a leader.
     #[error("no leader is known to {asked}; see `loggos status`")]
-    NoLeader {
-        /// The nodes that were asked.
-        asked: String,
-    },
+    NoLeader { asked: String },
     /// The node named as the leader does not lead, or is unknown.
     #[error("node {0} was reported as the leader but is not leading (yet)")]
     Stale(NodeId),

@@ -63,10 +63,8 @@ pub struct FollowPlan {
     pub ends: watch::Receiver<Option<Arc<[Position]>>>,
 }
 
-/// Why the subscribers could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
-    /// No node accepted a subscriber.
     #[error("a subscriber found no node in {seconds} s: {0}", seconds = START_TIMEOUT.as_secs())]
     Connect(String),
     #[error("cannot start the subscribers' event loop: {0}")]

@@ -47,7 +47,6 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// A histogram without any value.
     pub fn new() -> Latencies {
         let histogram = Histogram::new_with_bounds(1, LATENCY_NS_MAX, SIGNIFICANT_DIGITS)
             .expect("the bounds are constants within the library's limits");
@@ -119,7 +118,6 @@ impl Latencies {
     }
 }
 
-/// Why an encoded histogram was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum InterchangeError {
     #[error("not a histogram: {0}")]
@@ -127,10 +125,8 @@ pub enum InterchangeError {
     /// The input does not start with an uncompressed V2 header.
     #[error("not a histogram in the V2 interchange format")]
     Foreign,
-    /// The input has more than [`INTERCHANGE_BYTES_MAX`] bytes.
     #[error("a histogram of {0} bytes is over the limit of {INTERCHANGE_BYTES_MAX}")]
     TooLong(usize),
-    /// The length in the header differs from the actual length of the counts.
     #[error("the histogram declares {stated} bytes of counts but has {found}")]
     Length {
         /// The length declared in the header.
@@ -141,7 +137,6 @@ pub enum InterchangeError {
     /// The counts are malformed or exceed [`INTERCHANGE_COUNT_MAX`].
     #[error("the histogram has too many samples (over {INTERCHANGE_COUNT_MAX})")]
     Counts,
-    /// The histogram has different bounds or precision.
     #[error("the histogram has different bounds")]
     Bounds,
 }

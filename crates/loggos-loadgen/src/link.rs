@@ -59,7 +59,6 @@ const PROBE_TAG: u32 = u32::MAX - 2;
 /// The maximum number of probes, sent one per tick. The first may raise the feature level.
 const PROBES_MAX: u32 = 16;
 
-/// Why a connection is given up.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
     /// The received bytes violate the protocol.
@@ -246,7 +245,6 @@ impl Link {
         self.connection.as_ref().map_or(0, |connection| connection.output_size())
     }
 
-    /// Whether bytes wait to be sent.
     pub(crate) fn has_output(&self) -> bool {
         self.output_size() > 0
     }

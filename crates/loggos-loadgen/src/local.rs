@@ -69,14 +69,12 @@ pub struct LocalOptions {
     pub tokens: bool,
 }
 
-/// Why the embedded cluster does not run.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
     #[error("{what}: {source}")]
     System {
         /// A description of the failed action.
         what: String,
-        /// The underlying I/O error.
         source: io::Error,
     },
     #[error("node {node} cannot be formatted: {why}")]
@@ -95,7 +93,6 @@ pub enum LocalError {
         /// The end of its log.
         why: String,
     },
-    /// No leader was found before the timeout.
     #[error("the nodes did not elect a leader within {} s: {why}", LEADER_TIMEOUT.as_secs())]
     NoLeader {
         /// The error from the last attempt to find a leader.

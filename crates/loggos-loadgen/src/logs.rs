@@ -14,7 +14,6 @@ use super::run::{RunOptions, ThreadError};
 /// Logs are created from this many threads, so that the cluster can batch the durable writes.
 const CREATORS: usize = 32;
 
-/// Why the workload's logs could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LogsError {
     /// Creating the logs or reading their tails failed.
@@ -23,7 +22,6 @@ pub enum LogsError {
     /// There are fewer connections than groups, and each connection serves only one group.
     #[error("{connections} connections are too few for {groups} groups: raise --connections")]
     Connections {
-        /// The number of connections in the workload.
         connections: usize,
         /// The number of groups that hold the logs.
         groups: usize,

@@ -10,7 +10,6 @@ use serde::Serialize;
 
 use super::report::PACE_KEPT_MIN;
 
-/// The most steps of one ramp.
 pub(crate) const STEPS_MAX: usize = 40;
 /// The search stops once its upper and lower bounds are within this ratio.
 pub(crate) const RESOLUTION: f64 = 1.05;

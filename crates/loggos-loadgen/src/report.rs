@@ -25,7 +25,6 @@ pub struct Report {
     pub version: String,
     /// The commit it was built from.
     pub commit: String,
-    /// Where the load generator ran.
     pub host: HostReport,
     pub cluster: ClusterReport,
     pub workload: WorkloadReport,
@@ -59,7 +58,6 @@ pub struct Report {
     pub warnings: Vec<String>,
 }
 
-/// The host of the load generator.
 #[derive(Clone, Debug, Serialize)]
 pub struct HostReport {
     pub kernel: String,
@@ -220,7 +218,6 @@ pub struct AgentReport {
     /// The round-trip time to the agent in microseconds. Start times are accurate to about half of
     /// it.
     pub round_trip_us: f64,
-    /// Connections that the agent had.
     pub connections: usize,
     /// CPU time of its process in the measured phase.
     pub cpu_s: f64,

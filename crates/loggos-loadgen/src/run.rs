@@ -15,14 +15,12 @@ use super::workload::Workload;
 /// What to run, against which cluster.
 #[derive(Clone, Debug)]
 pub struct RunOptions {
-    /// The load that the clients make.
     pub workload: Workload,
     /// Where nodes of the cluster can be reached (`host:port`).
     pub addresses: Vec<String>,
     pub credentials: Credentials,
     /// Processors that the workers may use.
     pub cpus: usize,
-    /// The I/O backend of the workers.
     pub io: IoBackend,
     /// The history file, which records every operation.
     pub history: Option<PathBuf>,
@@ -84,7 +82,6 @@ pub struct RunResult {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ThreadError {
-    /// The thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Start(std::io::Error),
     /// The thread panicked, so its statistics are lost.

@@ -17,7 +17,6 @@ pub struct Phases {
 }
 
 impl Phases {
-    /// Computes the phases of a run that begins at `start`.
     pub fn of(workload: &Workload, start: Nanos) -> Phases {
         let measure_begin = start.plus(workload.warmup.as_nanos() as u64);
         let measure_end = measure_begin.plus(workload.duration.as_nanos() as u64);

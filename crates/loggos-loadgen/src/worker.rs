@@ -68,7 +68,6 @@ pub(crate) struct WorkerPlan {
     /// Where nodes of the cluster can be reached.
     pub addresses: Vec<String>,
     pub credentials: Credentials,
-    /// The I/O backend of the worker's runtime.
     pub io: IoBackend,
     /// Records the worker's operations, if a history was requested.
     pub recorder: Option<Recorder>,
@@ -82,13 +81,10 @@ pub(crate) struct WorkerPlan {
     pub stop: Arc<AtomicBool>,
 }
 
-/// Why a worker cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// No leader was found in time.
     #[error("no leader found within {seconds} s: {0}", seconds = START_TIMEOUT.as_secs())]
     Connect(#[from] ConnectError),
-    /// The runtime or the timer cannot be made.
     #[error("cannot start the load generator's runtime: {0}; see `loggos doctor`")]
     Runtime(#[from] std::io::Error),
 }
@@ -252,7 +248,6 @@ struct ConnectionSlot {
     woken: Cell<bool>,
     /// When the task found the run to be over. Operations that were due later have not failed.
     over_at: Cell<Option<Nanos>>,
-    /// The task has ended.
     ended: Cell<bool>,
     /// For a read-only connection, its round-robin index into the nodes' addresses.
     reader: Cell<Option<usize>>,

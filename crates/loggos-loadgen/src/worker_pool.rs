@@ -20,7 +20,6 @@ use super::stats::Phases;
 use super::worker::{self, StartError, WorkerInterval, WorkerPlan, WorkerResult};
 use super::workload::Workload;
 
-/// Why the workers failed to start or to return results.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerPoolError {
     #[error(transparent)]

@@ -20,9 +20,7 @@ pub const RATE_PER_S_MAX: f64 = 100e6;
 /// The smallest record in bytes with which a history can be recorded: its values are unique.
 pub(crate) const HISTORY_RECORD_BYTES_MIN: usize = 16;
 
-/// The most logs that a load is spread over.
 pub(crate) const LOGS_MAX: usize = 10_000;
-/// The maximum number of subscribers in one run.
 pub(crate) const FOLLOWERS_MAX: usize = 4096;
 /// The size of the timestamp that a record carries for subscribers.
 pub const STAMP_BYTES: usize = 8;
@@ -154,15 +152,7 @@ impl Default for Workload {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum WorkloadError {
     #[error("--{flag} {value} is out of range; give {low} to {high}")]
-    Range {
-        flag: &'static str,
-        value: f64,
-        /// The minimum allowed value.
-        low: f64,
-        /// The maximum allowed value.
-        high: f64,
-    },
-    /// The records of one append are over the limit of a request.
+    Range { flag: &'static str, value: f64, low: f64, high: f64 },
     #[error(
         "{records} records of {bytes} bytes are {block} bytes in one append, over the limit of \
          {APPEND_BYTES_MAX}; lower --records-per-append or --record-bytes"

@@ -52,7 +52,6 @@ pub enum LogError {
     Io {
         /// The operation and its file.
         what: String,
-        /// The error that the system returned.
         source: io::Error,
     },
     /// The folder has no promise file: it was lost, or this is not a log's folder.
@@ -139,7 +138,6 @@ impl LogFailure {
     }
 }
 
-/// Why a read has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The system refused an operation.

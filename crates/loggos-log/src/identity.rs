@@ -150,7 +150,6 @@ pub enum IdentityError {
         what: String,
         source: io::Error,
     },
-    /// A group's log could not be created.
     #[error(transparent)]
     Log(#[from] LogError),
 }

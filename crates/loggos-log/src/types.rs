@@ -38,7 +38,6 @@ pub struct ReadHandle(pub u64);
 /// An entry that was read.
 #[derive(Clone, Debug)]
 pub struct ReadEntry {
-    /// The slot that the entry belongs to.
     pub slot: Slot,
     /// The ballot of the entry in this log.
     pub ballot: Ballot,

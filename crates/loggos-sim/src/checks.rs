@@ -297,7 +297,6 @@ impl Checker {
         self.promises.check_promised(node, promised)
     }
 
-    /// The configurations of the group.
     pub(super) fn epochs(&self) -> &Epochs {
         self.promises.epochs()
     }

@@ -291,28 +291,20 @@ impl TierChange {
 /// Why this version does not understand a value, and so does not apply it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// The value has no batch header.
     #[error("the value does not start with a batch header")]
     Magic,
-    /// The batch's format version is unknown.
     #[error("batch format {0} is not known to this version")]
     Format(u16),
-    /// The sizes or counts in the headers do not match the bytes.
     #[error("the batch's headers do not match its contents")]
     Inconsistent,
-    /// The batch has unknown flags.
     #[error("the batch's flags {0:#06x} are not known to this version")]
     Flags(u16),
-    /// A command has an unknown kind.
     #[error("command kind {0} is not known to this version")]
     Kind(u8),
-    /// A configuration sets a feature level that this version does not support.
     #[error("feature level {0} is not known to this version")]
     FeatureLevel(u16),
-    /// A command has unknown flags.
     #[error("a command's flags {0:#04x} are not known to this version")]
     CommandFlags(u8),
-    /// A command uses a field that this version does not know for its kind.
     #[error("a command of kind {0:?} uses fields that this version does not know")]
     Unused(CommandKind),
 }

@@ -50,7 +50,6 @@ pub(super) struct IndexPoint {
     pub(super) bytes: u64,
 }
 
-/// The end of a log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogEnd {
     pub(super) tail: Position,
@@ -306,7 +305,6 @@ impl KeptRecords {
         }
     }
 
-    /// Encodes the kept records of `log`.
     pub(super) fn encode(&self, log: LogId, out: &mut Encoder) {
         let kept = &self.logs[&log];
         out.put_u64(kept.first.0);

@@ -343,7 +343,6 @@ impl KeySpaces {
         self.spaces.get(space).is_some_and(|space| !space.is_removed())
     }
 
-    /// The revision of a key space.
     pub fn revision(&self, space: &str) -> Revision {
         self.with_space(space, Space::revision)
     }

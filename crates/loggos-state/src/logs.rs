@@ -28,7 +28,6 @@ const LOGS_MAX_AT_LEVEL_0: usize = 64 * 1024;
 /// The largest size of a log in a snapshot, without its name.
 const ENCODED_LOG_SIZE_MAX: usize = 38 + Retention::ENCODED_SIZE + kept_records::ENCODED_SIZE_MAX;
 
-/// The state of one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogState<'a> {
     /// The log's name and settings.
@@ -176,7 +175,6 @@ impl Logs {
         self.count_max = count_max;
     }
 
-    /// The log with this number.
     pub fn get(&self, log: LogId) -> Option<LogState<'_>> {
         let LogSettings { config, fence } = self.settings.get(&log)?;
         let tail = self.tails.get(log)?;
@@ -199,17 +197,14 @@ impl Logs {
         self.kept.first_slot()
     }
 
-    /// The tail of the log with this number.
     pub fn tail(&self, log: LogId) -> Option<Position> {
         self.tails.get(log).map(|log| log.tail)
     }
 
-    /// The name of the log with this number.
     pub fn name(&self, log: LogId) -> Option<&str> {
         self.settings.get(&log).map(|settings| settings.config.name.as_str())
     }
 
-    /// The log with this name.
     pub fn find(&self, name: &str) -> Option<(LogId, LogState<'_>)> {
         let id = *self.by_name.get(name)?;
         Some((id, self.get(id)?))
@@ -222,7 +217,6 @@ impl Logs {
         rest.filter_map(|(_, id)| Some((*id, self.get(*id)?)))
     }
 
-    /// How many logs there are.
     pub fn count(&self) -> usize {
         self.settings.len()
     }
@@ -448,7 +442,6 @@ impl Logs {
         }
     }
 
-    /// Sets the retention of a log.
     pub(super) fn set_retention(
         &mut self,
         log: LogId,

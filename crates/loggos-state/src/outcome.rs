@@ -17,7 +17,6 @@ pub struct PositionRange {
 /// Why a command was applied without effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendRejection {
-    /// The log does not exist.
     NoSuchLog(LogId),
     /// The log's tail is not at the position that the append requires.
     TailMoved {
@@ -64,7 +63,6 @@ impl AppendRejection {
     }
 }
 
-/// The outcome of a change to the tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TierOutcome {
     Done,
@@ -76,7 +74,6 @@ pub enum TierOutcome {
     Stale,
 }
 
-/// The result of an append.
 pub(super) type AppendResult = Result<PositionRange, AppendRejection>;
 
 /// The outcome of a command. There is one for each command, in the batch's order.
@@ -91,7 +88,6 @@ pub enum CommandOutcome {
         /// The number of outcomes that follow.
         parts: usize,
     },
-    /// The session is open.
     SessionOpened(SessionId),
     /// No session was opened, because the session table is full or the parameters are invalid.
     SessionRefused,
@@ -106,7 +102,6 @@ pub enum CommandOutcome {
     },
     /// There are too many logs, or the parameters are invalid.
     LogRefused,
-    /// The log is deleted.
     LogDeleted(LogId),
     /// There is no such log to delete.
     NoLogDeleted(LogId),
@@ -116,7 +111,6 @@ pub enum CommandOutcome {
     Started(bool),
     /// The command that fixes the cluster's id and initial members was applied.
     Founded,
-    /// The log's retention has been changed.
     RetentionSet,
     /// The outcome of creating or revoking an access token.
     Token(TokenOutcome),
@@ -126,14 +120,12 @@ pub enum CommandOutcome {
     Ticked(bool),
     /// The group's time was set to the timestamp of the command's batch.
     TimeReset,
-    /// The outcome of a change to the tier.
     Tier(TierOutcome),
     /// The outcome of a command that copies records for segment compaction.
     Relocated {
         /// Whether the copies were accepted, so that the records' old slots are no longer needed.
         is_taken: bool,
     },
-    /// The log was trimmed.
     Trimmed {
         /// The position of the first record that is kept; the log's tail if none is.
         first: Position,

@@ -44,7 +44,6 @@ use results::{
     ENCODED_RESULT_SIZE, EncodedResult, PartResults, decode_result, decode_results, encode_result,
 };
 
-/// The maximum number of open sessions.
 pub(crate) const SESSIONS_MAX: usize = 64 * 1024;
 /// The limit on the results that all sessions keep for retries. At the limit, new appends are
 /// rejected. The last accepted append may exceed the limit if it writes to several logs.
@@ -87,7 +86,6 @@ pub struct SessionCounters {
     pub found: u64,
     /// Requests to open a session that were refused for lack of room.
     pub refused: u64,
-    /// Sessions that have expired.
     pub expired: u64,
     /// Sessions closed to make room for new ones.
     pub evicted: u64,

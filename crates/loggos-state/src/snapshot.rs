@@ -79,10 +79,8 @@ impl Parts {
     }
 }
 
-/// Why bytes are not a valid state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The input is too short or too long.
     #[error("the state is too short or too long")]
     Size,
     /// The input does not begin with the magic number.
@@ -94,7 +92,6 @@ pub enum DecodeError {
     /// A newer version wrote the state.
     #[error("the state has version {0}, but the newest supported version is {VERSION}")]
     Newer(u16),
-    /// The checksum does not match.
     #[error("the state's checksum does not match")]
     Checksum,
     /// A counter is too high: it would overflow later.

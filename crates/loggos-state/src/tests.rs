@@ -271,7 +271,6 @@ fn remembers_positions_above_the_limit() {
     assert_eq!(outcomes, [0, 1, 1].map(|after| CommandOutcome::Appended(placed(after))));
 }
 
-/// A state with thousands of logs and sessions survives encoding and decoding.
 #[test]
 fn large_state_round_trip() {
     let mut builder = BatchBuilder::new(BlockPool::new(0));

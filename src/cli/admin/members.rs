@@ -10,28 +10,21 @@ use std::str::FromStr;
 use loggos_base::NodeId;
 use loggos_base::limits::MEMBERS_MAX;
 
-/// Why an address or a member list cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AddressError {
-    /// Not of the form `HOST:PORT`.
     #[error("`{0}` is not HOST:PORT (port 1 to 65535; an IPv6 address in brackets)")]
     Shape(String),
-    /// Not of the form `N=HOST:PORT`.
     #[error("`{0}` is not N=HOST:PORT with N from 1 to 65535")]
     Member(String),
-    /// The same node id appears twice.
     #[error("node {0} is listed twice; every member needs a unique number")]
     NodeTwice(NodeId),
-    /// Two members have the same address.
     #[error("{0} is listed twice; every member needs a unique address")]
     AddressTwice(HostPort),
     /// A wildcard address such as `0.0.0.0`, which peers cannot connect to.
     #[error("{0} is no host's address: use an address that the other members can reach")]
     Unspecified(HostPort),
-    /// The list is empty or has more than [`MEMBERS_MAX`] members.
     #[error("{0} members; a cluster must have 1 to {MEMBERS_MAX}")]
     Count(usize),
-    /// The host's name has no address.
     #[error("{0} cannot be resolved: {1}")]
     Unresolved(HostPort, String),
 }
@@ -90,12 +83,10 @@ impl HostPort {
         self.ip().is_some_and(|ip| ip.is_unspecified())
     }
 
-    /// The same host with another port.
     pub(crate) fn with_port(&self, port: u16) -> HostPort {
         HostPort { host: self.host.clone(), port }
     }
 
-    /// The TCP port number.
     pub(crate) fn port(&self) -> u16 {
         self.port
     }

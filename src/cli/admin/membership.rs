@@ -36,7 +36,6 @@ const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A marker file created after joining. Without it, a restart would undo a later `member demote`.
 const JOINED: &str = "JOINED";
 
-/// Runs a command of `loggos member`.
 pub(crate) fn run(command: &MemberCommand) -> Result<(), CliError> {
     let votes = |promote: Option<u16>, demote: Option<u16>| {
         Ok(vec![MemberChange::SetVotes {
@@ -65,7 +64,6 @@ pub(crate) fn run(command: &MemberCommand) -> Result<(), CliError> {
     }
 }
 
-/// Runs a command of `loggos cluster`.
 pub(crate) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
     match command {
         ClusterCommand::Set { tier, change, .. } if !tier.is_empty() => {

@@ -20,7 +20,6 @@ use crate::cli::addresses::{EVERY_INTERFACE, with_default_host};
 use crate::cli::admin::members::HostPort;
 use crate::cli::node::backend::IoFlag;
 
-/// The most runs of one sweep.
 const SWEEP_RUNS_MAX: usize = 256;
 /// The default number of operations in flight per connection.
 const INFLIGHT: usize = 64;

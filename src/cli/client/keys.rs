@@ -32,7 +32,6 @@ impl From<KvError> for CliError {
     }
 }
 
-/// Runs the command that is named.
 pub(crate) fn run(command: &KvCommand) -> Result<(), CliError> {
     let at = match command {
         KvCommand::Spaces { json, target } => return spaces::list(target, *json),

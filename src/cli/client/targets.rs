@@ -166,7 +166,6 @@ pub(crate) fn find_log(client: &Client, name: &str) -> Result<LogStatus, CliErro
     found.ok_or_else(|| missing_log(name))
 }
 
-/// The error for a log that does not exist.
 pub(crate) fn missing_log(name: &str) -> CliError {
     CliError::failed(format!("there is no log {name:?}; `loggos log create {name}` creates one"))
 }

@@ -24,7 +24,6 @@ mod datacentres;
 mod hunt;
 mod shrink;
 
-/// The default number of seeds to run.
 const RUNS_DEFAULT: u64 = 100;
 /// The minimum number of runs at which gaps in coverage are worth reporting.
 const RUNS_ENOUGH: u64 = 1000;

@@ -105,7 +105,6 @@ fn cluster_goes_on_when_two_nodes_move() {
     append(&addresses[..2], "last");
 }
 
-/// A name that cannot be found stops no start, whoever's it is.
 #[test]
 fn unknown_names_stop_no_start() {
     let mut cluster = Cluster::blank_at(vec![

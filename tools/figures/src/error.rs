@@ -6,7 +6,6 @@ use std::path::Path;
 
 use loggos_bench::hosts::HostError;
 
-/// Why a command did not do its work.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// What was asked for cannot be done as asked: exit 2.
@@ -19,14 +18,12 @@ pub enum Error {
     #[error("{what}: {source}")]
     System {
         what: String,
-        /// The system's own word.
         source: io::Error,
     },
     /// A file does not hold what it should: exit 1.
     #[error("{file}: {why}")]
     Content {
         file: String,
-        /// What is wrong with it.
         why: String,
     },
     /// The user wants to stop: exit 130.

@@ -115,7 +115,6 @@ impl<'a> RestorePlan<'a> {
         self.key_spaces.iter().any(|(space, _)| space.name == name)
     }
 
-    /// Removes the access tokens from the plan.
     pub fn without_tokens(self) -> RestorePlan<'a> {
         RestorePlan { access_tokens: &[], ..self }
     }

@@ -10,7 +10,6 @@ use crate::network::connection::{ClientConnection, Incoming};
 use crate::network::route::Route;
 use crate::network::transport::{Destination, Reader, Stream};
 
-/// Why a connection could not be established.
 #[derive(Clone, Debug)]
 pub(crate) enum OpenError {
     Refused { reason: RefuseReason, text: String },

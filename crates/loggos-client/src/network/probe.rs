@@ -38,7 +38,6 @@ pub(crate) struct Prober {
 }
 
 impl Prober {
-    /// Creates a prober for a connection to `node`.
     pub(crate) fn new(
         node: NodeId,
         addresses: AddressBook,

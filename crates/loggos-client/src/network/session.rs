@@ -190,7 +190,6 @@ pub(crate) enum Reply {
     },
     /// The request could not be submitted, and had no effect.
     Invalid(SubmitError),
-    /// The reply is malformed.
     Bad(String),
 }
 
@@ -291,7 +290,6 @@ pub(crate) struct Session {
     received_bytes: Arc<AtomicU64>,
 }
 
-/// Why a connection has ended.
 #[derive(Debug)]
 struct End {
     why: String,

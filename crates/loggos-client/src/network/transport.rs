@@ -153,7 +153,6 @@ pub trait Transport: Debug + Send + Sync {
 /// indefinitely.
 const LOOKUPS_MAX: usize = 64;
 
-/// The number of host name lookups in progress.
 static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
 
 /// A guard that counts towards [`LOOKUPS`] until it is dropped.

@@ -35,11 +35,9 @@ pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
 /// The cached cluster status and the time when it was fetched.
 type KnownStatus = Option<(Instant, Arc<ClusterStatus>)>;
 
-/// The state of a gateway.
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) options: GatewayOptions,
-    /// How appends are compressed.
     pub(crate) codec: Compression,
     pub(crate) requests: RequestMetrics,
     pub(crate) history: History,

@@ -87,7 +87,6 @@ struct ErrorDetails<'e> {
     mod_revision: Option<u64>,
 }
 
-/// A request that failed.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ApiError {
     pub(crate) status: StatusCode,

@@ -11,7 +11,6 @@ pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 const TOO_LARGE: &str = "etcdserver: request is too large";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
-/// Why a method has failed.
 #[derive(Debug)]
 pub(super) struct EtcdError(pub(super) Status);
 

@@ -154,7 +154,6 @@ async fn run(feed: Arc<Mutex<Feed>>, space: KeySpace, from: Revision) {
 /// The names of an access token and a key space.
 type FeedKey = (Option<String>, String);
 
-/// The feeds of a gateway.
 #[derive(Debug, Default)]
 pub(super) struct Feeds(Mutex<HashMap<FeedKey, Weak<Mutex<Feed>>>>);
 

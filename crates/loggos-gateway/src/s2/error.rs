@@ -22,7 +22,6 @@ const MESSAGE_CHARS_MAX: usize = 1024;
 
 pub(super) type S2Result<T> = Result<T, S2Error>;
 
-/// A request that failed.
 #[derive(Clone, Debug)]
 pub(super) enum S2Error {
     Coded(ErrorCode, String),

@@ -18,7 +18,6 @@ const READ_SPAN_RECORDS: u64 = 64 * 1024;
 /// What the connections of one worker share.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// The number of this worker.
     pub worker: u32,
     pub appends: Tally,
     pub reads: Tally,

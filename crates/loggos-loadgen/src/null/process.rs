@@ -12,7 +12,6 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 /// What the null server's process prints before its address, once it listens.
 pub const LISTENING: &str = "listening on ";
 
-/// Why the null server does not run.
 #[derive(Debug, thiserror::Error)]
 pub enum NullProcessError {
     #[error("the null server cannot be started: {0}")]

@@ -261,7 +261,6 @@ pub(crate) struct CheckpointBody {
 }
 
 impl CheckpointBody {
-    /// The state of the state machine.
     pub(crate) fn state(&self) -> &[u8] {
         &self.bytes[..self.state_bytes]
     }

@@ -144,7 +144,6 @@ impl Index {
         self.segments.back_mut().expect("there is an active segment")
     }
 
-    /// The highest slot in the log.
     pub(crate) fn slot_max(&self) -> Slot {
         self.slot_max
     }

@@ -230,7 +230,6 @@ impl GroupReport {
 pub struct NotRead {
     /// The operation that failed, with its file.
     pub what: String,
-    /// The error that the system returned.
     pub why: String,
 }
 

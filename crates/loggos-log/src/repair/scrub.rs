@@ -194,7 +194,6 @@ impl Scrubber {
         std::mem::take(&mut self.findings)
     }
 
-    /// How many segments are verified.
     pub(crate) fn verified(&self) -> u64 {
         self.verified
     }

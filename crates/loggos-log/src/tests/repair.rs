@@ -120,7 +120,6 @@ fn damage_before_a_damaged_segment_header_is_repaired() {
     assert_eq!(fixture.fetch_missing(), 1);
 }
 
-/// Without peers, a damaged entry cannot be repaired and stops the log.
 #[test]
 fn damage_without_peers_ends_the_log() {
     let mut ended = 0;

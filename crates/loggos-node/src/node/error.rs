@@ -47,7 +47,6 @@ pub enum NodeFailure {
         /// The members that agree with each other.
         peers: Vec<u16>,
     },
-    /// The node was removed from the cluster.
     #[error(
         "this node was removed from the cluster, and its data directory may be deleted: to use \
          the host again, make a new node with `loggos format --join`"
@@ -59,7 +58,6 @@ pub enum NodeFailure {
     /// The new member list cannot be written to the data directory.
     #[error("cluster membership: {0}")]
     Members(#[source] IdentityError),
-    /// The configuration is invalid.
     #[error("invalid configuration: {0}")]
     Config(#[from] ConfigError),
 }

@@ -5,7 +5,6 @@
 
 use loggos_base::limits::{KIB, MIB};
 
-/// The limits of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeLimits {
     /// The maximum number of linearizable reads that wait for their read index.

@@ -170,7 +170,6 @@ impl Node {
 
     // ---- events -----------------------------------------------------------------------------
 
-    /// Handles bytes that have arrived on a peer connection.
     pub(crate) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
         if !self.peers.is_inbound(conn) {
             self.upkeep.request();
@@ -190,7 +189,6 @@ impl Node {
         Ok(())
     }
 
-    /// Handles the end of a peer connection.
     pub(crate) fn on_closed(&mut self, now: Instant, conn: ConnId, reason: &CloseReason) {
         self.with_peer_events(now, |peers, events| peers.on_closed(now, conn, reason, events));
     }

@@ -44,17 +44,12 @@ pub enum Reply {
     /// A leadership transfer has ended.
     Transfer {
         handle: RequestHandle,
-        /// The target of the transfer.
         to: NodeId,
         /// Whether the target has become the leader.
         taken_over: bool,
     },
     /// The result of `loggos init`.
-    Founded {
-        handle: RequestHandle,
-        /// The id of the cluster.
-        result: Result<ClusterId, InitFailure>,
-    },
+    Founded { handle: RequestHandle, result: Result<ClusterId, InitFailure> },
     /// The read of tiered records with this number has completed.
     TierRead { number: u64, result: Box<TierResult> },
     /// The store has answered a client's request about the tier.

@@ -13,7 +13,6 @@ pub(super) fn refusal(reason: RefuseReason, text: String) -> HelloReply {
     HelloReply::Refused { protocol_version: PROTOCOL_VERSION, reason, text }
 }
 
-/// Why a request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RequestError {
     code: ErrorCode,

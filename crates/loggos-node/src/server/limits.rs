@@ -6,7 +6,6 @@
 
 use loggos_base::limits::MIB;
 
-/// The limits of one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerLimits {
     /// The maximum number of reads that wait for new records, over all clients.

@@ -20,7 +20,6 @@ const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The longest that a shutdown waits for a checkpoint to be written.
 const CHECKPOINT_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// The stage of a shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StopStage {
     /// The server was not asked to stop.

@@ -83,7 +83,6 @@ pub struct Config {
     pub priority: u8,
 }
 
-/// A configuration that cannot work.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The member list is empty, unsorted or too long, has duplicates, or lacks this replica.
@@ -95,7 +94,6 @@ pub enum ConfigError {
     /// A window, limit or timeout is out of range.
     #[error("{0}")]
     Range(&'static str),
-    /// The state recovered from disk is inconsistent.
     #[error("the recovered state is inconsistent: {0}")]
     Recovered(&'static str),
 }

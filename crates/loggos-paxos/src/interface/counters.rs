@@ -4,7 +4,6 @@
 //! Counted since the process started, read through [`crate::Core::counters`]. They never affect
 //! behaviour.
 
-/// The diagnostic counters of one core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CoreCounters {
     /// Times that phase 1 was begun.

@@ -7,7 +7,6 @@ use crate::interface::effect::{Role, Truncation};
 /// A replica's view of itself and of its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CoreStatus {
-    /// The replica's current role.
     pub role: Role,
     /// The known leader, which may be this replica.
     pub leader: Option<NodeId>,
@@ -28,7 +27,6 @@ pub struct CoreStatus {
 /// A replica's view of one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// The peer's node id.
     pub id: NodeId,
     /// When the peer's last message arrived, if any has.
     pub last_contact: Option<Instant>,

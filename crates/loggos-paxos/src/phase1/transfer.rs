@@ -46,7 +46,6 @@ const CATCHING_UP_TIMEOUTS_MAX: u32 = 5;
 /// peer.
 pub(crate) const PRIORITY_BACKOFF_TIMEOUTS: u32 = 10;
 
-/// The stage of a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TransferStage {
     /// The leader keeps proposing while the target catches up.

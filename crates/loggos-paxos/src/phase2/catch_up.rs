@@ -183,7 +183,6 @@ impl CatchUp {
         _ = self.fetch.take_if(|fetch| chosen >= fetch.last);
     }
 
-    /// Abandons the outstanding fetch, if any.
     pub(crate) fn cancel(&mut self) {
         self.fetch = None;
     }

@@ -21,7 +21,6 @@ use crate::parts::fault_class::FaultSet;
 use crate::parts::time;
 use crate::plan::{Environment, Limits, Plan, Workload};
 
-/// The names of the datacentres.
 pub const SITES: [&str; 3] = ["A", "B", "C"];
 /// The longest round trip that the default election timeout allows.
 pub const ROUND_TRIP_MS_MAX: u64 = 200;

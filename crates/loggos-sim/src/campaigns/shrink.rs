@@ -158,7 +158,6 @@ mod tests {
         assert!(shrunk.tries < TRIES_MAX / 2, "{} tries", shrunk.tries);
     }
 
-    /// A mutant that a seed detects is still detected after shrinking.
     #[cfg(feature = "mutants")]
     #[test]
     fn mutant_is_detected_after_shrinking() {

@@ -26,7 +26,6 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often progress is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The state of the present phase.
 #[derive(Debug, Default)]
 enum State {
     #[default]

@@ -62,7 +62,6 @@ impl WorldState {
     }
 }
 
-/// A set of message numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct MessageSet(Vec<u64>);
 

@@ -135,10 +135,8 @@ struct Link {
     connected: bool,
 }
 
-/// What a client needs for a step.
 pub(crate) struct Context<'a> {
     pub now: Time,
-    /// The history in which the client records its operations.
     pub history: &'a mut History,
     pub coverage: &'a mut Coverage,
 }
@@ -289,7 +287,6 @@ impl SimClient {
         self.transfer_to = Some(NodeId(node as u16 + 1));
     }
 
-    /// Begins a new checklist.
     pub(crate) fn begin_checklist(&mut self, appends: usize) {
         self.checklist.begin(appends);
         // A subscriber without credit would never reach the checklist's goal.

@@ -72,7 +72,6 @@ impl NodeClock {
         self.unreliable_spans.iter().copied().chain(lasting)
     }
 
-    /// The reading at `now`.
     pub(crate) fn read(&self, now: Time) -> Instant {
         let passed = u128::from(now.0.saturating_sub(self.anchor.0));
         Instant(self.reading + (passed * u128::from(self.rate) / u128::from(RATE_TRUE)) as u64)

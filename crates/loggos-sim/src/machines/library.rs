@@ -43,7 +43,6 @@ use loggos_base::rng::Rng;
 use loggos_client::{Client, ClientError, ClientOptions};
 use loggos_io::Event;
 
-/// What a client needs to run.
 #[derive(Clone, Debug)]
 struct ClientSetup {
     /// The client's id, which is embedded in its records.

@@ -83,7 +83,6 @@ pub(crate) enum NetEvent {
     Published(HostId, u8),
 }
 
-/// An event for a host.
 #[derive(Debug)]
 pub(crate) struct Delivery {
     pub host: HostId,

@@ -128,7 +128,6 @@ impl<T> Schedule<T> {
         Some(next.what)
     }
 
-    /// When the next event is due.
     pub(crate) fn next_at(&self) -> Option<Time> {
         self.heap.peek().map(|Reverse(next)| next.at)
     }

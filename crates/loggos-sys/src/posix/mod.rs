@@ -96,7 +96,6 @@ impl Default for PosixOptions {
     }
 }
 
-/// Why a [`Posix`] cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum PosixError {
     #[error("cannot use the data directory {path}: {source}")]

@@ -36,10 +36,8 @@ impl DirLock {
     }
 }
 
-/// Why a data directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another process holds the lock.
     #[error("{} is in use by another process: stop that one first", path.display())]
     InUse { path: PathBuf },
     /// The lock file cannot be opened or locked.

@@ -60,7 +60,6 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of samples per measurement and round.
 const SAMPLES_MAX: usize = 1 << 20;
 
-/// Why the baseline could not be measured.
 #[derive(Debug, thiserror::Error)]
 pub enum BaselineError {
     /// The backend could not be made.

@@ -5,10 +5,8 @@ use std::io;
 use super::host::explain_ring_error;
 use crate::shared::kernel::KernelVersion;
 
-/// Why a [`super::Uring`] cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum UringError {
-    /// The kernel is older than the minimum supported version.
     #[error("Linux {found} is too old: io_uring as used here needs {needed} or newer")]
     KernelTooOld {
         /// The version of the running kernel.
@@ -21,7 +19,6 @@ pub enum UringError {
     Denied {
         /// The likely cause and the remedy.
         advice: String,
-        /// The error of the system call.
         source: io::Error,
     },
     /// A ring was made, but operations are missing (a filter, or an unusual kernel).
@@ -36,24 +33,15 @@ pub enum UringError {
     /// A step after making the ring failed.
     #[error("io_uring cannot be set up ({step}): {advice} ({source})")]
     Setup {
-        /// The step that failed.
         step: &'static str,
         /// The likely cause and the remedy.
         advice: String,
-        /// The error of the system call.
         source: io::Error,
     },
-    /// The ring failed its self-test.
     #[error("io_uring failed its self-test: {0}")]
     SelfTest(String),
-    /// The data directory cannot be used.
     #[error("cannot use the data directory {path}: {source}")]
-    DataDir {
-        /// The path of the directory.
-        path: String,
-        /// The error of the system call.
-        source: io::Error,
-    },
+    DataDir { path: String, source: io::Error },
 }
 
 impl UringError {

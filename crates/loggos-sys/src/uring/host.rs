@@ -110,7 +110,6 @@ pub struct HostReport {
     pub clock_source: Option<String>,
     /// The smallest step of the clock in nanoseconds.
     pub clock_resolution_ns: u64,
-    /// The congestion control of TCP.
     pub tcp_congestion: Option<String>,
     /// The file system of the path asked about.
     pub filesystem: Option<Filesystem>,

@@ -1,6 +1,5 @@
 //! A ring's counters since its creation. They never affect behaviour.
 
-/// The counters of one [`super::Uring`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UringStats {
     /// The number of [`loggos_io::Io::turn`] calls.

@@ -13,7 +13,6 @@ use loggos_io::{check_name, check_rename};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Inode(pub u64);
 
-/// A folder or a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Node {
     Folder,

@@ -17,7 +17,6 @@ use crate::cli::error::CliError;
 /// The starting rate, as a fraction of the closed-loop throughput.
 const START_PART: f64 = 0.125;
 
-/// The whole report of a ramp.
 #[derive(Debug, Serialize)]
 struct RampReport {
     version: String,

@@ -21,7 +21,6 @@ const OVERHEAD_MAX: Duration = Duration::from_secs(120);
 pub struct Settings {
     /// Members of the embedded cluster.
     pub nodes: usize,
-    /// Bytes of a record.
     pub record_bytes: usize,
     /// Closed or open loop.
     pub load: Load,

@@ -26,7 +26,6 @@ impl Table {
         self.rows.len() - 1
     }
 
-    /// Whether there are no rows yet.
     pub fn is_empty(&self) -> bool {
         self.rows() == 0
     }

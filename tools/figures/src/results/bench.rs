@@ -84,7 +84,6 @@ pub struct WorkloadReport {
     pub connections: usize,
     /// In flight on each; in an open loop the most.
     pub inflight: usize,
-    /// Bytes of a record.
     pub record_bytes: usize,
     /// Measured for so long.
     pub duration_s: f64,

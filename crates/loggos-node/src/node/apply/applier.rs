@@ -23,7 +23,6 @@ use crate::node::catch_up::layout_table::LayoutTable;
 use crate::node::catch_up::log_reader::AppliedSlots;
 use crate::node::{NodeFailure, NodeOptions, seam};
 
-/// The reason why the applier has halted.
 #[derive(Debug)]
 enum Halt {
     /// The slot was written by a newer version of Loggos.
@@ -233,7 +232,6 @@ impl Applier {
         ));
     }
 
-    /// Halts because this node was removed from the cluster.
     pub(crate) fn halt_removed(&mut self) {
         self.halt = Some(Halt::Removed);
     }

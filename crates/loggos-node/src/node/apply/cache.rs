@@ -17,13 +17,11 @@ const SHRINK_DIVISOR: usize = 16;
 /// A slot that was applied to the state machine.
 #[derive(Clone, Debug)]
 pub struct AppliedSlot {
-    /// The number of the slot.
     pub slot: Slot,
     /// The ballot of the value in this replica's log.
     pub ballot: Ballot,
     /// The positions of the slot's records, and which of its commands had no effect.
     pub layout: Rc<SlotLayout>,
-    /// The value of the slot.
     pub batch: Batch,
 }
 
@@ -98,7 +96,6 @@ impl SlotCache {
             SlotCache { extra_bytes_max: self.extra_bytes_max, ..SlotCache::new(self.bytes_max) };
     }
 
-    /// The slot, if it is cached.
     pub(crate) fn slot(&self, slot: Slot) -> Option<&AppliedSlot> {
         let first = self.slots.front()?.slot;
         let index = slot.0.checked_sub(first.0)?;

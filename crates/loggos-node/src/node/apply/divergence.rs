@@ -20,11 +20,7 @@ pub(crate) enum Comparison {
     /// Every known hash is the same.
     Equal,
     /// Some peers differ from this replica, but no majority agrees on another state.
-    PeersDiffer {
-        slot: Slot,
-        /// The peers that differ from this replica.
-        peers: Vec<NodeId>,
-    },
+    PeersDiffer { slot: Slot, peers: Vec<NodeId> },
     /// A majority of the members agrees on another state than this replica's.
     Minority {
         slot: Slot,

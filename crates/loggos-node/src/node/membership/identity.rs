@@ -93,7 +93,6 @@ impl NodeIdentity {
         self.incarnation_of(self.node) == Some(self.incarnation)
     }
 
-    /// The role of `node`, if it is a member.
     pub(crate) fn role_of(&self, node: NodeId) -> Option<MemberRole> {
         self.newest_configuration().member(node).map(Member::role)
     }

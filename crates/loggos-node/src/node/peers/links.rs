@@ -403,7 +403,6 @@ impl Peers {
         Ok(peer.id())
     }
 
-    /// Handles bytes that have arrived on a peer connection.
     pub(crate) fn on_received<I: Io>(
         &mut self,
         io: &mut I,
@@ -469,7 +468,6 @@ impl Peers {
         }
     }
 
-    /// Handles the end of a peer connection.
     pub(crate) fn on_closed(
         &mut self,
         now: Instant,

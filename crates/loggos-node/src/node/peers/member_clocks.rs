@@ -34,7 +34,6 @@ impl MemberClocks {
         self.reports.push(Report { node, time_of_day_ms, heard_at: now });
     }
 
-    /// Forgets the nodes that are not members.
     pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.reports.retain(|report| is_member(report.node));
     }

@@ -145,7 +145,6 @@ impl PeerDurability {
         }
     }
 
-    /// Forgets the nodes that are not members.
     pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.others.retain(|(node, _)| is_member(*node));
     }

@@ -21,7 +21,6 @@ const BUFFER_BYTES_TARGET: usize = 64 * KIB;
 /// The maximum number of bytes of one send. A single part may be larger.
 const SEND_BYTES_MAX: usize = 4 * MIB;
 
-/// The bytes and values that are queued for one connection.
 #[derive(Debug, Default)]
 pub(crate) struct SendQueue {
     queue: VecDeque<SendPart>,

@@ -59,7 +59,6 @@ impl Pipeline {
         None
     }
 
-    /// Closes an upload whose next round was given up.
     pub(super) fn close_if_abandoned(&mut self, at: &mut TieringContext<'_>) {
         if self.rounds_left > 0 && self.next_round.is_none() {
             self.add(UploadRound::default(), at);

@@ -15,7 +15,6 @@ use super::round::Round;
 const BYTES_PER_TURN_MAX: usize = 128 * KIB;
 /// Limits the work per turn: the number of slots and per-log ranges that are examined.
 const LOOKS_PER_TURN_MAX: usize = 1024;
-/// The maximum number of reads in flight.
 const READS_MAX: usize = 8;
 /// The pause before retrying a read that the log could not accept.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);

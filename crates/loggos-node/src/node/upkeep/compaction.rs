@@ -164,7 +164,6 @@ impl Compaction {
         self.counters
     }
 
-    /// Whether a pass is under way.
     pub(crate) fn is_running(&self) -> bool {
         self.pass.is_some()
     }

@@ -42,7 +42,6 @@ pub(crate) struct RetentionSchedule {
 }
 
 impl RetentionSchedule {
-    /// Whether the next retention check is due.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.due_at <= now
     }

@@ -218,7 +218,6 @@ pub(crate) fn restore_own(cluster: &mut Cluster, nodes: &[usize]) {
     }
 }
 
-/// Gives all nodes their own disks back.
 pub(crate) fn restore_all(cluster: &mut Cluster) {
     let all: Vec<usize> = (0..cluster.plan().nodes).collect();
     restore_own(cluster, &all);

@@ -39,7 +39,6 @@ const BATCH_BYTES_MORE: usize = KIB;
 /// The dead leader does not return before the liveness phase.
 const FOR_GOOD: Duration = Duration::from_secs(3600);
 
-/// The stage that the scenario has reached.
 #[derive(Debug, Default)]
 pub(crate) enum SecondFailure {
     #[default]

@@ -47,7 +47,6 @@ pub(crate) struct Port {
 
 const HOST_SHIFT: u32 = 40;
 
-/// The id of a host's connection with this number.
 pub(crate) fn conn_of(host: HostId, number: u64) -> ConnId {
     ConnId(u64::from(host.0 + 1) << HOST_SHIFT | number)
 }

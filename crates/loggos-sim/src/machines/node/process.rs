@@ -86,7 +86,6 @@ impl Process {
         self.stop
     }
 
-    /// Whether it was asked to stop.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stop.is_some()
     }

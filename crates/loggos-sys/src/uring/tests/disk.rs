@@ -172,7 +172,6 @@ fn steady_write_costs_two_device_writes_and_a_flush() {
     assert!(writes >= 1.0 && flushes >= 1.0, "the counters show this device");
 }
 
-/// The device has flushed a durable write before its event arrives.
 #[test]
 fn durable_write_is_flushed_before_its_event() {
     let Some(()) = ring_or_skip() else { return };
