@@ -63,8 +63,8 @@ class Session:
         probe = "bench --json --local 1 --duration 0.1 --warmup 0 --preallocate-bytes 0 --data target"
         report = json.loads(subprocess.check_output([loggos, *probe.split()]))
         commit = report["commit"]
-        if not commit or commit.strip("0123456789abcdef"):
-            sys.exit(f"{loggos} was not built from a clean commit ({commit}); commit your changes")
+        if not commit:
+            sys.exit(f"{loggos} does not know its commit; build it in a git checkout")
         self.build = {"commit": commit, "date": time.strftime("%F"), "host": report["host"]}
         self.folder = Path("target/measure", commit)
         self.folder.mkdir(parents=True, exist_ok=True)
