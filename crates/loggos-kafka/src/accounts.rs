@@ -1,4 +1,4 @@
-//! The access tokens of connected clients, and the resources that each token's holders share.
+//! The access tokens of connected clients, and the resources that all users of a token share.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,13 +15,14 @@ use crate::budget::Budgets;
 use crate::options::KafkaOptions;
 use crate::pacer::Pacer;
 
-/// The most concurrent lookups of secrets, so that strangers cannot crowd out other requests.
+/// Limits concurrent token lookups, so that unauthenticated clients cannot crowd out other
+/// requests.
 const LOOKUPS_MAX: usize = 16;
-/// Accounts without a connection are kept up to this number, so that reconnecting does not reset a
-/// quota.
+/// Accounts without a connection are evicted once the cache has this many entries. They are kept
+/// until then so that reconnecting does not reset a quota.
 const ACCOUNTS_KEPT_MAX: usize = 256;
 
-/// A token that was valid when it was last presented.
+/// The quotas, memory budgets and cluster client that all connections with one access token share.
 #[derive(Debug)]
 pub(crate) struct Account {
     pub(crate) credential: Credential,
@@ -31,7 +32,7 @@ pub(crate) struct Account {
     /// Has a permit for each connection that the quota allows.
     pub(crate) connections: Arc<Semaphore>,
     pub(crate) written_bytes: Pacer,
-    /// A node counts each batch as a request.
+    /// Paces batches against the request quota, because a node counts each batch as one request.
     pub(crate) written_batches: Pacer,
 }
 
@@ -41,7 +42,8 @@ impl Account {
         let credential = Credential::new(token, secret, default);
         let connections =
             credential.meters.quota.connections.unwrap_or(u64::MAX).min(u32::MAX.into());
-        // Without tokens, each group limits the gateway as a whole, by its address.
+        // Without access tokens, each Paxos group applies the default quota to the gateway's
+        // address, so bytes are metered per group.
         let (quota, byte_meters) =
             if has_secret { (credential.meters.quota, 1) } else { (default, GROUPS_MAX) };
         Account {
@@ -59,8 +61,8 @@ impl Account {
         &self.credential.token
     }
 
-    /// Returns the client that presents this token to the nodes. Records travel over it, so that
-    /// they do not delay the gateway's own requests.
+    /// Returns the client that authenticates to the nodes with this token, connecting on first use.
+    /// Appends and reads use this client so that they do not delay the gateway's own requests.
     pub(crate) async fn client(&self, options: &KafkaOptions) -> Result<Client, ClientError> {
         let connect = async || {
             Client::connect(&options.targets, self.credential.client_options(&options.client))
@@ -77,12 +79,12 @@ impl Account {
         }
     }
 
-    /// Counts `amount`. If that exceeds the quota, returns the time at which it will be covered.
+    /// Charges `amount` to the quota. If the quota is exceeded, returns the time to wait until.
     pub(crate) fn count(&self, usage: Usage, amount: usize) -> Option<Instant> {
         self.credential.meters.count(usage, amount)
     }
 
-    /// Counts `amount`, and waits if that exceeds the quota.
+    /// Charges `amount` to the quota, and sleeps until usage is within the quota again.
     pub(crate) async fn charge(&self, usage: Usage, amount: usize) {
         if let Some(paid_at) = self.count(usage, amount) {
             METRICS.throttles.inc();
@@ -122,7 +124,8 @@ impl Accounts {
             return Ok(None);
         };
         let mut known = self.by_secret.lock().unwrap_or_else(PoisonError::into_inner);
-        // A certificate's subject may have been bound to another token since.
+        // Compare the tokens, because a certificate's subject may have been bound to another token
+        // since the account was cached.
         if let Some(account) = known.get(&secret).filter(|account| *account.token() == token) {
             return Ok(Some(account.clone()));
         }

@@ -60,7 +60,7 @@ pub(crate) use topic_lookup::TopicKey;
 /// Used as the first flexible version of a request that never uses the flexible encoding.
 const NEVER: i16 = i16::MAX;
 
-/// One kind of request.
+/// A Kafka API (request type) and the versions of it that the gateway supports.
 pub(crate) struct Api {
     pub(crate) key: Key,
     pub(crate) name: &'static str,
@@ -68,8 +68,9 @@ pub(crate) struct Api {
     flexible_from: i16,
 }
 
-/// Each row has a name, its key, the supported versions, the first flexible version, and the type
-/// that implements [`Call`]. The connection itself serves the rows without a type.
+/// Defines the supported APIs. Each row has a name, the API key, the supported versions, the first
+/// flexible version, and the type that implements [`Call`]. The connection itself serves the rows
+/// without a type.
 macro_rules! apis {
     ($($name:ident = $key:literal, $versions:expr, $flexible_from:expr $(, $call:ty)?;)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +144,7 @@ apis! {
 }
 
 impl Key {
-    /// Whether a late copy of the request could undo what its client has done since.
+    /// Whether a delayed request of this type could undo changes that its client has made since.
     pub(crate) fn may_undo_later_requests(self) -> bool {
         use Key::*;
         matches!(
@@ -193,7 +194,8 @@ impl Request {
 
     /// Starts the response, with its header.
     pub(crate) fn response(&self) -> Writer {
-        // A client that is too new understands only version 0 of the list of versions.
+        // If the client's ApiVersions request is too new, the protocol requires a version 0
+        // response.
         let version = Some(self.body.version).filter(|asked| self.api.versions.contains(asked));
         let version = version.unwrap_or(0);
         let mut out = Writer::new(version, version >= self.api.flexible_from);
@@ -213,7 +215,7 @@ pub fn check_request(frame: Bytes) -> Result<(), Failure> {
     Ok(Request::parse(frame)?.check()?)
 }
 
-/// Holds the version that the client has sent.
+/// An ApiVersions request, reduced to its version number.
 struct ApiVersions(i16);
 
 impl Call for ApiVersions {

@@ -21,7 +21,7 @@ const COMPRESSION_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 pub(crate) struct App {
     pub(crate) options: KafkaOptions,
-    /// Presents the gateway's own token, which permits everything.
+    /// The cluster client that uses the gateway's own access token, which permits everything.
     pub(crate) client: Client,
     pub(crate) accounts: Accounts,
     pub(crate) topics: Arc<Topics>,
@@ -84,7 +84,8 @@ impl App {
     }
 }
 
-/// The rates to which the nodes limit a writer without a quota of its own.
+/// Reads the nodes' default request and write rate limits, which apply to clients without their own
+/// quota.
 async fn default_quota(client: &Client) -> Result<Quota, ClientError> {
     let limits = client.status().await?.limits;
     let rate = |name: &str| limits.iter().find(|limit| limit.name == name).map(|limit| limit.max);

@@ -1,8 +1,9 @@
-//! The gateways that serve Kafka's protocol, and which of them clients should use for a group.
+//! Tracks the gateways that act as Kafka brokers, and chooses a leader among them for the
+//! partitions of each Paxos group.
 //!
-//! Any gateway can read any partition, but only the holder of a group's leader epoch appends. No
-//! gateway registers before the cluster's first Kafka client arrives, because `restore` needs an
-//! unused cluster.
+//! Any broker can read any partition, but acknowledged appends go through the broker that owns the
+//! group's leader epoch. No gateway registers before the cluster's first Kafka client arrives,
+//! because `restore` needs an unused cluster.
 
 mod cluster;
 mod epochs;
@@ -34,8 +35,8 @@ const RAISE_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long Metadata waits for a broker that was just chosen as a leader to begin its epoch.
 const CLAIM_TIME_MAX: Duration = Duration::from_millis(500);
 const ROLL_CALL_PAUSE: Duration = Duration::from_secs(1);
-/// How long the gateway of a running node may take to answer a roll call. Such a gateway is gone
-/// only if the node was restarted without its Kafka port.
+/// How long the gateway of a running node may take to answer a liveness check. This is generous,
+/// because such a gateway disappears only if the node restarts without its Kafka port.
 const NODE_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const NODE_DOWN_TIMEOUT: Duration = Duration::from_millis(500);
 const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +45,7 @@ const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Brokers {
     own: Broker,
     registry: OnceLock<Registry>,
-    /// One for each group, once their number is known.
+    /// The leader epoch state of each Paxos group. Set once the number of groups is known.
     leaderships: OnceLock<Vec<Arc<Leadership>>>,
     groups: watch::Sender<Vec<GroupView>>,
     is_ready: watch::Sender<bool>,
@@ -77,24 +78,26 @@ impl Brokers {
         self.own.id
     }
 
-    /// The broker for a group that has a leader. All gateways converge on the same answer, which is
-    /// `None` until [`Brokers::on_demand`] has been called on one of them.
+    /// Returns the broker that should lead a Paxos group's partitions. All gateways converge on the
+    /// same choice. Returns `None` while the group has no leader, and until [`Brokers::on_demand`]
+    /// has been called on some gateway.
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<Broker> {
         let brokers = self.registry.get().filter(|_| *self.is_ready.borrow())?.brokers();
         cluster::choose(&brokers, group, self.groups.borrow().get(usize::from(group.0))?).cloned()
     }
 
-    /// This broker's leadership state for a group, or `None` while the group's state is unknown.
+    /// This broker's leadership state for a Paxos group, or `None` while the group's state is
+    /// unknown.
     pub(crate) fn leadership(&self, group: GroupId) -> Option<&Arc<Leadership>> {
         self.leaderships.get()?.get(usize::from(group.0))
     }
 
-    /// The latest epoch of a group that this gateway knows of.
+    /// The latest known leader epoch of a Paxos group, with the broker that owns it.
     pub(crate) fn claim_of(&self, group: GroupId) -> Option<Claim> {
         self.leadership(group)?.latest()
     }
 
-    /// Whether the group's feature level is known to be too low for epochs.
+    /// Whether the Paxos group's feature level is known to be too low for Kafka leader epochs.
     pub(crate) fn lacks_epochs(&self, group: GroupId) -> bool {
         let views = self.groups.borrow();
         views
@@ -102,14 +105,14 @@ impl Brokers {
             .is_some_and(|view| !view.members.is_empty() && !view.has_epochs)
     }
 
-    /// Whether the group's feature level is known to permit stored batches.
+    /// Whether the Paxos group's feature level is known to permit storing Kafka batches whole.
     pub(crate) fn stores_batches(&self, group: GroupId) -> bool {
         const { assert!(HUGE_FEATURE_LEVEL == FenceGuard::FEATURE_LEVEL) };
         self.groups.borrow().get(usize::from(group.0)).is_some_and(|view| view.has_epochs)
     }
 
-    /// Whether some of the group's replicas are down, and fewer than `wanted` are left. Without a
-    /// majority, the group itself refuses appends.
+    /// Whether some of the Paxos group's replicas are down and fewer than `wanted` remain. Returns
+    /// false if the majority is lost, because the group then refuses appends anyway.
     pub(crate) fn lacks_replicas(&self, group: GroupId, wanted: usize) -> bool {
         self.groups.borrow().get(usize::from(group.0)).is_some_and(|view| {
             let up = view.replicas.iter().filter(|id| !view.down.contains(id)).count();
@@ -117,7 +120,8 @@ impl Brokers {
         })
     }
 
-    /// Waits while this gateway is starting, or is about to take the group over.
+    /// Waits while this gateway is starting, or has been chosen to lead the Paxos group's
+    /// partitions but has not begun its leader epoch yet.
     pub(crate) async fn settle(&self, group: GroupId) {
         if self.lacks_epochs(group) || self.leadership(group).is_some_and(|own| own.is_held()) {
             return;
@@ -134,8 +138,9 @@ impl Brokers {
         }
     }
 
-    /// Gives newly named brokers a moment to begin their epochs. A producer that arrived earlier
-    /// would have its first batches refused, and the next ones accepted ahead of their retries.
+    /// Waits briefly for newly chosen leaders to begin their epochs. If a producer reached such a
+    /// broker too early, its first batches would be refused and later ones could overtake their
+    /// retries.
     pub(crate) async fn wait_for_claims(&self) {
         let claims = async {
             for (leadership, group) in self.leaderships.get().into_iter().flatten().zip(0..) {
@@ -148,8 +153,8 @@ impl Brokers {
         _ = timeout(CLAIM_TIME_MAX, claims).await;
     }
 
-    /// Must precede each answer that names a broker. It makes the gateways register, and has dead
-    /// ones removed in the background. It waits only while this gateway is starting.
+    /// Triggers broker registration and a background check for dead brokers. Call this before any
+    /// response that contains a broker. It waits only while this gateway is starting.
     pub(crate) async fn on_demand(&self) {
         self.demand.notify_one();
         _ = timeout(START_TIME_MAX, self.is_ready.subscribe().wait_for(|is_ready| *is_ready)).await;

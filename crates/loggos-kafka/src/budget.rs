@@ -7,12 +7,13 @@ use loggos_gateway_common::metrics::METRICS;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::unconstrained;
 
-/// The size of a gateway's budgets, except that for huge requests.
+/// The size of each gateway-wide budget except `huge_requests`.
 const GATEWAY_BYTES: usize = 64 << 20;
 /// The part of a budget that one access token may hold, so that a throttled or slow client leaves
 /// room for the others.
 pub(crate) const SHARE_BYTES: usize = GATEWAY_BYTES / 4;
-/// The same as Kafka's default. Some clients send their whole backlog in requests of this size.
+/// The maximum size of a Produce request, equal to Kafka's default. Some clients send their whole
+/// backlog in requests of this size.
 pub(crate) const PRODUCE_BYTES_MAX: usize = 100 << 20;
 
 /// The memory budgets. To avoid deadlocks, a task that holds memory from one of them may wait only
@@ -21,13 +22,14 @@ pub(crate) const PRODUCE_BYTES_MAX: usize = 100 << 20;
 pub(crate) struct Budgets {
     /// Requests above [`SHARE_BYTES`]. A separate budget keeps them from delaying ordinary ones.
     pub(crate) huge_requests: Budget,
-    /// Large requests, as they were received.
+    /// The raw bytes of requests above 16 KiB, up to [`SHARE_BYTES`] each.
     pub(crate) requests: Budget,
-    /// Translated batches that are not yet durable.
+    /// Batches that are queued for appending but are not yet durable.
     pub(crate) appends: Budget,
     /// Fetched records and other large responses that are not yet sent.
     pub(crate) fetches: Budget,
-    /// Responses with a batch above 1 MiB, which must not delay ordinary ones either.
+    /// Fetch responses with a batch above 1 MiB. A separate budget keeps them from delaying smaller
+    /// responses.
     pub(crate) huge_fetches: Budget,
 }
 
@@ -45,7 +47,7 @@ impl Default for Budgets {
 }
 
 impl Budgets {
-    /// Creates the budgets of one access token, which also count towards these.
+    /// Creates the budgets of one access token. Their reservations also count against `self`.
     pub(crate) fn share(&self) -> Budgets {
         Budgets {
             huge_requests: self.huge_requests.share(PRODUCE_BYTES_MAX),
@@ -107,7 +109,7 @@ impl Budget {
         (bytes as f64 * self.pools().map(plenty).fold(1.0, f64::min).powi(3)) as usize
     }
 
-    /// Waits until this many bytes are free.
+    /// Reserves `bytes`, waiting until that much is free.
     pub(crate) async fn reserve(&self, bytes: usize) -> Reservation {
         let mut reservation = Reservation::default();
         for (permit, pool) in reservation.0.iter_mut().zip(self.pools()) {
@@ -134,7 +136,7 @@ impl Reservation {
     }
 
     /// Whether other tasks may be waiting for this memory. A waiting task takes all free bytes, so
-    /// an empty budget is the sign of that.
+    /// this checks for an exhausted budget.
     pub(crate) fn is_contended(&self) -> bool {
         let mut held = self.0.iter().flatten().filter(|permit| permit.num_permits() > 0);
         held.any(|permit| permit.semaphore().available_permits() == 0)

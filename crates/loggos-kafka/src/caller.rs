@@ -13,9 +13,9 @@ use crate::topics::{SharedRefresh, Topic, log_name};
 pub(crate) struct Caller {
     pub(crate) app: Arc<App>,
     pub(crate) account: Arc<Account>,
-    /// Presents the caller's token to the nodes.
+    /// The cluster client that authenticates to the nodes with the caller's access token.
     pub(crate) client: Client,
-    /// The name that the client gave in its current request.
+    /// The `client.id` from the header of the current request.
     pub(crate) client_id: String,
     /// Lets all lookups of the current request share one read of the topic catalog.
     pub(crate) refresh: SharedRefresh,
@@ -39,7 +39,8 @@ impl Caller {
         (0..partitions).any(|index| self.sees(&log_name(name, index)))
     }
 
-    /// Records in the audit log that the caller asks for this, if the cluster has tokens.
+    /// Records the caller's `action` on `subject` in the audit log. Does nothing if the gateway
+    /// uses no access tokens.
     pub(crate) async fn audit(&self, action: &str, subject: &str) -> Result<(), ClientError> {
         if self.app.options.client.token.is_none() {
             return Ok(());
@@ -83,7 +84,8 @@ impl Caller {
         found.ok_or_else(|| Code::UnknownTopicOrPartition.because("there is no such partition"))
     }
 
-    /// Like [`Caller::partition`]. It never finds a later topic of the same name.
+    /// Like [`Caller::partition`], but by topic id. Fails if the topic has since been re-created
+    /// under the same name.
     pub(crate) async fn partition_by_id(
         &self,
         action: Action,
@@ -101,7 +103,8 @@ pub(crate) fn unknown_topic_id() -> Failure {
     Code::UnknownTopicId.because("no topic has this id")
 }
 
-/// Translates the error of a request for a partition, which is known to have had no effect.
+/// Maps a cluster error to a partition's Kafka error. Use it only for requests that are known to
+/// have had no effect.
 pub(crate) fn partition_failure(error: ClientError) -> Failure {
     let code = match &error {
         ClientError::Trimmed { .. } => Code::OffsetOutOfRange,

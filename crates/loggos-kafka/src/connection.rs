@@ -5,8 +5,8 @@
 //!
 //! A client that times out disconnects, and retries on another connection. Its old request could
 //! then undo newer ones, so no change begins once the client is known to have disconnected. A full
-//! socket hides the disconnection, so after a *pause* of this process, such as SIGSTOP, the gateway
-//! first *probes* the connection by sending one byte.
+//! receive buffer hides the disconnection, so after a *pause* of this process, such as SIGSTOP, the
+//! gateway first *probes* the connection by sending one byte.
 
 mod backlog;
 mod frames;
@@ -34,23 +34,25 @@ use crate::app::App;
 use crate::budget::{Reservation, SHARE_BYTES};
 use crate::caller::Caller;
 
-/// The same as Kafka's default. Java's client closes idle connections a minute earlier.
+/// Idle connections are closed after this time, which is Kafka's default. Java's client closes them
+/// a minute earlier.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
-/// After this time, a client that has not logged in gives way to new connections.
+/// After this time, a client that has not logged in is disconnected if the connection limit is hit.
 const LOGIN_GRACE: Duration = Duration::from_secs(2);
-/// Nodes check the token of each append and read, so the gateway checks it only this often.
+/// How often Produce and Fetch revalidate the access token. This suffices because the nodes check
+/// the token on every append and read.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
-/// How long a response waits for memory. Within this time, a client that holds memory without
-/// reading is disconnected.
+/// How long a response waits for memory. This is long enough for a stalled client that holds the
+/// memory to be disconnected.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(6);
 /// If starting a Produce takes this long, the request behind it is assumed to have arrived at the
 /// same time.
 const SLOW_REQUEST_TIME: Duration = Duration::from_millis(100);
-/// The least wait after a probe, if earlier responses have delayed it. It is well below the time
-/// after which clients retry, so that their refused batches stay together.
+/// The minimum time to wait for a TCP reset after a probe. It is well below the clients' retry
+/// backoff, so that pipelined batches are all refused before the first is retried.
 const PROBE_TIME_MIN: Duration = Duration::from_millis(10);
-/// After a pause, a busy gateway may take this long to get to a connection for the first time.
+/// How long a busy gateway may take to poll a connection again after a process pause.
 const WAKE_TIME_MAX: Duration = Duration::from_secs(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -69,7 +71,8 @@ pub(crate) async fn serve(
     METRICS.connections.dec();
 }
 
-/// The protocol cannot tell a client why it was disconnected, so the log has to.
+/// Counts a rejected connection and logs the reason, at most once per [`WARNING_INTERVAL`]. Kafka's
+/// protocol has no way to send the reason to the client.
 pub(crate) fn report_rejection(peer: SocketAddr, why: &str) {
     METRICS.rejected_connections.inc();
     static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
@@ -117,11 +120,12 @@ async fn run(
             () = stop => Ok(()),
         }
     };
-    // Batches that were accepted are still answered after the last request.
+    // A receive error must not cancel the sender, which still has to answer the accepted batches.
     tokio::try_join!(biased; receive.map(Ok), responses::send_all(queue, writer, &app.pauses))?.0
 }
 
-/// Counts a large response against the budget. The response already exists, so it cannot wait long.
+/// Reserves memory for a large response. The response is already allocated, so this fails after
+/// [`RESPONSE_WAIT_MAX`] instead of waiting indefinitely.
 async fn reserve_response(caller: &Caller, size: usize) -> Result<Reservation, Closed> {
     if size <= SMALL_RESPONSE_BYTES_MAX {
         return Ok(Reservation::default());
@@ -140,14 +144,16 @@ struct Connection {
     /// When the caller's token was last found valid.
     checked_at: Option<Instant>,
     backlog: Backlog,
-    /// The last pause after which the connection was opened or probed.
+    /// Identifies the last process pause that needs no probe, because the connection was opened or
+    /// probed after it.
     probed_for: Option<Instant>,
 }
 
 impl Connection {
     async fn serve_requests(mut self) -> Result<(), Closed> {
         loop {
-            // A request that is already waiting may have arrived before the last refusal was sent.
+            // A request that is already waiting may have been sent before the client saw the last
+            // refusal, so it does not count as the retry.
             let is_early = !self.backlog.refused.is_empty()
                 && self.reader.wait_for_frame().now_or_never().transpose()?.is_some();
             timeout(IDLE_TIME_MAX, self.reader.wait_for_frame())
@@ -203,12 +209,14 @@ impl Connection {
         let (wants_response, bytes) = (produce.wants_response, produce.bytes());
         if wants_response {
             if let Err(closed) = self.backlog.check(began_at, produce.timeout) {
-                // Closing a socket with unread requests resets it, which can discard responses.
+                // Let the responses reach the client first. Closing a socket with unread requests
+                // resets it, which can discard them.
                 self.responses.drained().await;
                 sleep(SETTLING_TIME).await;
                 return Err(closed);
             }
-            // Wait for room before probing, because the process may be paused during this wait too.
+            // Wait for space in the response queue before probing, because the process may be
+            // paused during this wait too.
             drop(self.responses.take_turn(produce.batch_count()).await);
             self.probe_after_pause().await;
         }
@@ -234,7 +242,8 @@ impl Connection {
         let throttle = started.throttle;
         self.responses.push(Response::Produce(started), out, turn);
         drop((request, memory));
-        // The next request is not read, and so takes no memory, until the quota covers this one.
+        // Do not read the next request until usage is within the quota again, so that it takes no
+        // memory while it waits.
         throttle.wait_until_paid().await;
         Ok(())
     }
@@ -276,7 +285,8 @@ impl Connection {
             reserve_response(&self.caller, out.size()).await
         };
         let may_wait_long = matches!(key, Key::Fetch | Key::JoinGroup | Key::SyncGroup);
-        // A client that has left may have committed a higher offset on another connection.
+        // Cancel an OffsetCommit if its client disconnects, because the client may commit a higher
+        // offset on another connection.
         let needs_client = may_wait_long || key == Key::OffsetCommit;
         let memory = tokio::select! {
             biased;

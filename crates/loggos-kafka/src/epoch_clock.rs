@@ -1,4 +1,4 @@
-//! The clock that leader epochs follow.
+//! Derives a lower bound for Kafka leader epochs from the wall clock.
 
 use std::time::UNIX_EPOCH;
 

@@ -76,12 +76,12 @@ impl From<Code> for i16 {
 }
 
 impl Code {
-    /// Adds a message for the user.
+    /// Builds a [`Failure`] from this code and a message for the user.
     pub(crate) fn because(self, message: impl ToString) -> Failure {
         Failure { code: self, message: message.to_string(), records: Vec::new() }
     }
 
-    /// Counts the code in the metrics as the outcome for one partition, and returns it.
+    /// Counts the code in the partition error metric unless it is `None`, and returns it.
     pub(crate) fn counted(self) -> Code {
         if self != Code::None {
             METRICS.errors.get_or_create(&[("code", format!("{self:?}"))]).inc();
@@ -89,7 +89,7 @@ impl Code {
         self
     }
 
-    /// The code that reports this result.
+    /// Returns the error's code, or `Code::None` on success.
     pub(crate) fn of<T>(result: &Result<T, Failure>) -> Code {
         result.as_ref().err().map_or(Code::None, |failure| failure.code)
     }
@@ -108,7 +108,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// The message that reports this result.
+    /// Returns the error's message, or `None` on success.
     pub(crate) fn message_of<T>(result: &Result<T, Failure>) -> Option<&str> {
         result.as_ref().err().map(|failure| failure.message.as_str())
     }

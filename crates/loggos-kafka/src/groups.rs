@@ -46,9 +46,10 @@ use crate::error::Code;
 /// This gateway's coordinator for each shard.
 pub(crate) struct Groups {
     brokers: Arc<Brokers>,
-    /// Each shard, with the consensus group that holds its log.
+    /// Each shard, with the Paxos group that holds its log.
     shards: Vec<(GroupId, Shard)>,
-    /// No log is taken over before the first request, because a restore may still be writing it.
+    /// Set by the first consumer group request. Until then no shard's log is taken over, because a
+    /// restore may still be writing it.
     is_wanted: Arc<AtomicBool>,
 }
 
@@ -81,7 +82,7 @@ impl Groups {
         self.brokers.leader_of(self.shards[shard_of(group)].0)
     }
 
-    /// Lists the groups that this gateway coordinates. Clients ask every broker.
+    /// Lists the consumer groups that this gateway coordinates. Clients ask every broker.
     pub(crate) async fn list(&self) -> Result<Vec<(String, Header)>, Code> {
         self.is_wanted.store(true, Ordering::Relaxed);
         self.brokers.on_demand().await;

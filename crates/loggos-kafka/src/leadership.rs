@@ -1,9 +1,10 @@
-//! Leader epochs: one broker at a time appends to the partitions of a group.
+//! Leader epochs: one broker at a time appends to the partitions of a Paxos group.
 //!
 //! Each group has an empty log whose fence holds the current epoch and its broker. A broker takes
 //! over by raising that fence, and makes every append conditional on it. So when a paused broker
-//! wakes up, the requests that its clients have since retried elsewhere have no effect. It may take
-//! over again at once, and therefore also refuses the requests that it received before doing so.
+//! wakes up, the requests that its clients have since retried elsewhere have no effect. That broker
+//! may immediately begin a new epoch, so it also refuses requests that it received before the new
+//! epoch began.
 //!
 //! None of this depends on the brokers agreeing about who should lead. `brokers/epochs.rs` decides
 //! that in a gateway, and the simulator lets brokers compete.
@@ -24,10 +25,12 @@ use tokio::time::Instant;
 
 use self::newcomers::Newcomers;
 
-/// Long enough for a deposed broker to learn which one is named in its place.
+/// For this long after losing its epoch, a broker refuses batches without waiting for a new epoch.
+/// That gives it time to learn which broker has replaced it.
 const MOVE_TIME: Duration = Duration::from_secs(2);
 
-/// A broker's term as the leader of a group. Of two claims to one epoch, the higher id wins.
+/// A leader epoch and the broker that owns it. If two brokers claim the same epoch, the higher
+/// broker id wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub epoch: i32,
@@ -47,9 +50,11 @@ impl Claim {
 #[derive(Debug, Default)]
 struct State {
     latest: Option<Claim>,
-    /// The guard of this broker's epoch, and when that began.
+    /// While this broker leads: the fence condition for its appends, and the time at which its
+    /// epoch began.
     held: Option<(FenceGuard, Instant)>,
-    /// Another broker has led, and may have answered the retries of requests that are still here.
+    /// Whether another broker has been the leader. If so, requests still buffered here may already
+    /// have been retried there.
     has_rival: bool,
     deposed_at: Option<Instant>,
 }
@@ -62,7 +67,7 @@ impl State {
     }
 }
 
-/// Tracks a group's leader epoch for one broker, and whether that broker holds it.
+/// Tracks a Paxos group's Kafka leader epoch for one broker, and whether that broker owns it.
 #[derive(Debug)]
 pub struct Leadership {
     client: Client,
@@ -73,7 +78,7 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Creates the state of a `broker` that does not lead the group of `client` yet.
+    /// Creates the state of `broker` for the Paxos group of `client`. The broker does not lead yet.
     pub fn new(client: Client, group_count: u16, broker: i32) -> Leadership {
         let log_name = (0..u32::MAX)
             .map(|number| format!("{KAFKA_LEADERS_PREFIX}{number}"))
@@ -91,8 +96,9 @@ impl Leadership {
         self.state.borrow().held.is_some()
     }
 
-    /// Waits for this broker's next epoch, unless it has only just lost one. Its clients are then
-    /// moving to the successor, where new batches would overtake any that waited here.
+    /// Waits until this broker owns the epoch. Returns early if it lost one within [`MOVE_TIME`]:
+    /// its clients are then moving to the new leader, where newer batches would overtake any
+    /// waiting here.
     pub(crate) async fn wait_until_held(&self) {
         let is_settled = |state: &State| {
             state.held.is_some() || state.deposed_at.is_some_and(|at| at.elapsed() < MOVE_TIME)
@@ -100,13 +106,14 @@ impl Leadership {
         _ = self.state.subscribe().wait_for(is_settled).await;
     }
 
-    /// Waits until `broker` is known to have begun an epoch.
+    /// Waits until the latest known epoch belongs to `broker`.
     pub(crate) async fn wait_for_claim_of(&self, broker: i32) {
         let has_claimed = |state: &State| state.latest.is_some_and(|claim| claim.broker == broker);
         _ = self.state.subscribe().wait_for(has_claimed).await;
     }
 
-    /// Reads the latest claim, and returns the log that holds it.
+    /// Reads the current epoch from the cluster, and steps down if it is no longer this broker's.
+    /// Returns the log whose fence stores the epoch, if that log exists.
     pub(crate) async fn refresh(&self) -> Result<Option<LogId>, ClientError> {
         let found = self.client.find_log(&self.log_name, ReadLevel::ReadIndex).await?;
         let current = found.map(|log| FenceGuard::new(LogId(log.log), FenceToken(log.fence)));
@@ -140,8 +147,11 @@ impl Leadership {
         Ok(())
     }
 
-    /// Permits an append, if this broker believes that it leads. `received_at` is the time of a
-    /// request whose retry at another broker would not be recognised as a repetition.
+    /// Returns a permit to append if this broker believes that it leads.
+    ///
+    /// Pass `received_at` for a non-idempotent batch. If the batch arrived before this epoch began
+    /// and another broker has led, it is refused, because its retry may already have been appended
+    /// there.
     pub fn admit(self: &Arc<Self>, received_at: Option<Instant>) -> Option<Permit> {
         let State { held, has_rival, .. } = *self.state.borrow();
         let (guard, began_at) = held?;
@@ -154,7 +164,7 @@ impl Leadership {
     }
 }
 
-/// The right to append a batch for as long as one epoch lasts.
+/// Permission to append one batch. The append fails if the leader epoch has ended by then.
 #[derive(Debug)]
 pub struct Permit {
     leadership: Arc<Leadership>,
@@ -162,7 +172,8 @@ pub struct Permit {
 }
 
 impl Permit {
-    /// Like [`Client::queue_block`] on the partition's `log`.
+    /// Queues an append to `log` like [`Client::queue_block`], but conditional on the leader epoch.
+    /// The returned future yields the outcome.
     pub async fn queue(
         self,
         log: Client,

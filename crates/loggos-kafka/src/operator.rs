@@ -1,5 +1,5 @@
-//! Changes topics and offsets through the native protocol, so that the command line needs no
-//! Kafka port. The rules are those of the corresponding requests.
+//! Changes topics and offsets through the native protocol, so that the command line needs no Kafka
+//! port. Changes are validated like the corresponding Kafka requests.
 
 use std::error::Error;
 
@@ -12,20 +12,20 @@ use crate::groups::{Offset, OffsetsByTopic, seek};
 use crate::settings::{self, Edit, OF_TOPICS, Operation};
 use crate::topics::{self, Topic, Topics, new_topic};
 
-/// The errors are messages for the operator.
+/// The result of an operation. An error is a message to show to the operator.
 pub type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// The name of a setting and its new value. `None` restores the default.
 pub type NewSetting = (String, Option<String>);
 
-/// Where a group is to continue in each partition.
+/// The position at which a consumer group should resume in each partition.
 #[derive(Clone, Copy, Debug)]
 pub enum Destination {
     /// At the oldest record that is retained.
     Start,
     /// At the next record to be produced.
     End,
-    /// At this offset, which must be between the two.
+    /// At this offset, which must lie between the partition's start and end, inclusive.
     Offset(u64),
     /// At the first record with at least this timestamp, or else at the end.
     TimeMs(u64),
@@ -40,13 +40,13 @@ pub struct Move {
     pub partition: i32,
     /// The offset that was committed before, if any.
     pub from: Option<i64>,
-    /// The offset at which the group continues.
+    /// The new offset, at which the consumer group will resume.
     pub to: u64,
     #[serde(skip)]
     topic_id: u128,
 }
 
-/// Makes changes with the rights of an administrator.
+/// Changes topics and committed offsets with an administrator's permissions.
 #[derive(Debug)]
 pub struct Operator {
     client: Client,
@@ -65,7 +65,8 @@ fn edits(settings: &[NewSetting]) -> Vec<Edit> {
 
 #[allow(clippy::missing_errors_doc, reason = "every error is a message for the operator")]
 impl Operator {
-    /// `secret` is the token that the client presents.
+    /// Creates an operator. `secret` must be the one that `client` uses, and identifies the token
+    /// in the audit log.
     pub async fn new(client: &Client, secret: Option<&Secret>) -> Outcome<Operator> {
         let mut name = None;
         if let Some(secret) = secret {
@@ -124,8 +125,8 @@ impl Operator {
         Ok(())
     }
 
-    /// Computes a group's new offsets. If `names` is empty, it covers the topics in which the group
-    /// has offsets. If `indexes` is empty, it covers all their partitions.
+    /// Computes a consumer group's new offsets. If `names` is empty, it covers the topics in which
+    /// the group has offsets. If `indexes` is empty, it covers all their partitions.
     pub async fn plan_seek(
         &self,
         group: &str,
@@ -183,7 +184,7 @@ impl Operator {
         }
     }
 
-    /// Commits the planned offsets, unless the group has members.
+    /// Commits the offsets from [`Operator::plan_seek`]. Fails if the consumer group has members.
     pub async fn seek(&self, group: &str, moves: &[Move]) -> Outcome<()> {
         let mut offsets = OffsetsByTopic::new();
         for planned in moves {

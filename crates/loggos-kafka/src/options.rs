@@ -21,7 +21,7 @@ pub struct KafkaOptions {
     pub creates_topics: bool,
     /// The maximum number of concurrent client connections.
     pub connections_max: usize,
-    /// The limits for each access token without its own.
+    /// The default limits for access tokens that do not set their own.
     pub quota: Quota,
     /// How the gateway compresses the records that it appends.
     pub compression: Compression,
@@ -32,7 +32,8 @@ pub struct KafkaOptions {
 /// The TLS settings for a gateway's clients. TLS and plain text share one port.
 #[derive(Clone, Debug)]
 pub struct TlsOptions {
-    /// Must include the gateway's certificate, which should name its advertised host.
+    /// The certificates to use. They must include the gateway's own, which should be valid for its
+    /// advertised host.
     pub certificates: Certificates,
     /// Rejects clients that do not use TLS.
     pub is_required: bool,

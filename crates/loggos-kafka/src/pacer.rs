@@ -1,7 +1,8 @@
 //! Delays batches so that they stay within their quota, first come, first served.
 //!
-//! Nodes enforce quotas too, but by not reading. A batch that waits there times out with an unknown
-//! outcome, and its retry duplicates it. A batch that waits here can still be refused cleanly.
+//! Nodes enforce quotas too, but by not reading from the socket. A batch that waits at a node times
+//! out with an unknown outcome, and its retry duplicates it. A batch that waits in the gateway can
+//! still be refused cleanly.
 
 use std::time::Duration;
 
@@ -14,11 +15,11 @@ use tokio::time::{Instant, sleep_until};
 #[derive(Debug)]
 pub(crate) struct Pacer {
     created_at: Instant,
-    /// One for each group, one for all groups, or none without a limit.
+    /// Either one meter per Paxos group, or a single shared meter. Empty if there is no limit.
     meters: Vec<Mutex<Meter>>,
 }
 
-/// The right to send the next batch.
+/// Exclusive access to a meter, held until the next batch has been charged to it.
 pub(crate) struct Turn<'a> {
     created_at: Instant,
     meter: MutexGuard<'a, Meter>,
@@ -30,7 +31,8 @@ impl Pacer {
         Pacer { created_at: Instant::now(), meters: meters.collect() }
     }
 
-    /// Waits until the quota has covered all earlier batches. Returns `None` if there is no limit.
+    /// Locks the Paxos group's meter, and waits until usage is within the quota. Returns `None` if
+    /// there is no limit.
     pub(crate) async fn turn(&self, group: GroupId) -> Option<Turn<'_>> {
         let meter = self.meters[usize::from(group.0).checked_rem(self.meters.len())?].lock().await;
         let mut turn = Turn { created_at: self.created_at, meter };
@@ -43,7 +45,7 @@ impl Pacer {
 }
 
 impl Turn<'_> {
-    /// Charges `amount`. If that exceeds the quota, returns the time at which it will be covered.
+    /// Charges `amount` to the quota. If the quota is exceeded, returns the time to wait until.
     pub(crate) fn charge(&mut self, amount: usize) -> Option<Instant> {
         let now_ns = self.created_at.elapsed().as_nanos() as u64;
         Some(self.created_at + Duration::from_nanos(self.meter.charge(amount as u64, now_ns)?))

@@ -1,7 +1,7 @@
 //! Converts between Kafka's record batches and the contents of a log.
 //!
-//! A batch is stored as it was sent. Below feature level 7, or if the gateway compresses, it is
-//! translated into native records instead. Either way, each Kafka record takes one position.
+//! A batch is normally stored as it was sent. Below feature level 7, or if the gateway compresses,
+//! it is translated into native records instead. Either way, each Kafka record takes one position.
 
 mod batch;
 mod codecs;

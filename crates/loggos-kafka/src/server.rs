@@ -39,11 +39,11 @@ impl KafkaGateway {
         KafkaGateway::start_with_listeners(listener, Vec::new(), options)
     }
 
-    /// Also serves `more` listeners, each with its advertised host and port. A client is told the
-    /// address of each broker's listener with the same index as the one that it has connected to.
+    /// Like [`KafkaGateway::start`], but also serves the `more` listeners, each with its advertised
+    /// host and port. A client that connects to the nth listener receives the address of each
+    /// broker's nth listener.
     ///
-    /// # Errors
-    /// As for [`KafkaGateway::start`].
+    /// # Errors As for [`KafkaGateway::start`].
     pub fn start_with_listeners(
         first: TcpListener,
         more: Vec<(TcpListener, (String, u16))>,

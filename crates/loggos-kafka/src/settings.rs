@@ -12,7 +12,7 @@ fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// Returns the canonical form of a value, or else describes the valid ones.
+/// Validates a value and returns its canonical form. The error describes the valid values.
 fn parse(kind: Kind, text: &str) -> Result<String, String> {
     let integer = |min: i64, max: i64| match text.parse::<i64>() {
         Ok(number) if (min..=max).contains(&number) => Ok(number.to_string()),
@@ -55,7 +55,8 @@ pub(crate) struct Edit {
     pub value: Option<String>,
 }
 
-/// Applies edits of the `known` settings. Applying them twice gives the same result.
+/// Returns `settings` with `edits` applied. Fails if a setting is not in `known`, is edited twice,
+/// or gets an invalid value. Edits are idempotent, so callers may retry.
 pub(crate) fn edited(
     mut settings: Settings,
     known: &[Setting],

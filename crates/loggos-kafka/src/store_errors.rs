@@ -1,4 +1,5 @@
-//! Logs the errors of the tier's store, because the responses to reads have no field for a text.
+//! Logs object store errors, because Fetch and ListOffsets responses have no field for an error
+//! message.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -6,12 +7,13 @@ use std::time::{Duration, Instant};
 use loggos_client::ClientError;
 use loggos_client::tier::ReadError;
 
-/// The least time between two lines. Clients retry, and an outage affects many partitions.
+/// The minimum time between warnings. During an outage, retries on many partitions would flood the
+/// log.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 static LOGGED_AT: Mutex<Option<Instant>> = Mutex::new(None);
 
-/// Logs the error if the store has caused it, and returns it.
+/// Converts a read error. An object store error is also logged, at most once per [`INTERVAL`].
 pub(crate) fn report(error: ReadError) -> ClientError {
     if let ReadError::Store(error) = &error {
         let mut logged_at = LOGGED_AT.lock().unwrap_or_else(PoisonError::into_inner);

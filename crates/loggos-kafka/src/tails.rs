@@ -19,10 +19,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::options::KafkaOptions;
 
-/// The most long polls. This leaves a quarter of a node's limit to other clients.
+/// The maximum number of concurrent long polls. It leaves a quarter of a node's limit to other
+/// clients.
 const POLLS_MAX: usize = 12 * 1024;
 const POLL_TIME: Duration = Duration::from_secs(5);
-/// A poll that returns no more than this hands its records to the waiting fetches, and goes on.
+/// The size limit of a long poll's records, which are cached for the waiting fetches. Polling stops
+/// if more than this arrives at once.
 const POLLED_BYTES_MAX: usize = 8 << 10;
 /// A log that cannot be polled is looked up at this interval instead.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(200);
@@ -31,14 +33,14 @@ const FIRST_AGE_MAX: Duration = Duration::from_secs(1);
 /// Unused entries are dropped whenever the table reaches a multiple of this size.
 const ENTRIES_KEPT_MAX: usize = 64 * 1024;
 
-/// The positions that a log holds.
+/// A log's first position and tail, as known to the gateway.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Bounds {
     pub(crate) first: u64,
     pub(crate) tail: u64,
-    /// The expected size of a record.
+    /// The average record size at the last lookup, used to estimate the size of reads.
     pub(crate) record_bytes: usize,
-    /// If false, the real tail may be higher.
+    /// Whether `tail` is up to date. If false, the real tail may be higher.
     pub(crate) is_current: bool,
 }
 
@@ -50,8 +52,8 @@ struct Entry {
     polled: Option<Arc<StoredRead>>,
 }
 
-/// An entry, with a copy of what a fetch needs from an idle log. A fetch may name thousands of
-/// those, and reads the copy without taking the entry's lock.
+/// A log's cache entry, plus atomic copies of its bounds. A fetch may cover thousands of idle logs,
+/// and reads the copies to avoid locking each entry.
 #[derive(Debug, Default)]
 struct Shared {
     entry: watch::Sender<Entry>,
@@ -62,7 +64,7 @@ struct Shared {
     is_wanted: AtomicBool,
 }
 
-/// What the gateway knows about one log.
+/// A handle to the cached bounds of one log.
 #[derive(Clone, Debug)]
 pub(crate) struct Tail {
     pub(crate) log: LogId,
@@ -70,7 +72,8 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    /// Changes the entry, and wakes the waiting fetches if its tail has moved or is in doubt.
+    /// Changes the entry, and wakes the waiting fetches if its tail has moved or is no longer known
+    /// to be current.
     fn update<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> T {
         let mut result = None;
         self.shared.entry.send_if_modified(|entry| {
@@ -86,7 +89,8 @@ impl Tail {
         result.expect("the closure has run")
     }
 
-    /// Returns the cached bounds, if they suffice for a fetch from `offset`.
+    /// Returns the cached bounds if `offset` is the current tail, or lies within recently looked-up
+    /// bounds.
     pub(crate) fn cached(&self, offset: u64) -> Option<Bounds> {
         let Shared { entry, first, after_current_tail, is_wanted } = &*self.shared;
         is_wanted.store(true, Ordering::Relaxed);
@@ -99,7 +103,7 @@ impl Tail {
         ((bounds.first..bounds.tail).contains(&offset) && is_recent).then_some(bounds)
     }
 
-    /// Looks the bounds up linearizably.
+    /// Reads the log's bounds linearizably, and caches them. Fails if the log was deleted.
     pub(crate) async fn look_up(&self, client: &Client, name: &str) -> Result<Bounds, ClientError> {
         let found = client.find_log(name, ReadLevel::ReadIndex).await?;
         let Some(status) = found.filter(|status| status.log == self.log.0) else {
@@ -109,7 +113,8 @@ impl Tail {
         Ok(self.learn(&status))
     }
 
-    /// Takes the bounds from a status that was just read linearizably.
+    /// Updates the cache from `status`, which must come from a fresh linearizable read, and returns
+    /// the bounds.
     pub(crate) fn learn(&self, status: &LogStatus) -> Bounds {
         self.advance_to(status.tail);
         self.update(|entry| {
@@ -138,7 +143,9 @@ impl Tail {
             .filter(|read| (read.first.0, read.next.0) == (offset, entry.bounds.tail))
     }
 
-    /// Polls until the log grows quickly, or no fetch needs it any more.
+    /// Keeps the cached tail current with long polls. Stops when a reply exceeds
+    /// [`POLLED_BYTES_MAX`] or does not reach the tail, or when no fetch has used the entry during
+    /// a whole poll.
     async fn poll(&self, client: &Client, mut from: Position) -> Result<(), ClientError> {
         let mut options = ReadOptions {
             bytes_max: POLLED_BYTES_MAX as u32,
@@ -150,7 +157,8 @@ impl Tail {
             let read = client.read_stored(from, options).await?;
             let (has_records, goes_on) =
                 (read.next > from, read.next >= read.tail && read.bytes <= POLLED_BYTES_MAX);
-            // New records show that the node is in touch with its quorum.
+            // New records show that the node is in contact with its quorum, so the next poll can be
+            // a local read.
             options.level = if has_records { ReadLevel::Local } else { ReadLevel::ReadIndex };
             from = read.next;
             self.update(|entry| {
@@ -167,7 +175,7 @@ impl Tail {
 
 #[derive(Debug)]
 pub(crate) struct Tails {
-    /// Has its own connection, because its requests stay pending for a long time.
+    /// A dedicated client for long polls, which stay pending for a long time.
     client: Client,
     entries: Mutex<FxHashMap<LogId, Arc<Shared>>>,
     polls: Arc<Semaphore>,
@@ -202,8 +210,8 @@ impl Tails {
         _ = changes.wait_for(|entry| entry.bounds.tail > seen || !entry.bounds.is_current).await;
     }
 
-    /// Starts a long poll if the log still ends at `seen` and has none. Returns false if there are
-    /// too many polls for that.
+    /// Starts a long poll if none is running and the cached tail is still `seen`. Returns false if
+    /// a poll is needed but [`POLLS_MAX`] are already running.
     pub(crate) fn watch(&self, tail: &Tail, seen: u64) -> bool {
         let permit = self.polls.clone().try_acquire_owned();
         tail.shared.is_wanted.store(true, Ordering::Relaxed);
@@ -217,7 +225,8 @@ impl Tails {
             let (tail, client) = (tail.clone(), self.client.of_log(tail.log));
             tokio::spawn(async move {
                 METRICS.watched_partitions.inc();
-                // Fetches find and report the error when they look the log up.
+                // Only back off on an error. The waiting fetches then look the log up and report
+                // the error themselves.
                 if tail.poll(&client, Position(seen)).await.is_err() {
                     sleep(LOOKUP_INTERVAL).await;
                 }

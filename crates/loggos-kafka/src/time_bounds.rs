@@ -1,7 +1,7 @@
 //! Remembers the highest timestamp of the consecutive records that this gateway has appended to
 //! each partition. Every new batch stores that bound, which serves as the partition's time index.
 //!
-//! A bound covers only acknowledged appends, so it is true whoever else writes to the log.
+//! A bound covers only acknowledged appends, so it stays valid even if the log has other writers.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,8 +9,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use loggos_protocol::LogId;
 use loggos_protocol::kafka::TimeBound;
 
-/// Acknowledgements may be handled out of order. Once this many wait behind a gap, the gap is taken
-/// for the records of another writer, and a new bound begins behind it.
+/// The maximum number of out-of-order acknowledgements to buffer after a gap in the offsets. Beyond
+/// that, the gap is assumed to hold another writer's records, and a new bound starts after it.
 const EARLY_MAX: usize = 16;
 /// Once this many logs are tracked, all bounds are discarded.
 const LOGS_MAX: usize = 256 * 1024;
@@ -18,7 +18,7 @@ const LOGS_MAX: usize = 256 * 1024;
 #[derive(Debug)]
 struct Partition {
     bound: TimeBound,
-    /// The appends beyond the bound, by their first offsets.
+    /// Acknowledged appends that are not yet contiguous with `bound`, keyed by first offset.
     early: BTreeMap<u64, TimeBound>,
 }
 

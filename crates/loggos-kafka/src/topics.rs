@@ -1,7 +1,8 @@
 //! The catalog of topics, and each gateway's cache of it.
 //!
-//! A cached topic may have been deleted a moment ago. That is safe, because its logs go with it
-//! and their ids are never reused. A topic is reported missing only after a linearizable read.
+//! A cached topic may have been deleted a moment ago. That is safe, because its logs are deleted
+//! with it and their ids are never reused. A topic is reported missing only after a linearizable
+//! read.
 
 mod names;
 mod reconciler;
@@ -32,7 +33,7 @@ const SETTINGS_LOG: &str = "loggos/kafka/broker-settings";
 /// The most topics that one request works on at a time.
 pub(crate) const TOPICS_AT_ONCE: usize = 16;
 
-/// A topic that is yet to be created.
+/// Builds the catalog entry for a new topic, with a random id and no logs yet.
 pub(crate) fn new_topic(name: &str, partitions: i32) -> Topic {
     Topic {
         name: name.to_owned(),
@@ -50,7 +51,8 @@ pub(crate) fn new_topic(name: &str, partitions: i32) -> Topic {
     }
 }
 
-/// How batches are to be compressed, unless that is left to the producers.
+/// Returns the codec and level that the topic's `compression.type` requires, or `None` to keep the
+/// producer's.
 pub(crate) fn encoding(topic: &Topic) -> Option<Encoding> {
     let (codec, level) = match topic.setting(&settings::COMPRESSION_TYPE) {
         "uncompressed" => (Codec::None, None),
@@ -63,10 +65,10 @@ pub(crate) fn encoding(topic: &Topic) -> Option<Encoding> {
     Some(Encoding { codec, level: level.and_then(|level| topic.setting(level).parse().ok()) })
 }
 
-/// The partitions whose topics have a local retention of their own, which a new tier must respect.
+/// Returns the log and local retention of each partition whose topic sets one. Newly enabled tiered
+/// storage must respect these.
 ///
-/// # Errors
-/// If the cluster is unavailable.
+/// # Errors If the cluster is unavailable.
 pub async fn local_retentions(
     client: &Client,
 ) -> Result<Vec<(LogId, LocalRetention)>, ClientError> {
@@ -80,10 +82,9 @@ pub async fn local_retentions(
     Ok(found)
 }
 
-/// The retention that its topic's settings give to each partition, by the name of its log.
+/// Returns each partition's retention according to its topic's settings, keyed by log name.
 ///
-/// # Errors
-/// If the cluster is unavailable.
+/// # Errors If the cluster is unavailable.
 pub async fn retentions(client: &Client) -> Result<BTreeMap<String, Retention>, ClientError> {
     let topics = read_all(client).await?;
     Ok(topics
@@ -98,9 +99,9 @@ pub(crate) struct Topics {
     catalog: Table<Topic>,
     /// The settings of each broker, by its id. The empty key holds those for all brokers.
     pub broker_settings: Table<Settings>,
-    /// The names of topics by their ids, and the rows that they were taken from.
+    /// An index from topic id to name, and the catalog rows from which it was built.
     names: Mutex<(HashMap<u128, String>, Rows<Topic>)>,
-    /// Set once the catalog has been read, and restored topics have found their logs.
+    /// Set after the first successful [`Topics::read`], even if the catalog was empty.
     loaded: OnceCell<()>,
     /// Set once a non-empty catalog has been read, and the log ids of its restored topics have been
     /// updated.
@@ -109,7 +110,7 @@ pub(crate) struct Topics {
 }
 
 impl Topics {
-    /// A cache that only its own reads bring up to date.
+    /// Creates a cache without a background task, so only explicit reads update it.
     pub(crate) fn new(client: Client) -> Topics {
         let catalog = Table::new(client.clone(), CATALOG_LOG);
         let (names, loaded, bound, first_use) = Default::default();
@@ -117,7 +118,8 @@ impl Topics {
         Topics { client, catalog, broker_settings, names, loaded, bound, first_use }
     }
 
-    /// Follows the catalog in the background, from the first lookup on.
+    /// Creates a cache with a background task that, after the first lookup, follows the catalog and
+    /// finishes abandoned changes.
     pub(crate) fn start(client: Client) -> Arc<Topics> {
         let topics = Arc::new(Topics::new(client));
         let own = topics.clone();
@@ -136,7 +138,7 @@ impl Topics {
         }
     }
 
-    /// Finishes the change that a topic's entry describes.
+    /// Creates, updates or deletes a topic's logs until they match its catalog entry.
     pub(crate) async fn settle(&self, name: &str) -> Result<(), ClientError> {
         self.reconciler().settle(name).await
     }
@@ -150,7 +152,7 @@ impl Topics {
         self.broker_settings.read().await.map(|_| self.reconciler().defaults())
     }
 
-    /// Passes a change of those settings on to all topics.
+    /// Applies the current cluster-wide default settings to all topics.
     pub(crate) async fn apply_defaults(&self) -> Result<(), ClientError> {
         for names in Vec::from_iter(self.read().await?.keys()).chunks(TOPICS_AT_ONCE) {
             try_join_all(names.iter().map(|name| self.settle(name))).await?;
@@ -158,8 +160,8 @@ impl Topics {
         Ok(())
     }
 
-    /// Writes a topic's entry and brings its logs in line. Returns `false` if another request has
-    /// changed the entry since `rows` were read.
+    /// Writes a topic's catalog entry, and updates its logs to match. Returns `false` if another
+    /// request has changed the entry since `rows` were read.
     pub(crate) async fn write(
         &self,
         rows: &Rows<Topic>,
@@ -173,10 +175,10 @@ impl Topics {
         Ok(is_written)
     }
 
-    /// A linearizable read of all entries, including those of unfinished changes.
+    /// Reads all catalog entries linearizably, including topics with an unfinished change.
     pub(crate) async fn read(&self) -> Result<Rows<Topic>, ClientError> {
         self.first_use.notify_one();
-        // An empty catalog may yet be restored to.
+        // Leave `bound` unset while the catalog is empty, because a restore may still fill it.
         if !self.catalog.read().await?.is_empty() {
             self.bound.get_or_try_init(|| self.bind_restored()).await?;
         }
@@ -193,12 +195,12 @@ impl Topics {
         Ok(())
     }
 
-    /// Brings every change that has ended before this call into the cache.
+    /// Updates the cache with every change that completed before this call.
     pub(crate) async fn refresh(&self) -> Result<(), ClientError> {
         Box::pin(self.read()).await.map(drop)
     }
 
-    /// Whether the cache has ever been complete.
+    /// Whether the catalog has been read successfully at least once.
     pub(crate) fn is_loaded(&self) -> bool {
         self.loaded.initialized()
     }
@@ -222,7 +224,8 @@ impl Topics {
         live_topics(&self.catalog.cached())
     }
 
-    /// Finds a partition, in the cache if it is there.
+    /// Returns a partition's topic and log. A cache miss refreshes the catalog, at most once per
+    /// request.
     pub(crate) async fn partition(
         &self,
         name: &str,

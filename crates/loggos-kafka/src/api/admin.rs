@@ -13,11 +13,13 @@ use crate::wire::Writer;
 
 /// The most topics or other resources that one request may change.
 const CHANGES_MAX: usize = 10_000;
-/// Replaces the request's own timeout, which clients often set to zero. A change that has reached
-/// the catalog by then is finished in the background.
+/// The time limit for all changes of a request. The request's own timeout is ignored, because
+/// clients often set it to zero. After a timeout, changes that are already in the topic catalog are
+/// finished in the background.
 const TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Returns one result for each distinct key, in order. A key that is repeated fails.
+/// Runs `change` on each item, and returns one result per distinct key, in request order. A key
+/// that occurs more than once gets an error instead.
 pub(super) async fn change_each<'a, K: Eq + Hash, V, T, F: Future<Output = Result<T, Failure>>>(
     items: &'a [(K, V)],
     change: impl Fn(&'a K, &'a V) -> F,

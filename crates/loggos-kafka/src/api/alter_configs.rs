@@ -23,7 +23,7 @@ pub(super) struct Alter<const IS_INCREMENTAL: bool> {
     is_dry_run: bool,
 }
 
-/// Reads a list of names with their new values.
+/// Reads a list of setting names and values as `Set` edits.
 pub(super) fn read_values(input: &mut Reader) -> Decoded<Vec<Edit>> {
     input.structs(|input| {
         let (name, value) = (input.string()?, input.nullable_string()?);

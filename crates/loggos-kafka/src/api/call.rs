@@ -3,7 +3,7 @@
 use crate::caller::Caller;
 use crate::wire::{Decoded, Reader, Writer};
 
-/// A request, without its header and its final tags.
+/// A decoded request body that can be served.
 pub(crate) trait Call: Sized {
     fn decode(input: &mut Reader) -> Decoded<Self>;
 

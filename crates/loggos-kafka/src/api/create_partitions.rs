@@ -59,7 +59,8 @@ impl Call for CreatePartitions {
         let results = change_each(&self.topics, |name, growth| {
             let mut is_retry = false;
             changes.alter("create-partitions", name, move |topic| {
-                // The first attempt may have succeeded just before another change.
+                // On a retry, the earlier attempt may have succeeded and only looked like a
+                // conflict because another change followed it.
                 let is_done = is_retry && topic.partitions == growth.partitions;
                 is_retry = true;
                 if is_done { Ok(()) } else { growth.apply(topic, cluster) }

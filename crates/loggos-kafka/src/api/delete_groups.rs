@@ -1,4 +1,4 @@
-//! DeleteGroups: deletes groups that have no members, with their offsets.
+//! DeleteGroups: deletes consumer groups that have no members, with their offsets.
 
 use super::call::Call;
 use super::group_requests::{audited_shard, code_of, read_group_names};

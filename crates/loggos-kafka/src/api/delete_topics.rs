@@ -8,7 +8,7 @@ use crate::caller::Caller;
 use crate::error::Code;
 use crate::wire::{Decoded, Reader, Writer};
 
-/// A name and an id, of which exactly one must be given. The id 0 stands for none.
+/// A topic's name and id, of which exactly one must be given. An id of 0 means no id.
 type Reference = (Option<String>, u128);
 
 #[derive(Debug)]

@@ -24,7 +24,7 @@ const TOPIC: i8 = 2;
 const GROUP: i8 = 3;
 const CLUSTER: i8 = 4;
 
-/// Asks for all patterns that apply to a name.
+/// The filter pattern type that selects every ACL pattern which applies to the given name.
 const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
@@ -37,8 +37,8 @@ struct Pattern {
 }
 
 impl Pattern {
-    /// Translates a token's pattern of log names into a pattern of topics or of groups, depending
-    /// on `resource`. Returns `None` if it covers no resource of that type.
+    /// Translates a token's pattern of log names into a pattern of topics or of consumer groups,
+    /// depending on `resource`. Returns `None` if it covers no resource of that type.
     fn of(resource: i8, logs: &str) -> Option<Pattern> {
         let root = if resource == TOPIC { "kafka/".to_owned() } else { scope_name("") };
         let (name, kind) = match logs.strip_suffix('*') {
@@ -60,7 +60,7 @@ impl Pattern {
     }
 }
 
-/// Each pattern of a token, with the set of operations that it allows.
+/// Returns the ACL patterns that a token covers, each with a bit mask of the allowed operations.
 fn grants(token: &Token) -> Vec<(Pattern, i32)> {
     if token.has(Action::Admin) {
         let all = |(resource, name): (_, &str)| {
@@ -79,7 +79,7 @@ fn grants(token: &Token) -> Vec<(Pattern, i32)> {
 /// The principals and operations that are allowed on each pattern.
 type Rules = BTreeMap<Pattern, BTreeSet<(String, i8)>>;
 
-/// A filter for rules. `None` matches every text.
+/// The request, which is a filter on ACL rules. A field that is `None` matches any value.
 pub(super) struct DescribeAcls {
     resource: i8,
     name: Option<String>,

@@ -33,9 +33,9 @@ enum Source {
 pub(super) struct Entry {
     name: &'static str,
     kind: Kind,
-    /// The value that applies, followed by those that it overrides.
+    /// The effective value, followed by the values that it overrides.
     values: Vec<(String, Source)>,
-    /// The name of the broker setting that provides its default.
+    /// The name of the broker setting that provides this setting's default.
     inherited_name: &'static str,
 }
 
@@ -63,7 +63,7 @@ impl Entry {
         self.values[0].1
     }
 
-    /// Writes the fields that CreateTopics returns too.
+    /// Writes the fields that the DescribeConfigs and CreateTopics responses have in common.
     pub(super) fn write_summary(&self, out: &mut Writer) {
         let (is_read_only, is_sensitive) = (self.source() == Source::Static, false);
         out.string(self.name);

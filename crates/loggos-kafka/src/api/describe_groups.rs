@@ -1,4 +1,4 @@
-//! DescribeGroups: returns the state and the members of groups.
+//! DescribeGroups: returns the state and the members of consumer groups.
 
 use super::call::Call;
 use super::group_requests::{read_group_names, shard};
@@ -42,7 +42,8 @@ impl Call for DescribeGroups {
     }
 }
 
-/// The assignor, the subscriptions and the assignments are valid only in a stable group.
+/// Writes a consumer group's protocol and members. The assignor, subscriptions and assignments are
+/// left empty unless the group is stable.
 fn write_description(out: &mut Writer, Description { header, members }: Description) {
     let is_stable = header.state == State::Stable;
     out.string(&header.protocol_type);

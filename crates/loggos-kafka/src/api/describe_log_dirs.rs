@@ -12,7 +12,7 @@ use crate::error::Code;
 use crate::topics::log_name;
 use crate::wire::{Decoded, Reader, Writer};
 
-/// Stands for the data directory, whose path a gateway does not know.
+/// A placeholder for the data directory, whose real path the gateway does not know.
 const DIRECTORY: &str = "/loggos";
 
 /// For each topic, the index of each partition and a value.

@@ -1,4 +1,5 @@
-//! DescribeQuorum: reports group 0 in place of Kafka's metadata quorum. Its offsets are slots.
+//! DescribeQuorum: reports Paxos group 0 in place of Kafka's metadata quorum. Its offsets are
+//! slots.
 
 use std::time::UNIX_EPOCH;
 
@@ -18,7 +19,8 @@ pub(super) struct DescribeQuorum {
     names_metadata_partition: bool,
 }
 
-/// Only the leader knows how far the other members are.
+/// Returns the status of the leader of Paxos group 0. Only the leader knows the other members'
+/// progress.
 async fn leader_status(caller: &Caller) -> Result<NodeStatus, ClientError> {
     let status = caller.app.client.status().await?;
     match status.leader {

@@ -10,11 +10,11 @@ use crate::caller::Caller;
 use crate::error::Code;
 use crate::wire::{Decoded, Reader, Writer};
 
-/// The same as Kafka's default.
+/// The maximum number of partitions per response, equal to Kafka's default.
 const PAGE_PARTITIONS_MAX: i32 = 2000;
 
 pub(super) struct DescribeTopicPartitions {
-    /// Empty asks for all topics.
+    /// The topics to describe. An empty set means all topics.
     names: BTreeSet<String>,
     partitions_max: usize,
     /// The topic and the partition with which the page begins.
@@ -72,8 +72,8 @@ impl Call for DescribeTopicPartitions {
 
 fn write_partition(out: &mut Writer, set: ReplicaSet) {
     set.write(out, 0);
-    out.empty_array(); // The replicas that may lead although they are not in sync.
-    out.empty_array(); // The last known ones of that kind.
+    out.empty_array(); // Eligible leader replicas.
+    out.empty_array(); // Last known eligible leader replicas.
     out.array(set.offline, Writer::i32);
 }
 

@@ -1,5 +1,6 @@
-//! ElectLeaders. A group elects its own leader, and returns to its preferred one by itself, so the
-//! request starts no election. It only reports whether each partition has the requested leader.
+//! ElectLeaders: only reports whether each partition has the requested leader. It starts no
+//! election, because each Paxos group elects its leader and returns to its preferred leader
+//! automatically.
 
 use super::admin::write_result;
 use super::call::Call;

@@ -21,16 +21,17 @@ use crate::caller::Caller;
 use crate::error::Code;
 use crate::wire::{Decoded, Reader, Writer};
 
-/// The most bytes of records in a response. A single batch is sent whatever the limits are.
+/// The maximum size of the records in a response. The first batch may exceed it.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// The size limit of a response falls as low as this when unsent responses use up the memory. A
-/// socket's buffer accepts this much even if the client is not reading.
+/// The lowest value to which memory pressure reduces a response's size limit. A socket buffer
+/// accepts this much even if the client is not reading.
 const RESPONSE_BYTES_MIN: usize = 16 << 10;
-/// The most concurrent lookups of one fetch. Concurrent ones share a round trip to the quorum.
+/// The maximum number of concurrent lookups of partition bounds per fetch. Concurrent lookups share
+/// a round trip to the quorum.
 const LOOKUPS_MAX: usize = 256;
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// A fetch that has records, but fewer than its minimum, reads them again after this pause,
-/// which doubles each time.
+/// The initial delay before a fetch reads again after finding some records, but less than
+/// `bytes_min`. The delay doubles each time.
 const REREAD_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Fetch {
@@ -38,7 +39,7 @@ pub(crate) struct Fetch {
     bytes_min: usize,
     bytes_max: usize,
     is_incremental: bool,
-    /// Each topic, and how many of the partitions belong to it.
+    /// Each topic, with the number of consecutive entries in `partitions` that belong to it.
     topics: Vec<(TopicKey, usize)>,
     partitions: Vec<Partition>,
 }
@@ -67,7 +68,8 @@ impl Fetch {
         Ok(Fetch { wait, bytes_min, bytes_max, is_incremental, topics, partitions })
     }
 
-    /// Writes the response, and returns the memory that it holds.
+    /// Reads the partitions, waiting for records if necessary, and writes the response. Returns the
+    /// memory reservation to hold until the response is sent.
     pub(crate) async fn serve(
         mut self,
         caller: &Caller,
@@ -93,7 +95,8 @@ impl Fetch {
                 previous = Some(&*partition);
             }
         }
-        // An empty response keeps a throttled consumer from timing out.
+        // Wait for the read quota only until the deadline. Then respond without records, so that a
+        // throttled consumer does not time out.
         let paid = timeout_at(deadline, caller.account.charge(Usage::ReadBytes, 0));
         if paid.await.is_err() {
             self.bytes_max = 0;
@@ -151,8 +154,8 @@ impl Fetch {
             if lookups.len() == LOOKUPS_MAX {
                 is_available &= lookups.next().await == Some(true);
             }
-            // Skip this if the cluster is unavailable, or each lookup would wait for its own
-            // timeout.
+            // Once the cluster is unavailable, fail the remaining partitions instead of letting
+            // each lookup time out.
             if is_available {
                 lookups.push(partition.look_up_bounds(caller));
             } else {

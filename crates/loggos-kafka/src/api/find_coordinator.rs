@@ -1,4 +1,4 @@
-//! FindCoordinator: names the gateway that coordinates a group.
+//! FindCoordinator: returns the gateway that coordinates a consumer group.
 
 use super::admin::write_result;
 use super::call::Call;
@@ -13,7 +13,7 @@ const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
 pub(super) struct FindCoordinator {
-    /// Exactly one before version 4.
+    /// The consumer groups or transactional ids to look up. Exactly one before version 4.
     keys: Vec<String>,
     key_type: i8,
 }
@@ -27,7 +27,7 @@ impl FindCoordinator {
                 let broker = caller.app.groups.coordinator(key);
                 broker.ok_or_else(|| Code::CoordinatorNotAvailable.because("no leader is known"))
             }
-            // Clients retry most other codes for ever.
+            // Clients treat this code as fatal, whereas they retry most others for ever.
             TRANSACTION => Err(Code::TransactionalIdAuthorizationFailed
                 .because("Loggos does not support transactions")),
             other => Err(Code::InvalidRequest.because(format!("unknown key type {other}"))),

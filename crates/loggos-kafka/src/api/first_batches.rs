@@ -1,9 +1,9 @@
 //! Keeps a producer's first batch for a partition ahead of its later ones.
 //!
-//! Below feature level 7, a log accepts any sequence from a producer that it does not know. At any
-//! level, it does so for a producer that seems to have been forgotten. If the first batch failed
-//! while a pipelined second one succeeded, the retry of the first could never be appended in its
-//! place. So the second batch waits for the outcome of the first.
+//! Below feature level 7, a log accepts any sequence from a producer that it does not know. Higher
+//! levels do so only if the log seems to have lost the producer's state. If the first batch failed
+//! while a pipelined second one succeeded, the retry of the first could never be appended in order.
+//! So the second batch waits for the outcome of the first.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -13,15 +13,15 @@ use tokio::sync::watch;
 
 use crate::error::{Code, Failure};
 
-/// The most partitions and producers that a connection remembers.
+/// The maximum number of (partition, producer) pairs that a connection tracks.
 const ENTRIES_MAX: usize = 16 * 1024;
 
-/// Sending `true` lets a producer's later batches proceed. Dropping the sender without that means
-/// that the first batch has failed.
+/// Reports the outcome of a first batch. Sending `true` lets the producer's later batches proceed.
+/// Dropping the sender without sending `true` signals failure.
 pub(super) type Verdict = watch::Sender<bool>;
 
-/// The first batches on one connection. A client that reconnects starts again with its oldest
-/// unacknowledged batch.
+/// Tracks each producer's first batch per partition on one connection. Per-connection state
+/// suffices, because a client that reconnects resends its oldest unacknowledged batch first.
 #[derive(Debug, Default)]
 pub(crate) struct FirstBatches {
     /// The sequence and verdict of each first batch, or `None` once later batches may proceed. The

@@ -1,4 +1,4 @@
-//! What the requests about consumer groups have in common: fields and access checks.
+//! Field decoders and access checks that the consumer group requests share.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::groups::{Claim, Identity, Partitions, Shard, scope_name};
 use crate::topics::{Topic, log_name};
 use crate::wire::{Decoded, Malformed, Reader};
 
-/// The most groups in one request. Each costs a round trip to a quorum.
+/// The maximum number of consumer groups per request. Each costs a round trip to a quorum.
 const GROUPS_MAX: usize = 10_000;
 
 /// Reads a member id, and the instance id that follows it from version `instance_since` on.
@@ -31,7 +31,8 @@ pub(super) fn read_group_names(input: &mut Reader) -> Decoded<Vec<String>> {
     distinct_groups(input.array(Reader::string)?, |name| name)
 }
 
-/// Drops repeated groups, which could multiply the size of the response.
+/// Removes duplicate consumer groups, which could multiply the size of the response. Fails if more
+/// than [`GROUPS_MAX`] remain.
 pub(super) fn distinct_groups<T>(mut groups: Vec<T>, name: fn(&T) -> &str) -> Decoded<Vec<T>> {
     let mut seen = BTreeSet::new();
     groups.retain(|group| seen.insert(name(group).to_owned()));
@@ -49,13 +50,14 @@ pub(super) fn code_of<T>(result: &Result<T, Code>) -> Code {
     *result.as_ref().err().unwrap_or(&Code::None)
 }
 
-/// The group's shard, if the caller may use the group.
+/// Returns the shard that stores a consumer group, or an error if the caller may not use the group.
 pub(super) fn shard<'a>(caller: &'a Caller, group: &str) -> Result<&'a Shard, Code> {
     let is_permitted = caller.permits(Action::Read, &scope_name(group));
     is_permitted.then(|| caller.app.groups.shard(group)).ok_or(Code::GroupAuthorizationFailed)
 }
 
-/// Like [`shard`], for a deletion. That needs more rights, and is audited before it happens.
+/// Like [`shard`], but for deletions: requires the `manage` permission, and first records `action`
+/// in the audit log.
 pub(super) async fn audited_shard<'a>(
     caller: &'a Caller,
     action: &str,
@@ -74,7 +76,7 @@ pub(super) async fn refresh_topics(caller: &Caller) -> Result<(), Code> {
     caller.app.topics.refresh().await.or(Err(Code::CoordinatorLoadInProgress))
 }
 
-/// The caller's view of a topic whose offsets it wants to change.
+/// Checks the caller's access to a topic whose committed offsets it wants to change.
 pub(super) struct TopicAccess<'a> {
     caller: &'a Caller,
     name: &'a str,

@@ -1,4 +1,4 @@
-//! Heartbeat: keeps a member in its group, and tells it when to join again.
+//! Heartbeat: keeps a consumer group member's session alive, and notifies it of a rebalance.
 
 use super::call::Call;
 use super::group_requests::{code_of, read_claim, shard};

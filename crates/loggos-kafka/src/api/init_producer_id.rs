@@ -25,7 +25,7 @@ impl InitProducerId {
             tracing::warn!(%error, "idempotent Kafka producers have to wait");
             Code::CoordinatorLoadInProgress
         })?;
-        // A counter would give the same ids out again after a restore.
+        // Use a random id, because a counter would reissue old ids after a restore.
         let random = generate(&SystemRandom::new()).or(Err(Code::UnknownServerError))?;
         Ok(i64::from_le_bytes(random.expose()) & i64::MAX)
     }

@@ -1,4 +1,4 @@
-//! JoinGroup: waits for a group's next generation.
+//! JoinGroup: waits for a consumer group's next generation.
 
 use std::time::Duration;
 
@@ -18,9 +18,12 @@ fn read_timeout(input: &mut Reader) -> Decoded<Option<Duration>> {
     Ok(input.i32()?.try_into().ok().map(Duration::from_millis))
 }
 
-/// A static leader that has restarted is normally not told that it leads, so that it computes no
-/// assignment. But then nobody watches the topics for new partitions. Newer clients can be told to
-/// lead and yet skip the assignment (KIP-814). Returns whether `joined` was changed to say so.
+/// Rewrites `joined` to show a restarted static member that it is still the consumer group's
+/// leader. Returns whether `joined` was changed.
+///
+/// The coordinator's reply hides the leadership so that the member computes no new assignment, but
+/// then no member watches the topics for new partitions. Newer clients can lead and still skip the
+/// assignment (KIP-814).
 async fn reinstate_leader(shard: &Shard, group: &str, joined: &mut Joined) -> Result<bool, Code> {
     let Joined::Generation { header, member, members } = joined else { return Ok(false) };
     if header.leader == *member {

@@ -1,4 +1,4 @@
-//! LeaveGroup: removes members without waiting for their sessions to expire.
+//! LeaveGroup: removes consumer group members without waiting for their sessions to expire.
 
 use super::call::Call;
 use super::group_requests::{code_of, read_identity, shard};
@@ -6,7 +6,7 @@ use crate::caller::Caller;
 use crate::groups::Identity;
 use crate::wire::{Decoded, Reader, Writer};
 
-/// From this version on, a request names several members.
+/// The first version in which one request can remove several members.
 const BATCHED: i16 = 3;
 
 pub(super) struct LeaveGroup {

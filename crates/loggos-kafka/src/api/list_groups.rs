@@ -1,4 +1,4 @@
-//! ListGroups: lists the groups that this gateway coordinates and the caller may use.
+//! ListGroups: lists the consumer groups that this gateway coordinates and the caller may use.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::group_requests::{code_of, shard};
 use crate::caller::Caller;
 use crate::wire::{Decoded, Reader, Writer};
 
-/// The only protocol that groups can have.
+/// The only protocol that consumer groups can have.
 const GROUP_TYPE: &str = "classic";
 
 pub(super) struct ListGroups {

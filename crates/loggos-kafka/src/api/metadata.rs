@@ -21,7 +21,8 @@ use crate::wire::{Decoded, Reader, Writer};
 const CREATION_TIME_MAX: Duration = Duration::from_secs(3);
 /// The most topics that one request creates. Clients ask again for the others.
 const CREATIONS_MAX: usize = 1000;
-/// These are never created on demand. An empty one would tell a monitor that there are no groups.
+/// Kafka's internal topics are never auto-created. Monitoring tools would conclude from an empty
+/// `__consumer_offsets` that there are no consumer groups.
 const KAFKA_INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 
 /// The versions that report the permitted operations on the cluster.
@@ -36,7 +37,7 @@ fn read_key(input: &mut Reader) -> Decoded<TopicKey> {
 
 #[derive(Debug)]
 pub(super) struct Metadata {
-    /// `None` asks for all topics.
+    /// The requested topics, or `None` for all topics.
     keys: Option<Vec<TopicKey>>,
     may_create: bool,
     wants_cluster_operations: bool,
@@ -66,8 +67,8 @@ impl Call for Metadata {
         }
         caller.app.brokers.wait_for_claims().await;
         let cluster = caller.app.brokers.cluster().await;
-        // An empty list would wrongly say that no topics exist. Clients retry instead if the list
-        // of brokers is empty too.
+        // Until the catalog is loaded, an empty topic list would be misleading. Send an empty
+        // broker list too, which makes clients retry.
         let knows_nothing = found.is_empty() && !caller.app.topics.is_loaded();
         out.since(3, Writer::throttle_time);
         write_brokers(out, if knows_nothing { &[] } else { &cluster.brokers }, caller.listener, 1);
@@ -77,7 +78,7 @@ impl Call for Metadata {
             let (code, name, id) = identify(key, topic);
             out.i16(code);
             out.nullable_string(name);
-            // librdkafka accepts that a topic has fewer partitions only if its id has changed.
+            // librdkafka needs the id to accept that a re-created topic has fewer partitions.
             out.since(10, |out| out.uuid(id));
             let is_internal = false;
             out.since(1, |out| out.bool(is_internal));

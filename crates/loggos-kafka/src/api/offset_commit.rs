@@ -1,4 +1,4 @@
-//! OffsetCommit: stores a group's offsets, and replies once they are durable.
+//! OffsetCommit: stores a consumer group's offsets, and replies once they are durable.
 
 use super::call::Call;
 use super::group_requests::{TopicAccess, code_of, read_claim, refresh_topics, shard};

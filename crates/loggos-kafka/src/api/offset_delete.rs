@@ -1,4 +1,4 @@
-//! OffsetDelete: deletes a group's offsets in topics that it no longer subscribes to.
+//! OffsetDelete: deletes a consumer group's offsets in topics that it no longer subscribes to.
 
 use super::call::Call;
 use super::group_requests::{TopicAccess, audited_shard, code_of, merge, refresh_topics};

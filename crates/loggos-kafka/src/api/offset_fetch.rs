@@ -1,6 +1,7 @@
-//! OffsetFetch: returns the committed offsets of groups.
+//! OffsetFetch: returns the committed offsets of consumer groups.
 //!
-//! A consumer that is told of no offset starts over, so every failure is reported as an error.
+//! A failure must be reported as an error, never as a missing offset, which would make the consumer
+//! reset its position.
 
 use futures_util::future::join_all;
 
@@ -16,20 +17,20 @@ use crate::wire::{Decoded, Reader, Writer};
 const CONCURRENCY: usize = 32;
 
 pub(super) struct OffsetFetch {
-    /// Exactly one before version 8.
+    /// One query per consumer group. Exactly one before version 8.
     queries: Vec<Query>,
 }
 
 struct Query {
     group: String,
-    /// `None` asks for all offsets.
+    /// The requested partitions, or `None` for all that have an offset.
     wanted: Option<Partitions>,
 }
 
 impl Query {
     fn decode(input: &mut Reader) -> Decoded<Query> {
         let group = input.string()?;
-        // Classic groups do not check the member.
+        // The member id and epoch are unused in the classic consumer group protocol.
         let _member = (input.since(9, Reader::nullable_string)?, input.since(9, Reader::i32)?);
         Ok(Query { group, wanted: Selection::decode(input)?.0 })
     }

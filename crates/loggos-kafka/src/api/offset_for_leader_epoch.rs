@@ -11,7 +11,7 @@ use crate::wire::{Decoded, Reader, Writer};
 
 pub(super) struct OffsetForLeaderEpoch {
     topics: Wanted,
-    /// The epoch that each partition asks about, in order.
+    /// The requested leader epoch of each partition, in the order of `topics`.
     epochs: Vec<i32>,
 }
 

@@ -6,7 +6,7 @@ use crate::caller::Caller;
 use crate::error::{Code, Failure};
 use crate::topics::log_name;
 
-/// Stands for the operations if the client has not asked for them.
+/// The value to send if the client has not asked for the authorized operations.
 pub(super) const OMITTED: i32 = i32::MIN;
 
 const READ: i32 = 1 << 3;
@@ -30,19 +30,19 @@ pub(super) fn on_cluster(caller: &Caller) -> i32 {
     DESCRIBE | DESCRIBE_CONFIGS | IDEMPOTENT_WRITE | require_admin(caller).map_or(0, |()| of_admin)
 }
 
-/// The operations on a topic that the caller can see, judged by its first partition.
+/// Returns the caller's ACL operations on a visible topic, based on the topic's first partition.
 pub(super) fn on_topic(caller: &Caller, topic: &str) -> i32 {
     let log = log_name(topic, 0);
     on_topic_with(|action| caller.permits(action, &log))
 }
 
-/// The operations that these actions permit on a consumer group.
+/// Maps the actions that `permits` accepts to a bit mask of ACL operations on a consumer group.
 pub(super) fn on_group_with(permits: impl Fn(Action) -> bool) -> i32 {
     let to_use = if permits(Action::Read) { READ | DESCRIBE } else { 0 };
     to_use | if permits(Action::Manage) { DELETE } else { 0 }
 }
 
-/// The operations that these actions permit on a topic.
+/// Maps the actions that `permits` accepts to a bit mask of ACL operations on a topic.
 pub(super) fn on_topic_with(permits: impl Fn(Action) -> bool) -> i32 {
     let by_action = [
         (Action::Read, READ),

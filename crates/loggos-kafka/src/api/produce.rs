@@ -22,9 +22,10 @@ use crate::error::{Code, Failure};
 use crate::records::Batch;
 use crate::wire::{Decoded, Reader, Writer};
 
-/// The most bytes that the batches of one request may inflate to, which bounds its CPU time.
+/// Limits the decompressed size of a request's batches, and thus its CPU time. [`INFLATION_MAX`]
+/// raises the limit for large requests.
 const INFLATED_BYTES_MAX: usize = 128 << 20;
-/// A large request may instead inflate to this many times its size.
+/// A request may decompress to this multiple of its size, even beyond [`INFLATED_BYTES_MAX`].
 const INFLATION_MAX: usize = 32;
 /// Shorter timeouts are raised to this. Some clients send a tiny one, because Kafka ignores the
 /// timeout unless it waits for replicas.
@@ -33,8 +34,8 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// A value for each partition of each topic.
 type ByPartition<T> = Vec<(String, Vec<(i32, T)>)>;
 
-/// The partitions with a batch that the client must retry. The batches that it has already sent
-/// behind that one are refused too, or they would overtake it.
+/// The partitions with a refused batch that the client must retry. Batches that were already
+/// pipelined for these partitions are refused too, so that they cannot overtake the retry.
 pub(crate) type RefusedPartitions = BTreeMap<String, BTreeSet<i32>>;
 
 pub(crate) struct Produce {
@@ -52,8 +53,8 @@ struct Appended {
     append_time_ms: Option<i64>,
 }
 
-/// A task owns each append, so that the append goes on if the client disconnects, as it may with
-/// `acks=0`.
+/// The task that awaits one append. It keeps running if the client disconnects, as a producer with
+/// `acks=0` may do.
 type Appending = JoinHandle<Result<Appended, Failure>>;
 
 impl Produce {
@@ -105,7 +106,7 @@ impl Produce {
         let mut appender = Appender {
             caller,
             began_at,
-            // A client that expects no response never retries.
+            // A client with `acks=0` never retries, so its requests cannot become stale.
             received_at: self.wants_response.then_some(received_at),
             quota_deadline: self.wants_response.then(|| began_at + self.timeout * 3 / 4),
             throttle: Throttle::default(),
@@ -131,7 +132,8 @@ impl Produce {
                     }
                     None => appender.queue(&name, index, &bytes, verdict).await,
                 };
-                // Sequences keep the batches of an idempotent producer in order.
+                // Block the partition only for non-idempotent producers. Sequence numbers already
+                // keep idempotent batches in order.
                 let is_retried = self.wants_response && producer.is_none();
                 if is_retried && Code::of(&appending) == Code::NotLeaderOrFollower {
                     refused.entry(name.clone()).or_default().insert(index);
@@ -159,7 +161,8 @@ pub(crate) struct StartedProduce {
     app: Arc<App>,
     listener: usize,
     pub(crate) throttle: Throttle,
-    /// A batch was refused because the request is older than this broker's epoch.
+    /// Whether a batch was refused because the request arrived before this broker's leader epoch
+    /// began.
     pub(crate) is_stale: bool,
     wants_response: bool,
     deadline: Instant,
@@ -173,13 +176,14 @@ impl StartedProduce {
         batches.any(|(_, appending)| Code::of(appending) == Code::NotLeaderOrFollower)
     }
 
-    /// Waits for all outcomes and writes them. Returns whether any of them sends the client to
-    /// another leader, or `None` if it expects no response. Closing the connection is then the only
-    /// way to report a failure.
+    /// Waits for all appends and writes the response. Returns whether any batch failed with
+    /// `NotLeaderOrFollower`, or `None` with `acks=0`. After an error the connection must be
+    /// closed, which is the only way to report a failure with `acks=0`.
     ///
-    /// `awaits_retry` records that a batch on this connection has failed temporarily. A later gap
-    /// may be due to that, and reporting it would make the producer send batches of unknown outcome
-    /// again under a new epoch. After a disconnection, it sends them in order under the old one.
+    /// `awaits_retry` is set once a batch on this connection fails with a retriable error. A later
+    /// sequence gap then closes the connection too, so that the producer resends its batches in
+    /// order. Reporting the gap would make it resend batches of unknown outcome under a new
+    /// producer epoch.
     pub(crate) async fn finish(
         self,
         awaits_retry: &mut bool,
@@ -238,7 +242,7 @@ impl StartedProduce {
     }
 }
 
-/// The broker that should lead a partition, and its leader epoch, once it has taken over.
+/// Returns a partition's leader and leader epoch, or `None` until that broker has begun its epoch.
 fn current_leader(app: &App, topic: &str, index: i32) -> Option<(Broker, i32)> {
     let topic = app.topics.cached(topic)?;
     let group = topic.log(index)?.group();
@@ -267,7 +271,7 @@ fn write_outcome(out: &mut Writer, (index, outcome): (i32, Result<Appended, Fail
         let invalid = outcome.as_ref().err().map_or(&[][..], |failure| &failure.records);
         out.structs(invalid, |out, record| {
             out.i32(*record as i32);
-            out.nullable_string(None); // The batch's message applies.
+            out.nullable_string(None); // There is no per-record error message.
         });
         out.nullable_string(Failure::message_of(&outcome));
     });

@@ -16,7 +16,7 @@ pub(super) struct ReplicaSet {
 }
 
 impl ReplicaSet {
-    /// Returns `None` if the topic has no such partition.
+    /// Looks up the leader and replicas of partition `index`. Returns `None` if it does not exist.
     pub(super) fn of(
         caller: &Caller,
         cluster: &Cluster,
@@ -40,7 +40,8 @@ impl ReplicaSet {
         })
     }
 
-    /// Writes the fields from the error code to the replicas that are in sync.
+    /// Writes the partition's error code, index, leader, leader epoch, replicas and in-sync
+    /// replicas.
     pub(super) fn write(&self, out: &mut Writer, epoch_since: i16) {
         out.i16(if self.leader.is_some() { Code::None } else { Code::LeaderNotAvailable });
         out.i32(self.index);

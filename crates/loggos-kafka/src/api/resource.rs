@@ -39,7 +39,7 @@ impl Resource {
         }
     }
 
-    /// Writes the fields with which every response for a resource begins.
+    /// Writes the error code, error message, resource type and resource name.
     pub(super) fn write_result<T>(&self, out: &mut Writer, result: &Result<T, Failure>) {
         write_result(out, result, 0);
         out.i8(self.kind);

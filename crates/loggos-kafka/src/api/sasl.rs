@@ -1,4 +1,4 @@
-//! The messages of SASL PLAIN. A connection that is already authenticated rejects them.
+//! The SASL PLAIN requests. They are rejected on a connection that is already authenticated.
 
 use loggos_client::Secret;
 

@@ -1,4 +1,4 @@
-//! SyncGroup: distributes the assignment that a generation's leader has computed.
+//! SyncGroup: distributes the assignment that a consumer group's leader has computed.
 
 use super::call::Call;
 use super::group_requests::{code_of, read_claim, shard};

@@ -10,13 +10,13 @@ use crate::caller::{Caller, unknown_topic_id};
 use crate::error::{Code, Failure};
 use crate::topics::{Phase, Topic, Topics, check_name, log_name};
 
-/// The most partitions of a topic. Its entry must fit into one record.
+/// The maximum number of partitions per topic. The topic's catalog entry must fit into one record.
 const PARTITIONS_MAX: i32 = 20_000;
-/// The most partitions of all topics, which bounds the catalog and a Metadata response. Concurrent
-/// changes do not count each other's partitions.
+/// The maximum number of partitions in the cluster, which bounds the size of the catalog and of a
+/// Metadata response. Concurrent changes are checked independently, so together they can exceed it.
 const CLUSTER_PARTITIONS_MAX: i64 = 200_000;
 
-/// Translates the failure of an administrative request.
+/// Maps a cluster error to the Kafka error for an administrative request.
 pub(super) fn admin_failure(error: ClientError) -> Failure {
     let code = match error {
         ClientError::Server { code, .. } => match code {
@@ -37,13 +37,13 @@ pub(super) fn unknown_topic() -> Failure {
     Code::UnknownTopicOrPartition.because("the topic does not exist")
 }
 
-/// The changes that one caller makes.
+/// Creates, alters and deletes topics on behalf of one caller.
 #[derive(Clone, Copy)]
 pub(crate) struct Changes<'a> {
     topics: &'a Topics,
-    /// `None` stands for an operator, who may change every topic.
+    /// The client whose permissions apply, or `None` for an operator, who may change every topic.
     caller: Option<&'a Caller>,
-    /// Whether changes are only checked.
+    /// Whether to validate changes without applying them.
     is_dry_run: bool,
 }
 
@@ -60,7 +60,7 @@ impl<'a> Changes<'a> {
         self.caller.is_none_or(check)
     }
 
-    /// Creates a topic. Existing logs with the names of its partitions keep their records.
+    /// Creates a topic. If a partition's log already exists, the topic adopts it with its records.
     pub(crate) async fn create(self, topic: &Topic) -> Result<(), Failure> {
         let name = &topic.name;
         check_name(name)?;
@@ -81,7 +81,8 @@ impl<'a> Changes<'a> {
         Err(admin_failure(contended(name)))
     }
 
-    /// Applies `edit` to the current entry. It is called again after a concurrent change.
+    /// Applies `edit` to the topic's catalog entry and stores the result. After a concurrent
+    /// change, `edit` runs again on the new entry.
     pub(crate) async fn alter(
         self,
         action: &str,
@@ -101,7 +102,7 @@ impl<'a> Changes<'a> {
         Err(admin_failure(contended(name)))
     }
 
-    /// Deletes a topic with its logs, and returns it.
+    /// Deletes a topic with its logs, and returns its former catalog entry.
     pub(crate) async fn delete(self, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
         let topic = match key {
             TopicKey::Name(name) => {
@@ -128,7 +129,7 @@ impl<'a> Changes<'a> {
         Ok(topic)
     }
 
-    /// Reads the catalog, unless the caller may not learn whether the topic exists.
+    /// Reads the catalog. Fails if the caller's token does not cover the topic's first partition.
     async fn read(self, name: &str) -> Result<Rows<Topic>, Failure> {
         let first = log_name(name, 0);
         if !self.allows(|caller| caller.sees(&first)) {
@@ -141,6 +142,7 @@ impl<'a> Changes<'a> {
         self.topics.settle(name).await.map_err(admin_failure)
     }
 
+    /// Checks limits and permissions, then audits and writes `topic` unless this is a dry run.
     /// Returns `false` if another request has changed the entry since `rows` were read.
     async fn commit(self, action: &str, rows: &Rows<Topic>, topic: Topic) -> Result<bool, Failure> {
         check_partitions(rows, &topic)?;

@@ -1,4 +1,4 @@
-//! Finds the topics that a request refers to, as far as its caller may see them.
+//! Looks up the topics in a request, subject to the caller's permissions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,11 @@ use crate::groups::Partitions;
 use crate::topics::{Topic, check_name};
 use crate::wire::{Decoded, Reader};
 
-/// If reading the catalog takes longer than this, the cached topics are used. The catalog's group
-/// may be electing a leader, which is just when clients need metadata most.
+/// If reading the catalog takes longer than this, the cached topics are used. The catalog's Paxos
+/// group may be electing a leader, which is just when clients need metadata most.
 const REFRESH_TIME_MAX: Duration = Duration::from_millis(250);
-/// The time limit if the cache cannot answer.
+/// The time limit for reading the catalog if the cache is not loaded or lacks a requested topic
+/// name.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// How a request refers to a topic.
@@ -27,7 +28,8 @@ pub(crate) enum TopicKey {
 
 pub(super) type Found = Vec<(TopicKey, Result<Arc<Topic>, Code>)>;
 
-/// Without keys, it returns all topics, sorted by name.
+/// Returns the topic or an error code for each key. If `keys` is `None`, returns all topics that
+/// the caller may see, sorted by name.
 pub(super) async fn find(caller: &Caller, keys: Option<Vec<TopicKey>>) -> Found {
     let topics = &caller.app.topics;
     let is_missing =
@@ -54,7 +56,7 @@ pub(super) async fn find(caller: &Caller, keys: Option<Vec<TopicKey>>) -> Found 
     keys.into_iter().map(look_up).collect()
 }
 
-/// The error code, the name and the id with which a response begins a topic.
+/// Returns the error code, topic name and topic id to report for a lookup result.
 pub(super) fn identify<'a>(
     key: &'a TopicKey,
     topic: &'a Result<Arc<Topic>, Code>,

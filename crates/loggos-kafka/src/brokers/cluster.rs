@@ -1,4 +1,5 @@
-//! The cluster as Kafka's clients see it at one moment: its brokers, and which one leads a group.
+//! The cluster as Kafka's clients see it at one moment: its brokers, and which one leads a Paxos
+//! group.
 
 use loggos_client::{GroupId, NodeId};
 use ring::digest::{SHA256, digest};
@@ -15,7 +16,7 @@ pub(crate) struct Broker {
     pub id: i32,
     pub host: String,
     pub port: u16,
-    /// The advertised addresses of its listeners after the first.
+    /// The advertised addresses of the broker's additional listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_addresses: Vec<(String, u16)>,
 }
@@ -27,8 +28,9 @@ fn stable_hash(text: &str) -> i32 {
 }
 
 impl Broker {
-    /// A node's gateway has the node's id. Any other derives its id from its address, and stays
-    /// below 2^30: Java's client uses `i32::MAX - id` for its connection to a coordinator.
+    /// Creates a broker. An embedded gateway uses its node's id. A standalone gateway hashes its
+    /// address to an id below 2^30, because Java's client uses `i32::MAX - id` for coordinator
+    /// connections.
     pub(super) fn new(node: Option<NodeId>, (host, port): (String, u16)) -> Broker {
         let hash = stable_hash(&format!("{host}:{port}")).rem_euclid(STANDALONE_ID_MIN);
         let id = node.map_or(STANDALONE_ID_MIN + hash, |node| node.0.into());
@@ -46,8 +48,9 @@ impl Broker {
     }
 }
 
-/// The gateway on the group's leader, or else one chosen by rendezvous hashing. The choice ignores
-/// which nodes seem down, because gateways can disagree about that.
+/// Chooses the broker for a Paxos group: the gateway on the leader's node, or else one picked by
+/// rendezvous hashing. Returns `None` if the group has no leader. The choice ignores which nodes
+/// seem down, because gateways can disagree about that.
 pub(super) fn choose<'a>(
     brokers: &'a [Broker],
     group: GroupId,
@@ -64,7 +67,7 @@ pub(crate) struct Cluster {
     pub brokers: Vec<Broker>,
     /// The broker to which clients should send administrative requests. Any broker serves them.
     pub controller: i32,
-    /// Each group, with the broker that stands for its leader.
+    /// The view of each Paxos group, with `leader` replaced by the id of the chosen broker.
     pub groups: Vec<GroupView>,
 }
 
@@ -115,7 +118,8 @@ mod tests {
         assert_eq!(leaders(&brokers, Some(2)), [Some(2); 64]);
         let shared = leaders(&brokers, Some(1));
         assert!(brokers.iter().all(|broker| shared.contains(&Some(broker.id))));
-        // Only the groups of a lost gateway move, whichever node leads.
+        // Removing a gateway reassigns only its own Paxos groups, even if the leader node changes
+        // too.
         for (before, after) in shared.into_iter().zip(leaders(&brokers[..2], Some(3))) {
             assert_eq!(before != after, before == Some(brokers[2].id));
         }

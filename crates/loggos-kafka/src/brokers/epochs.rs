@@ -1,5 +1,5 @@
-//! Takes over the groups that this broker should lead, and tracks the epochs of the others. The
-//! broker that Metadata reports as a group's leader is called the *named* one.
+//! Begins a leader epoch for each Paxos group that this broker should lead, and tracks the epochs
+//! of the other groups. In the code, `named` is the broker that Metadata reports as the leader.
 
 use std::time::Duration;
 
@@ -12,11 +12,12 @@ use super::{Brokers, GroupView};
 use crate::epoch_clock::epoch_min;
 use crate::leadership::Leadership;
 
-/// How often a group's epoch is read again while its holder is still the named broker.
+/// How often to re-read a Paxos group's leader epoch while no change of leader is pending.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_millis(50);
 
-/// Tracks the epoch of the client's group, and takes over when named, until the runtime ends.
+/// Tracks the leader epoch of `client`'s Paxos group, and begins a new epoch whenever this broker
+/// is chosen as the leader. Never returns.
 pub(super) async fn maintain(
     brokers: &Brokers,
     registry: &Registry,
@@ -52,7 +53,8 @@ pub(super) async fn maintain(
     }
 }
 
-/// Asks the cluster first: after a pause, the cached views would depose the rightful leader.
+/// Begins a leader epoch if fresh cluster state confirms that this broker should lead. Cached state
+/// may be stale after a process pause, and acting on it would depose the rightful leader.
 async fn take_over_if_named(
     own: i32,
     registry: &Registry,

@@ -1,4 +1,5 @@
-//! Tracks the leader and the members of each group, so that no request has to wait for a node.
+//! Tracks the leader and the members of each Paxos group, so that no request has to wait for a
+//! node.
 
 use std::time::Duration;
 
@@ -10,17 +11,17 @@ use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a node without a leader gets to reject a read.
+/// The time limit of the read that detects an isolated node.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
 /// A member that its leader has not heard from for this long counts as down.
 const SILENCE_MS_MAX: u64 = 1000;
 
-/// A group as one of its members sees it, with node ids as broker ids.
+/// A Paxos group as one of its members sees it, with node ids as broker ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupView {
     pub leader: Option<i32>,
     pub members: Vec<i32>,
-    /// The members that keep all records.
+    /// The members that store records, which excludes witnesses.
     pub replicas: Vec<i32>,
     pub down: Vec<i32>,
     /// The feature level permits leader epochs.
@@ -32,7 +33,8 @@ impl GroupView {
         let ids = |is_wanted: &dyn Fn(&MemberStatus) -> bool| {
             status.members.iter().filter(|of| is_wanted(of)).map(|of| of.id.into()).collect()
         };
-        // Followers do not hear from each other regularly.
+        // Only the leader's contact times are meaningful, because followers do not talk to each
+        // other regularly.
         let is_silent = |member: &MemberStatus| {
             status.leader == Some(status.node)
                 && member.id != status.node
@@ -48,7 +50,7 @@ impl GroupView {
     }
 }
 
-/// Keeps the view of every group current, until the runtime ends.
+/// Keeps the view of every Paxos group current, until the runtime ends.
 pub(super) async fn track(client: &Client, views: &watch::Sender<Vec<GroupView>>) {
     let count = views.borrow().len() as u16;
     join_all((0..count).map(|group| track_group(client.of_group(GroupId(group)), views))).await;
@@ -57,7 +59,7 @@ pub(super) async fn track(client: &Client, views: &watch::Sender<Vec<GroupView>>
 async fn track_group(client: Client, views: &watch::Sender<Vec<GroupView>>) {
     let index = usize::from(client.log().group().0);
     loop {
-        // If the node is paused, the client moves this request to the next leader.
+        // This does not hang on a paused node: the client resends the request to the next leader.
         let status = client.status().await;
         views.send_modify(|views| match &status {
             Ok(status) => views[index] = GroupView::of(status),

@@ -1,8 +1,8 @@
 //! The table in which gateways register their addresses, and the removal of dead ones.
 //!
-//! There are no heartbeats, and gateways need not reach each other. Instead, a gateway that clients
-//! ask for brokers holds a *roll call*: it marks the other entries, and removes those whose owners
-//! do not clear the mark. A gateway that was only slow registers again.
+//! There are no heartbeats, and gateways need not reach each other. Instead, a client's request for
+//! brokers triggers a liveness check, the *roll call*: the gateway marks all other entries, and
+//! removes those whose owners do not clear the mark. A gateway that was only slow registers again.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use tokio::time::sleep;
 
 use super::Broker;
 
-/// The log's name ends with the cluster's id, so a restored cluster ignores the old registrations.
+/// The registry log's name is this prefix plus the cluster id, so a restored cluster ignores old
+/// registrations.
 const LOG_PREFIX: &str = "loggos/kafka/brokers/";
 const STALE_LOGS_MAX: usize = 16;
 const TICK: Duration = Duration::from_millis(100);
@@ -49,7 +50,8 @@ impl Registry {
         brokers
     }
 
-    /// Rewrites this gateway's entry whenever it is missing or marked, until the runtime ends.
+    /// Rewrites this gateway's entry whenever it is missing, outdated or marked by a liveness
+    /// check. Never returns.
     pub(super) async fn stay_registered(&self) {
         let (key, mut changes) = (self.own.broker.id.to_string(), self.table.subscribe());
         loop {
@@ -65,7 +67,7 @@ impl Registry {
         }
     }
 
-    /// Deletes the tables of the clusters that this one was restored or recovered from.
+    /// Deletes the broker tables of the clusters that this one was restored or recovered from.
     pub(super) async fn delete_stale_tables(&self) -> Result<(), ClientError> {
         let Some(own) = self.table.log() else { return Ok(()) };
         let logs = self.client.list_logs_after(LOG_PREFIX, STALE_LOGS_MAX, ReadLevel::ReadIndex);

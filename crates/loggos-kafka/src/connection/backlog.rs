@@ -1,7 +1,8 @@
-//! What a connection knows about the requests that wait behind the one that it serves.
+//! Tracks the pipelined requests that wait behind the one that a connection is serving.
 //!
-//! Those requests are older than they look when they are read. If they keep waiting, the connection
-//! is closed: its client then sends all unanswered batches again, in order and without duplicates.
+//! Such requests may have been sent long before they are read. If they wait too long, the
+//! connection is closed, and the client resends all unanswered batches in order and without
+//! duplicates.
 
 use std::time::Duration;
 
@@ -10,16 +11,19 @@ use tokio::time::Instant;
 use super::frames::Closed;
 use crate::api::RefusedPartitions;
 
-/// More than the socket buffers of both sides hold with Linux's defaults.
+/// An upper bound on the bytes in the client's and the gateway's socket buffers, with Linux's
+/// defaults.
 const SOCKET_BYTES_MAX: usize = 16 << 20;
-/// How long the traffic of other partitions may keep a refused one from being accepted again.
+/// The connection is closed if a partition stays refused for this long, which happens if traffic
+/// for other partitions keeps the backlog from draining.
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The age of the waiting requests, and the partitions that they may not write to. This is reset
 /// once no request is waiting and all refusals have been sent.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// The arrival of a request that was slow, or too old for its epoch. The next one inherits it.
+    /// The arrival time to assume for the next request. It is carried over from a request that was
+    /// slow, or that predated the leader epoch.
     pub received_at: Option<Instant>,
     pub refused: RefusedPartitions,
     refused_since: Option<Instant>,
@@ -45,8 +49,8 @@ impl Backlog {
         }
     }
 
-    /// Records a Produce of `bytes` that has been started. `is_throttled` says that a quota holds
-    /// it back while the socket is full, so that the age of the requests behind it is unknown.
+    /// Records that a Produce of `bytes` has started. `is_throttled` means that a quota delays it
+    /// while the receive buffer is full, so the age of the requests behind it is unknown.
     pub(super) fn on_produce(&mut self, now: Instant, bytes: usize, is_throttled: bool) {
         if !self.refused.is_empty() {
             self.refused_since.get_or_insert(now);
@@ -57,7 +61,8 @@ impl Backlog {
             .filter(|(_, served)| *served < SOCKET_BYTES_MAX);
     }
 
-    /// Fails if a Produce with this timeout must not be started on this connection.
+    /// Fails if the connection should be closed: a quota has stalled the backlog for `timeout`, or
+    /// a partition has been refused for [`REFUSAL_TIME_MAX`].
     pub(super) fn check(&self, now: Instant, timeout: Duration) -> Result<(), Closed> {
         if self.throttled.is_some_and(|(since, _)| now >= since + timeout) {
             Err(Closed::because("it ignores its throttle time, so its requests may time out"))

@@ -19,7 +19,8 @@ use crate::budget::{Budgets, PRODUCE_BYTES_MAX, Reservation, SHARE_BYTES};
 use crate::error::Failure;
 use crate::wire::{Malformed, Writer};
 
-/// The limit for all requests except Produce, because their responses can be as large.
+/// The size limit of all requests except Produce. A response can be as large as its request, and
+/// must fit into one token's memory budget.
 const REQUEST_BYTES_MAX: usize = SHARE_BYTES;
 /// A large request is read in parts of this size, each with its own time limit.
 const PART_BYTES: usize = 4 << 20;
@@ -27,7 +28,7 @@ const PART_BYTES: usize = 4 << 20;
 const SMALL_REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// How long a client may hold memory that other clients are waiting for.
 const CONTENDED_TIME_MAX: Duration = Duration::from_secs(5);
-/// How long one message may take to transfer otherwise.
+/// The time limit for a transfer while no other client is waiting for its memory.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(300);
 const READ_BYTES: usize = 8 * 1024;
 const SLICES_MAX: usize = 256;
@@ -71,7 +72,8 @@ impl From<ClientError> for Closed {
     }
 }
 
-/// Completes after `time_max`, or earlier if others need the memory that the client holds.
+/// Completes with the reason to disconnect after `time_max`, or earlier if other tasks are waiting
+/// for the `held` memory.
 pub(super) async fn stalled(held: &Reservation, time_max: Duration) -> Closed {
     let began = Instant::now();
     loop {
@@ -97,12 +99,12 @@ pub(super) fn split(socket: Box<dyn Socket>, tcp: SharedStream) -> (FrameReader,
 pub(super) struct FrameReader {
     input: ReadHalf<Box<dyn Socket>>,
     tcp: SharedStream,
-    /// Starts with the size of the next frame.
+    /// Received bytes that are not consumed yet, starting with the next frame's size prefix.
     buffer: BytesMut,
-    /// A frame that was put back.
+    /// The frame passed to `put_back`, which the next read returns.
     returned: Option<Bytes>,
-    /// When the reader last stopped waiting at an empty socket. No unread request is older, unless
-    /// the process was paused.
+    /// When data last arrived on an empty socket. No unread request is older, unless the process
+    /// was paused.
     pub(super) drained_at: Instant,
 }
 
@@ -158,7 +160,8 @@ impl FrameReader {
         Ok(size)
     }
 
-    /// Reads the next frame, unless it is large enough to need a budget.
+    /// Reads the next frame. Returns `None` and leaves it unread if it exceeds
+    /// [`SMALL_REQUEST_BYTES_MAX`].
     pub(super) async fn next_small(&mut self) -> Result<Option<Bytes>, Closed> {
         if self.returned.is_some() || self.next_size().await? > SMALL_REQUEST_BYTES_MAX {
             return Ok(self.returned.take());
@@ -199,7 +202,7 @@ impl FrameReader {
         Ok(frame.into_inner().into())
     }
 
-    /// Makes `frame` the next one again.
+    /// Puts `frame` back, so that the next read returns it again.
     pub(super) fn put_back(&mut self, frame: Bytes) {
         self.returned = Some(frame);
     }
@@ -236,14 +239,15 @@ impl FrameWriter {
         self.chunks.is_empty()
     }
 
-    /// Buffers the first byte of the next message's size, which is 0 below 16 MiB.
+    /// Buffers the first byte of the next message early, to probe the connection. That byte belongs
+    /// to the size prefix, and is 0 for any message below 16 MiB.
     pub(super) fn begin_early(&mut self) {
         if !std::mem::replace(&mut self.has_begun, true) {
             self.chunks.push_back(Bytes::from_static(&[0]));
         }
     }
 
-    /// Ends a message, and buffers it.
+    /// Writes a message's final tagged fields, and buffers it behind its size prefix.
     pub(super) fn push(&mut self, mut message: Writer) -> Result<(), Closed> {
         message.tags();
         let (size, chunks) = ((message.size() as u32).to_be_bytes(), message.into_chunks());

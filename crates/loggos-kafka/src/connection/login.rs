@@ -19,7 +19,7 @@ use crate::wire::Writer;
 const NO_TOKEN: &str = "a token is required; send it as the password of SASL PLAIN";
 const INVALID_TOKEN: &str = "the password is not a known token, or it was revoked or has expired";
 
-/// A connection whose client is known.
+/// A connection whose client has been authenticated.
 pub(super) struct Session {
     pub(super) reader: FrameReader,
     pub(super) writer: FrameWriter,
@@ -44,7 +44,8 @@ pub(super) async fn log_in(
         Closed::because(format!("the token `{}` has too many connections", account.token().name))
     })?;
     let client = account.client(&app.options).await?;
-    // The cached ids of logs would lead to other logs in a restored cluster.
+    // Refuse to serve a restored cluster, in which the cached log ids would refer to different
+    // logs.
     if client.cluster_id().zip(app.client.cluster_id()).is_some_and(|(new, old)| new != old) {
         return Err(Closed::because("the cluster was replaced; restart this gateway"));
     }
@@ -90,7 +91,9 @@ async fn negotiate(
     Ok(None)
 }
 
-/// Clients take a failed authentication as final, so an unavailable cluster only disconnects them.
+/// Reads the SASL PLAIN credentials, replies, and returns the account. If the cluster is
+/// unavailable, it disconnects without a reply, because clients never retry a failed
+/// authentication.
 async fn authenticate(
     app: &App,
     handshake_version: i16,

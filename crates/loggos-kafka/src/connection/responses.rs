@@ -16,15 +16,16 @@ use crate::wire::Writer;
 
 /// A connection is not read from while this many of its batches are unanswered.
 const UNANSWERED_MAX: usize = 256;
-/// The longest that a refusal waits for the responses to the requests behind it.
+/// How long a `NotLeaderOrFollower` response may be held back, to be sent together with the
+/// responses to later pipelined requests.
 const GATHER_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(super) enum Response {
-    /// The body is written, and occupies this memory.
+    /// A complete response, with the memory reserved for it.
     Ready(Reservation),
-    /// The body is written once these batches have an outcome.
+    /// A Produce response, whose body is written once all its appends have finished.
     Produce(StartedProduce),
-    /// Only the first byte of the next response.
+    /// Sends only the first byte of the next response, to detect a closed socket.
     Probe,
 }
 
@@ -33,12 +34,13 @@ type Queued = (Response, Writer, OwnedSemaphorePermit, Option<Arc<()>>);
 pub(super) struct Responses {
     queue: mpsc::UnboundedSender<Queued>,
     room: Arc<Semaphore>,
-    /// Each response with a refusal holds a clone until it is written or gathered.
+    /// Counts the queued responses that refuse a batch: each holds a clone until it reaches the
+    /// write buffer.
     queued_refusals: Arc<()>,
     held_until: watch::Receiver<Option<Instant>>,
 }
 
-/// The other end of [`Responses`].
+/// The receiving end of the [`Responses`] queue.
 pub(super) struct Outbox {
     queue: mpsc::UnboundedReceiver<Queued>,
     held_until: watch::Sender<Option<Instant>>,
@@ -53,13 +55,14 @@ impl Responses {
         (responses, Outbox { queue: receiver, held_until: holder })
     }
 
-    /// Whether refusals are queued or being gathered, so that the client cannot know of them yet.
+    /// Whether a response that refuses a batch is still queued or held back, so the client cannot
+    /// have seen it.
     pub(super) fn holds_refusals(&self) -> bool {
         Arc::strong_count(&self.queued_refusals) > 1
             || self.held_until.borrow().is_some_and(|until| Instant::now() < until)
     }
 
-    /// Waits until there is room for a request with this many batches.
+    /// Waits for space in the response queue, and reserves it for a request with this many batches.
     pub(super) async fn take_turn(&self, batches: usize) -> OwnedSemaphorePermit {
         let turn = self.room.clone().acquire_many_owned(batches.clamp(1, UNANSWERED_MAX) as u32);
         turn.await.expect("the semaphore is never closed")
@@ -78,16 +81,17 @@ impl Responses {
     pub(super) fn push(&self, response: Response, out: Writer, turn: OwnedSemaphorePermit) {
         let refusal = matches!(&response, Response::Produce(started) if started.has_refusal())
             .then(|| self.queued_refusals.clone());
-        // The receiver is dropped only together with the connection.
+        // Sending fails only if the connection is already closing, so the error is ignored.
         _ = self.queue.send((response, out, turn, refusal));
     }
 }
 
-/// Runs until the queue is closed and empty. Responses that are ready together share a write.
+/// Sends the queued responses until the queue is closed and empty. Responses that are ready
+/// together share a write.
 ///
-/// A *refusal* is a response that sends the client to another leader. The refusals of a backlog are
-/// gathered and sent together: a client switches leaders at the first one, and would send newer
-/// batches there ahead of those that are still unanswered.
+/// A *refusal* is a response that redirects the client to another leader. The refusals of pipelined
+/// requests are held back and sent together: a client switches leaders at the first one, and would
+/// send newer batches there ahead of those that are still unanswered.
 pub(super) async fn send_all(
     Outbox { mut queue, held_until }: Outbox,
     mut writer: FrameWriter,
@@ -118,7 +122,8 @@ pub(super) async fn send_all(
                 let finished = started.finish(&mut awaits_retry, &mut out);
                 let finished = flush_before(&mut writer, gathers_until, finished).await??;
                 let Some(is_refusal) = finished else { continue };
-                // Just after a pause, probe the connection and give a reset time to arrive.
+                // Just after a process pause, probe the connection, and wait for the TCP reset that
+                // a disconnected client would send.
                 if let Some(at) = pauses.settled_at().filter(|at| Instant::now() < *at) {
                     probed_for = Some(at);
                     writer.begin_early();
@@ -127,7 +132,8 @@ pub(super) async fn send_all(
                 writer.push(out)?;
                 let now = Instant::now();
                 let begins = || is_refusal.then(|| now + GATHER_TIME_MAX);
-                // After a pause, more of the backlog may still be in the client's kernel.
+                // Keep holding refusals back just after a process pause, because more requests may
+                // still be in the client's send buffer.
                 let follows_pause = || {
                     pauses
                         .settled_at()
@@ -143,7 +149,8 @@ pub(super) async fn send_all(
     writer.flush(&Reservation::default()).await
 }
 
-/// Awaits `next`, but sends the buffered responses first if it is not ready now, or by `deadline`.
+/// Awaits `next`. Flushes the buffered responses first, unless `next` is ready immediately or by
+/// `deadline`.
 async fn flush_before<F: Future>(
     writer: &mut FrameWriter,
     deadline: Option<Instant>,

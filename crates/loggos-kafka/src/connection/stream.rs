@@ -12,8 +12,8 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::unconstrained;
 
-/// One clone carries the data, possibly for a TLS session, and another watches for a disconnection.
-/// Both belong to the same task, so the lock is never contended.
+/// A cloneable TCP stream. One clone carries the data, possibly for a TLS session, and another
+/// watches for a disconnection. Both belong to the same task, so the lock is never contended.
 #[derive(Clone)]
 pub(super) struct SharedStream(Arc<Mutex<TcpStream>>);
 
@@ -27,8 +27,9 @@ impl SharedStream {
         matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
     }
 
-    /// Whether further requests may be waiting in the client's socket. The kernel counts its own
-    /// overhead against the buffer, so a full one holds much less than its size.
+    /// Whether the receive buffer may be full, leaving more requests queued at the client. The
+    /// threshold is a third of its size, because the kernel counts its own overhead against the
+    /// buffer.
     pub(super) fn may_be_full(&self) -> bool {
         let stream = &*self.lock();
         let sizes = ioctl_fionread(stream).ok().zip(socket_recv_buffer_size(stream).ok());

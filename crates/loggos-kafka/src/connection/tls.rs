@@ -11,19 +11,21 @@ use tokio_rustls::TlsAcceptor;
 use super::stream::SharedStream;
 use crate::options::TlsOptions;
 
-/// A connection in plain text, or decrypted.
+/// A plain-text or TLS stream.
 pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
-/// Returns the connection, its TCP stream, and the secret that the certificate stands for.
+/// Performs the TLS handshake if the client starts one, and enforces the TLS policy. Returns the
+/// data stream, the underlying TCP stream, and the secret derived from the client's certificate, if
+/// any.
 pub(super) async fn open(
     stream: TcpStream,
     options: Option<&TlsOptions>,
 ) -> io::Result<(Box<dyn Socket>, SharedStream, Option<Secret>)> {
     let refusal = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
-    // tokio assumes that an accepted socket is readable, and learns only later that its client has
-    // already left. A newly registered one reports both together.
+    // Re-register the socket. tokio marks an accepted socket as readable at once, but notices only
+    // later that the client has disconnected. A fresh registration reports both together.
     let stream = TcpStream::from_std(stream.into_std()?)?;
     stream.set_nodelay(true)?;
     let plain = |stream| {

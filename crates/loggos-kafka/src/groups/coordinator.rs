@@ -1,7 +1,9 @@
-//! The groups of one shard, as a pure state machine: requests and elapsed time in, effects out.
+//! The consumer groups of one shard, as a pure state machine: requests and elapsed time in, effects
+//! out.
 //!
 //! Time is measured on the *shard's clock*, which counts how long the shard has had a coordinator
-//! and is stored with every record. No downtime, old backup or wrong date can expire an offset.
+//! and is stored with every record. Offsets therefore never expire because of downtime, an old
+//! backup or a wrong system clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,14 +18,14 @@ use crate::error::Code;
 
 /// How often offsets are checked for expiry, and the clock is stored.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// The longest name of a group. Every record repeats it.
+/// The maximum length of a consumer group's name, which is stored in each of its records.
 const NAME_BYTES_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct Coordinator {
     settings: Settings,
     groups: BTreeMap<String, Group>,
-    /// The groups that have a timeout running.
+    /// The consumer groups that have a timeout running.
     active: BTreeSet<String>,
     bytes: usize,
     now: Duration,
@@ -33,7 +35,8 @@ pub(super) struct Coordinator {
 }
 
 impl Coordinator {
-    /// Member ids are numbered from `nonce`, which must be far from that of any other coordinator.
+    /// Creates a coordinator from the stored state. Member ids count up from `nonce`, which must be
+    /// far from any other coordinator's.
     pub(super) fn new(stored: Stored, settings: Settings, nonce: u128) -> Coordinator {
         let Stored { groups, time: now } = stored;
         let groups = groups.into_iter().filter(|(_, group)| group.exists());
@@ -60,7 +63,8 @@ impl Coordinator {
         std::mem::take(&mut self.effects)
     }
 
-    /// Every handle gets exactly one reply, though a join or a request for an assignment may wait.
+    /// Applies a request to the consumer group `name`. Each handle gets exactly one reply in the
+    /// effects, but the reply to a JoinGroup or SyncGroup may come in a later step.
     pub(super) fn serve(&mut self, handle: Handle, name: &str, request: Request) {
         if name.len() > NAME_BYTES_MAX {
             return self.effects.replies.push((handle, Err(Code::InvalidGroupId)));
@@ -117,7 +121,7 @@ impl Coordinator {
         }
     }
 
-    /// Records that describe the whole state.
+    /// Returns records that recreate the shard's whole state when replayed.
     pub(super) fn snapshot(&self) -> Vec<Record> {
         let mut records = vec![Record::clock(self.now)];
         for (name, Group { membership, offsets }) in &self.groups {

@@ -1,7 +1,9 @@
-//! The task that connects a shard's coordinator to its log, its callers and the time.
+//! The task that runs a shard's coordinator: it supplies requests and clock ticks, and appends the
+//! resulting records.
 //!
-//! Requests that arrive during one append share the next. Every reply waits until the log has
-//! confirmed this coordinator, so a deposed one never answers from its memory.
+//! Requests that arrive during one append are batched into the next. Replies are sent only after
+//! the log has confirmed that no other coordinator has taken over, so they never reflect stale
+//! state.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,19 +28,19 @@ use crate::error::Code;
 pub(super) const JOBS_MAX: usize = 1024;
 /// The resolution of timeouts.
 const TICK: Duration = Duration::from_millis(100);
-/// The most time that one tick counts. Members cannot be heard while the log or this process
-/// stalls, so a stall must not use up their sessions.
+/// The maximum time by which one tick advances the shard's clock. No heartbeats are processed while
+/// the log or this process stalls, so a stall must not expire sessions.
 const TICK_MAX: Duration = Duration::from_millis(200);
-/// How often a gateway without requests checks whether it should take over.
+/// How often an idle gateway checks whether it should become the shard's coordinator.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Says whether this gateway should coordinate a shard, or `None` while that is unknown. A wrong
 /// answer costs only availability.
 pub type Ownership = Arc<dyn Fn() -> Option<bool> + Send + Sync>;
 
-/// Dropping a job tells its caller to look for the coordinator again.
+/// A queued request with its reply channel. If it is dropped, the caller gets `NotCoordinator`.
 pub(super) struct Job {
-    /// The group and its request, or `None` to list the groups.
+    /// The consumer group and its request, or `None` to list the groups.
     pub request: Option<(String, Request)>,
     pub reply: oneshot::Sender<Result<Reply, Code>>,
 }
@@ -64,7 +66,7 @@ fn tick(coordinator: &mut Coordinator, ticked_at: &mut Instant) {
 }
 
 impl Driver {
-    /// Runs until its `Shard` is dropped.
+    /// Coordinates the shard whenever this gateway owns it, until the `Shard` is dropped.
     pub(super) async fn run(mut self) {
         let (mut batch, mut is_unused) = (Vec::new(), false);
         let mut last_error = String::new();
@@ -92,7 +94,8 @@ impl Driver {
         [("log", self.log_name.clone())]
     }
 
-    /// Returns `Ok` at once if the shard has no log and no request needs one.
+    /// Takes over the shard and coordinates it until an error occurs. If the shard has no log and
+    /// `batch` is read-only, answers from an empty state and returns `Ok` instead.
     async fn coordinate_if_used(&mut self, batch: &mut Vec<Job>) -> Result<(), StoreError> {
         if !batch.iter().all(Job::is_read_only)
             || self.client.find_log(&self.log_name, ReadLevel::ReadIndex).await?.is_some()
@@ -100,7 +103,8 @@ impl Driver {
             require_no_restore(&self.client).await?;
             self.coordinate(batch).await?;
         }
-        // Monitoring must not create the log, or the cluster could no longer be restored to.
+        // Answer without creating the log. Otherwise mere monitoring would make the cluster
+        // non-empty, which prevents a restore.
         let mut empty = Coordinator::new(Stored::default(), self.settings.clone(), self.nonce);
         for job in batch.drain(..) {
             match job.request {
@@ -122,9 +126,11 @@ impl Driver {
         let (mut callers, mut handle, mut ticked_at) = (BTreeMap::new(), Handle(0), Instant::now());
         let state_bytes = METRICS.shard_bytes.get_or_create(&self.labels()).clone();
         while (self.is_owner)() != Some(false) && !self.jobs.is_closed() {
-            // A caller that has gone may have sent a newer commit on another connection.
+            // Skip requests of disconnected clients, which may have committed newer offsets on
+            // another connection.
             for Job { request, reply } in batch.drain(..).filter(|job| !job.reply.is_closed()) {
-                // A member whose session has ended since the last tick must not prevent a deletion.
+                // Expire sessions first, so that a member that has just timed out does not block
+                // the deletion.
                 if matches!(request, Some((_, Request::Delete | Request::DeleteOffsets(_)))) {
                     tick(&mut coordinator, &mut ticked_at);
                 }

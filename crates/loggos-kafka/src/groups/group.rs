@@ -10,9 +10,9 @@ use super::offsets;
 use super::step::Step;
 use crate::error::Code;
 
-/// How long a group with neither members nor offsets stays listed.
+/// How long a consumer group with neither members nor offsets is kept before it is deleted.
 const LINGER: Duration = Duration::from_secs(10 * 60);
-/// What a group is assumed to take in memory, apart from its members and offsets.
+/// The estimated memory use of a consumer group, excluding its members and offsets.
 const GROUP_BYTES: usize = 2048;
 
 #[derive(Debug, Default)]
@@ -22,13 +22,13 @@ pub(super) struct Group {
 }
 
 impl Group {
-    /// Continues a stored group under a new coordinator.
+    /// Rebuilds a consumer group from its stored state when a coordinator takes over.
     pub(super) fn resume(stored: StoredGroup, now: Duration) -> Group {
         let StoredGroup { header, changed_at, members, offsets } = stored;
         Group { membership: Membership::resume(header, changed_at, members, now), offsets }
     }
 
-    /// A group exists from its first join or commit until it is deleted or expires.
+    /// A consumer group exists from its first join or commit until it is deleted or expires.
     pub(super) fn exists(&self) -> bool {
         let Group { membership, offsets } = self;
         membership.is_active() || membership.header.generation != 0 || !offsets.is_empty()
@@ -38,7 +38,8 @@ impl Group {
         if self.exists() { GROUP_BYTES + self.membership.bytes() + self.offsets.bytes() } else { 0 }
     }
 
-    /// Returns `None` if the reply is sent through the handle instead.
+    /// Applies a request and returns its reply. `None` means that the reply is delivered to
+    /// `handle` through the effects, now or in a later step.
     pub(super) fn serve(
         &mut self,
         handle: Handle,
@@ -84,7 +85,8 @@ impl Group {
         step.write(Change::GroupRemoved);
     }
 
-    /// Deletes unused offsets, and then the group if nothing is left of it.
+    /// Deletes expired offsets. Also deletes the consumer group if it has no offsets left and has
+    /// had no members for [`LINGER`].
     pub(super) fn expire(&mut self, step: &mut Step) {
         let unchanged_for = step.now.saturating_sub(self.membership.changed_at);
         let is_settled = match self.membership.header.state {

@@ -1,4 +1,4 @@
-//! The table of a group's members: who they are, what they wait for and which assignors they share.
+//! A consumer group's members, with their sessions, pending requests and supported assignors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,9 +19,10 @@ pub(super) struct Member {
     pub profile: Profile,
     pub assignment: Bytes,
     pub heard_at: Duration,
-    /// How much of its session the next coordinator would count as used.
+    /// The time without a heartbeat as last written to the log. The next coordinator deducts it
+    /// from the session timeout.
     pub stored_silence: Duration,
-    /// Its unanswered join or request for an assignment, depending on the phase.
+    /// The member's pending JoinGroup or SyncGroup request, if any.
     pub waiting: Option<Handle>,
 }
 
@@ -32,13 +33,15 @@ impl AsRef<Profile> for Member {
 }
 
 impl Member {
-    /// A member that waits for the coordinator cannot send heartbeats, so it does not expire.
+    /// Whether the session has timed out. A member with a pending request never expires, because it
+    /// cannot send heartbeats while it waits.
     pub(super) fn is_expired(&self, now: Duration) -> bool {
         self.waiting.is_none() && now >= self.heard_at + self.profile.session_timeout
     }
 
-    /// Returns a new value for the log, if one is due. Only a silence that began before this
-    /// coordinator took over is stored, so members that send heartbeats cost no records.
+    /// Updates and returns `stored_silence` if it has shrunk, or grown by [`SILENCE_STEP`]. It
+    /// counts as zero once this coordinator has heard from the member, so regular heartbeats write
+    /// no records.
     pub(super) fn update_silence(
         &mut self,
         now: Duration,
@@ -53,7 +56,8 @@ impl Member {
         Some(silence)
     }
 
-    /// Holds a request back. It supersedes an earlier one, which the client has given up on.
+    /// Makes `handle` the member's pending request. Rejects any earlier one, which the client has
+    /// abandoned.
     pub(super) fn wait(&mut self, handle: Handle, step: &mut Step) {
         step.reject(self.waiting.replace(handle), Code::RebalanceInProgress);
     }
@@ -103,7 +107,8 @@ impl Members {
         names.filter(|name| others().all(|other| other.subscription(name).is_some())).collect()
     }
 
-    /// The shared assignor that most members prefer.
+    /// Returns the assignor with the most votes. Each member votes for its favourite among the
+    /// assignors that all members support.
     pub(super) fn elect_protocol(&self) -> Option<&str> {
         let shared = self.shared_protocols(self.profiles().next()?);
         let mut votes = BTreeMap::<&str, usize>::new();

@@ -1,7 +1,7 @@
-//! Kafka's classic rebalance protocol for one group, as a pure state machine.
+//! Kafka's classic rebalance protocol for one consumer group, as a pure state machine.
 //!
-//! A crash can cut the records short anywhere. So the header that starts a rebalance is written
-//! before the members change, and the header that ends a phase is written after them.
+//! A crash can leave any prefix of a step's records in the log. So the header that starts a
+//! rebalance is written before the member records, and the header that ends a phase after them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::error::Code;
 
 const MEMBERS_MAX: usize = 4096;
 const PROTOCOLS_MAX: usize = 16;
-/// The limit on a member's subscriptions, and on its assignment. Each must fit a record.
+/// The size limit of a member's profile, and of its assignment. Each must fit into one record.
 const MEMBER_BYTES_MAX: usize = 768 << 10;
 
 #[derive(Debug, Default)]
@@ -31,14 +31,14 @@ pub(super) struct Membership {
     members: Members,
     /// Member ids that were issued but have not joined yet, and when they expire.
     issued: BTreeMap<String, Duration>,
-    /// Until when a group that was empty waits for more members.
+    /// The end of the initial delay, during which a previously empty group waits for more members.
     delayed_until: Option<Duration>,
 }
 
 impl Membership {
-    /// Gives every member its full timeouts to find the new coordinator, unless it has not found
-    /// the previous one either. Otherwise a dead member would keep its partitions for as long as
-    /// failovers come faster than its session ends.
+    /// Rebuilds the membership after a coordinator failover. Sessions restart, minus the time for
+    /// which a member was already silent after earlier failovers. Without that deduction, frequent
+    /// failovers would let a dead member keep its partitions indefinitely.
     pub(super) fn resume(
         header: Header,
         changed_at: Duration,
@@ -76,7 +76,7 @@ impl Membership {
         members.chain([Change::Header(self.header.clone())]).map(|change| (self.changed_at, change))
     }
 
-    /// Whether any timeout is running.
+    /// Whether the group has members or issued member ids, whose timeouts need ticks.
     pub(super) fn is_active(&self) -> bool {
         self.header.state != State::Empty || !self.issued.is_empty()
     }
@@ -92,13 +92,13 @@ impl Membership {
         Description { header: self.header.clone(), members: members.collect() }
     }
 
-    /// The topics that the members use, if that is known.
+    /// The subscribed topics, or `None` unless all members are consumers with valid subscriptions.
     pub(super) fn subscribed_topics(&self) -> Option<BTreeSet<String>> {
         let is_known = self.header.state == State::Empty || self.header.protocol_type == "consumer";
         is_known.then(|| self.members.subscribed_topics())?
     }
 
-    /// Returns `None` if the reply is sent through the handle instead.
+    /// Handles JoinGroup. `None` means that `handle` is answered when the next generation begins.
     pub(super) fn join(
         &mut self,
         handle: Handle,
@@ -159,13 +159,14 @@ impl Membership {
         Ok(())
     }
 
-    /// Handles the return of a known member, and replies if the current generation can continue.
+    /// Returns the reply if a known member can rejoin the current generation without a rebalance.
     fn rejoin_generation(&mut self, profile: &Profile, step: &mut Step) -> Option<Reply> {
         let (id, known) = (&profile.identity.member, self.members.find(&profile.identity)?);
         if known.identity.member != *id {
             return self.replace_static(profile, step);
         }
-        // The leader of a stable group joins in order to change the assignment.
+        // A known member usually rejoins because it missed the reply. The exception is the leader
+        // of a stable group, which rejoins to trigger a rebalance.
         let has_missed_reply = self.header.state == State::CompletingRebalance
             || (self.header.state == State::Stable && self.header.leader != *id);
         if !has_missed_reply || known.protocols != profile.protocols {
@@ -175,9 +176,10 @@ impl Membership {
         Some(self.joined(id))
     }
 
-    /// Replaces a static member's old entry after the member has restarted.
+    /// Replaces a restarted static member's entry. Returns the reply unless a rebalance is needed.
     fn replace_static(&mut self, profile: &Profile, step: &mut Step) -> Option<Reply> {
-        // This reply names the former leader, so that a restarted leader computes no assignment.
+        // Build the reply before `put` updates the leader's id, so that a restarted leader does not
+        // see itself as the leader and computes no assignment.
         let joined = self.joined(&profile.identity.member);
         let member = self.put(profile.clone());
         member.heard_at = step.now;
@@ -238,7 +240,8 @@ impl Membership {
             return;
         }
         self.delayed_until = None;
-        // A static member keeps its place until its session expires.
+        // Remove the members that have not rejoined. Static members stay until their sessions
+        // expire.
         self.remove_where(
             |it| it.waiting.is_none() && it.profile.identity.instance.is_none(),
             step,
@@ -276,7 +279,8 @@ impl Membership {
         Ok(member)
     }
 
-    /// Returns `None` if the reply is sent through the handle instead.
+    /// Handles SyncGroup, and returns the member's assignment. `None` means that the reply goes to
+    /// `handle` once the group's leader has sent the assignments.
     pub(super) fn synchronize(
         &mut self,
         handle: Handle,
@@ -329,7 +333,9 @@ impl Membership {
         self.reject_during(State::PreparingRebalance)
     }
 
-    /// Members may commit while a rebalance is prepared, because they still own their partitions.
+    /// Checks that the sender may commit offsets. A non-member may do so only if the group is
+    /// empty. Members may still commit in `PreparingRebalance`, because they still own their
+    /// partitions.
     pub(super) fn permit_commit(&mut self, claim: &Claim, now: Duration) -> Result<(), Code> {
         if claim.generation < 0 && self.header.state == State::Empty {
             return Ok(());
@@ -349,7 +355,8 @@ impl Membership {
         }
         let codes = Vec::from_iter(leavers.iter().map(|identity| {
             match self.members.find(identity).map(|known| known.identity.member.clone()) {
-                // An administrator names a static member by its instance id alone.
+                // Admin clients identify a static member by its instance id, and leave the member
+                // id empty.
                 Some(id) if identity.member.is_empty() || identity.member == id => {
                     self.remove(id, step);
                     Code::None
@@ -374,7 +381,7 @@ impl Membership {
         self.members.ids_where(is_gone).into_iter().for_each(|id| self.remove(id, step));
     }
 
-    /// Acts on the timeouts that have passed.
+    /// Expires issued ids and sessions, and ends a rebalance phase that has timed out.
     pub(super) fn tick(&mut self, step: &mut Step) {
         let now = step.now;
         self.issued.retain(|_, expires_at| now < *expires_at);

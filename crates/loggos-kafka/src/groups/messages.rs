@@ -9,12 +9,12 @@ pub use loggos_gateway_common::kafka::groups::{
 
 use crate::error::Code;
 
-/// A request to take part in the next generation.
+/// A JoinGroup request, which asks to join a consumer group's next generation.
 #[derive(Clone, Debug)]
 pub struct Join {
     /// The member's identity, timeouts and subscriptions.
     pub profile: Profile,
-    /// The kind of group that it expects.
+    /// The kind of group that the member expects, such as `consumer` or `connect`.
     pub protocol_type: String,
     /// Whether the client understands [`Joined::MemberIdRequired`].
     pub accepts_id_first: bool,
@@ -23,8 +23,8 @@ pub struct Join {
 /// The reply to a [`Join`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Joined {
-    /// The client must join again with this id. A client that never receives a reply therefore
-    /// leaves no member behind.
+    /// The client must join again with this id. The extra round trip ensures that a lost reply
+    /// leaves no orphaned member.
     MemberIdRequired(String),
     /// The client is a member of the generation.
     Generation {
@@ -40,35 +40,35 @@ pub enum Joined {
 /// The sender of a request, and the generation that it believes to be current.
 #[derive(Clone, Debug, Default)]
 pub struct Claim {
-    /// Negative for a client that commits offsets without being a member.
+    /// The generation number. Negative for a client that commits offsets without being a member.
     pub generation: i32,
-    /// Empty for a client that is not a member.
+    /// The sender's member id and instance id. Empty for a non-member.
     pub identity: Identity,
 }
 
-/// A request for a member's assignment.
+/// A SyncGroup request, which asks for the member's assignment.
 #[derive(Clone, Debug, Default)]
 pub struct Synchronize {
     /// The sender and its generation.
     pub claim: Claim,
-    /// The kind of group that the sender expects, if it says so.
+    /// The protocol type that the sender expects, such as `consumer`, if the request has one.
     pub protocol_type: Option<String>,
-    /// The assignor that the sender expects, if it says so.
+    /// The assignor that the sender expects, if the request has one.
     pub protocol: Option<String>,
     /// The assignments by member id. They are ignored unless the sender is the leader.
     pub assignments: BTreeMap<String, Bytes>,
 }
 
-/// A group and its members.
+/// A consumer group and its members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Description {
-    /// Its phase, generation, assignor and leader.
+    /// The group's phase, generation, assignor and leader.
     pub header: Header,
     /// Each member with its latest assignment.
     pub members: Vec<(Profile, Bytes)>,
 }
 
-/// A request that concerns one group.
+/// A request that concerns one consumer group.
 #[derive(Debug)]
 pub(super) enum Request {
     Join(Join),
@@ -76,7 +76,7 @@ pub(super) enum Request {
     Heartbeat(Claim),
     Leave(Vec<Identity>),
     Commit(Claim, OffsetsByTopic),
-    /// `None` asks for all offsets.
+    /// Reads the committed offsets of these partitions, or of all partitions if `None`.
     Fetch(Option<Partitions>),
     DeleteOffsets(Partitions),
     Describe,
@@ -90,7 +90,8 @@ pub(super) enum Reply {
     Assigned(Header, Bytes),
     Removed(Vec<Code>),
     Offsets(OffsetsByTopic),
-    /// The topics whose offsets were not deleted, because the group subscribes to them.
+    /// The reply to `DeleteOffsets`: the topics that the group subscribes to, whose offsets are
+    /// kept.
     Subscribed(BTreeSet<String>),
     Described(Description),
     Listed(Vec<(String, Header)>),

@@ -1,4 +1,4 @@
-//! Commits, deletes and expires a group's offsets, and writes the records for that.
+//! Commits, deletes and expires a consumer group's offsets, and emits the corresponding records.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ use super::messages::{OffsetsByTopic, Partitions};
 use super::step::Step;
 use crate::error::Code;
 
-/// Existing offsets can advance even when the shard is full.
+/// Stores offsets and emits their records. Fails if they need more memory than the shard has left,
+/// so existing offsets can still advance in a full shard.
 pub(super) fn commit(
     committed: &mut Offsets,
     topics: OffsetsByTopic,

@@ -1,7 +1,7 @@
-//! Moves restored offsets back to the end of their partition.
+//! Rewinds committed offsets that lie beyond the end of their partition after a restore.
 //!
-//! A backup lists the consensus groups one after another, so it can contain a commit without the
-//! records before it. The consumer would then skip the new records that get those offsets.
+//! A backup lists the Paxos groups one after another, so it can contain a committed offset without
+//! the records below it. The consumer would then skip the new records that get those offsets.
 
 use std::error::Error;
 
@@ -12,10 +12,10 @@ use loggos_gateway_common::kafka::groups::{Change, Record, SHARDS, log_name, rea
 use super::settings::Settings;
 use super::store::Store;
 
-/// Corrects the offsets that are beyond their partition's end. No consumer may be running.
+/// Lowers each committed offset that is beyond its partition's end to that end. No consumer may be
+/// running.
 ///
-/// # Errors
-/// If the cluster does not answer, or the topics or groups cannot be read.
+/// # Errors If the cluster does not answer, or the topics or groups cannot be read.
 pub async fn rewind_offsets(client: &Client) -> Result<(), Box<dyn Error>> {
     let ends = read_ends(client).await?;
     for shard in 0..SHARDS {
@@ -27,7 +27,7 @@ pub async fn rewind_offsets(client: &Client) -> Result<(), Box<dyn Error>> {
                     continue;
                 };
                 offsets.partitions.retain(|index, committed| {
-                    // A partition whose log is missing will get an empty one.
+                    // A missing log will be re-created empty, so its end is 0.
                     let end = ends.partitions.get(index).map_or(0, |end| *end as i64);
                     std::mem::replace(&mut committed.offset, end) > end
                 });

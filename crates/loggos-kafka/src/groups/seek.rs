@@ -1,4 +1,4 @@
-//! Sets the offsets of a group that has no members, without asking its coordinator.
+//! Sets the offsets of a consumer group that has no members, without asking its coordinator.
 //!
 //! This takes over the shard's log, so nobody can join between the check and the commit. The
 //! coordinator finds itself deposed before its next reply, and reads the log again.
@@ -15,10 +15,10 @@ use super::messages::{OffsetsByTopic, State};
 use super::settings::Settings;
 use super::store::{Store, StoreError};
 
-/// The coordinator may take the log back before the offsets are written.
+/// How many times to try a commit. An attempt fails if the coordinator takes the log back first.
 const ATTEMPTS_MAX: usize = 5;
 
-/// The offsets that the group has committed.
+/// The offsets that the consumer group has committed.
 pub(crate) async fn committed(
     client: &Client,
     group: &str,
@@ -27,7 +27,7 @@ pub(crate) async fn committed(
     Ok(stored.groups.get(group).map(|group| group.offsets.all()).unwrap_or_default())
 }
 
-/// Commits the offsets, unless the group has members.
+/// Commits the offsets. Fails if the consumer group has members.
 pub(crate) async fn commit(
     client: &Client,
     group: &str,
@@ -35,7 +35,7 @@ pub(crate) async fn commit(
 ) -> Result<(), Box<dyn Error>> {
     require_no_restore(client).await?;
     let mut attempts = 0;
-    // The first check spares the coordinator a takeover that would be in vain.
+    // Check for members before taking over the log, to avoid deposing the coordinator needlessly.
     while is_idle(&read_shard(client, shard_of(group)).await?, group) {
         attempts += 1;
         match commit_if_idle(client, group, offsets).await {

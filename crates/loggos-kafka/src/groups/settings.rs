@@ -8,15 +8,17 @@ use std::time::Duration;
 pub struct Settings {
     /// The session timeouts that members may ask for.
     pub session_timeouts: RangeInclusive<Duration>,
-    /// How long a group that was empty waits for another member before its first generation.
+    /// How long a previously empty consumer group waits for more members before it begins a
+    /// generation.
     pub initial_delay: Duration,
     /// How long unused offsets are kept.
     pub retention: Duration,
     /// The memory for members and offsets. At the limit, requests that need more are rejected.
     pub bytes_max: usize,
-    /// The log is rewritten when it exceeds twice the size of the state by this much.
+    /// The log is compacted when its size exceeds twice the last snapshot's size plus this many
+    /// bytes.
     pub slack_bytes: usize,
-    /// An append takes no further record once it has this size.
+    /// The target size of one append. Records are added until it is reached.
     pub append_bytes: usize,
 }
 

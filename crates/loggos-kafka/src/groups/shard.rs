@@ -14,7 +14,7 @@ use super::messages::{
 use super::settings::Settings;
 use crate::error::Code;
 
-/// One gateway's coordinator for the groups that share a log.
+/// One gateway's coordinator for the consumer groups that share a log.
 ///
 /// A call fails with [`Code::NotCoordinator`] if the gateway does not coordinate the shard, or
 /// stops doing so. In the second case the call may have taken effect.
@@ -47,7 +47,7 @@ impl Shard {
         self.submit(Some((group.to_owned(), request))).await
     }
 
-    /// Joins a group, and waits for the generation to begin.
+    /// Joins a consumer group, and waits for the generation to begin.
     pub async fn join(&self, group: &str, join: Join) -> Result<Joined, Code> {
         match self.ask(group, Request::Join(join)).await? {
             Reply::Joined(joined) => Ok(joined),
@@ -55,7 +55,7 @@ impl Shard {
         }
     }
 
-    /// Waits for the member's assignment.
+    /// Sends a SyncGroup request, and waits for the member's assignment.
     pub async fn synchronize(
         &self,
         group: &str,
@@ -80,7 +80,7 @@ impl Shard {
         }
     }
 
-    /// Returns once the offsets are durable.
+    /// Commits a consumer group's offsets, and returns once they are durable.
     pub async fn commit(
         &self,
         group: &str,
@@ -90,7 +90,7 @@ impl Shard {
         self.ask(group, Request::Commit(claim, offsets)).await.map(drop)
     }
 
-    /// Returns the committed offsets of these partitions, or of all.
+    /// Returns the committed offsets of the `wanted` partitions, or all offsets if it is `None`.
     pub async fn fetch(
         &self,
         group: &str,
@@ -102,7 +102,8 @@ impl Shard {
         }
     }
 
-    /// Deletes offsets, except in the topics that the group subscribes to, which it returns.
+    /// Deletes offsets, except in topics that the consumer group subscribes to. Returns the
+    /// subscribed topics.
     pub async fn delete_offsets(
         &self,
         group: &str,
@@ -114,7 +115,7 @@ impl Shard {
         }
     }
 
-    /// Returns a group's state and members.
+    /// Returns a consumer group's state and members.
     pub async fn describe(&self, group: &str) -> Result<Description, Code> {
         match self.ask(group, Request::Describe).await? {
             Reply::Described(description) => Ok(description),
@@ -122,12 +123,12 @@ impl Shard {
         }
     }
 
-    /// Deletes a group that has no members, with its offsets.
+    /// Deletes a consumer group that has no members, with its offsets.
     pub async fn delete(&self, group: &str) -> Result<(), Code> {
         self.ask(group, Request::Delete).await.map(drop)
     }
 
-    /// Returns the names and states of the shard's groups.
+    /// Returns the names and states of the shard's consumer groups.
     pub async fn list(&self) -> Result<Vec<(String, Header)>, Code> {
         match self.submit(None).await? {
             Reply::Listed(groups) => Ok(groups),

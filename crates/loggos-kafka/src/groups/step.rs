@@ -1,4 +1,4 @@
-//! The inputs and outputs of one step of a group's state machine.
+//! The inputs and outputs of one step of a consumer group's state machine.
 
 use std::time::Duration;
 
@@ -8,13 +8,14 @@ use super::messages::{Handle, Reply};
 use super::settings::Settings;
 use crate::error::Code;
 
-/// The most characters of a client's name that a member id repeats.
+/// The maximum length of a member id's prefix, which is the client id or instance id.
 const ID_PREFIX_CHARS_MAX: usize = 255;
 
 /// The output of a coordinator. No reply may be sent before all of the records are durable.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
-    /// Every prefix leaves a valid state, so the records may be split over several appends.
+    /// The records to append to the shard's log. Every prefix leaves a valid state, so the records
+    /// may be split over several appends.
     pub records: Vec<Record>,
     pub replies: Vec<(Handle, Result<Reply, Code>)>,
 }
@@ -23,7 +24,7 @@ pub(super) struct Step<'a> {
     pub now: Duration,
     pub group: &'a str,
     pub settings: &'a Settings,
-    /// How much the group may grow.
+    /// The bytes left under the shard's memory limit.
     pub room_bytes: usize,
     /// Like `room_bytes`, plus a reserve so that existing members can rebalance in a full shard.
     pub rebalance_room_bytes: usize,

@@ -1,8 +1,9 @@
 //! A shard's log, which has one writer at a time.
 //!
 //! A coordinator takes over by appending a record under a higher fence, and only then reads the
-//! log. Each of its appends requires the tail that it knows, which also decides between two rivals
-//! that chose the same fence. After any error its memory may differ from the log, so it must stop.
+//! log. Each append is conditional on the expected tail, so only one of two coordinators can write
+//! even if both chose the same fence. After any error the coordinator's state may differ from the
+//! log, so it must stop.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ pub(super) enum StoreError {
 pub(super) struct Store {
     log: TableLog,
     settings: Settings,
-    /// The size of the retained records, and how much of that the last snapshot took.
+    /// The total size of the log's retained records, including the last snapshot.
     bytes: usize,
     snapshot_bytes: usize,
 }
@@ -45,13 +46,14 @@ impl Store {
         let log = TableLog::take_over::<StoreError>(client, name, claim).await?;
         let status = log.client().find_log(name, LEVEL).await?;
         let status = status.filter(|it| it.tail == log.next().0).ok_or(StoreError::Deposed)?;
-        // The replay has its own position. If `log` moved past a rival's claim with the same
-        // fence, this coordinator could still append.
+        // Replay with a separate cursor. If the replay advanced `log` past another coordinator's
+        // takeover record with the same fence, this coordinator's appends would wrongly still
+        // succeed.
         let (stored, bytes) = (replay(client, &status).await?, status.bytes as usize);
         Ok((Store { log, settings, bytes, snapshot_bytes: 0 }, stored))
     }
 
-    /// Returns once the records are durable.
+    /// Appends the records, and returns once they are durable.
     pub(super) async fn append(&mut self, records: &[Record]) -> Result<(), StoreError> {
         self.bytes += append_in_batches(&mut self.log, records, &self.settings).await?;
         Ok(())
@@ -67,7 +69,7 @@ impl Store {
         self.bytes > 2 * self.snapshot_bytes + self.settings.slack_bytes
     }
 
-    /// Appends a snapshot, and trims the log before it once all of it is durable.
+    /// Appends a snapshot. Once the whole snapshot is durable, trims all earlier records.
     pub(super) async fn rewrite(&mut self, snapshot: &[Record]) -> Result<(), StoreError> {
         let write =
             async |log: &mut TableLog| append_in_batches(log, snapshot, &self.settings).await;
@@ -77,7 +79,7 @@ impl Store {
     }
 }
 
-/// Returns the encoded size of the records.
+/// Appends the records in batches of about `append_bytes`, and returns their total encoded size.
 async fn append_in_batches(
     log: &mut TableLog,
     records: &[Record],

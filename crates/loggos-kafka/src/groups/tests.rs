@@ -1,4 +1,4 @@
-//! Tests of the coordinator's state machine, with its records in a list.
+//! Tests of the coordinator's state machine, with a `Vec` in place of the shard's log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,7 +63,8 @@ impl Fixture {
         Fixture { coordinator, log: log.to_vec(), replies: BTreeMap::new(), last_handle: Handle(0) }
     }
 
-    /// A stable group of two, whose first member leads. Each is assigned its own id.
+    /// Builds a stable consumer group of two members, led by the first. Each member's assignment is
+    /// its own id.
     fn stable(instances: [Option<&str>; 2]) -> (Fixture, [Claim; 2]) {
         let mut fixture = Fixture::load(&[]);
         let handles = instances.map(|instance| fixture.join(&newcomer(instance)));

@@ -1,4 +1,5 @@
-//! Tells a forgotten producer from one whose first batch has been overtaken.
+//! Distinguishes a producer whose state the log has lost (a *forgotten* producer) from one whose
+//! later batch has overtaken its first.
 //!
 //! Both send a sequence other than 0 to a log that does not know them, and both are refused. The
 //! log cannot tell them apart: its producer state expires, is missing from backups, and is lost if
@@ -13,14 +14,17 @@ use std::time::Duration;
 use loggos_client::{LogId, Position, ProducerBatch};
 use tokio::time::Instant;
 
-/// The most refusals that are remembered for one group. Further producers keep retrying.
+/// The maximum number of refused producers tracked per Paxos group. Others are refused until
+/// entries expire.
 const ENTRIES_MAX: usize = 16 * 1024;
 const KEPT_FOR: Duration = Duration::from_secs(60);
-/// A log that has never had a record can have forgotten a producer only by being replaced. That is
-/// rare, so a first batch gets this much time even if its client retries out of order.
+/// How long a log that has never had a record keeps refusing a non-zero first sequence. Such a log
+/// has lost producer state only if the topic was re-created, so the real first batch is probably
+/// still coming.
 const EMPTY_LOG_DELAY: Duration = Duration::from_secs(5);
 
-/// For a log, a producer and its epoch: the lowest refused sequence, and when it may pass.
+/// Maps (log, producer id, producer epoch) to the lowest refused sequence, and the time from which
+/// its retry is accepted.
 type Refusals = BTreeMap<(LogId, u64, u16), (u32, Instant)>;
 
 #[derive(Debug, Default)]
@@ -31,7 +35,8 @@ impl Newcomers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the producer may begin with this batch, whatever its sequence.
+    /// Whether this batch retries the producer's lowest refused sequence, and any delay has passed.
+    /// If so, the log should accept it as the producer's first batch.
     pub(super) fn is_forgotten(&self, log: LogId, batch: ProducerBatch) -> bool {
         let refusal = self.refusals().get(&(log, batch.producer, batch.epoch)).copied();
         refusal

@@ -13,7 +13,8 @@ use super::validation::{Intake, Rules, invalid};
 use super::writer::BatchWriter;
 use crate::error::{Code, Failure};
 
-/// How much larger a record with a key is when stored.
+/// The estimated extra bytes that a keyed Kafka record needs as a native record. Used to size
+/// buffers.
 const GROWTH_BYTES: usize = 22;
 
 /// The contents of one append.
@@ -21,9 +22,10 @@ const GROWTH_BYTES: usize = 22;
 pub struct Block {
     /// A stored batch, or native records with their length prefixes.
     pub bytes: Vec<u8>,
-    /// How many records there are.
+    /// The number of records in `bytes`.
     pub records: u32,
-    /// The conditions from the records' headers, which are not stored.
+    /// The append conditions from the `loggos-if-offset` and `loggos-fence` headers. Those headers
+    /// are not stored.
     pub conditions: AppendOptions,
     /// The highest timestamp of the records.
     pub(crate) highest_ms: i64,
@@ -38,7 +40,8 @@ pub struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// Returns the idempotent producer that a batch names, without validating the batch.
+    /// Reads a batch's producer id, epoch and first sequence without validating the batch. Returns
+    /// `None` if the producer is not idempotent.
     pub(crate) fn producer_of(bytes: &[u8]) -> Option<ProducerBatch> {
         let (header, _) = Header::split(bytes)?;
         Some(ProducerBatch {
@@ -83,11 +86,11 @@ impl<'a> Batch<'a> {
         self.codec
     }
 
-    /// Checks the records, and keeps the batch whole. It is rebuilt only if consumers must not get
-    /// it as it is: because of conditions, irregular offsets or its compression.
+    /// Validates the records, and encodes the batch for storage in Kafka's format. It is rebuilt
+    /// only if it has condition headers, non-consecutive offsets, a codec other than the topic's,
+    /// or compression framing that some consumers cannot read.
     ///
-    /// # Errors
-    /// If a record is malformed or too large, or breaks the topic's rules.
+    /// # Errors If a record is malformed or too large, or breaks the topic's rules.
     pub fn store(&self, intake: &mut Intake) -> Result<Block, Failure> {
         let (mut size, mut scratch) = (ExpandedSize::default(), Vec::new());
         let found = intake.check(&self.header, (self.codec, self.records), |record| {

@@ -8,16 +8,17 @@ use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 use super::fields::Codec;
 
 const SNAPPY_BLOCK_BYTES: usize = 32 << 10;
-/// At a higher level, a large batch could take longer than its producer waits.
+/// The highest zstd level for batches above [`LARGE_BYTES`]. Higher levels could exceed the
+/// producer's timeout.
 const LARGE_ZSTD_LEVEL_MAX: i32 = 9;
 const LARGE_BYTES: usize = 2 << 20;
 
-/// A codec with its level.
+/// A compression codec and its level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Encoding {
     /// The format of the output.
     pub codec: Codec,
-    /// Only gzip and zstd have levels. `None` stands for the default.
+    /// The compression level, or `None` for the codec's default. Only gzip and zstd use it.
     pub level: Option<i32>,
 }
 
@@ -63,7 +64,7 @@ impl Encoding {
     }
 }
 
-/// Whether Java's client can read these compressed records, given that we can.
+/// Whether Java's client can decompress `bytes`, assuming that the gateway can.
 pub(super) fn is_portable(codec: Codec, bytes: &[u8]) -> bool {
     match codec {
         Codec::Lz4 => is_portable_lz4(bytes),

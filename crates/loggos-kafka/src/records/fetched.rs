@@ -7,10 +7,11 @@ use super::fields::{Codec, at};
 use super::writer::encode_fetched;
 use crate::wire::Writer;
 
-/// Batches for one partition. Stored ones share the memory of the reply.
+/// The batches to send for one partition. Batches stored in Kafka's format are not copied out of
+/// the node's reply.
 #[derive(Debug, Default)]
 pub struct Fetched {
-    /// Each base offset, and the bytes that follow it.
+    /// Each batch as its base offset and the bytes after that field.
     batches: Vec<(u64, Bytes)>,
     size: usize,
     /// The offset that follows the records.
@@ -20,12 +21,13 @@ pub struct Fetched {
 }
 
 impl Fetched {
-    /// No records, at this offset.
+    /// Returns an empty result whose next offset is `next`.
     pub(crate) fn none(next: u64) -> Fetched {
         Fetched { next, ..Fetched::default() }
     }
 
-    /// Takes the first batch or native record, and as many more as fit into `bytes_max`.
+    /// Converts a read into Kafka batches of up to `bytes_max` in total. The first batch or native
+    /// record is included even if it is larger.
     pub fn new(read: &StoredRead, uses_append_time: bool, bytes_max: usize) -> Fetched {
         let mut fetched = Fetched::none(read.first.0);
         for part in &read.parts {
@@ -45,7 +47,7 @@ impl Fetched {
                     let (bytes, next) = encode_fetched(records, uses_append_time, room);
                     (fetched.next, bytes.into(), next)
                 }
-                // Only some records of the previous part have fitted.
+                // The previous part was cut short by the size limit, so this one would leave a gap.
                 _ => break,
             };
             if bytes.len() > room && fetched.size > 0 {

@@ -1,4 +1,4 @@
-//! Batches are translated without loss, and bad ones are rejected.
+//! Tests that batches are converted without loss, and that invalid batches are rejected.
 
 use std::io::Write;
 

@@ -12,24 +12,25 @@ use super::codecs::Encoding;
 use super::fields::{Codec, Header};
 use crate::error::{Code, Failure};
 
-/// The record with this header must get this offset.
+/// A record header that makes the append fail unless the record gets the offset in its value.
 const IF_OFFSET_HEADER: &str = "loggos-if-offset";
-/// The partition must not have accepted a higher fencing token than this one.
+/// A record header with a fencing token. The append fails if the partition has accepted a higher
+/// one.
 const FENCE_HEADER: &str = "loggos-fence";
-/// The most records of one batch that a response names as invalid.
+/// The maximum number of invalid records that a response lists for one batch.
 const INVALID_RECORDS_MAX: usize = 64;
 const NO_TIMESTAMP: i64 = -1;
 
 /// The settings of a topic that affect its records.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rules {
-    /// Replaces the producer's timestamps.
+    /// If set, this time replaces the producer's timestamps (`LogAppendTime`).
     pub append_time_ms: Option<i64>,
     /// Rejects records without a key, as a compacted topic does.
     pub requires_keys: bool,
 }
 
-/// Everything that decides how one batch is checked and stored.
+/// The parameters for validating and storing one batch.
 #[derive(Clone, Debug)]
 pub struct Intake {
     /// The topic's rules for keys and timestamps.
@@ -38,9 +39,10 @@ pub struct Intake {
     pub valid_ms: RangeInclusive<i64>,
     /// The topic's own compression, if it has one.
     pub encoding: Option<Encoding>,
-    /// What is known about the partition's earlier records.
+    /// The highest timestamp in a range of the partition's earlier records. It is stored with the
+    /// batch as a time index.
     pub time_bound: TimeBound,
-    /// Counts what was decompressed, even if the batch is rejected.
+    /// Output: the number of bytes that were decompressed. Set even if the batch is rejected.
     pub inflated_bytes: usize,
 }
 
@@ -60,7 +62,7 @@ impl From<Rules> for Intake {
 pub(super) struct Findings {
     pub conditions: AppendOptions,
     pub highest_ms: i64,
-    /// The offset deltas count up from 0.
+    /// Whether the records' offset deltas are 0, 1, 2 and so on.
     pub has_regular_offsets: bool,
     pub is_single_stream: bool,
     pub inflated_bytes: usize,
@@ -149,7 +151,8 @@ impl Intake {
     }
 }
 
-/// Moves the conditions of the batch's record at `index` from its headers into `conditions`.
+/// Removes the condition headers from the record at `index`, and merges them into `conditions`.
+/// Fails if a value is malformed or contradicts an earlier record.
 fn take_conditions(
     record: &mut KafkaRecord<'_>,
     index: u32,

@@ -5,7 +5,8 @@ use loggos_client::{ProducerBatch, RecordBatch};
 use super::KafkaRecord;
 use super::fields::{APPEND_TIME_FLAG, MAGIC, at, bytes_size, put_bytes, put_varint, varint_size};
 
-/// How much larger a record without an envelope usually is in a batch.
+/// The estimated extra bytes that a plain native record needs in a Kafka batch. Used to size
+/// buffers.
 const GROWTH_BYTES: usize = 8;
 
 /// Writes one batch to the end of a buffer.
@@ -22,10 +23,10 @@ pub struct BatchWriter {
 }
 
 impl BatchWriter {
-    /// Starts a batch behind the contents of `out`.
+    /// Starts a batch after the contents of `out`.
     pub fn new(mut out: Vec<u8>, base_offset: u64) -> BatchWriter {
         let start = out.len();
-        // The fields that are never set are -1, which means none.
+        // Fill the header with 0xff, so that unset fields read as -1, which means "none".
         out.extend([0xff; at::RECORDS]);
         let mut batch = BatchWriter { out, start, records: 0, offsets: 0, timestamps_ms: None };
         batch.set(at::BASE_OFFSET, &base_offset.to_be_bytes());
@@ -43,7 +44,7 @@ impl BatchWriter {
         self.set(at::ATTRIBUTES, &attributes.to_be_bytes());
     }
 
-    /// Marks the batch as that of an idempotent producer.
+    /// Sets the id, epoch and first sequence of an idempotent producer.
     pub fn set_producer(&mut self, producer: ProducerBatch) {
         self.set(at::PRODUCER_ID, &producer.producer.to_be_bytes());
         self.set(at::PRODUCER_EPOCH, &producer.epoch.to_be_bytes());
@@ -62,7 +63,7 @@ impl BatchWriter {
         self.offsets += i32::from(records);
     }
 
-    /// Adds a record, unless the buffer would exceed `bytes_max`.
+    /// Adds a record. Returns false without adding it if the buffer would exceed `bytes_max`.
     #[inline]
     fn push_within(&mut self, record: &KafkaRecord<'_>, bytes_max: usize) -> bool {
         let KafkaRecord { timestamp_ms, key, value, ref headers } = *record;
@@ -131,7 +132,8 @@ pub(crate) fn encode_fetched(
     let mut record = KafkaRecord::default();
     for (parts, arrival_ms) in stored.parts() {
         if record.load(&parts, arrival_ms) {
-            // With append times, clients give all records of a batch the same timestamp.
+            // With `LogAppendTime`, clients apply one timestamp to the whole batch, so each new
+            // timestamp needs a new batch.
             if uses_append_time && batch.timestamps_ms.is_some_and(|of| of.0 != record.timestamp_ms)
             {
                 batch = begin(batch.finish(), next);
@@ -141,7 +143,7 @@ pub(crate) fn encode_fetched(
             }
             limit = bytes_max;
         } else {
-            // An abandoned record leaves a gap, as compaction does in Kafka.
+            // A lost record leaves a gap in the offsets, as compaction does in Kafka.
             batch.offsets += 1;
         }
         next += 1;

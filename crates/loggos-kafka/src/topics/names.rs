@@ -2,7 +2,7 @@
 
 use crate::error::{Code, Failure};
 
-/// The same limit as in Kafka.
+/// The maximum length of a topic name, as in Kafka.
 const NAME_BYTES_MAX: usize = 249;
 
 pub(crate) fn check_name(name: &str) -> Result<(), Failure> {

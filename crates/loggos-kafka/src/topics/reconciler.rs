@@ -16,7 +16,8 @@ use crate::settings::Settings;
 
 /// The most logs of one topic that are worked on at a time.
 const LOGS_AT_ONCE: usize = 256;
-/// A change that is unfinished for this long is taken over.
+/// The interval between sweeps. A change that stays unfinished for a whole interval is treated as
+/// abandoned, and this gateway finishes it.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +57,7 @@ impl Reconciler<'_> {
             && self.client.tier().status().await?.settings.is_some())
     }
 
-    /// Returns once the topic is ready or gone.
+    /// Finishes the topic's pending change, if any. Returns once the topic is ready or deleted.
     pub(super) async fn settle(self, name: &str) -> Result<(), ClientError> {
         for _ in 0..ATTEMPTS_MAX {
             let rows = self.catalog.cached();
@@ -103,7 +104,8 @@ impl Reconciler<'_> {
         let mut logs = Vec::new();
         for names in Vec::from_iter(topic.log_names()).chunks(LOGS_AT_ONCE) {
             let mut opened = try_join_all(names.iter().map(|name| self.open_log(name))).await?;
-            // If the entry has changed, the logs may belong to a later topic of the same name.
+            // Stop if the entry has changed, because the logs may belong to a newer topic of the
+            // same name.
             if !self.is_current(row).await? {
                 return Ok(());
             }
@@ -116,7 +118,8 @@ impl Reconciler<'_> {
                 self.correct_late_retention(topic).await?;
                 set?;
             }
-            // A restored topic only has to find its logs, which keep their own retention.
+            // Set the retention on new logs, and on outdated logs of a changing topic. The logs of
+            // a restored topic keep their retention.
             let is_changing = topic.phase == Phase::Changing;
             opened
                 .retain(|(_, retention)| retention.is_none_or(|old| is_changing && old != wanted));
@@ -140,8 +143,8 @@ impl Reconciler<'_> {
         self.catalog.swap(&topic.name, Some(row), Some(ready)).await.map(drop)
     }
 
-    /// Finds or creates a log, and returns its retention if that is known. A new log has no limits,
-    /// so a gateway that creates it late cannot impose those of a deleted topic.
+    /// Finds or creates a log, and returns its retention if it already existed. A new log gets no
+    /// retention limits, so that a delayed gateway cannot impose the limits of a deleted topic.
     async fn open_log(self, name: &str) -> Result<(Client, Option<Retention>), ClientError> {
         let (log, retention) = match self.client.find_log(name, ReadLevel::ReadIndex).await? {
             Some(status) => (LogId(status.log), Some(status.retention)),
@@ -150,7 +153,8 @@ impl Reconciler<'_> {
         Ok((self.client.of_log(log), retention))
     }
 
-    /// The retention of `applied` may have overwritten a newer one. If so, that change is redone.
+    /// Marks the topic as changing again if its retention now differs from `applied`. This gateway
+    /// may just have overwritten the newer retention on the logs.
     async fn correct_late_retention(self, applied: &Topic) -> Result<(), ClientError> {
         for _ in 0..ATTEMPTS_MAX {
             let rows = self.catalog.read().await?;
@@ -166,7 +170,8 @@ impl Reconciler<'_> {
         Err(contended(&applied.name))
     }
 
-    /// Records that the topic's logs need work, unless its entry has changed.
+    /// Sets the topic's phase back to `Changing`. Returns false if another write has changed its
+    /// entry.
     pub(super) async fn reopen(self, row: &Row<Topic>) -> Result<bool, ClientError> {
         let changing = Topic { phase: Phase::Changing, ..Topic::clone(&row.value) };
         self.catalog.swap(&row.value.name, Some(row), Some(changing)).await
@@ -174,7 +179,8 @@ impl Reconciler<'_> {
 
     async fn delete_logs(self, row: &Row<Topic>) -> Result<(), ClientError> {
         let logs = Vec::from_iter(find_logs(self.client, &row.value).await?.into_iter().flatten());
-        // While the entry stands, no later topic owns these logs, and their ids are never reused.
+        // Recheck the entry after the lookup. If it is unchanged, the logs cannot belong to a newer
+        // topic, and deleting them by id is safe because ids are never reused.
         if !self.is_current(row).await? {
             return Ok(());
         }
@@ -201,7 +207,8 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// Finishes abandoned changes, until the runtime ends.
+    /// Periodically finishes abandoned topic changes and applies pending local retention. Never
+    /// returns.
     pub(super) async fn keep_sweeping(self) {
         loop {
             if let Err(error) = self.adopt_tier().await {

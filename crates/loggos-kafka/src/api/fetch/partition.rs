@@ -18,13 +18,13 @@ use crate::tails::{Bounds, Tail};
 use crate::topics::{Topic, log_name, read_partitions};
 use crate::wire::{Decoded, Reader, Writer};
 
-/// A node returns no more than this at a time.
+/// The maximum number of bytes to request from a node in one read.
 const READ_BYTES_MAX: i32 = 1 << 20;
 /// The fewest partitions that are looked up by listing logs. Below this, single lookups are
 /// cheaper.
 const LISTED_MIN: usize = 64;
-/// How long to wait for a listing. It needs every group to be available, whereas a single lookup
-/// needs only the group of its log.
+/// How long to wait for a listing. It needs every Paxos group to be available, whereas a single
+/// lookup needs only the group of its log.
 const LISTING_TIME_MAX: Duration = Duration::from_millis(200);
 
 pub(super) struct Partition {
@@ -35,14 +35,15 @@ pub(super) struct Partition {
     source: Result<(Arc<Topic>, Tail), Code>,
     bounds: Bounds,
     was_looked_up: bool,
-    /// This fetch has seen the log end at its offset.
+    /// Whether this fetch has already seen the log's tail at `offset`, with nothing to read.
     was_at_tail: bool,
     accepts_zstd: bool,
     pub(super) is_rationed: bool,
     records: Fetched,
-    /// A paused partition returns its bounds, but no records.
+    /// Set for a while after the object store has failed a read at this offset. The response then
+    /// has the partition's bounds but no records.
     is_paused: bool,
-    /// The log that the tier's store has failed to read, and how long that took.
+    /// Set if a read from the object store has failed: the log, and the duration of that read.
     store_failure: Option<(LogId, Duration)>,
 }
 
@@ -78,8 +79,8 @@ impl Partition {
         };
     }
 
-    /// Takes the topic from another of its partitions, which saves a search of the catalog. Returns
-    /// `None` if [`Partition::resolve`] is needed.
+    /// Resolves this partition using the topic of `sibling`, which saves a catalog lookup. Returns
+    /// `None` if the caller must fall back to [`Partition::resolve`].
     pub(super) fn resolve_like(&mut self, caller: &Caller, sibling: &Partition) -> Option<()> {
         let (topic, _) = sibling.source.as_ref().ok()?;
         caller.authorize(Some(Action::Read), &topic.name, self.index).ok()?;
@@ -105,21 +106,23 @@ impl Partition {
         self.source = Err(code);
     }
 
-    /// Records the error, and returns whether the cluster has answered at all.
+    /// Marks the partition as failed. Returns false if the error means that the cluster is
+    /// unavailable.
     fn fail_with(&mut self, error: ClientError) -> bool {
         let code = partition_failure(error).code;
         self.fail(code);
         code != Code::NotLeaderOrFollower
     }
 
-    /// Returns false if the bounds must be looked up.
+    /// Takes the log's bounds from the cache. Returns false if they must be looked up instead.
     pub(super) fn use_cached_bounds(&mut self) -> bool {
         let Ok((_, tail)) = &self.source else { return true };
         self.was_at_tail = self.bounds.is_current && self.bounds.tail == self.offset;
         tail.cached(self.offset).map(|bounds| self.bounds = bounds).is_some()
     }
 
-    /// Returns false if the cluster is unavailable.
+    /// Asks the cluster for the log's bounds. An error marks the partition as failed. Returns false
+    /// if the cluster is unavailable.
     pub(super) async fn look_up_bounds(&mut self, caller: &Caller) -> bool {
         let Ok((topic, tail)) = &self.source else { return true };
         match tail.look_up(&caller.app.client, &log_name(&topic.name, self.index)).await {
@@ -129,8 +132,8 @@ impl Partition {
         true
     }
 
-    /// Looks up partitions of one topic with a single listing, if they are at least half of it.
-    /// Returns those whose bounds are still unknown.
+    /// Looks up the bounds of one topic's `partitions` with a single log listing, if they number at
+    /// least [`LISTED_MIN`] and half of the topic. Returns the partitions that still need a lookup.
     pub(super) async fn look_up_together<'a>(
         caller: &Caller,
         mut partitions: Vec<&'a mut Partition>,
@@ -157,8 +160,8 @@ impl Partition {
         if (bounds.first..=bounds.tail).contains(&self.offset) {
             (self.bounds, self.was_looked_up) = (bounds, true);
         } else {
-            // This error makes a consumer reset its offset, so it must never be based on a stale
-            // tail.
+            // This error makes a consumer reset its offset, so `bounds` must come from a
+            // linearizable lookup, never from the cache.
             self.fail(Code::OffsetOutOfRange);
         }
     }
@@ -179,7 +182,8 @@ impl Partition {
         self.source.is_ok() && !self.is_paused && self.records.next < self.bounds.tail
     }
 
-    /// Whether the partition has nothing more to return for now.
+    /// Whether the partition has neither an error nor more records to return, so the fetch may
+    /// wait.
     pub(super) fn may_wait(&self) -> bool {
         self.source.is_ok() && (self.is_paused || self.records.next == self.bounds.tail)
     }
@@ -220,7 +224,9 @@ impl Partition {
         self.log().is_some_and(|log| ahead.from == (log, self.records.next))
     }
 
-    /// Reads at least one record. Returns false if the cluster or its store is unavailable.
+    /// Fills `records` from the last long poll, from `ahead`, or else with a new read. An error
+    /// marks the partition as failed. Returns false only if the cluster or the object store is
+    /// unavailable.
     pub(super) async fn read(
         &mut self,
         caller: &Caller,
@@ -241,13 +247,15 @@ impl Partition {
             && chunk.records.size() <= self.bytes_max
             && read.accepts(&chunk)
         {
-            // An old tail would tell the consumer that it has reached the end.
+            // Refresh the tail if the chunk reaches it. A stale tail would make the consumer
+            // believe that it has caught up.
             let is_tail_needed = chunk.records.next >= self.bounds.tail && !self.bounds.is_current;
             let is_available = !is_tail_needed || self.look_up_bounds(caller).await;
             self.accept(chunk);
             return is_available;
         }
-        // A replica serves only committed records, so a quorum is needed just for the tail.
+        // Replicas serve only committed records, so a local read suffices if the tail is already
+        // known to be current.
         let level = if self.bounds.is_current { ReadLevel::Local } else { ReadLevel::ReadIndex };
         let began = Instant::now();
         match read.run(level).await {

@@ -1,4 +1,4 @@
-//! Pauses a connection's reads of a partition after the tier's store has failed them.
+//! Pauses a connection's reads of a partition after a read from the object store has failed.
 //!
 //! A consumer repeats a failed fetch at once, and a response waits for all of its partitions. A
 //! store that hangs would otherwise hold up the consumer's local records in every fetch.
@@ -9,7 +9,7 @@ use std::time::Duration;
 use loggos_client::LogId;
 use tokio::time::Instant;
 
-/// A pause is this many times as long as the failed read, within the two limits.
+/// A pause lasts this many times as long as the failed read, clamped to the limits below.
 const FACTOR: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);

@@ -1,6 +1,6 @@
 //! Reads the next records of a consumer that is catching up, while it processes the previous ones.
 //!
-//! Clients send one fetch at a time, so the disk and the client would otherwise take turns.
+//! Clients send one fetch at a time, so the disk would otherwise be idle while the client works.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::budget::Reservation;
 use crate::records::Fetched;
 
-/// Records that no fetch has asked for within this time are dropped.
+/// Prefetched records are dropped if no fetch claims them within this time.
 const KEEP_TIME: Duration = Duration::from_secs(1);
 
 /// The encoded records of one read.
@@ -68,7 +68,8 @@ impl Read {
         }
     }
 
-    /// Whether these batches may be sent as they are.
+    /// Whether the chunk can be sent unchanged. It cannot if it uses zstd and the client does not
+    /// support that, or if it must be split to save memory.
     pub(super) fn accepts(&self, Chunk { records, .. }: &Chunk) -> bool {
         let must_split =
             self.is_rationed && records.size() > self.bytes_max && records.next > self.offset + 1;
@@ -76,7 +77,7 @@ impl Read {
     }
 }
 
-/// A read in the background. Its task keeps the records, so that they can expire.
+/// A background read for the next fetch. Its task drops the records after [`KEEP_TIME`].
 pub(super) struct ReadAhead {
     pub(super) from: (LogId, u64),
     claim: oneshot::Sender<oneshot::Sender<Chunk>>,
@@ -98,7 +99,8 @@ impl ReadAhead {
         ahead
     }
 
-    /// Returns `None` if the read has failed, or its records have expired.
+    /// Waits for the prefetched records. Returns `None` if the read failed, or if the records were
+    /// too large or have expired.
     pub(super) async fn finish(self) -> Option<Chunk> {
         let (reply, chunk) = oneshot::channel();
         self.claim.send(reply).ok()?;

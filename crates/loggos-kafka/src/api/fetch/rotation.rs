@@ -1,4 +1,4 @@
-//! Divides the room in a connection's responses among the partitions that have records.
+//! Divides the size limit of each fetch response among the partitions that have records.
 //!
 //! A node reads whole batches from its disk, so a few large reads cost much less than many small
 //! ones. The partitions that do not fit into one response come first in the next.
@@ -18,9 +18,11 @@ const CONCURRENCY: usize = 32;
 /// Limits the total size of concurrent reads, assuming that each returns the largest batch that its
 /// topic allows.
 const WAVE_BYTES_MAX: usize = 64 << 20;
-/// Each read gets at least this much room. A smaller backlog is not read ahead.
+/// The minimum size limit of a read, unless the request allows less. A partition with a smaller
+/// backlog is not read ahead.
 const READ_BYTES_MIN: usize = 64 * 1024;
-/// Clients start up to this many partitions at once.
+/// An assignment of up to this many partitions never counts as growing, because clients start
+/// fetching all of them at once.
 const SMALL_ASSIGNMENT: usize = 32;
 
 /// The state that a connection keeps from one fetch to the next.
@@ -29,30 +31,34 @@ pub(crate) struct Rotation {
     /// The first log that did not fit into the last response. The next fetch starts with it.
     start: Option<LogId>,
     ahead: Vec<ReadAhead>,
-    /// The size of the last response, if its first batch exceeded the limits.
+    /// If the last response exceeded its size limit, the memory to reserve for the next one.
+    /// Otherwise 0.
     oversize_bytes: usize,
-    /// The most partitions that a fetch has named.
+    /// The largest number of partitions in any fetch so far.
     partitions_max: usize,
     pub(super) pauses: Pauses,
 }
 
 impl Rotation {
-    /// Whether a large assignment is still growing. librdkafka begins to fetch before it has
-    /// started all its partitions, and a fetch that waited would hold up the remaining ones.
+    /// Records a fetch's partition count, and returns whether it exceeds [`SMALL_ASSIGNMENT`] and
+    /// all earlier counts. Such a fetch should not wait: librdkafka begins to fetch before it has
+    /// started all its partitions, and waiting would delay the rest.
     pub(super) fn has_grown_to(&mut self, partitions: usize) -> bool {
         let before = self.partitions_max.max(SMALL_ASSIGNMENT);
         self.partitions_max = before.max(partitions);
         partitions > before
     }
 
-    /// Clients reorder their partitions, so the rotation follows the ids of the logs.
+    /// Returns the partitions that have records, ordered by log id, starting at `self.start` and
+    /// wrapping around. The request's order is ignored because clients change it between fetches.
     fn ready<'a>(&self, partitions: &'a mut [Partition]) -> Vec<&'a mut Partition> {
         let mut ready = Vec::from_iter(partitions.iter_mut().filter(|of| of.has_records()));
         ready.sort_unstable_by_key(|partition| (partition.log() < self.start, partition.log()));
         ready
     }
 
-    /// Reads until the response is at least half full. Returns its size and its memory.
+    /// Reads partitions in rotation until the response is more than half full or no more can be
+    /// read. Returns the size of the records and their memory reservation.
     pub(super) async fn read(
         &mut self,
         caller: &Caller,
@@ -68,8 +74,8 @@ impl Rotation {
         }
     }
 
-    /// Returns no reservation if a huge batch needs more memory than is free. The next call then
-    /// waits for that memory.
+    /// One attempt at [`Rotation::read`]. Returns no reservation if a huge batch needs more memory
+    /// than is free. The next call then waits for that memory.
     async fn try_read(
         &mut self,
         caller: &Caller,
@@ -103,7 +109,8 @@ impl Rotation {
             }
             for partition in wave {
                 partition.pause_after_failure(&mut self.pauses);
-                // The first batch of a read may exceed the limit of that read.
+                // A read always returns its first batch, however large. Discard it if it overflows
+                // the response.
                 if bytes > 0 && bytes + partition.size() > limit {
                     partition.discard_records();
                     rest = &mut [];
@@ -111,7 +118,7 @@ impl Rotation {
                 bytes += partition.size();
             }
         }
-        // A read that has failed says nothing about the size of the next batch.
+        // Keep the previous estimate if nothing was read, for example after an error.
         if bytes > 0 {
             self.oversize_bytes =
                 if bytes > limit { bytes.next_power_of_two().min(SHARE_BYTES) } else { 0 };
@@ -149,7 +156,8 @@ impl Rotation {
     }
 }
 
-/// Returns the limits for as many of the first partitions as fit into `room`, but at least one.
+/// Divides `room` bytes among as many leading partitions as fit, but at least one. Returns the size
+/// limit of each partition's read.
 fn divide(partitions: &[&mut Partition], mut room: usize) -> Vec<usize> {
     let (mut shares, mut worst_bytes) = (Vec::new(), 0);
     for partition in partitions.iter().take(CONCURRENCY) {

@@ -1,10 +1,11 @@
-//! Searches a partition by the timestamps that consumers see, which need not be in order.
+//! Searches a partition by record timestamp. Timestamps need not be in order.
 //!
-//! Each stored batch has a [`TimeBound`] for earlier records. Following the bounds from the tail
-//! divides the partition into stretches. Within one, they never decrease, so bisection is exact.
+//! Each stored batch has a [`TimeBound`]: the highest timestamp in a range of earlier records.
+//! Following these ranges back from the tail divides the partition into *stretches*. Within a
+//! stretch the bounds never decrease, so a binary search is exact.
 //!
-//! Stretches without a bound are scanned. If one is too long for that, the scan begins a window
-//! before a place where the timestamps cross the wanted time.
+//! A stretch without a bound is scanned. If it is too long for that, a binary search finds an
+//! offset where the timestamps cross the target, and the scan starts [`WINDOW_BYTES`] earlier.
 
 use std::ops::Range;
 
@@ -20,9 +21,10 @@ use crate::caller::Caller;
 use crate::store_errors;
 
 const WINDOW_BYTES: u64 = 16 << 20;
-/// The longest stretch that is scanned from its start, in windows.
+/// The longest stretch without a bound that is scanned in full, in multiples of [`WINDOW_BYTES`].
 const WINDOWS_MAX: u64 = 16;
-/// The most batches whose bounds are followed. Older records count as having none.
+/// The maximum number of batches to read when following time bounds back from the tail. Older
+/// records are treated as having no bound.
 const HOPS_MAX: usize = 1024;
 const READ_BYTES: u32 = 1 << 20;
 
@@ -42,7 +44,7 @@ pub(crate) struct Search<'a> {
     /// The account whose quota and memory the reads use.
     account: Option<&'a Account>,
     kept: Range<u64>,
-    /// How many records of average size fill the window.
+    /// The number of average-sized records in [`WINDOW_BYTES`].
     window: u64,
 }
 
@@ -80,7 +82,7 @@ impl<'a> Search<'a> {
             match stretch.highest_ms {
                 Some(highest_ms) if highest_ms < least_ms => continue,
                 Some(highest_ms) => {
-                    // The record with that timestamp may have been trimmed.
+                    // If the record with `highest_ms` has been trimmed, fall back to a scan.
                     if let Some(found) = self.first_within(&stretch, highest_ms).await? {
                         best = Some(found);
                         continue;
@@ -98,7 +100,7 @@ impl<'a> Search<'a> {
         stretch.offsets.end - stretch.offsets.start > WINDOWS_MAX * self.window
     }
 
-    /// Divides the kept records, and returns the newest stretch first.
+    /// Divides the retained records into stretches, newest first.
     async fn stretches(&self) -> Result<Vec<Stretch>, ClientError> {
         let Range { start: first, mut end } = self.kept;
         let (mut stretches, mut behind, mut step) = (Vec::new(), end, 1);
@@ -161,7 +163,7 @@ impl<'a> Search<'a> {
         self.scan(start..end, time_ms, Goal::First).await
     }
 
-    /// The bound that is stored with this record.
+    /// Reads the time bound of the batch that contains `offset`, if it has a valid one.
     async fn bound_at(&self, offset: u64) -> Result<Option<TimeBound>, ClientError> {
         let read = self.read(offset, 1).await?;
         let Some(Part::Batch(part)) = read.parts.first() else { return Ok(None) };
@@ -169,7 +171,8 @@ impl<'a> Search<'a> {
             .filter(|bound| bound.from < bound.until && bound.until <= offset))
     }
 
-    /// Looks among the records in `range` whose timestamp is at least `least_ms`.
+    /// Scans `range` for records with a timestamp of at least `least_ms`. Returns the first one or
+    /// the one with the highest timestamp, depending on `goal`.
     async fn scan(
         &self,
         mut range: Range<u64>,
@@ -199,7 +202,7 @@ impl<'a> Search<'a> {
         Ok(best)
     }
 
-    /// Reads from `offset`, or from the first record if that has been trimmed.
+    /// Reads from `offset`, or from the log's first record if `offset` has been trimmed.
     async fn read(&self, offset: u64, bytes_max: u32) -> Result<StoredRead, ClientError> {
         let mut _memory = None;
         if let Some(account) = self.account {
@@ -228,7 +231,8 @@ enum Goal {
     Highest,
 }
 
-/// The records of a part, unless its header shows that all are older than `least_ms`.
+/// Yields the offset and timestamp of each record in `part`. Skips a batch whose header shows that
+/// all its records are older than `least_ms`.
 fn candidates(part: &Part, least_ms: i64) -> Box<dyn Iterator<Item = Found> + '_> {
     let found = |(offset, timestamp_ms)| Found { offset, timestamp_ms };
     match part {
@@ -244,7 +248,7 @@ fn candidates(part: &Part, least_ms: i64) -> Box<dyn Iterator<Item = Found> + '_
     }
 }
 
-/// Ends at the first malformed record.
+/// Yields the timestamps of a batch's records, stopping at the first malformed record.
 fn timestamps(batch: StoredBatch<'_>) -> impl Iterator<Item = i64> {
     let (header, records) = (batch.header, &batch.bytes()[at::RECORDS..]);
     let mut stream = header

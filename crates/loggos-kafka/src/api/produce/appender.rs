@@ -1,4 +1,4 @@
-//! Admits the batches of a Produce, and queues each as an append.
+//! Validates the batches of a Produce request, and queues each as an append.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
@@ -24,12 +24,12 @@ use crate::pacer::Turn;
 use crate::records::{Batch, Block, Intake, Rules};
 use crate::topics::{self, Topic};
 
-/// How long a request waits for its broker to start, or to begin an epoch.
+/// How long a request waits for this broker to finish starting or to begin its leader epoch.
 const TAKE_OVER_TIME_MAX: Duration = Duration::from_secs(5);
 /// An upper bound on the bytes that a node charges to a quota for each append, in addition to its
 /// records.
 const APPEND_OVERHEAD_BYTES: usize = 128;
-/// While a batch above this size is being compressed, another thread takes over the other
+/// Batches above this size are compressed in `block_in_place`, so that they do not stall other
 /// connections.
 const INLINE_COMPRESSION_BYTES_MAX: usize = 16 << 10;
 
@@ -47,19 +47,22 @@ pub(super) struct Appender<'a> {
     pub wants_replicas: bool,
     pub inflated_bytes: usize,
     pub inflated_bytes_max: usize,
-    /// Whether the feature level permits producers, once a batch has needed it.
+    /// The cached result of enabling idempotent producers. `None` until the first idempotent batch.
     pub has_producers: Option<Result<(), Failure>>,
 }
 
 impl Appender<'_> {
-    /// Fails unless this broker leads the group. Returns `None` if the batch needs no epoch.
+    /// Returns a permit to append under this broker's leader epoch, or `None` if no epoch is needed
+    /// (`acks=0`, or a feature level without epochs). Fails if this broker does not lead the Paxos
+    /// group's partitions, or if the request is stale.
     async fn admit(
         &mut self,
         group: GroupId,
         is_idempotent: bool,
     ) -> Result<Option<Permit>, Failure> {
         let brokers = &self.caller.app.brokers;
-        // With `acks=0`, a refused batch would be lost, and there is no retry to overtake it.
+        // Skip the leader check with `acks=0`. The client never retries, so a refused batch would
+        // be lost, and a late one cannot conflict with a retry.
         if self.received_at.is_none() {
             if !brokers.stores_batches(group) && !brokers.lacks_epochs(group) {
                 brokers.on_demand().await;
@@ -77,7 +80,8 @@ impl Appender<'_> {
         Err(Code::NotLeaderOrFollower.because("the request did not reach the partition's leader"))
     }
 
-    /// Waits for the batch's turn in the quotas of requests and of bytes.
+    /// Waits until the request quota and the byte quota both admit the batch. Fails at
+    /// `quota_deadline`.
     async fn pace<'a>(
         &mut self,
         account: &'a Account,
@@ -118,7 +122,8 @@ impl Appender<'_> {
         let block = if !app.brokers.stores_batches(log.group()) {
             batch.translate_with(&mut intake)
         } else if is_plain && !app.options.compression.is_none() {
-            // Consumers may not support the gateway's own codec, so they must never receive it.
+            // Prefer native records here. A stored batch reaches consumers unchanged, and they may
+            // not support the gateway's codec.
             batch.translate_with(&mut intake).or_else(|_| batch.store(&mut intake))
         } else {
             batch.store(&mut intake)
@@ -204,7 +209,8 @@ impl Appender<'_> {
         Ok(tokio::spawn(async move {
             let outcome = queued.await;
             drop(memory);
-            // These outcomes show that the log knows the producer.
+            // Release the producer's later batches if the outcome shows that the log now tracks its
+            // sequence numbers.
             if let Some(verdict) = verdict {
                 use ProduceError::{AlreadyAppended, SequenceGap, StaleEpoch};
                 verdict.send_replace(matches!(
@@ -232,8 +238,8 @@ fn failure(error: ProduceError) -> Failure {
     let code = match error {
         ProduceError::GuardFailed | ProduceError::UnknownProducer => Code::NotLeaderOrFollower,
         ProduceError::StaleEpoch => Code::InvalidProducerEpoch,
-        // Clients take DUPLICATE_SEQUENCE_NUMBER for success, but these may be new records under an
-        // old sequence.
+        // Do not report DUPLICATE_SEQUENCE_NUMBER: clients treat it as success, but the batch may
+        // hold new records under an old sequence number.
         ProduceError::SequenceGap | ProduceError::AlreadyAppended => Code::OutOfOrderSequenceNumber,
         ProduceError::Append(AppendError::Invalid(_)) => Code::MessageTooLarge,
         ProduceError::Append(AppendError::TailMoved { .. } | AppendError::Fenced { .. }) => {

@@ -7,9 +7,9 @@ use tokio::time::{Instant, sleep_until};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Throttle {
-    /// How long the request's batches have waited for their turns.
+    /// How long the request's batches have waited for the quota.
     pub(super) waited: Duration,
-    /// When the quota will have covered the last batch, if it does not yet.
+    /// If the last batch exceeded the quota, the time at which usage is within the quota again.
     pub(super) paid_at: Option<Instant>,
     /// Further requests have been waiting behind this one.
     pub(crate) has_delayed_others: bool,
