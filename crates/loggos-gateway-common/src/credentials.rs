@@ -15,30 +15,30 @@ pub const REFUSAL_DELAY: Duration = Duration::from_millis(250);
 /// An access token that was valid when it was looked up, and the secret that a client presented.
 #[derive(Debug)]
 pub struct Credential {
-    /// Determines the client's permissions and quota.
+    /// The access token, which determines the client's permissions and quota.
     pub token: Token,
-    /// `None` if the gateway requires no token.
+    /// The secret that the client presented, or `None` if the gateway requires no token.
     secret: Option<Secret>,
     /// The token's usage at this gateway.
     pub meters: Meters,
 }
 
 impl Credential {
-    /// Takes the limits that the token does not set from `default`.
+    /// Creates a credential. `default` supplies the quota limits that the token does not set.
     pub fn new(token: Token, secret: Option<Secret>, default: Quota) -> Credential {
         Credential { meters: Meters::new(&token, default), token, secret }
     }
 
-    /// Adapts the gateway's options for connections that present this token, so that the nodes
-    /// enforce its permissions and quota.
+    /// Returns the gateway's client options with this credential's secret in place of its own, so
+    /// that the nodes enforce this token's permissions and quota.
     pub fn client_options(&self, gateway: &ClientOptions) -> ClientOptions {
         let secrets = self.secret.as_ref().zip(gateway.token.as_ref());
         let token = secrets.map(|(secret, own)| secret.vouched_by(own));
         ClientOptions { token, ..gateway.clone() }
     }
 
-    /// Asks the cluster whether the secret still stands for this token. The token may have expired
-    /// or been revoked, or a certificate's subject may have been bound to another one.
+    /// Asks the cluster whether the secret still maps to this token. The token may have expired or
+    /// been revoked, or a certificate's subject may have been bound to another token.
     pub async fn is_valid(
         &self,
         gateway: &Client,
@@ -49,17 +49,19 @@ impl Credential {
     }
 }
 
-/// Looks up secrets a few at a time, so that unauthenticated clients cannot crowd out others.
+/// Limits concurrent token lookups, so that unauthenticated clients cannot crowd out other
+/// requests.
 #[derive(Debug)]
 pub struct Lookups(Semaphore);
 
 impl Lookups {
-    /// Further lookups wait while `concurrent_max` are running.
+    /// Creates a limiter that allows `concurrent_max` lookups at a time. Further lookups wait.
     pub fn new(concurrent_max: usize) -> Lookups {
         Lookups(Semaphore::new(concurrent_max))
     }
 
-    /// Returns the token that a secret or a certificate's subject stands for, if any.
+    /// Looks up the access token for a secret or a certificate's subject. Returns `None` if there
+    /// is none.
     pub async fn token_of(
         &self,
         gateway: &Client,

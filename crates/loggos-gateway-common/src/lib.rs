@@ -3,7 +3,7 @@
 
 #![forbid(unsafe_code)]
 
-// For the edits that `tools/hunt-mutants` plants.
+// Provides the macro for the mutants that `tools/hunt-mutants` inserts.
 #[cfg(feature = "mutants")]
 #[allow(unused_imports, reason = "only a planted copy uses the macro")]
 #[macro_use]

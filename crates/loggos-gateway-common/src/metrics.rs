@@ -1,5 +1,4 @@
-//! The counters of the Kafka port. They belong to the process, so that its HTTP port can serve
-//! them.
+//! The Kafka gateway's metrics. They are process-wide, so that the HTTP gateway can export them.
 
 use std::sync::LazyLock;
 
@@ -8,7 +7,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Metric, Registry};
 
-/// The counters of this process.
+/// The Kafka gateway metrics of this process.
 pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);
 
 type Labelled = Family<[(&'static str, &'static str); 1], Counter>;
@@ -17,7 +16,7 @@ type Labelled = Family<[(&'static str, &'static str); 1], Counter>;
 #[derive(Debug)]
 #[allow(missing_docs, reason = "`new` gives each metric a help text")]
 pub struct Metrics {
-    /// Contains all of the counters.
+    /// The registry that contains all of the metrics below.
     pub registry: Registry,
     pub requests: Labelled,
     pub errors: Family<[(&'static str, String); 1], Counter>,

@@ -28,8 +28,8 @@ pub trait Replay {
     /// Called instead of `apply` for an unreadable record that an operator has abandoned.
     fn skip_lost(&mut self, _position: Position) {}
 
-    /// Called when unread records have been trimmed. They may have removed entries, so the state
-    /// must either reset itself, to be rebuilt from `first`, or fail.
+    /// Called when unread records have been trimmed. Those records may have removed entries, so an
+    /// implementation must either clear its state, which is then rebuilt from `first`, or fail.
     fn restart(&mut self, first: Position) -> Result<(), Self::Error> {
         Err(ClientError::Trimmed { first }.into())
     }
@@ -46,7 +46,7 @@ pub enum Until {
     AtLeast(Position),
 }
 
-/// A table's log, and the position up to which the table in memory reflects it.
+/// A table's log, and the position up to which its records have been applied in memory.
 #[derive(Debug)]
 pub struct TableLog {
     client: Client,
@@ -55,13 +55,14 @@ pub struct TableLog {
 }
 
 impl TableLog {
-    /// Starts at `next` in the log of `client`. Appends and trims present `fence`.
+    /// Creates a cursor at position `next` in the log of `client`. Appends and trims use the
+    /// fencing token `fence`.
     pub fn new(client: Client, fence: Option<FenceToken>, next: Position) -> TableLog {
         TableLog { client, fence, next }
     }
 
-    /// Shuts out earlier writers by appending `claim` under a higher fence, and starts after that
-    /// record. Creates the log if necessary.
+    /// Fences off earlier writers by appending `claim` with a higher fencing token. Returns a
+    /// cursor just after that record. Creates the log if necessary.
     pub async fn take_over<E: From<ClientError> + From<AppendError>>(
         client: &Client,
         name: &str,
@@ -76,12 +77,12 @@ impl TableLog {
         Ok(TableLog::new(client, fence, claimed.first.plus(1)))
     }
 
-    /// The client of the log.
+    /// Returns the client that is bound to the table's log.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// The position of the first record that the table does not reflect.
+    /// Returns the position of the next record to apply.
     pub fn next(&self) -> Position {
         self.next
     }
@@ -127,8 +128,8 @@ impl TableLog {
         Ok(())
     }
 
-    /// Lets `write` append a snapshot of the table as of [`TableLog::next`]. Only if that succeeds
-    /// are the records before that position trimmed.
+    /// Calls `write` to append a snapshot of the table as of [`TableLog::next`]. If that succeeds,
+    /// trims the records before that position.
     pub async fn rewrite<T, E: From<ClientError> + From<AppendError>>(
         &mut self,
         write: impl AsyncFnOnce(&mut TableLog) -> Result<T, AppendError>,
@@ -139,7 +140,8 @@ impl TableLog {
         Ok(written)
     }
 
-    /// Trims records that later, durable ones have replaced. Returns the log's first position.
+    /// Trims the records below `before`, and returns the log's new first position. Their
+    /// replacements must already be durable.
     pub async fn trim(&self, before: Position) -> Result<Position, ClientError> {
         self.client.trim(before, self.fence).await
     }

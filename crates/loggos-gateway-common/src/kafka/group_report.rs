@@ -1,6 +1,6 @@
 //! Reports consumer groups and their lag, for the command line, the HTTP API and the metrics.
 //!
-//! It reads the shards' logs and writes nothing, so it needs no coordinator.
+//! Reports only read the logs that store the groups, so they need no coordinator.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,8 @@ pub struct PartitionReport {
 }
 
 impl GroupReport {
-    /// The part of the report that a token may see. `None` stands for all rights.
+    /// Returns the report without the partitions that `token` may not see, or `None` if it may not
+    /// see the consumer group. Without a token, returns the whole report.
     pub fn visible_to(&self, token: Option<&Token>) -> Option<GroupReport> {
         let Some(token) = token else { return Some(self.clone()) };
         let mut report = token.sees(&scope_name(&self.name)).then(|| self.clone())?;
@@ -98,10 +99,10 @@ fn total_lag(partitions: &[PartitionReport]) -> u64 {
     partitions.iter().filter_map(|partition| partition.lag).fold(0, u64::saturating_add)
 }
 
-/// Reads all groups, sorted by name.
+/// Reads all consumer groups, sorted by name.
 ///
-/// # Errors
-/// If the cluster does not answer, or the client may not read the logs under `loggos/kafka/`.
+/// # Errors If the cluster does not answer, or the client may not read the logs under
+/// `loggos/kafka/`.
 pub async fn read_all(client: &Client) -> Result<Vec<GroupReport>, ClientError> {
     let shards = try_join_all((0..SHARDS).map(|shard| read_shard(client, shard))).await?;
     let groups = shards.into_iter().flat_map(|shard| shard.groups);
@@ -109,7 +110,8 @@ pub async fn read_all(client: &Client) -> Result<Vec<GroupReport>, ClientError> 
     if groups.is_empty() {
         return Ok(Vec::new());
     }
-    // The ends are read after the offsets, so that no consumer seems to be ahead.
+    // Read the end offsets after the committed offsets, so that no consumer appears to be past the
+    // end.
     let ends = read_ends(client).await?;
     let mut room_bytes = PARTITION_ROWS_BYTES_MAX;
     let reports = groups.into_iter().map(|(name, group)| {
@@ -129,7 +131,7 @@ fn row_bytes(row: &PartitionReport) -> usize {
 
 /// A topic's id, and the end offsets of its partitions.
 pub struct TopicEnds {
-    /// Offsets that were committed under another id belong to a deleted topic.
+    /// The topic's id. Offsets that were committed under another id belong to a deleted topic.
     pub id: u128,
     /// The end offset of each partition whose log exists.
     pub partitions: BTreeMap<i32, u64>,
@@ -205,7 +207,8 @@ fn report_partitions(
     rows.collect()
 }
 
-/// Every version of a consumer's assignment begins with the version and the partitions.
+/// Parses the topics and partitions of a consumer's assignment. In every version of the format,
+/// they directly follow the version number.
 fn parse_assignment(assignment: &Bytes) -> Decoded<Vec<(String, Vec<i32>)>> {
     let mut input = Reader::new(assignment.clone(), 0, false);
     input.i16()?;

@@ -18,10 +18,10 @@ pub use self::values::{
 use crate::table_log::{Replay, TableLog, Until};
 
 const LEVEL: ReadLevel = ReadLevel::ReadIndex;
-/// How often a shard is read again after a trim has overtaken the read.
+/// How many times to restart reading a shard whose log is trimmed during the read.
 const RETRIES_MAX: usize = 8;
 
-/// Reads the current state of a shard, without disturbing its coordinator.
+/// Reads the current state of a shard from its log, without fencing its coordinator.
 pub async fn read_shard(client: &Client, shard: usize) -> Result<Stored, ClientError> {
     let mut retries = 0;
     while let Some(status) = client.find_log(&log_name(shard), LEVEL).await? {
@@ -33,7 +33,8 @@ pub async fn read_shard(client: &Client, shard: usize) -> Result<Stored, ClientE
     Ok(Stored::default())
 }
 
-/// Reads the state of a shard as of `status`, or later. Fails if a trim overtakes the read.
+/// Rebuilds a shard's state by replaying its log at least up to `status.tail`. Fails if unread
+/// records are trimmed meanwhile.
 pub async fn replay(client: &Client, status: &LogStatus) -> Result<Stored, ClientError> {
     let mut log = TableLog::new(client.of_log(LogId(status.log)), None, Position(status.first));
     let mut shard = ShardReplay { log_name: &status.name, stored: Stored::default() };
@@ -49,7 +50,8 @@ struct ShardReplay<'a> {
 impl Replay for ShardReplay<'_> {
     type Error = ClientError;
 
-    /// Fails on an invalid record, because skipping it could move an offset back.
+    /// Decodes and applies a record. An invalid record is an error, because skipping it could lose
+    /// an offset commit.
     fn apply(&mut self, record: loggos_client::Record) -> Result<(), ClientError> {
         self.stored.replay(Record::decode(record.bytes).map_err(|why| ClientError::BadAnswer {
             target: format!("the log {}", self.log_name),

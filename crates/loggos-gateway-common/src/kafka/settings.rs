@@ -14,7 +14,7 @@ pub use self::known::*;
 pub enum Kind {
     /// `true` or `false`, in upper or lower case.
     Boolean,
-    /// A boolean for a feature that cannot be turned on.
+    /// A boolean that accepts only `false`, for a feature that Loggos does not support.
     False,
     /// A 32-bit integer with this minimum.
     Int(i32),
@@ -22,7 +22,7 @@ pub enum Kind {
     Long(i64),
     /// A number from 0 to 1.
     Ratio,
-    /// Any text within the size limit of values.
+    /// Any string, up to the size limit for setting values.
     Text,
     /// One of these words.
     Choice(&'static [&'static str]),
@@ -37,13 +37,13 @@ pub enum Kind {
 pub struct Setting {
     /// Kafka's name for the setting.
     pub name: &'static str,
-    /// The values that it accepts.
+    /// The values that the setting accepts.
     pub kind: Kind,
-    /// Its value unless it is set.
+    /// The value that applies if none is set explicitly.
     pub default: &'static str,
 }
 
-/// The values that were set explicitly.
+/// The explicitly set values of a topic or broker, keyed by setting name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings(pub BTreeMap<String, String>);
 
@@ -63,7 +63,8 @@ impl Settings {
         self.0.is_empty()
     }
 
-    /// The values among these settings of all brokers that topics inherit, under the topics' names.
+    /// Converts cluster-wide broker settings into the topic settings that inherit from them: for
+    /// example, `log.retention.ms` becomes `retention.ms`. Other settings are left out.
     pub fn for_topics(&self) -> Settings {
         let inherited = |setting: &Setting| {
             Some((setting.name.to_owned(), self.0.get(default_of(setting)?)?.clone()))

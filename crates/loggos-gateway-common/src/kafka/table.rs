@@ -1,7 +1,7 @@
-//! A small map that all gateways share, stored in a log that trims itself.
+//! A small map that all gateways share, stored in a log that is compacted with snapshots.
 //!
-//! The topics and the brokers are such tables. Only a write creates the log, so a cluster stays
-//! unused, and can be restored into, until a Kafka client arrives.
+//! The topic catalog and the broker registry are such tables. The log is created only by the first
+//! write, because a restore needs an unused cluster.
 
 mod rows;
 
@@ -22,17 +22,17 @@ use self::rows::{Contents, Swap};
 pub use self::rows::{Row, Rows, Value};
 use crate::restore_marker::require_no_restore;
 
-/// The name under which log filters select the messages about tables.
+/// The `tracing` target of the messages about tables.
 const LOG_TARGET: &str = "loggos_kafka::table";
-/// How often a log that is missing or unreachable is looked for.
+/// The delay before retrying when the table's log is missing or unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const LONG_POLL: Duration = Duration::from_secs(2);
-/// The log is replaced by a snapshot when it has this many records more than two for each row.
+/// The log is compacted once it has more than `2 * rows + SPARE_RECORDS_MAX` records.
 const SPARE_RECORDS_MAX: u64 = 256;
-/// The most attempts at a change while other gateways keep changing its row.
+/// How many times callers try a compare-and-swap on a row that other requests keep changing.
 pub const ATTEMPTS_MAX: usize = 32;
 
-/// The error after [`ATTEMPTS_MAX`] attempts.
+/// Builds the error for a change to `key` that still conflicts after [`ATTEMPTS_MAX`] attempts.
 pub fn contended(key: &str) -> ClientError {
     ClientError::Unavailable { why: format!("other requests keep changing {key}") }
 }
@@ -48,11 +48,11 @@ pub fn random<const N: usize>() -> [u8; N] {
 #[derive(Debug)]
 struct Reader<V> {
     contents: Option<Contents<V>>,
-    /// The number of the last read that has ended, and its result.
+    /// The sequence number and result of the last completed read.
     last: (u64, Result<(), ClientError>),
 }
 
-/// One gateway's cache of a table, through which it also writes.
+/// A gateway's handle for reading and writing a table, with a cache of the rows.
 #[derive(Debug)]
 pub struct Table<V> {
     client: Client,
@@ -76,7 +76,7 @@ impl<V: Value> Table<V> {
             reader: Mutex::new(Reader { contents: None, last: (0, Ok(())) }),
             reads_begun: AtomicU64::new(0),
             has_written: AtomicBool::new(false),
-            // Brokers are not restored.
+            // A restore never writes this cluster's broker registry, so that table stays usable.
             waits_for_restore: !name.starts_with(KAFKA_BROKERS_PREFIX),
         }
     }
@@ -91,17 +91,18 @@ impl<V: Value> Table<V> {
         self.rows.borrow().clone()
     }
 
-    /// Notifies the caller after each read.
+    /// Returns a receiver that gets the rows after each successful read.
     pub fn subscribe(&self) -> watch::Receiver<Rows<V>> {
         self.rows.subscribe()
     }
 
-    /// The table's log, if the last read has found it.
+    /// Returns a client for the table's log, or `None` if no read has found the log yet.
     pub fn log(&self) -> Option<Client> {
         self.log.borrow().map(|log| self.client.of_log(log))
     }
 
-    /// A linearizable read. Concurrent calls share their requests to the cluster.
+    /// Reads the rows linearizably, and updates the cache. Concurrent calls share their requests to
+    /// the cluster.
     pub async fn read(&self) -> Result<Rows<V>, ClientError> {
         let begun_before = self.reads_begun.load(Ordering::SeqCst);
         let mut reader = self.reader.lock().await;
@@ -117,7 +118,8 @@ impl<V: Value> Table<V> {
             let mut found = self.client.find_log(&self.name, ReadLevel::ReadIndex).await?;
             if self.waits_for_restore && found.is_some() {
                 require_no_restore(&self.client).await?;
-                // A restore may yet fill an empty log.
+                // Treat an empty log as missing, so that the next read checks for a restore again.
+                // A restore can still start while the log is empty.
                 found = found.filter(|status| status.tail > 0);
             }
             self.log.send_replace(found.map(|status| LogId(status.log)));
@@ -148,8 +150,9 @@ impl<V: Value> Table<V> {
         }
     }
 
-    /// Writes or removes a row, unless it has changed since it was `seen`. Returns whether the row
-    /// now is as written. It may also differ because a later write has replaced this one.
+    /// Compare-and-swap: sets the row to `value`, or removes it for `None`, if it still equals
+    /// `seen`. Returns whether a subsequent read shows this write. `false` can also mean that the
+    /// write succeeded and was then overwritten.
     pub async fn swap(
         &self,
         key: &str,
@@ -174,7 +177,9 @@ impl<V: Value> Table<V> {
         Ok(self.read().await?.get(key).map(|row| row.version) == version)
     }
 
-    /// Trims the log if it has grown long. Only writers do so, to avoid redundant snapshots.
+    /// Replaces the log's records with a snapshot if they exceed two per row plus a margin. Does
+    /// nothing unless this gateway has written since the last call, which avoids redundant
+    /// snapshots.
     pub async fn compact_if_due(&self) -> Result<(), ClientError> {
         if !self.has_written.swap(false, Ordering::Relaxed) {
             return Ok(());
@@ -189,7 +194,7 @@ impl<V: Value> Table<V> {
         Ok(())
     }
 
-    /// Keeps the cache current and the log short, until the runtime ends.
+    /// Follows the log to keep the cache current, and compacts the log when due. Never returns.
     pub async fn keep_following(&self) {
         loop {
             if let Err(error) = self.follow().await {

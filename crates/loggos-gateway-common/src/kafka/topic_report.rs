@@ -51,10 +51,11 @@ pub struct TopicPartition {
 #[derive(Debug)]
 pub struct ListedTopic(Arc<Topic>);
 
-/// Lists the topics of which a token sees a partition, by name. `None` stands for all rights.
+/// Lists the topics in which `token` may see at least one partition, sorted by name. Without a
+/// token, lists all topics.
 ///
-/// # Errors
-/// If the cluster does not answer, or the client may not read the logs under `loggos/kafka/`.
+/// # Errors If the cluster does not answer, or the client may not read the logs under
+/// `loggos/kafka/`.
 pub async fn list(client: &Client, token: Option<&Token>) -> Result<Vec<ListedTopic>, ClientError> {
     let mut topics = topics::read_all(client).await?;
     topics.retain(|topic| token.is_none_or(|token| topic.log_names().any(|log| token.sees(&log))));
@@ -62,15 +63,15 @@ pub async fn list(client: &Client, token: Option<&Token>) -> Result<Vec<ListedTo
 }
 
 impl ListedTopic {
-    /// The name that Kafka's clients use.
+    /// The topic's name, as Kafka clients see it.
     pub fn name(&self) -> &str {
         &self.0.name
     }
 
-    /// Reads the partitions that the token sees, and takes the lag from `groups`.
+    /// Builds the topic's report from the partitions that `token` may see. Consumer lag comes from
+    /// `groups`.
     ///
-    /// # Errors
-    /// If the cluster does not answer.
+    /// # Errors If the cluster does not answer.
     pub async fn report(
         &self,
         client: &Client,

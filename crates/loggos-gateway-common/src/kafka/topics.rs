@@ -15,9 +15,10 @@ use super::table::{Rows, Table};
 /// The log that stores the table of topics.
 pub const CATALOG_LOG: &str = "loggos/kafka/topics";
 const PAGE_LOGS: usize = 4096;
-/// The longest name that fits into the names of all its logs.
+/// The longest topic name that can appear unshortened in its partitions' log names.
 const PLAIN_BYTES_MAX: usize = LOG_NAME_BYTES_MAX - "kafka//99999".len();
-/// A longer name is cut to this length, and followed by its digest.
+/// In log names, a topic name longer than [`PLAIN_BYTES_MAX`] is cut to this length and followed by
+/// its digest.
 const PREFIX_CHARS: usize = 200;
 
 /// The name of a partition's log, which the patterns of access tokens are matched against.
@@ -30,13 +31,14 @@ pub fn log_name(topic: &str, index: i32) -> String {
     format!("kafka/{topic:.PREFIX_CHARS$}/{digest:032x}/{index}")
 }
 
-/// Reads all topics, sorted by name, without writing to the cluster. After a restore, only the
-/// names of their logs are valid.
+/// Reads all topics, sorted by name, without writing to the cluster. After a restore, the ids in
+/// [`Topic::logs`] may be stale, so look the logs up by name.
 pub async fn read_all(client: &Client) -> Result<Vec<Arc<Topic>>, ClientError> {
     Ok(live_topics(&Table::inspect(client.clone(), CATALOG_LOG).await?))
 }
 
-/// The partitions of a topic whose logs exist, by their indexes.
+/// Reads the log status of each of a topic's partitions, keyed by index. Partitions without a log
+/// are omitted.
 pub async fn read_partitions(
     client: &Client,
     topic: &Topic,
@@ -50,7 +52,8 @@ pub async fn read_partitions(
         .collect())
 }
 
-/// Reads at least the logs whose names begin with `prefix`, of which there are about `expected`.
+/// Lists the logs whose names begin with `prefix`. The last page may add other logs to the result.
+/// `expected` is an estimated count that sets the page size.
 pub(super) async fn read_logs(
     client: &Client,
     prefix: &str,

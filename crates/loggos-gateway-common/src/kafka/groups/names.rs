@@ -1,14 +1,15 @@
-//! Maps a group's name to its shard, its log and its name in the scopes of access tokens.
+//! Maps a consumer group to its shard, the shard's log, and the name used for access checks.
 
-/// The number of shards. Changing it would make gateways look for groups in the wrong logs.
+/// The number of shards. Changing it would make gateways look for consumer groups in the wrong
+/// logs.
 pub const SHARDS: usize = 16;
 
-/// The name under which the scopes of access tokens cover a group.
+/// Returns the name that an access token's patterns must match to grant access to a consumer group.
 pub fn scope_name(group: &str) -> String {
     format!("kafka-groups/{group}")
 }
 
-/// The shard that stores a group.
+/// The shard that stores a consumer group.
 pub fn shard_of(group: &str) -> usize {
     crc32c::crc32c(group.as_bytes()) as usize % SHARDS
 }

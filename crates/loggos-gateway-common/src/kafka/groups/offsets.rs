@@ -1,4 +1,4 @@
-//! The committed offsets of one group.
+//! The committed offsets of one consumer group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,20 +6,22 @@ use std::time::Duration;
 use super::record::Change;
 use super::values::{ENTRY_BYTES, Offset, OffsetsByTopic, Partitions, TopicOffsets};
 
-/// The longest note on an offset, as with Kafka's `offset.metadata.max.bytes`.
+/// The maximum size of a committed offset's metadata string, like Kafka's
+/// `offset.metadata.max.bytes`.
 pub const METADATA_BYTES_MAX: usize = 4096;
-/// This many offsets fit a record, even with the longest notes.
+/// The maximum number of offsets per record. They fit even if each has [`METADATA_BYTES_MAX`] of
+/// metadata.
 pub const RECORD_OFFSETS_MAX: usize = 128;
 
 #[derive(Debug, Default)]
 struct Topic {
     offsets: TopicOffsets,
     committed_at: Duration,
-    /// The size of the offsets in memory.
+    /// The estimated memory use of `offsets`.
     bytes: usize,
 }
 
-/// A group's offsets, with the time of the last commit in each topic.
+/// A consumer group's offsets, with the time of the last commit in each topic.
 #[derive(Debug, Default)]
 pub struct Offsets {
     topics: BTreeMap<String, Topic>,
@@ -36,7 +38,8 @@ impl Offsets {
         self.topics.iter().map(|(name, topic)| topic_bytes(name) + topic.bytes).sum()
     }
 
-    /// Stores offsets, and drops any from another topic of the same name.
+    /// Stores offsets committed at `time`. If the topic id has changed, first drops the offsets of
+    /// the former topic.
     pub fn put(&mut self, name: String, offsets: TopicOffsets, time: Duration) {
         let topic = self.topics.entry(name).or_default();
         if topic.offsets.topic_id != offsets.topic_id {
@@ -61,7 +64,7 @@ impl Offsets {
         }
     }
 
-    /// How much more memory the group would take with these offsets.
+    /// Estimates the additional memory needed to store `offsets` for the topic `name`.
     pub fn growth_bytes(&self, name: &str, offsets: &TopicOffsets) -> usize {
         let added: usize = offsets.partitions.values().map(offset_bytes).sum();
         let Some(topic) = self.topics.get(name) else { return topic_bytes(name) + added };
@@ -74,7 +77,7 @@ impl Offsets {
         self.topics.iter().map(|(name, topic)| (name.clone(), topic.offsets.clone())).collect()
     }
 
-    /// Returns the offsets of the wanted partitions that have one.
+    /// Returns the committed offsets of the `wanted` partitions, omitting partitions without one.
     pub fn select(&self, wanted: Partitions) -> OffsetsByTopic {
         let topics = wanted.into_iter().filter_map(|(name, indexes)| {
             let TopicOffsets { topic_id, partitions } = &self.topics.get(&name)?.offsets;
@@ -84,14 +87,15 @@ impl Offsets {
         topics.collect()
     }
 
-    /// The partitions of the topics that `is_wanted` accepts, given the time of their last commit.
+    /// Returns the partitions with an offset in each topic for which
+    /// `is_wanted(name, last_commit_time)` is true.
     pub fn partitions_where(&self, is_wanted: impl Fn(&str, Duration) -> bool) -> Partitions {
         let wanted = self.topics.iter().filter(|(name, topic)| is_wanted(name, topic.committed_at));
         let indexes = |topic: &Topic| topic.offsets.partitions.keys().copied().collect();
         wanted.map(|(name, topic)| (name.clone(), indexes(topic))).collect()
     }
 
-    /// The changes that recreate all offsets, each with the time of its commit.
+    /// Returns changes that recreate all offsets, each with the time of its topic's last commit.
     pub fn snapshot(&self) -> impl Iterator<Item = (Duration, Change)> {
         self.topics.iter().flat_map(|(name, topic)| {
             changes(name, &topic.offsets).map(|change| (topic.committed_at, change))

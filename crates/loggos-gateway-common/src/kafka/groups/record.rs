@@ -10,18 +10,19 @@ use bytes::Bytes;
 use super::values::{Header, Identity, Offset, Profile, State, TopicOffsets};
 use crate::kafka::wire::{Decoded, Malformed, Reader, Writer};
 
-/// A change to one group.
+/// A change to one consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// When the change happened, on the shard's clock.
+    /// When the change happened, measured as the total time for which the shard has had a
+    /// coordinator.
     pub time: Duration,
-    /// The group's name, or empty for [`Change::Clock`].
+    /// The consumer group's name, or empty for [`Change::Clock`].
     pub group: String,
     /// The part of the group that is set or removed.
     pub change: Change,
 }
 
-/// The kinds of records.
+/// The state change that one record describes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "`docs/formats.md` describes the kinds and their fields")]
 pub enum Change {
@@ -35,7 +36,8 @@ pub enum Change {
         assignment: Bytes,
     },
     MemberRemoved(String),
-    /// For how long a member has not been heard. Older versions read it as [`Change::Clock`].
+    /// How long a member has gone without a heartbeat. Older releases read this as
+    /// [`Change::Clock`].
     Silence {
         member: String,
         silence: Duration,
@@ -57,7 +59,7 @@ impl Record {
         Record { time, group: String::new(), change: Change::Clock }
     }
 
-    /// Returns the stored form.
+    /// Encodes the record for the shard's log.
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::new(0, true);
         write_duration(&mut out, self.time);
@@ -101,7 +103,7 @@ impl Record {
         out.into_bytes()
     }
 
-    /// Parses the stored form.
+    /// Decodes a record from the shard's log.
     pub fn decode(bytes: Bytes) -> Decoded<Record> {
         let input = &mut Reader::new(bytes, 0, true);
         let (time, group) = (read_duration(input)?, input.string()?);

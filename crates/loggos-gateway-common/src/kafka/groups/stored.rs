@@ -1,4 +1,4 @@
-//! Replays a shard's records. Coordinators start from the result, and reports are made from it.
+//! Rebuilds a shard's consumer groups from its records, for a new coordinator or for a report.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,12 +9,13 @@ use super::offsets::Offsets;
 use super::record::{Change, Record};
 use super::values::{Header, Identity, Profile, State};
 
-/// The state that a shard's records describe.
+/// The state of a shard's consumer groups, rebuilt from its log.
 #[derive(Debug, Default)]
 pub struct Stored {
-    /// Every group that a record names, even if it no longer [exists](StoredGroup::exists).
+    /// Every consumer group that occurs in the log, even if it no longer
+    /// [exists](StoredGroup::exists).
     pub groups: BTreeMap<String, StoredGroup>,
-    /// The latest time on the shard's clock.
+    /// The highest [`Record::time`] replayed so far.
     pub time: Duration,
 }
 
@@ -26,12 +27,12 @@ impl Stored {
     }
 }
 
-/// The part of a group that survives a change of coordinator.
+/// The part of a consumer group that survives a change of coordinator.
 #[derive(Debug, Default)]
 pub struct StoredGroup {
-    /// Its phase, generation, assignor and leader.
+    /// The group's phase, generation, assignor and leader.
     pub header: Header,
-    /// When the current phase began.
+    /// When the current rebalance phase began, on the same clock as [`Record::time`].
     pub changed_at: Duration,
     /// The members by id.
     pub members: BTreeMap<String, StoredMember>,
@@ -65,7 +66,7 @@ impl StoredGroup {
         }
     }
 
-    /// Whether the group has had a join or a commit, and has not been removed since.
+    /// Whether the consumer group has had a join or a commit, and has not been removed since.
     pub fn exists(&self) -> bool {
         self.header.state != State::Empty || self.header.generation != 0 || !self.offsets.is_empty()
     }
@@ -76,9 +77,10 @@ impl StoredGroup {
 pub struct StoredMember {
     /// The data that the member sent when it joined.
     pub profile: Profile,
-    /// Its latest assignment, as the group's leader encoded it.
+    /// The member's latest assignment, as the group's leader encoded it.
     pub assignment: Bytes,
-    /// How much of its session timeout has passed without a heartbeat.
+    /// How much of the member's session timeout had passed without a heartbeat when this was last
+    /// recorded.
     pub silence: Duration,
 }
 

@@ -1,14 +1,15 @@
-//! The values that a group's records contain.
+//! The values that a consumer group's records contain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-/// What an entry of a table is assumed to take in memory, apart from its strings.
+/// The estimated memory use of one map or list entry, excluding its strings.
 pub const ENTRY_BYTES: usize = 96;
 
-/// The phase of a group's rebalance protocol. The numbers are stored.
+/// The phase of a consumer group's rebalance protocol. The discriminants are persisted, so they
+/// must not change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum State {
     /// The group has no members.
@@ -18,7 +19,7 @@ pub enum State {
     PreparingRebalance = 1,
     /// A generation has begun, and the coordinator waits for its leader's assignment.
     CompletingRebalance = 2,
-    /// The generation has its assignment.
+    /// The leader has sent the assignments, and no rebalance is in progress.
     Stable = 3,
 }
 
@@ -34,12 +35,12 @@ impl State {
     }
 }
 
-/// The state of a group, apart from its members and offsets.
+/// The state of a consumer group, apart from its members and offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Header {
     /// The phase of the rebalance protocol.
     pub state: State,
-    /// The number of completed joins.
+    /// The generation number, which increases each time a rebalance completes its join phase.
     pub generation: i32,
     /// The kind of group, such as `consumer` or `connect`. Empty if it never had a member.
     pub protocol_type: String,
@@ -49,29 +50,29 @@ pub struct Header {
     pub leader: String,
 }
 
-/// How a member identifies itself.
+/// The ids that identify a consumer group member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// The id that the coordinator issued. Empty before that.
+    /// The member id that the coordinator issued. Empty in a member's first join request.
     pub member: String,
     /// The `group.instance.id` of a static member, which survives its restarts.
     pub instance: Option<String>,
 }
 
-/// Everything that a member states when it joins.
+/// A consumer group member's identity, timeouts and subscriptions, from its JoinGroup request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Profile {
-    /// Its member id, and its instance id if it is static.
+    /// The member id, and the instance id of a static member.
     pub identity: Identity,
     /// The `client.id` of the member's configuration.
     pub client_id: String,
-    /// The address that it connected from.
+    /// The IP address that the member connected from.
     pub host: String,
-    /// How long it may stay silent.
+    /// How long the member may go without a heartbeat before it is removed.
     pub session_timeout: Duration,
-    /// How long it may take to join again.
+    /// How long the member may take to rejoin during a rebalance.
     pub rebalance_timeout: Duration,
-    /// Its assignors in order of preference, each with an opaque subscription.
+    /// The member's assignors in order of preference, each with an opaque subscription.
     pub protocols: Vec<(String, Bytes)>,
 }
 
@@ -91,21 +92,21 @@ impl Profile {
     }
 }
 
-/// A group's committed position in one partition.
+/// A consumer group's committed position in one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Offset {
     /// The position of the next record to consume.
     pub offset: i64,
-    /// The leader epoch that the client stated, or -1.
+    /// The leader epoch that the client sent with the commit, or -1.
     pub leader_epoch: i32,
-    /// The client's own note.
+    /// An opaque string that the client committed with the offset.
     pub metadata: String,
 }
 
-/// A group's offsets in one topic.
+/// A consumer group's offsets in one topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicOffsets {
-    /// Distinguishes the topic from earlier and later ones of the same name.
+    /// The topic's id, which distinguishes it from earlier and later topics of the same name.
     pub topic_id: u128,
     /// The offsets by partition.
     pub partitions: BTreeMap<i32, Offset>,

@@ -74,7 +74,8 @@ pub const OF_TOPICS: &[Setting] = &[
     setting("unclean.leader.election.enable", Boolean, "false"),
 ];
 
-/// These tune parts of Kafka that Loggos does not have. They are stored, and have no effect.
+/// Broker settings that tune parts of Kafka which Loggos does not have. They are stored but have no
+/// effect.
 pub const OF_BROKERS: &[Setting] = &[
     setting("background.threads", Int(1), "10"),
     setting("log.cleaner.backoff.ms", Long(0), "15000"),
@@ -86,7 +87,7 @@ pub const OF_BROKERS: &[Setting] = &[
     setting("sasl.kerberos.min.time.before.relogin", Long(0), "60000"),
 ];
 
-/// The name of the brokers' setting that is the default of a topic's setting.
+/// Returns the name of the broker setting that provides a topic setting's default, if there is one.
 pub fn default_of(setting: &Setting) -> Option<&'static str> {
     Some(match setting.name {
         "cleanup.policy" => "log.cleanup.policy",
@@ -119,7 +120,8 @@ pub fn default_of(setting: &Setting) -> Option<&'static str> {
     })
 }
 
-/// What may be set for all brokers together. The defaults of topics cannot differ between them.
+/// Returns the settings that can be set cluster-wide: [`OF_BROKERS`] and the topic defaults. Topic
+/// defaults cannot be set per broker.
 pub fn of_all_brokers() -> Vec<Setting> {
     let defaults = OF_TOPICS
         .iter()

@@ -21,9 +21,10 @@ impl<V: Serialize + DeserializeOwned + Send + Sync + 'static> Value for V {}
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "V: Value")]
 pub struct Row<V> {
-    /// Drawn at random by each write, so that the writer can recognize its own.
+    /// A random number chosen for each write, so that a writer can tell whether its write took
+    /// effect.
     pub version: u64,
-    /// Shared by all clones of the table.
+    /// The row's value, in an `Arc` so that rows are cheap to clone.
     #[serde(serialize_with = "V::serialize", deserialize_with = "read_shared")]
     pub value: Arc<V>,
 }
@@ -38,7 +39,8 @@ impl<V> Clone for Row<V> {
     }
 }
 
-/// Replaces or removes a row, if it has the expected version or is absent as expected.
+/// A command that replaces or removes a row if its version is `expected`. With `expected: None`,
+/// the row must be absent.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "V: Value")]
 pub(super) struct Swap<V> {
@@ -75,7 +77,7 @@ impl<V: Value> Replay for Rows<V> {
     }
 }
 
-/// A table's rows as of the position of its log.
+/// A table's rows, and the log position up to which they have been replayed.
 #[derive(Debug)]
 pub(super) struct Contents<V> {
     log: TableLog,
@@ -87,7 +89,8 @@ impl<V: Value> Contents<V> {
         Contents { log: TableLog::new(log, None, Position(0)), rows: Rows::new() }
     }
 
-    /// Applies every record that was appended before this call.
+    /// Applies every record that was appended before this call, and returns the rows. Loads a
+    /// snapshot if unread records have been trimmed.
     pub(super) async fn sync(&mut self) -> Result<Rows<V>, ReplicaError> {
         let tail = self.log.client().tail(ReadLevel::ReadIndex).await?;
         loop {
@@ -99,7 +102,10 @@ impl<V: Value> Contents<V> {
         }
     }
 
-    /// Leaves `self` unchanged. If a failure left the position ahead of the rows, the next
+    /// Finds a snapshot in the log from `first` on, and returns its rows and position as new
+    /// contents.
+    ///
+    /// `self` is not updated in place: if a failure left its position ahead of its rows, the next
     /// compaction would trim records that its snapshot lacks.
     async fn load_snapshot(&self, mut first: Position) -> Result<Contents<V>, ReplicaError> {
         let log_at = |position| TableLog::new(self.log.client().clone(), None, position);

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::log_name;
 use crate::kafka::settings::{self, Settings};
 
-/// What remains to be done to a topic's logs.
+/// Whether a topic's logs match its catalog entry, or are still being changed or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
@@ -25,9 +25,9 @@ pub enum Phase {
 /// A topic's entry in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topic {
-    /// The name that Kafka's clients use.
+    /// The topic's name, as Kafka clients see it.
     pub name: String,
-    /// Distinguishes the topic from earlier and later ones of the same name.
+    /// A random id that distinguishes the topic from earlier and later topics of the same name.
     pub id: u128,
     /// The log of each partition that is ready for use.
     #[serde(serialize_with = "write_logs", deserialize_with = "read_logs")]
@@ -36,24 +36,28 @@ pub struct Topic {
     pub partitions: i32,
     /// The settings that were given a value for this topic.
     pub settings: Settings,
-    /// A copy of the cluster's defaults. A change is stored here before it is applied to the logs.
+    /// A copy of the cluster-wide default settings. A change is stored here before it is applied to
+    /// the logs.
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     pub inherited: Settings,
-    /// The local retention that its logs have been given. That has to wait until there is a tier.
+    /// The local retention that has been applied to the topic's logs. `None` if the topic sets
+    /// none, or the cluster has no tiered storage yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied_local: Option<LocalRetention>,
     /// Whether the topic has ever had a local retention. If so, its logs may still have that
     /// setting, and the reconciler must update or clear it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub manages_local: bool,
-    /// The replicas that were assigned to partitions by hand. Only their order has an effect.
+    /// Manual replica assignments by partition. They affect only the order in which replicas are
+    /// reported.
     pub assignments: BTreeMap<i32, Vec<i32>>,
-    /// The work that its logs still need.
+    /// Whether a change or deletion still has to be applied to the topic's logs.
     pub phase: Phase,
-    /// The cluster in which `logs` are valid. A restore gives logs new ids.
+    /// The id of the cluster in which the ids in `logs` are valid. A restore gives logs new ids.
     pub cluster: Option<u128>,
-    /// Added to its groups' epochs. It rises with the time of creation, because librdkafka before
-    /// 2.8 ignores the leader of a re-created topic unless its epoch is higher.
+    /// An offset added to the leader epochs that clients see. It is derived from the creation time,
+    /// because librdkafka before 2.8 ignores the leader of a re-created topic unless its epoch is
+    /// higher.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base_epoch: Option<i32>,
 }
@@ -72,7 +76,7 @@ impl Topic {
         self.logs.get(usize::try_from(index).ok()?).copied()
     }
 
-    /// Converts a consensus group's leader epoch into the one that clients see for this topic.
+    /// Converts a Paxos group's leader epoch into the one that clients see for this topic.
     pub fn leader_epoch(&self, of_group: i32) -> i32 {
         of_group.saturating_add(self.base_epoch.unwrap_or(0))
     }
@@ -107,7 +111,8 @@ impl Topic {
         self.setting(&settings::REMOTE_STORAGE) == "true"
     }
 
-    /// Which records stay on the nodes' disks. With `None`, the cluster's tier decides.
+    /// Returns the limits on the records that stay on the nodes' disks with tiered storage. `None`
+    /// means that the cluster's default applies.
     pub fn local_retention(&self) -> Option<LocalRetention> {
         let is_off = self.settings.is_set(&settings::REMOTE_STORAGE) && !self.requires_tier();
         if is_off || self.setting(&settings::REMOTE_COPY_DISABLE) == "true" {
@@ -134,7 +139,7 @@ impl Topic {
         self.setting(&settings::TIMESTAMP_TYPE) == "LogAppendTime"
     }
 
-    /// The timestamps that producers may give their records at this time.
+    /// Returns the range of record timestamps that the topic accepts at `now_ms`.
     pub fn valid_timestamps(&self, now_ms: i64) -> RangeInclusive<i64> {
         let limit = |setting| self.setting(setting).parse().ok().filter(|ms| *ms < i64::MAX);
         let both = limit(&settings::TIMESTAMP_DIFFERENCE_MAX_MS);
@@ -154,11 +159,12 @@ impl Topic {
         self.setting(&settings::CLEANUP_POLICY).contains("delete")
     }
 
-    /// The retention of each log. Limits are rounded up to what a log supports.
+    /// Returns the retention for each partition's log. The age is rounded up to whole seconds, and
+    /// both limits are at least 1.
     pub fn retention(&self) -> Retention {
         let limit = |setting| {
             let limit = self.setting(setting).parse::<u64>().ok();
-            // Kafka's users write both -1 and the largest number for "no limit".
+            // Both -1, which fails to parse, and `i64::MAX` mean "no limit".
             limit.filter(|limit| self.drops_records() && *limit < i64::MAX as u64)
         };
         Retention {

@@ -1,4 +1,4 @@
-//! Decodes untrusted messages. No allocation is sized by a number from the wire.
+//! Decodes untrusted messages. Memory is never preallocated from an unchecked length field.
 
 use bytes::{Buf, Bytes};
 
@@ -28,7 +28,8 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Starts at the beginning of `bytes`. A flexible message has compact lengths and tags.
+    /// Creates a reader at the start of `bytes`. `is_flexible` selects Kafka's flexible encoding,
+    /// with varint lengths and tagged fields.
     #[inline]
     pub fn new(bytes: Bytes, version: i16, is_flexible: bool) -> Reader {
         Reader { rest: bytes, version, is_flexible, elements_left: ELEMENTS_MAX }
@@ -114,7 +115,8 @@ impl Reader {
     /// Reads a string that may be null.
     pub fn nullable_string(&mut self) -> Decoded<Option<String>> {
         let Some(size) = self.length(|input| input.i16().map(i32::from))? else { return Ok(None) };
-        // Every string must fit the classic encoding, in which another client may receive it.
+        // Apply the classic encoding's limit to flexible messages too, because the string may later
+        // be sent to an older client.
         if size > i16::MAX as usize {
             return Err(Malformed("a string is too long"));
         }
@@ -128,14 +130,15 @@ impl Reader {
         self.nullable_string()?.ok_or(NULL)
     }
 
-    /// Reads a name that is used once for each of its partitions, and therefore must be short.
+    /// Reads a topic name of at most 255 bytes. The limit matters because handlers copy the name
+    /// for each partition.
     pub fn topic_name(&mut self) -> Decoded<String> {
         let name = Some(self.string()?).filter(|name| name.len() <= usize::from(u8::MAX));
         name.ok_or(Malformed("the name of a topic is too long"))
     }
 
-    /// Reads bytes that may be null. They keep the whole message in memory, so copy them if they
-    /// outlive the request.
+    /// Reads a nullable byte string without copying. The result keeps the whole message in memory,
+    /// so copy it if it outlives the request.
     #[inline]
     pub fn nullable_bytes(&mut self) -> Decoded<Option<Bytes>> {
         self.length(Reader::i32)?.map(|size| self.take(size)).transpose()
@@ -152,7 +155,7 @@ impl Reader {
         Ok(Bytes::copy_from_slice(&self.bytes()?))
     }
 
-    /// Reads an array of integers or strings that may be null.
+    /// Reads a nullable array whose elements have no tagged fields, such as integers or strings.
     pub fn nullable_array<T>(
         &mut self,
         mut read: impl FnMut(&mut Reader) -> Decoded<T>,
@@ -172,7 +175,7 @@ impl Reader {
         self.nullable_array(read)?.ok_or(NULL)
     }
 
-    /// Reads an array of structures that may be null, and skips the tags of each.
+    /// Reads a nullable array of structures, and skips the tagged fields of each.
     pub fn nullable_structs<T>(
         &mut self,
         mut read: impl FnMut(&mut Reader) -> Decoded<T>,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// Shorter byte strings are copied, which is cheaper than sending them as separate chunks.
+/// Byte strings below this size are copied, which is cheaper than sending them as separate chunks.
 const SHARED_BYTES_MIN: usize = 4 * 1024;
 
 /// Writes the fields of a message in order.
@@ -14,12 +14,13 @@ pub struct Writer {
     /// The version of the message.
     pub version: i16,
     is_flexible: bool,
-    /// The encoded field with tag 0 of the structure that is being written.
+    /// The current structure's tagged field (tag 0), kept until [`Writer::tags`] writes it.
     tagged: Option<Bytes>,
 }
 
 impl Writer {
-    /// Starts an empty message. A flexible message has compact lengths and tags.
+    /// Starts an empty message. `is_flexible` selects Kafka's flexible encoding, with varint
+    /// lengths and tagged fields.
     #[inline]
     pub fn new(version: i16, is_flexible: bool) -> Writer {
         Writer {
@@ -55,7 +56,7 @@ impl Writer {
         }
     }
 
-    /// Writes a throttle time of zero. Only Produce reports another.
+    /// Writes a throttle time of zero. Only Produce responses report a real throttle time.
     #[inline]
     pub fn throttle_time(&mut self) {
         self.i32(0);
@@ -114,7 +115,7 @@ impl Writer {
         self.bytes.push(value as u8);
     }
 
-    /// Writes a string or null. A text that exceeds the protocol's limit is shortened.
+    /// Writes a nullable string, truncated to the protocol's limit of 32,767 bytes.
     pub fn nullable_string(&mut self, text: Option<&str>) {
         let text = text.and_then(|text| {
             (0..=text.len().min(i16::MAX as usize)).rev().find_map(|end| text.get(..end))
@@ -189,7 +190,8 @@ impl Writer {
         });
     }
 
-    /// Gives the current structure a field with tag 0. It must follow all of the other fields.
+    /// Sets the current structure's tagged field 0, which the next [`Writer::tags`] writes. Call
+    /// this after all other fields, or a nested structure would get the tagged field.
     pub fn first_tagged_field(&mut self, write: impl FnOnce(&mut Writer)) {
         let mut field = Writer::new(self.version, self.is_flexible);
         write(&mut field);
