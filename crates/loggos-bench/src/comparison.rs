@@ -1,6 +1,7 @@
-//! Compares runs, in a table for the terminal and in a self-contained page with plots.
+//! Compares benchmark runs, in a table for the terminal and in a self-contained page with plots.
 //!
-//! Fresh runs are read from their JSON too, so `bench report` shows exactly what `bench` showed.
+//! Runs that have just finished are parsed from JSON like saved ones, so `bench report` shows
+//! exactly what `bench` showed.
 
 mod input;
 mod notes;

@@ -1,7 +1,8 @@
-//! Founds clusters on hosts that ssh can reach, and runs loads against them.
+//! Creates clusters on remote hosts over ssh, and runs workloads against them.
 //!
-//! Each host has one connection, over which a supervisor starts its processes. Guarantee: when the
-//! connection ends or falls silent, the host stops those processes and removes their directory.
+//! Each host has one connection, over which a supervisor starts the benchmark's processes.
+//! Guarantee: when the connection ends or its heartbeats stop, the host stops those processes and
+//! removes their directory.
 
 mod connection;
 mod deployment;

@@ -1,4 +1,4 @@
-//! Draws line plots as SVG, for a page or as a file of their own.
+//! Draws line plots as SVG, either embedded in an HTML page or as standalone files.
 
 use std::ops::Range;
 
@@ -23,7 +23,7 @@ type Label<'a> = &'a dyn Fn(&f64) -> String;
 /// One series of a plot.
 #[derive(Clone)]
 pub struct Line {
-    /// Its name in the legend.
+    /// The series' name in the legend.
     pub name: String,
     /// The points, in the order in which they are joined.
     pub points: Vec<(f64, f64)>,
@@ -34,18 +34,19 @@ pub struct Line {
 pub enum XAxis {
     /// A numeric axis that starts at zero.
     Linear,
-    /// A numeric axis that spans whole decades.
+    /// A logarithmic axis that starts and ends at powers of ten.
     Logarithmic,
-    /// A name for each of the values 0, 1, 2 and so on.
+    /// A categorical axis, with one label for each of the x values 0, 1, 2 and so on.
     Names(Vec<String>),
 }
 
 /// The scale of the vertical axis.
 #[derive(Clone)]
 pub enum YAxis {
-    /// A rate with this unit, from zero.
+    /// A rate in the given unit, on a linear scale that starts at zero.
     Rate(&'static str),
-    /// Microseconds, on a logarithmic scale.
+    /// Latencies on a logarithmic scale. Values are given in microseconds and labelled in
+    /// milliseconds.
     Latency,
     /// A quantity with this unit, on a logarithmic scale.
     Logarithmic(&'static str),
@@ -67,7 +68,7 @@ pub struct Plot {
 }
 
 impl Line {
-    /// Sorts the points, and leaves out those without a value.
+    /// Creates a series from `points`, sorted by x. Points without a y value are dropped.
     pub fn new(name: String, points: impl Iterator<Item = (f64, Option<f64>)>) -> Line {
         let mut points: Vec<_> = points.filter_map(|(x, y)| Some((x, y?))).collect();
         points.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -75,7 +76,8 @@ impl Line {
     }
 }
 
-/// The colour of the line with this index, as 0xRRGGBB. The second round of colours is darker.
+/// The colour of the line with this index, as 0xRRGGBB. Indexes beyond the palette reuse its
+/// colours at half brightness.
 fn colour(index: usize) -> u32 {
     let plain = COLOURS[index % COLOURS.len()];
     if index < COLOURS.len() { plain } else { (plain >> 1) & 0x7f7f7f }
@@ -94,7 +96,8 @@ impl Plot {
         self.points().next().is_none()
     }
 
-    /// A `figure` element. Its caption and legend are HTML, so that they can wrap on a phone.
+    /// Renders the plot as a `figure` element. The caption and legend are HTML, so that they can
+    /// wrap on narrow screens.
     pub fn to_html(&self) -> String {
         let (title, svg) = (escape(&self.title), self.render(false));
         let mut html = format!("<figure><figcaption>{title}</figcaption>{svg}<ul>");
@@ -108,7 +111,7 @@ impl Plot {
         html + "</ul></figure>\n"
     }
 
-    /// An SVG file with the caption and the legend.
+    /// Renders the plot as a standalone SVG document, including the caption and legend.
     pub fn to_svg(&self) -> String {
         self.render(true)
     }
@@ -195,7 +198,7 @@ impl Plot {
             let [_, red, green, blue] = colour(index).to_be_bytes();
             let style = RGBColor(red, green, blue).filled().stroke_width(2);
             let points = self.points_of(line).map(|(x, y)| (self.x_position(x), y));
-            // On a dense line, the dots would hide its shape.
+            // Omit the point markers on a dense line, where they would hide its shape.
             let dot = if line.points.len() > 40 { 0 } else { 3 };
             chart.draw_series(LineSeries::new(points, style).point_size(dot))?;
             if is_file {
@@ -227,7 +230,8 @@ fn abbreviate(value: &f64) -> String {
     format!("{}{suffix}", (scaled * 1e3).round() / 1e3)
 }
 
-/// Escapes the content of an element. No text from a run is ever put into an attribute.
+/// Escapes text for use as HTML element content. Quotes are not escaped, so the result must not be
+/// used in an attribute.
 pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

@@ -1,8 +1,9 @@
-//! The parts of a report that the load generator and comparisons have in common.
+//! Report types and number formatting that the load generator and the comparisons share.
 
 use serde::{Deserialize, Serialize};
 
-/// The durability of a run against the null server, which stores nothing.
+/// The value of a report's `durability` field for a run against the null server, which stores
+/// nothing.
 pub const DURABILITY_NULL: &str = "none (null server)";
 
 /// Latencies of acknowledged operations in microseconds.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::report::{DURABILITY_NULL, LatencyReport};
 
-/// The parts of a report that comparisons use.
+/// One benchmark run: the fields of its JSON report that comparisons use.
 #[derive(Debug, Deserialize)]
 pub struct Run {
     /// The file that the run came from. Runs from different files are never averaged.
@@ -28,12 +28,13 @@ pub struct Run {
     #[serde(default)]
     pub(super) warnings: Vec<String>,
     agents: Option<Vec<Value>>,
-    /// This field and the next two are set only in runs with `--hosts`.
+    /// A description of each host. Like `limited_by` and `data`, it is set only in runs with
+    /// `--hosts`.
     #[serde(default)]
     pub(super) hosts: Vec<String>,
     pub(super) limited_by: Option<String>,
     data: Option<String>,
-    /// If this run is a step of a rate search (`--ramp`), the result of that search.
+    /// The result of a rate search (`--ramp`). Set only on the search's first run.
     pub(super) knee: Option<Knee>,
 }
 
@@ -113,7 +114,7 @@ impl Run {
         self.workload.append_percent == 0
     }
 
-    /// The appends, or the reads of a load without appends.
+    /// Returns the append statistics, or the read statistics if the workload only reads.
     pub(super) fn operations(&self) -> &Operations {
         self.reads.as_ref().filter(|_| self.only_reads()).unwrap_or(&self.appends)
     }
@@ -123,7 +124,7 @@ impl Run {
         self.timeline.iter().map(|at| if self.only_reads() { at.reads } else { at.appends })
     }
 
-    /// The build and the machine of the load generator.
+    /// Returns a sentence that describes the load generator's machine and build.
     pub(super) fn origin(&self) -> String {
         let Run { version, commit, host: Host { cpus, cpu_model, kernel, .. }, .. } = self;
         let place = if self.cluster.local { "All nodes and the load" } else { "The load" };
@@ -133,8 +134,9 @@ impl Run {
         )
     }
 
-    /// Describes the run's environment. Runs that differ in it are not averaged, and a row's label
-    /// mentions it only if two rows would otherwise look the same.
+    /// Returns phrases that describe the run's environment. Runs with different phrases are not
+    /// averaged. A phrase appears in a row's label only if two rows would otherwise have the same
+    /// name.
     pub(super) fn circumstances(&self) -> Vec<String> {
         let Run { host, cluster, workload, .. } = self;
         let phrases = [
@@ -189,7 +191,8 @@ impl Run {
     }
 }
 
-/// Reads single runs, sweeps and ramps, in any layout of JSON.
+/// Parses a sequence of JSON values, each a single run, a sweep or a rate search (`--ramp`). Labels
+/// every run with `source`.
 pub fn parse_runs(text: &str, source: &str) -> serde_json::Result<Vec<Run>> {
     let mut runs = Vec::new();
     for value in serde_json::Deserializer::from_str(text).into_iter() {
@@ -200,7 +203,8 @@ pub fn parse_runs(text: &str, source: &str) -> serde_json::Result<Vec<Run>> {
     Ok(runs)
 }
 
-/// Flattens the output of a sweep or a ramp into one report for each run.
+/// Flattens the output of a sweep or a rate search into one report per run. A search's result is
+/// added to its first report as `knee`.
 pub fn reports_in(mut value: Value) -> Vec<Value> {
     if let Some(criteria) = value.as_object_mut().and_then(|ramp| ramp.remove("ramp")) {
         let found = &value["knee"];

@@ -1,4 +1,5 @@
-//! The text below a comparison's table: sustained rates, warnings, and how the runs came about.
+//! The notes below a comparison's table: missing runs, sustained rates, warnings, hosts and
+//! commands.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -9,7 +10,7 @@ use crate::report::count;
 /// The start of the year 10000, which RFC 3339 cannot express.
 const END_OF_TIME_MS: u64 = 253_402_300_800_000;
 
-/// Returns each title with its lines, of which there is at least one.
+/// Returns the non-empty sections of the notes, each as a title and its lines.
 pub(super) fn of(comparison: &Comparison) -> Vec<(&'static str, Vec<String>)> {
     let runs = || comparison.rows.iter().flat_map(|row| row.runs.iter().map(move |run| (row, run)));
     let knees = runs()
@@ -24,7 +25,7 @@ pub(super) fn of(comparison: &Comparison) -> Vec<(&'static str, Vec<String>)> {
                 runs => format!("{label}, in {runs} runs, for example: {text}"),
             }
         });
-    // Show each host once, although a resumed benchmark has measured it several times.
+    // Show each host once, even if a resumed benchmark has measured its baseline several times.
     let hosts = group_by(runs().flat_map(|(_, run)| &run.hosts), |line| line.split(';').next());
     let hosts = hosts.into_iter().map(|(_, lines)| lines[0].clone());
     let commands = group_by(runs(), |(_, run)| run.command.clone()).into_iter().filter_map(
@@ -55,7 +56,8 @@ fn describe(knee: &Knee) -> String {
     rate + &limit.unwrap_or_default() + hint
 }
 
-/// Removes the numbers from a warning, so that warnings which differ only in those can be merged.
+/// Returns a warning's words without the numbers, so that warnings that differ only in numbers can
+/// be merged.
 fn without_numbers(text: &str) -> Vec<&str> {
     text.split(' ').filter(|word| word.trim_end_matches('%').parse::<f64>().is_err()).collect()
 }

@@ -9,7 +9,7 @@ const PERCENTILES: [&str; 6] = ["50", "90", "99", "99.9", "99.99", "max"];
 const P50: usize = 0;
 const P99: usize = 2;
 
-/// The whole page, which needs no other file and no scripts.
+/// Renders the comparison as a self-contained HTML page without scripts.
 pub fn to_html(comparison: &Comparison) -> String {
     let (main, others) = comparison.main_and_other_rows();
     let context: Vec<_> = comparison.context.iter().map(|line| escape(line)).collect();
@@ -51,7 +51,8 @@ fn by_size(rows: &[&Row], unit: &'static str) -> Vec<Plot> {
     let mut sizes: Vec<u8> = rows.iter().map(|row| row.nodes()).collect();
     sizes.sort_unstable();
     sizes.dedup();
-    // Rows from different files share a plot line, unless two of them have the same cluster size.
+    // Rows from different files share a plot line, unless two of them have the same workload, rate
+    // and cluster size.
     let is_ambiguous =
         group_by(&rows, |row| (&row.load, row.rate(), row.nodes())).len() < rows.len();
     let loads = group_by(&rows, |row| {

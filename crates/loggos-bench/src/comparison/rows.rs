@@ -9,11 +9,11 @@ Figures are medians of the runs. Ratios refer to the first row with the same loa
 The spread is the throughput of the slowest and the fastest second, relative to the median.
 CPU is the time that all nodes together spend on an append.";
 
-/// Runs of one load on one cluster.
+/// A table row: repeated runs of one workload on one cluster.
 pub(super) struct Row {
-    /// The repeats of the load, of which there is at least one.
+    /// The repeated runs. Never empty.
     pub runs: Vec<Run>,
-    /// The settings in which the row differs from others.
+    /// The row's settings, without those that all rows share.
     pub load: String,
     /// The size of the cluster, and anything else that is needed to tell the rows apart.
     pub label: String,
@@ -64,7 +64,8 @@ impl Row {
         self.median(|run| Some(run.operations().per_s))
     }
 
-    /// p50, p90, p99, p99.9, p99.99 and the maximum. Runs without any reply have no latency.
+    /// Returns p50, p90, p99, p99.9, p99.99 and the maximum, each as the median over the runs. Runs
+    /// without a successful operation are ignored.
     pub(super) fn latencies_us(&self) -> [Option<f64>; 6] {
         std::array::from_fn(|index| {
             self.median(|run| {
@@ -84,14 +85,15 @@ impl Row {
         Some(format!("{low:+.0}% {high:+.0}%"))
     }
 
-    /// The figures that the table also shows as a ratio to another row.
+    /// Returns throughput, p50, p99, p99.9 and CPU time per append, which the table also shows as
+    /// ratios.
     fn figures(&self) -> [Option<f64>; 5] {
         let [p50, _, p99, p999, ..] = self.latencies_us();
         let cpu = self.median(|run| run.resources.server_cpu_us_per_append);
         [self.throughput(), p50, p99, p999, cpu]
     }
 
-    /// The resources that limited its runs, if they were observed.
+    /// Lists the distinct bottlenecks of the row's runs, or returns `None` if no run reports one.
     pub(super) fn limits(&self) -> Option<String> {
         let limits =
             group_by(self.runs.iter().filter_map(|run| run.limited_by.as_deref()), |limit| *limit);
@@ -99,7 +101,8 @@ impl Row {
             .then(|| Vec::from_iter(limits.into_iter().map(|(limit, _)| limit)).join("; "))
     }
 
-    /// The label, with the rate of an open loop.
+    /// Returns the label, followed by the offered rate if it is fixed, and by a marker if the run
+    /// was interrupted.
     pub(super) fn name(&self) -> String {
         let rate = self.rate().map(|rate| format!(" at {}/s", count(rate))).unwrap_or_default();
         let cut = if self.runs[0].interrupted { " (interrupted)" } else { "" };
@@ -108,7 +111,8 @@ impl Row {
 }
 
 impl Comparison {
-    /// Groups runs with the same settings into one row each.
+    /// Builds a comparison with one row for each set of runs that share their source file, settings
+    /// and environment.
     pub fn new(runs: Vec<Run>) -> Comparison {
         let mut shared = runs.first().map(Run::settings).unwrap_or_default();
         for settings in runs.iter().map(Run::settings) {
@@ -156,7 +160,7 @@ impl Comparison {
         (by_rate(main), by_rate(others))
     }
 
-    /// The headings, followed by the cells of each row.
+    /// Returns the table's cells: a row of headings, then one row for each of `rows`.
     pub(super) fn table(&self, rows: &[&Row]) -> Vec<Vec<String>> {
         let unit = self.unit();
         let headings =
@@ -195,7 +199,8 @@ impl Comparison {
     }
 }
 
-/// Sorts each cluster's rows by their offered rate. A ramp measures them in the order of a search.
+/// Groups the rows by label and sorts each group by offered rate, because a rate search measures
+/// rates out of order.
 fn by_rate(rows: Vec<&Row>) -> Vec<&Row> {
     let mut clusters = group_by(rows, |row| row.label.clone());
     for (_, rows) in &mut clusters {
@@ -204,7 +209,8 @@ fn by_rate(rows: Vec<&Row>) -> Vec<&Row> {
     clusters.into_iter().flat_map(|(_, rows)| rows).collect()
 }
 
-/// Extends the labels of rows that would have the same name.
+/// Disambiguates rows with the same name by adding the differences in their environments to their
+/// labels.
 fn tell_apart(rows: &mut [Row]) {
     for (_, alike) in group_by(rows, |row| row.name()) {
         let all = Vec::from_iter(alike.iter().map(|row| row.runs[0].circumstances()));

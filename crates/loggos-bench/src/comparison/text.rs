@@ -1,8 +1,8 @@
-//! A comparison as text for the terminal.
+//! Renders a comparison as text for the terminal.
 
 use super::rows::{Comparison, LEGEND};
 
-/// The table, followed by its notes.
+/// Renders the comparison's context, table, legend and notes as plain text.
 pub fn to_text(comparison: &Comparison) -> String {
     let (main, others) = comparison.main_and_other_rows();
     let table = comparison.table(&[main, others].concat());

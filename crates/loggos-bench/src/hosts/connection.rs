@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use super::supervisor::SILENCE_MAX;
 
 /// The script that ssh runs. It reads the parent directory and the binary from standard input, so
-/// no user's text passes through a shell. Its single quotes work in every login shell.
+/// no shell interprets user input. It is wrapped in `sh -c '...'` to work under any login shell.
 pub(super) const SCRIPT: &str = concat!(
     r#"exec sh -c 'echo; echo loggos-host $(uname -sm) $SSH_CONNECTION; "#,
     r#"IFS= read -r parent && read -r size && cd -- "$parent" >&2 && "#,
@@ -25,16 +25,17 @@ pub(super) const SCRIPT: &str = concat!(
 const COPY_TIME_MAX: Duration = Duration::from_secs(600);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// If the directory has a script of this name, the host runs it before removing the directory.
+/// The name of an optional clean-up script in the session's directory. The host runs it before
+/// removing the directory.
 pub const UNDO: &str = "undo";
 
-/// Why a step on the hosts has failed.
+/// An error from an operation on a remote host.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
     /// The user has asked to stop.
     #[error("interrupted")]
     Interrupted,
-    /// The name of the host, and the cause.
+    /// An operation has failed. Holds the host's name and the cause.
     #[error("{0}: {1}")]
     Failed(String, String),
 }
@@ -48,13 +49,14 @@ impl HostError {
 /// The settings that all connections share.
 #[derive(Clone)]
 pub struct Ssh {
-    /// A configuration file to use instead of the user's.
+    /// An ssh configuration file to use instead of the user's (`ssh -F`).
     pub config: Option<PathBuf>,
     /// The binary to copy. With the arguments `bench host`, it must call [`super::supervise`].
     pub program: PathBuf,
-    /// The architecture of that binary, if it is known.
+    /// The CPU architecture of `program`, as `uname -m` prints it. `None` skips the architecture
+    /// check.
     pub architecture: Option<&'static str>,
-    /// Setting this flag interrupts every wait.
+    /// Setting this flag makes every wait for a host's reply fail with [`HostError::Interrupted`].
     pub stop: Arc<AtomicBool>,
     /// Reports a problem during clean-up, when no error can be returned.
     pub warn: fn(&str),
@@ -85,7 +87,8 @@ impl Connection {
         // Override two of the user's settings: parallel connections would compete for forwarded
         // ports, and verbose output would hide an error.
         ssh.args(["-oClearAllForwardings=yes", "-oLogLevel=ERROR", "--", name, SCRIPT]);
-        // Ctrl-C must not reach ssh, so that this process can wait until the host has cleaned up.
+        // Put ssh in its own process group so that Ctrl-C does not kill it. This process can then
+        // wait for the host to clean up.
         ssh.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut ssh = ssh
             .spawn()
@@ -110,7 +113,8 @@ impl Connection {
     fn check_system(&mut self) -> Result<Option<String>, HostError> {
         loop {
             let line = self.line(SILENCE_MAX)?;
-            // The user's start-up files may print anything before this line.
+            // Skip lines until the script's `loggos-host` line, because shell start-up files may
+            // print other text first.
             if let ["loggos-host", system, machine, ref addresses @ ..] =
                 Vec::from_iter(line.split(' '))[..]
             {
@@ -150,7 +154,7 @@ impl Connection {
         Err(self.fail(format!("no answer for {time_max:?}; it will clean up by itself")))
     }
 
-    /// Closes the connection, which makes the host clean up.
+    /// Closes ssh's input, which makes the host clean up, and returns `why` as an error.
     pub(super) fn fail(&mut self, why: impl std::fmt::Display) -> HostError {
         self.input = None;
         HostError::new(&self.name, why)
@@ -178,8 +182,8 @@ impl Drop for Connection {
     }
 }
 
-/// Writes each message to ssh, and an empty line whenever it is idle. No such heartbeat precedes
-/// the first message, which [`SCRIPT`] reads.
+/// Writes each message to ssh, and an empty line as a heartbeat while idle. Heartbeats start only
+/// after the first message, because [`SCRIPT`] would misread them.
 fn write_with_heartbeats(mut input: ChildStdin, messages: &Receiver<Vec<u8>>) -> io::Result<()> {
     input.write_all(&messages.recv().unwrap_or_default())?;
     loop {

@@ -1,4 +1,4 @@
-//! Founds a new cluster on some of the hosts, and runs one load against it.
+//! Creates a cluster on some of the hosts, and runs one workload against it.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// The settings of a new cluster.
 #[derive(Clone)]
 pub struct Setup {
-    /// Nodes listen on this port, and agents on the next.
+    /// Nodes listen on this port, and load generator agents on `port + 1`.
     pub port: u16,
     /// The number of Paxos groups.
     pub groups: u16,
@@ -30,7 +30,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// One group with the default quorum and no retention.
+    /// Returns the settings for one Paxos group with a majority quorum and no retention limit.
     pub fn new(port: u16, preallocate_bytes: u64) -> Setup {
         Setup {
             port,
@@ -43,17 +43,18 @@ impl Setup {
     }
 }
 
-/// The output of a load.
+/// The output of one `loggos bench` invocation.
 pub struct Measured {
-    /// One report for each run, extended with the usage of the hosts.
+    /// One JSON report per run, extended with the hosts' resource usage.
     pub reports: Vec<Value>,
     /// The load generator's progress lines and warnings.
     pub stderr: String,
 }
 
-/// A cluster and its load. Dropping it stops their processes and removes their data.
+/// A cluster and its load generators. Dropping it stops their processes and removes the nodes'
+/// data.
 pub struct Deployment<'a> {
-    /// The settings with which the cluster is founded.
+    /// The settings with which the cluster is created.
     pub setup: Setup,
     /// The hosts of the nodes, in the order of their ids.
     pub members: Vec<&'a Host>,
@@ -88,17 +89,18 @@ impl Deployment<'_> {
         self.loaders[0].session.run(&[command, &[&self.target()]].concat())
     }
 
-    /// Formats and starts the nodes. Afterwards, the first member leads the first group.
+    /// Formats and starts the nodes, and initializes the cluster. Paxos group leaders are assigned
+    /// round-robin, starting with the first member.
     pub fn found(&self) -> Result<(), HostError> {
         self.explain(self.start_nodes().and_then(|()| self.configure()))
     }
 
-    /// Runs `loggos bench` with these flags.
+    /// Runs `loggos bench` with `flags` against the cluster, and returns its reports.
     pub fn measure(&self, flags: &[String]) -> Result<Measured, HostError> {
         self.explain(self.load(flags))
     }
 
-    /// The resources that all nodes together have used.
+    /// Returns the CPU time and disk writes of all nodes together since they started.
     pub fn usage(&self) -> Result<ServerUsage, HostError> {
         let mut total = ServerUsage::default();
         for host in &self.members {
@@ -109,8 +111,8 @@ impl Deployment<'_> {
         Ok(total)
     }
 
-    /// Returns `result`, unless a node has died. That failure is then returned, because it is the
-    /// cause of any client's error.
+    /// Returns `result`, unless a node has stopped or its host is unreachable. That failure is then
+    /// returned instead, as the likely cause of any client error.
     pub fn explain<T>(&self, result: Result<T, HostError>) -> Result<T, HostError> {
         let was_lost = self.hosts().any(|host| host.session.has_failed());
         match (self.check_processes(), result) {
@@ -125,7 +127,7 @@ impl Deployment<'_> {
         format!("--preallocate-bytes={}", self.setup.preallocate_bytes)
     }
 
-    /// Starts the node of a member whose directory is formatted.
+    /// Starts `loggos serve` on `member`, whose data directory must already be formatted.
     pub fn serve(&self, member: &Host) -> Result<(), HostError> {
         let preallocation = self.preallocation();
         let mut command = vec!["serve", "--data", NODE_DATA, &preallocation];
@@ -151,7 +153,8 @@ impl Deployment<'_> {
                 .try_for_each(|loader| loader.check_vacant(host, self.setup.port))?;
             self.serve(host)?;
         }
-        // Until a node holds its port, that port may belong to a cluster that must not be touched.
+        // Wait until each new process is listening. Otherwise the commands in `configure` could
+        // reach an unrelated cluster that uses the same port.
         self.members.iter().try_for_each(|host| host.session.await_listener(Job::Server))
     }
 
@@ -206,7 +209,8 @@ impl Deployment<'_> {
         };
         let printed = output.lines().map(serde_json::from_str).collect::<Result<_, _>>();
         let mut reports = reports_in(Value::Array(printed.map_err(|why| coordinator.error(why))?));
-        // A ramp exits with an error if no rate is sustainable, but its reports are still valid.
+        // A rate search (`--ramp`) exits with an error if no rate is sustainable, but its reports
+        // are still valid.
         if let Some(why) = error
             && !reports.iter().any(|report| report["knee"].is_object())
         {

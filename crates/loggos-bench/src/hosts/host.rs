@@ -1,4 +1,4 @@
-//! Checks a host, and measures the speed of its disk and its links.
+//! Checks a host, and measures the speed of its disk and its network links.
 
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ pub struct Host {
 
 /// The speed of the network between two hosts.
 pub struct Link {
-    /// The median for small requests, sent one at a time.
+    /// The median round-trip time of small requests, sent one at a time.
     pub round_trip_us: f64,
     /// The throughput of large requests.
     pub bytes_per_s: f64,
@@ -33,7 +33,7 @@ pub fn at(address: &str, port: u16) -> String {
 }
 
 impl Host {
-    /// Checks that the host can listen on `port` and the next one.
+    /// Creates a host after checking that it can listen on `port` and `port + 1`.
     pub fn new(session: Session, address: String, port: u16) -> Result<Host, HostError> {
         let host = Host {
             session,
@@ -55,13 +55,13 @@ impl Host {
         at(&self.address, port)
     }
 
-    /// The free space that [`Host::measure_disk`] has found.
+    /// The free disk space at the time of [`Host::measure_disk`], or 0 before that call.
     pub fn free_bytes(&self) -> u64 {
         self.floor.free_bytes
     }
 
-    /// Call this before starting a server on `other`. If one answers already, the address leads
-    /// from here to another machine or another program, which must not get any load.
+    /// Fails if this host can already connect to `port` on `other`. Call it before starting a
+    /// server there, so that the benchmark never sends load to an unrelated server.
     pub(super) fn check_vacant(&self, other: &Host, port: u16) -> Result<(), HostError> {
         let (name, at) = (&self.session.name, other.at(port));
         if !self.session.ask::<bool>(&Request::IsTaken(at.clone()))? {
@@ -76,12 +76,14 @@ impl Host {
             .map_err(|error| self.session.error(error))
     }
 
-    /// The free space right now, if the host can tell.
+    /// Returns the current free disk space, if known. Fails if less than an eighth of the initial
+    /// free space is left.
     pub fn current_free_bytes(&self) -> Result<Option<u64>, HostError> {
         Ok(self.sample()?.free_bytes)
     }
 
-    /// Returns the report of `loggos doctor`.
+    /// Runs `loggos doctor`, stores the machine description and the disk's baseline, and returns
+    /// the JSON report.
     pub fn measure_disk(&mut self) -> Result<Value, HostError> {
         let found = self.json(&["doctor", "--json", "--data=."])?;
         let (host, floor) = (&found["host"], &found["floor"]);
@@ -94,8 +96,9 @@ impl Host {
         Ok(found)
     }
 
-    /// Loads a null server on `other`. Each host keeps the best figures of its links, because a
-    /// slow one may be the fault of the other end.
+    /// Measures the link to `other` by benchmarking a null server there, which stores nothing. Each
+    /// host's baseline keeps the best figures of all its links, because a slow link may be the
+    /// other end's fault.
     pub fn measure_link(&mut self, other: &mut Host, port: u16) -> Result<Link, HostError> {
         self.check_vacant(other, port)?;
         let target = other.at(port);
@@ -122,8 +125,8 @@ impl Host {
         Ok(Link { round_trip_us: us, bytes_per_s })
     }
 
-    /// Reads the host's counters. Fails if the run has used most of the disk's free space, which
-    /// other programs may need.
+    /// Reads the host's counters. Fails if less than an eighth of the initial free disk space is
+    /// left, because other programs may need it.
     pub(super) fn sample(&self) -> Result<Sample, HostError> {
         let sample: Sample = self.session.ask(&Request::Sample)?;
         if sample.free_bytes.is_some_and(|free| free < self.floor.free_bytes / 8) {

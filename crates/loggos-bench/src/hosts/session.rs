@@ -12,8 +12,7 @@ use super::connection::{Connection, HostError, POLL_INTERVAL, SCRIPT, Ssh};
 use super::supervisor::{Outcome, PROGRAM, Request, SILENCE_MAX};
 use super::usage::Job;
 
-/// The maximum number of a file's bytes in one request. Each chunk must arrive within
-/// [`SILENCE_MAX`].
+/// The chunk size for uploads. Each chunk must arrive within [`SILENCE_MAX`].
 const CHUNK_BYTES: usize = 1 << 20;
 
 enum Channel {
@@ -21,7 +20,8 @@ enum Channel {
     DryRun(Sender<Vec<String>>),
 }
 
-/// The client of one host's supervisor. Commands run in a directory that belongs to the session.
+/// Runs commands on one host through its supervisor process, in a temporary directory that belongs
+/// to the session.
 pub struct Session {
     /// The host's name, as it was passed to ssh.
     pub name: String,
@@ -40,7 +40,7 @@ impl Session {
         Ok((Session { name: name.to_owned(), channel: Channel::Ssh(connection.into()) }, address))
     }
 
-    /// A session that runs nothing. It sends the host's name and the words of each command to
+    /// Creates a session that runs nothing. It sends the host's name and each command line to
     /// `commands`, and pretends that the command has printed an empty JSON object.
     pub fn dry_run(name: &str, commands: Sender<Vec<String>>) -> Session {
         _ = commands.send([name, "sh", "-c", SCRIPT].map(str::to_owned).into());
@@ -54,12 +54,12 @@ impl Session {
         }
     }
 
-    /// Whether commands are only listed.
+    /// Whether this session only lists commands instead of running them.
     pub fn is_dry_run(&self) -> bool {
         self.connection().is_none()
     }
 
-    /// Stops using this host, which makes it clean up.
+    /// Closes the connection, which makes the host clean up, and returns `why` as an error.
     pub fn fail(&self, why: impl Display) -> HostError {
         match self.connection() {
             Some(connection) => connection.borrow_mut().fail(why),
@@ -77,8 +77,8 @@ impl Session {
         self.connection().is_some_and(|connection| connection.borrow().has_failed())
     }
 
-    /// Sends a request. The outer error is a lost connection, and the inner one is the host's
-    /// reply.
+    /// Sends a request and waits for the reply. The outer error is a connection failure or an
+    /// interruption. The inner error comes from the supervisor.
     pub(super) fn try_ask<T: DeserializeOwned + Default>(
         &self,
         request: &Request,
@@ -105,12 +105,13 @@ impl Session {
         self.ask(&Request::Start { job, program: program.to_owned(), arguments })
     }
 
-    /// Starts `loggos`, after killing any process that has the same job.
+    /// Starts `loggos` as `job`, after killing that job's previous process, if any.
     pub fn start(&self, job: Job, arguments: &[&str]) -> Result<(), HostError> {
         self.start_program(job, PROGRAM, arguments)
     }
 
-    /// Starts a shell script. Only the shell is ever killed, so it must `exec` a lasting process.
+    /// Starts `script` with `sh -c`. Killing the job signals only the shell, so the script must
+    /// `exec` any long-running program, or that program would outlive the job.
     pub fn start_script(&self, job: Job, script: &str) -> Result<(), HostError> {
         self.start_program(job, "sh", &["-c", script])
     }
@@ -137,7 +138,7 @@ impl Session {
         Ok(())
     }
 
-    /// Waits until the job has succeeded, and returns its output.
+    /// Waits for the job to exit, and returns its standard output. Fails if the job has failed.
     pub fn finish(&self, job: Job) -> Result<String, HostError> {
         loop {
             match self.poll(job)? {
@@ -160,7 +161,8 @@ impl Session {
         self.finish(Job::Command)
     }
 
-    /// Copies a program to the session's directory, replacing any file of that name.
+    /// Copies the program at `path` to the session's directory as `name`, replacing any existing
+    /// file.
     pub fn upload(&self, path: &Path, name: &str) -> Result<(), HostError> {
         let binary = std::fs::read(path)
             .map_err(|error| self.error(format!("{}: {error}", path.display())))?;
@@ -170,7 +172,8 @@ impl Session {
         })
     }
 
-    /// Kills all jobs and removes the node's data, or warns that the host was lost.
+    /// Kills all jobs and removes the node's data. A failure is only reported as a warning. Does
+    /// nothing if the connection has already failed.
     pub(super) fn reset(&self) {
         if let Some(connection) = self.connection().filter(|_| !self.has_failed())
             && let Err(error @ HostError::Failed(..)) = self.ask::<()>(&Request::Reset)

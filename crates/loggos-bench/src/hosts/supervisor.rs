@@ -1,7 +1,8 @@
-//! `loggos bench host`: runs a benchmark's processes on one host, as told on standard input.
+//! `loggos bench host`: runs a benchmark's processes on one host, controlled by requests on
+//! standard input.
 //!
 //! Each request and each reply is a line of JSON, so no argument ever passes through a shell. When
-//! the input ends or falls silent, this process kills its own children and exits.
+//! the input ends or its heartbeats stop, this process kills its own children and exits.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -34,9 +35,10 @@ const LAUNCH: &str = "BENCH_HOST_LAUNCH";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     CheckPort(String),
-    /// Returns whether a server keeps accepting connections at this address.
+    /// Returns whether another server is listening at this address.
     IsTaken(String),
-    /// Appends to an executable file.
+    /// Writes one chunk of an executable file. The first chunk replaces any existing file, and
+    /// later chunks are appended.
     Upload {
         name: String,
         base64: String,
@@ -50,7 +52,7 @@ pub(super) enum Request {
     Kill(Job),
     /// Returns the job's [`Outcome`] if it has ended.
     Poll(Job),
-    /// Returns whether the job's own process has yet to listen on a port.
+    /// Returns true until the job's process has a listening TCP socket.
     IsStarting(Job),
     Sample,
     /// Kills all jobs, and removes the node's data.
@@ -72,7 +74,8 @@ impl Drop for Running {
     }
 }
 
-/// Serves requests until the input ends or falls silent.
+/// Serves requests from standard input until it closes or is idle for 20 seconds. In a child that
+/// the supervisor has spawned, executes the child's job instead.
 pub fn supervise() -> io::Result<()> {
     if let Ok(job) = std::env::var(LAUNCH) {
         return launch(&job);
@@ -92,8 +95,9 @@ pub fn supervise() -> io::Result<()> {
     Ok(())
 }
 
-/// Replaces this process with a job that dies with the supervisor, even if that is killed. A load
-/// generator that lived on would write to the next server that takes its target's port.
+/// Executes the job's program in place of this process, and has the kernel kill it when the
+/// supervisor dies. An orphaned load generator would write to the next server that uses its
+/// target's port.
 fn launch(job: &str) -> io::Result<()> {
     let (supervisor, program, arguments): (u32, String, Vec<String>) = serde_json::from_str(job)?;
     set_parent_process_death_signal(Some(Signal::KILL))?;
@@ -107,7 +111,7 @@ fn serve(request: Request, jobs: &mut BTreeMap<Job, Running>) -> io::Result<Valu
     match request {
         Request::CheckPort(address) => drop(TcpListener::bind(address)?),
         Request::Upload { name, base64, is_first } => {
-            // A program that is running cannot be overwritten.
+            // Unlink the old file, because a running executable cannot be opened for writing.
             if is_first && fs::exists(&name)? {
                 fs::remove_file(&name)?;
             }
@@ -155,7 +159,8 @@ fn serve(request: Request, jobs: &mut BTreeMap<Job, Running>) -> io::Result<Valu
     Ok(Value::Null)
 }
 
-/// The listener of a node that has just been killed may stay open for a moment, so this retries.
+/// Returns whether `address` accepts connections on ten successive attempts. One attempt is not
+/// enough, because the listener of a node that was just killed may stay open briefly.
 fn is_taken(address: &str) -> bool {
     let addresses = Vec::from_iter(address.to_socket_addrs().into_iter().flatten());
     let answers = |address| TcpStream::connect_timeout(address, Duration::from_secs(2)).is_ok();

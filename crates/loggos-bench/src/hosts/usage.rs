@@ -7,26 +7,26 @@ use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
-/// A resource that is used to this share counts as exhausted.
+/// The utilization at which a resource counts as exhausted.
 const SATURATION: f64 = 0.8;
 
-/// The role of a process. A host has at most one process for each.
+/// The role of a supervised process. A host runs at most one process per role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Job {
-    /// A node or a null server.
+    /// A Loggos node, or the null server, which acknowledges appends without storing them.
     Server,
-    /// A load generator that waits for its coordinator.
+    /// `loggos bench agent`, which generates load on behalf of the `Load` process.
     Agent,
-    /// A load generator that ends by itself.
+    /// The main `loggos bench` process, which coordinates any agents and exits after the run.
     Load,
-    /// Any other command that ends by itself.
+    /// A one-off command, such as `loggos format` or a shell script.
     Command,
 }
 
 /// The resources that servers have used since they started.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct ServerUsage {
-    /// User and system time together.
+    /// CPU time in seconds, user plus system.
     pub cpu_s: f64,
     /// The bytes sent to the disks.
     pub written_bytes: u64,
@@ -54,12 +54,12 @@ pub(super) struct Sample {
     sent_bytes: BTreeMap<String, u64>,
     received_bytes: BTreeMap<String, u64>,
     pub server: ServerUsage,
-    /// The job and the CPU seconds of each thread.
+    /// Each thread's job and CPU time in seconds, keyed by thread id.
     threads: BTreeMap<String, (Job, f64)>,
 }
 
-/// The resources that can limit a run. The first exhausted one is reported. Processors come after
-/// links and disks, because nodes also keep them busy by polling while they wait.
+/// The resources that can limit a run, in order of precedence if several are exhausted. CPUs come
+/// after the network and the disk, because nodes busy-poll while they wait for I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Resource {
@@ -168,7 +168,8 @@ impl Sample {
     }
 }
 
-/// Names the resource that limited a run which was not held back by its offered rate.
+/// Describes a run's bottleneck: the first exhausted resource in [`Resource`] order, or commit
+/// latency if none was exhausted.
 pub(super) fn limit(usages: &[Usage]) -> String {
     let exhausted = usages.iter().filter(|usage| usage.share >= SATURATION);
     let Some(Usage { host, resource, share }) =
