@@ -86,9 +86,9 @@ impl Account {
 
     /// Charges `amount` to the quota, and sleeps until usage is within the quota again.
     pub(crate) async fn charge(&self, usage: Usage, amount: usize) {
-        if let Some(paid_at) = self.count(usage, amount) {
+        if let Some(throttled_until) = self.count(usage, amount) {
             METRICS.throttles.inc();
-            sleep_until(paid_at).await;
+            sleep_until(throttled_until).await;
         }
     }
 }

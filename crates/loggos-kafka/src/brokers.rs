@@ -126,11 +126,11 @@ impl Brokers {
         if self.lacks_epochs(group) || self.leadership(group).is_some_and(|own| own.is_held()) {
             return;
         }
-        self.on_demand().await;
+        self.ensure_registered().await;
         let Some(leadership) = self.leadership(group) else { return };
         let mut views = self.groups.subscribe();
-        let is_named = || self.leader_of(group).is_some_and(|leader| leader.id == self.own.id);
-        while is_named() && !self.lacks_epochs(group) {
+        let should_lead = || self.leader_of(group).is_some_and(|leader| leader.id == self.own.id);
+        while should_lead() && !self.lacks_epochs(group) {
             tokio::select! {
                 () = leadership.wait_until_held() => return,
                 _ = views.changed() => {}
@@ -155,13 +155,13 @@ impl Brokers {
 
     /// Triggers broker registration and a background check for dead brokers. Call this before any
     /// response that contains a broker. It waits only while this gateway is starting.
-    pub(crate) async fn on_demand(&self) {
+    pub(crate) async fn ensure_registered(&self) {
         self.demand.notify_one();
         _ = timeout(START_TIME_MAX, self.is_ready.subscribe().wait_for(|is_ready| *is_ready)).await;
     }
 
     pub(crate) async fn cluster(&self) -> Cluster {
-        self.on_demand().await;
+        self.ensure_registered().await;
         let brokers = self.registry.get().map(Registry::brokers).unwrap_or_default();
         Cluster::new(&self.own, brokers, self.groups.borrow().clone())
     }
@@ -211,7 +211,7 @@ impl Brokers {
         }
         loop {
             self.demand.notified().await;
-            registry.call_roll(&|broker| self.answer_timeout(broker)).await;
+            registry.check_liveness(&|broker| self.answer_timeout(broker)).await;
             sleep(ROLL_CALL_PAUSE).await;
         }
     }

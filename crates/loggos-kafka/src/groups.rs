@@ -85,7 +85,7 @@ impl Groups {
     /// Lists the consumer groups that this gateway coordinates. Clients ask every broker.
     pub(crate) async fn list(&self) -> Result<Vec<(String, Header)>, Code> {
         self.is_wanted.store(true, Ordering::Relaxed);
-        self.brokers.on_demand().await;
+        self.brokers.ensure_registered().await;
         let mut lists = Vec::new();
         for (home, shard) in &self.shards {
             let leader = self.brokers.leader_of(*home).ok_or(Code::CoordinatorNotAvailable)?;

@@ -23,11 +23,11 @@ use loggos_protocol::internal_logs::KAFKA_LEADERS_PREFIX;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::newcomers::Newcomers;
+use self::newcomers::UnknownProducers;
 
 /// For this long after losing its epoch, a broker refuses batches without waiting for a new epoch.
 /// That gives it time to learn which broker has replaced it.
-const MOVE_TIME: Duration = Duration::from_secs(2);
+const DEPOSED_BACKOFF: Duration = Duration::from_secs(2);
 
 /// A leader epoch and the broker that owns it. If two brokers claim the same epoch, the higher
 /// broker id wins.
@@ -74,7 +74,7 @@ pub struct Leadership {
     log_name: String,
     broker: i32,
     state: watch::Sender<State>,
-    newcomers: Newcomers,
+    newcomers: UnknownProducers,
 }
 
 impl Leadership {
@@ -96,12 +96,13 @@ impl Leadership {
         self.state.borrow().held.is_some()
     }
 
-    /// Waits until this broker owns the epoch. Returns early if it lost one within [`MOVE_TIME`]:
+    /// Waits until this broker owns the epoch. Returns early if it lost one within [`DEPOSED_BACKOFF`]:
     /// its clients are then moving to the new leader, where newer batches would overtake any
     /// waiting here.
     pub(crate) async fn wait_until_held(&self) {
         let is_settled = |state: &State| {
-            state.held.is_some() || state.deposed_at.is_some_and(|at| at.elapsed() < MOVE_TIME)
+            state.held.is_some()
+                || state.deposed_at.is_some_and(|at| at.elapsed() < DEPOSED_BACKOFF)
         };
         _ = self.state.subscribe().wait_for(is_settled).await;
     }

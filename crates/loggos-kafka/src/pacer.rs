@@ -36,9 +36,9 @@ impl Pacer {
     pub(crate) async fn turn(&self, group: GroupId) -> Option<Turn<'_>> {
         let meter = self.meters[usize::from(group.0).checked_rem(self.meters.len())?].lock().await;
         let mut turn = Turn { created_at: self.created_at, meter };
-        if let Some(paid_at) = turn.charge(0) {
+        if let Some(throttled_until) = turn.charge(0) {
             METRICS.throttles.inc();
-            sleep_until(paid_at).await;
+            sleep_until(throttled_until).await;
         }
         Some(turn)
     }

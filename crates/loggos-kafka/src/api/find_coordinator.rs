@@ -45,7 +45,7 @@ impl Call for FindCoordinator {
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
-        caller.app.brokers.on_demand().await;
+        caller.app.brokers.ensure_registered().await;
         out.since(1, Writer::throttle_time);
         if out.version < 4 {
             let found = self.find(caller, &self.keys[0]);

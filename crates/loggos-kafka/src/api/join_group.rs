@@ -86,9 +86,9 @@ impl Call for JoinGroup {
         out.since(2, Writer::throttle_time);
         out.i16(code);
         out.i32(header.generation);
-        let is_named = code == Code::None || out.version < 7;
-        out.since(7, |out| out.nullable_string(is_named.then_some(&header.protocol_type)));
-        out.nullable_string(is_named.then_some(&header.protocol));
+        let should_lead = code == Code::None || out.version < 7;
+        out.since(7, |out| out.nullable_string(should_lead.then_some(&header.protocol_type)));
+        out.nullable_string(should_lead.then_some(&header.protocol));
         out.string(&header.leader);
         out.since(9, |out| out.bool(skips_assignment));
         out.string(&member);

@@ -29,15 +29,15 @@ pub(super) async fn maintain(
     loop {
         let has_epochs = views.borrow_and_update()[usize::from(group.0)].has_epochs;
         let named = brokers.leader_of(group).map(|broker| broker.id);
-        let (is_named, is_due) =
+        let (should_lead, is_due) =
             (named == Some(brokers.own.id), checked_at.elapsed() >= CHECK_INTERVAL);
         let has_moved = named.is_some() && named != leadership.latest().map(|claim| claim.broker);
         let result = match has_epochs {
-            true if is_named && !leadership.is_held() => {
-                take_over_if_named(brokers.own.id, registry, &client, leadership).await
+            true if should_lead && !leadership.is_held() => {
+                take_over_if_chosen(brokers.own.id, registry, &client, leadership).await
             }
             true if is_due || has_moved => leadership.refresh().await.map(drop),
-            false if is_due && is_named => client.enable_guards().await.map(drop),
+            false if is_due && should_lead => client.enable_guards().await.map(drop),
             _ => Ok(()),
         };
         if let Err(error) = result {
@@ -55,7 +55,7 @@ pub(super) async fn maintain(
 
 /// Begins a leader epoch if fresh cluster state confirms that this broker should lead. Cached state
 /// may be stale after a process pause, and acting on it would depose the rightful leader.
-async fn take_over_if_named(
+async fn take_over_if_chosen(
     own: i32,
     registry: &Registry,
     client: &Client,

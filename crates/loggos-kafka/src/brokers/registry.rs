@@ -80,7 +80,7 @@ impl Registry {
     }
 
     /// Removes every other broker that does not answer within its `timeout`.
-    pub(super) async fn call_roll(&self, timeout: &(impl Fn(&Broker) -> Duration + Sync)) {
+    pub(super) async fn check_liveness(&self, timeout: &(impl Fn(&Broker) -> Duration + Sync)) {
         let others = self.table.cached().without(&self.own.broker.id.to_string());
         let calls = Vec::from_iter(others.iter().map(|(key, row)| self.call(key, row, timeout)));
         for error in join_all(calls).await.into_iter().filter_map(Result::err) {

@@ -28,9 +28,9 @@ const EMPTY_LOG_DELAY: Duration = Duration::from_secs(5);
 type Refusals = BTreeMap<(LogId, u64, u16), (u32, Instant)>;
 
 #[derive(Debug, Default)]
-pub(super) struct Newcomers(Mutex<Refusals>);
+pub(super) struct UnknownProducers(Mutex<Refusals>);
 
-impl Newcomers {
+impl UnknownProducers {
     fn refusals(&self) -> MutexGuard<'_, Refusals> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -65,7 +65,7 @@ impl Appender<'_> {
         // be lost, and a late one cannot conflict with a retry.
         if self.received_at.is_none() {
             if !brokers.stores_batches(group) && !brokers.lacks_epochs(group) {
-                brokers.on_demand().await;
+                brokers.ensure_registered().await;
             }
             return Ok(None);
         }
@@ -194,8 +194,8 @@ impl Appender<'_> {
         memory.shrink_to(block.bytes.capacity());
         for (turn, amount) in turns.into_iter().zip([1, block.bytes.len() + APPEND_OVERHEAD_BYTES])
         {
-            let paid_at = turn.and_then(|mut turn| turn.charge(amount));
-            self.throttle.paid_at = self.throttle.paid_at.max(paid_at);
+            let throttled_until = turn.and_then(|mut turn| turn.charge(amount));
+            self.throttle.throttled_until = self.throttle.throttled_until.max(throttled_until);
         }
         let (client, records) = (client.of_log(log), block.records);
         let (bytes, options) = (block.bytes.into(), block.conditions);
