@@ -152,7 +152,10 @@ fn arrows_against_the_map_are_found() {
         (node, "use crate::wire::Y;\n#[cfg(test)]\nmod tests {\n use crate::server::Z;\n}\n"),
         ("crates/loggos-paxos/src/interface/batch_value.rs", "use loggos_state::X;\n"),
         ("crates/loggos-loadgen/Cargo.toml", "tokio.workspace = true\n"),
-        ("crates/loggos-gateway/Cargo.toml", "[dependencies]\nloggos-kafka.workspace = true\n"),
+        (
+            "crates/loggos-gateway/Cargo.toml",
+            "[dependencies]\nloggos-gateway-common.workspace = true\n",
+        ),
     ];
     assert_eq!(found("arrows", &good), [""; 0]);
     let bad = [

@@ -47,7 +47,7 @@ fn gateways_leave_the_catalogs_alone_until_an_interrupted_restore_has_ended() {
     assert_eq!(restore(&target, &folder(&source), &["--resume"]), Some(0));
     assert_eq!(get(&http, "/v1/basins").ok()["basins"][0]["name"], "my-basin");
     wait_for("the topic is served", || kafka.fetch("clicks", 0).ok());
-    assert_eq!(restore(&target, &folder(&source), &["--resume"]), Some(4));
+    assert_eq!(restore(&target, &folder(&source), &["--resume"]), Some(0));
     assert!(!contents(&target).contains_key(MARKER), "a needless attempt locks nobody out");
 }
 
