@@ -4,86 +4,13 @@
 //! member's address may lead nowhere, to another member or into another cluster. Guarantee: the
 //! member's own answer is preferred to that of any such node.
 
-use loggos_protocol::{ErrorCode, NodeId, NodeStatus, Welcome};
+use loggos_protocol::{NodeId, NodeStatus, Welcome};
 use tokio::time::Instant;
 
-use crate::client::{Client, bad_answer};
 use crate::error::ClientError;
 use crate::network::link::Link;
 use crate::network::route::{Race, Route};
 use crate::network::session::{NoAnswer, Operation, Reply, Session};
-
-/// # For operators: nodes and leadership
-impl Client {
-    /// Returns the status of the connected node, which is the leader of the client's group if there
-    /// is one.
-    ///
-    /// # Errors
-    /// [`ClientError`]
-    pub async fn status(&self) -> Result<NodeStatus, ClientError> {
-        match self.ask(&Operation::Status).await? {
-            (Reply::Status(status), _) => Ok(*status),
-            (other, target) => Err(bad_answer(target, &other)),
-        }
-    }
-
-    /// Transfers leadership of the client's group to the member `to`. On return, that member has
-    /// started its election or is already the leader. If the transfer fails, it is not retried and
-    /// the current leader stays in place.
-    ///
-    /// # Errors
-    /// [`ClientError::Server`] if the member does not exist, or did not take over because it is
-    /// disconnected, is too far behind, or another member took over.
-    ///
-    /// ```no_run
-    /// # use loggos_client::{Client, ClientError, NodeId};
-    /// # async fn example(client: Client) -> Result<(), ClientError> {
-    /// client.transfer_leadership(NodeId(2)).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), ClientError> {
-        match self.ask(&Operation::Lead { node: to }).await? {
-            (Reply::LeadershipTransferred(led), _) if led == to => Ok(()),
-            (other, target) => Err(bad_answer(target, &other)),
-        }
-    }
-
-    /// Returns the status of the client's group on the node at `target`. Uses a separate connection
-    /// and does not retry.
-    ///
-    /// # Errors
-    /// [`ClientError`]
-    pub async fn status_of(&self, target: &str) -> Result<NodeStatus, ClientError> {
-        let deadline = self.deadline();
-        let session = self.link().open(target, deadline).await?;
-        ask_status(&session, deadline).await
-    }
-
-    /// Returns the status of the client's group on a member. If the client cannot reach the
-    /// member's address, another member relays the request. Does not retry.
-    ///
-    /// # Errors
-    /// [`ClientError`]
-    pub async fn status_of_member(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
-        let deadline = self.deadline();
-        let known = &self.link().session(deadline).await?.welcome;
-        let Some((_, address)) = known.members.iter().find(|(member, _)| *member == node) else {
-            let text = format!("there is no node {node}");
-            return Err(ClientError::Server { code: ErrorCode::BadRequest, text });
-        };
-        let status = member_status(self.link(), known, (node, address), deadline).await;
-        status.map_err(|why| ClientError::Unavailable { why: format!("node {node}: {why}") })
-    }
-
-    /// The members and their addresses, as reported by the connected node.
-    ///
-    /// # Errors
-    /// [`ClientError`] when no node can be reached.
-    pub async fn members(&self) -> Result<Vec<(NodeId, String)>, ClientError> {
-        Ok(self.link().session(self.deadline()).await?.welcome.members.clone())
-    }
-}
 
 /// Asks the node of `session` for its status, without retrying.
 pub(crate) async fn ask_status(
