@@ -68,7 +68,7 @@ pub struct Plot {
 }
 
 impl Line {
-    /// Creates a series from `points`, sorted by x. Points without a y value are dropped.
+    /// Creates a series. Drops the points that have no y value, and sorts the rest by x.
     pub fn new(name: String, points: impl Iterator<Item = (f64, Option<f64>)>) -> Line {
         let mut points: Vec<_> = points.filter_map(|(x, y)| Some((x, y?))).collect();
         points.sort_by(|a, b| a.0.total_cmp(&b.0));

@@ -116,7 +116,8 @@ pub(crate) fn partition_failure(error: ClientError) -> Failure {
             ErrorCode::DiskFull => Code::KafkaStorageError,
             _ => Code::NotLeaderOrFollower,
         },
-        // Every client retries after this code. Java's consumer throws on most others.
+        // Return `NotLeaderOrFollower`, because every client retries after that error and knows
+        // that the batch was not appended.
         _ => Code::NotLeaderOrFollower,
     };
     code.because(error)

@@ -24,7 +24,8 @@ use crate::status::MemberRole;
 /// Level 2 allows a group's time to be set back. Level 3 adds compressed records. Level 4 adds
 /// tokens for certificates, and [extends key spaces](crate::kv::EXTENDED_FEATURE_LEVEL).
 /// Level 5 adds [idempotent producers](crate::ProducerBatch), and level 6 [tiering](crate::tier).
-/// Level 7 protects a tier from copies of its cluster.
+/// Level 7 protects a tier from copies of its cluster, and adds stored Kafka batches, huge records,
+/// runs that span logs, fence guards and backdated restores.
 pub const FEATURE_LEVEL_MAX: u16 = 7;
 
 /// The maximum length of the list of removed nodes. Once it is full, every unused id below the

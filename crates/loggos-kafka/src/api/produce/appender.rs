@@ -96,7 +96,8 @@ impl Appender<'_> {
         if !matches!(turns, Ok([None, None])) {
             self.throttle.waited += began_at.elapsed();
         }
-        // Every client retries after this code, and knows that the batch was not appended.
+        // Return `NotLeaderOrFollower`, because every client retries after that error and knows
+        // that the batch was not appended.
         let why = "the quota does not cover this batch within the request's timeout";
         turns.map_err(|_| Code::NotLeaderOrFollower.because(why))
     }
