@@ -80,8 +80,7 @@ impl Brokers {
 
     /// Returns the broker that should lead a Paxos group's partitions. All gateways converge on the
     /// same choice. Returns `None` while the group has no leader, and until
-    /// [`Brokers::ensure_registered`]
-    /// has been called on some gateway.
+    /// [`Brokers::ensure_registered`] has been called on some gateway.
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<Broker> {
         let brokers = self.registry.get().filter(|_| *self.is_ready.borrow())?.brokers();
         cluster::choose(&brokers, group, self.groups.borrow().get(usize::from(group.0))?).cloned()

@@ -116,8 +116,7 @@ pub(crate) fn partition_failure(error: ClientError) -> Failure {
             ErrorCode::DiskFull => Code::KafkaStorageError,
             _ => Code::NotLeaderOrFollower,
         },
-        // Return `NotLeaderOrFollower`, because every client retries after that error and knows
-        // that the batch was not appended.
+        // Every client retries after this error. Java's consumer throws on most others.
         _ => Code::NotLeaderOrFollower,
     };
     code.because(error)

@@ -96,9 +96,9 @@ impl Leadership {
         self.state.borrow().held.is_some()
     }
 
-    /// Waits until this broker owns the epoch. Returns early if it lost one within [`DEPOSED_BACKOFF`]:
-    /// its clients are then moving to the new leader, where newer batches would overtake any
-    /// waiting here.
+    /// Waits until this broker owns the epoch. Returns early if it lost one within
+    /// [`DEPOSED_BACKOFF`]: its clients are then moving to the new leader, where newer batches
+    /// would overtake any waiting here.
     pub(crate) async fn wait_until_held(&self) {
         let is_settled = |state: &State| {
             state.held.is_some()

@@ -67,7 +67,7 @@ impl<I: Io> Net for GroupIo<'_, I> {
         self.scheduler.migrate(self.io, conn, group, received);
     }
 
-    /// Closes the connection, unless it has been handed over to another group.
+    /// Closes the connection, unless it has been migrated to another group.
     fn close(&mut self, conn: ConnId) {
         if self.scheduler.owners.get(&conn).is_none_or(|owner| owner.lane == self.lane) {
             self.scheduler.owners.remove(&conn);

@@ -120,7 +120,7 @@ impl Admission {
         self.clients += 1;
     }
 
-    /// Stops counting a connection that has closed or has been handed over.
+    /// Stops counting a connection that has closed or has been migrated.
     pub(super) fn remove(&mut self, deadline: Instant, conn: ConnId, is_client: bool) {
         if is_client {
             self.clients -= 1;

@@ -436,7 +436,7 @@ impl Clients {
     // ---- input ------------------------------------------------------------------------------
 
     /// Decides what to do with received bytes. If `may_migrate`, handshake bytes are also saved, in
-    /// case the connection must be handed over to another group.
+    /// case the connection must be migrated to another group.
     #[inline]
     pub(super) fn on_received(&mut self, conn: ConnId, bytes: &[u8], may_migrate: bool) -> Input {
         // Ignore input from a connection that has already been removed.
@@ -735,7 +735,7 @@ impl Clients {
         self.remove(conn).is_some()
     }
 
-    /// Removes a connection that has closed or been handed over. Returns its remote address.
+    /// Removes a connection that has closed or been migrated. Returns its remote address.
     pub(super) fn remove(&mut self, conn: ConnId) -> Option<SocketAddr> {
         let client = self.conns.remove(&conn)?;
         self.note_upload(conn, false);

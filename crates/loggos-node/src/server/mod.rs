@@ -49,7 +49,7 @@ const CLIENTS_MAX: usize = 4096;
 /// The maximum number of connections at a time whose handshake is pending.
 const HANDSHAKES_MAX: usize = 512;
 /// The connections reserved for peers: two per member, doubled to allow for connections that are
-/// being replaced or handed over to another thread.
+/// being replaced or migrated to another thread.
 const PEER_CONNECTIONS_RESERVED: usize = 64;
 /// A connection is closed if its handshake takes longer than this. It exceeds the peers' own
 /// handshake timeout.

@@ -75,7 +75,7 @@ pub struct Config {
     /// does not campaign. A leader that has no room for new values for this long transfers its
     /// leadership to a member that has, if there is one.
     pub disk_stall_timeout: Duration,
-    /// A leader hands over to a faster member if its own writes take this many times as long as the
+    /// A leader transfers to a faster member if its own writes take this many times as long as the
     /// accept quorum's. 0 disables the check. See `transfer_policy`.
     pub slow_disk_factor: u32,
     /// This replica's leadership priority, which may differ between members. A leader transfers its

@@ -280,7 +280,7 @@ impl NodeIdentity {
             return Err((RefuseReason::NotFounded, self.not_founded()));
         }
         if hello.group != group {
-            // If the requested group existed, the connection would have been handed over to it.
+            // If the requested group existed, the connection would have been migrated to it.
             let text = format!("there is no group {}, of {}", hello.group, self.group_count);
             return Err((RefuseReason::NoSuchGroup, text));
         }

@@ -245,7 +245,7 @@ impl Node {
         Ok(time_of_day.status(now, self.applier.machine().timestamp_ms()).log_ahead_ms > 0)
     }
 
-    /// Prepares for shutdown: the node hands over the leadership, now and whenever it wins it
+    /// Prepares for shutdown: the node transfers the leadership, now and whenever it wins it
     /// again.
     pub(crate) fn resign(&mut self) {
         self.core.retire();

@@ -47,7 +47,7 @@ impl StoreMonitor {
         self.failures.max(self.write_failures) >= FAILURES_MIN
     }
 
-    /// Whether the leader should now try to hand over the leadership. If so, the count restarts.
+    /// Whether the leader should now try to transfer the leadership. If so, the count restarts.
     pub(crate) fn take_transfer(&mut self) -> bool {
         let is_due = self.probes_without_store >= PROBES_BEFORE_TRANSFER;
         if is_due {
