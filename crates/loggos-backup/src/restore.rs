@@ -5,6 +5,7 @@
 //! and the cluster has passed the [`vacancy`] check, the [`target`] applies it through a [`writer`]
 //! for each group.
 
+mod catalogs;
 mod plan;
 mod read_back;
 mod retention;

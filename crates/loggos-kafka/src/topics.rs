@@ -85,11 +85,15 @@ pub async fn local_retentions(
 /// Returns each partition's retention according to its topic's settings, keyed by log name.
 ///
 /// # Errors If the cluster is unavailable.
-pub async fn retentions(client: &Client) -> Result<BTreeMap<String, Retention>, ClientError> {
+pub async fn retentions(
+    client: &Client,
+) -> Result<BTreeMap<String, (String, Retention)>, ClientError> {
     let topics = read_all(client).await?;
     Ok(topics
         .iter()
-        .flat_map(|topic| topic.log_names().map(|name| (name, topic.retention())))
+        .flat_map(|topic| {
+            topic.log_names().map(|name| (name, (topic.name.clone(), topic.retention())))
+        })
         .collect())
 }
 

@@ -83,6 +83,10 @@ pub struct RestorePlan<'a> {
     /// When the plan was made. Records from the future are restored with this timestamp.
     pub(super) now_ms: u64,
     pub(super) until_ms: Option<u64>,
+    /// The catalogs to which `until_ms` does not apply, by source id.
+    pub(super) whole: BTreeSet<u32>,
+    /// Whether the logs may get higher limits than their topics or streams have.
+    pub(super) lifts_retention: bool,
     /// The partitions with records that an earlier version has saved uncompressed, by source id.
     pub(super) expanded: BTreeSet<u32>,
     /// The logs' local retentions, by source id.
@@ -107,6 +111,8 @@ impl<'a> RestorePlan<'a> {
             access_tokens: &[],
             now_ms: now_ms(),
             until_ms: None,
+            whole: BTreeSet::new(),
+            lifts_retention: false,
             expanded: BTreeSet::new(),
         }
     }
@@ -122,7 +128,7 @@ impl<'a> RestorePlan<'a> {
     /// Removes every log's retention from the plan, so that no restored record is deleted.
     pub fn without_retention(mut self) -> RestorePlan<'a> {
         self.logs.values_mut().for_each(|log| log.retention = Retention::default());
-        self
+        RestorePlan { lifts_retention: true, ..self }
     }
 
     /// Reads every object, and checks that no record is missing.
@@ -179,7 +185,8 @@ impl<'a> RestorePlan<'a> {
             let Some((log, tail)) = self.logs.get(&run.log).zip(tails.get_mut(&run.log)) else {
                 return Ok(());
             };
-            let is_late = self.until_ms.is_some_and(|ms| run.timestamp_ms > ms);
+            let is_late = self.until_ms.is_some_and(|ms| run.timestamp_ms > ms)
+                && !self.whole.contains(&run.log);
             if is_late || run.end() <= *tail || run.first >= log.tail {
                 return Ok(());
             }

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_client::{Client, LogStatus, Retention};
-use loggos_kafka::operator::Operator;
+use loggos_client::{LogStatus, Retention};
 
 /// The retention that keeps every record which either of these two keeps.
 pub(super) fn most_generous(one: Retention, other: Retention) -> Retention {
@@ -17,8 +16,8 @@ pub(super) fn most_generous(one: Retention, other: Retention) -> Retention {
 
 /// Chooses the retention of each restored log.
 pub(super) struct Retentions {
-    /// The retention that each partition's topic has in the restored catalog, by log name.
-    pub of_topics: BTreeMap<String, Retention>,
+    /// Each partition's topic and its retention in the restored catalog, by log name.
+    pub of_topics: BTreeMap<String, (String, Retention)>,
     pub is_between_points: bool,
     pub expanded: BTreeSet<u32>,
 }
@@ -26,9 +25,9 @@ pub(super) struct Retentions {
 impl Retentions {
     /// The log's retention in the source. Between two points, a topic may have had settings that
     /// neither point has recorded.
-    pub(super) fn in_source(&self, saved: &LogStatus) -> Retention {
+    fn in_source(&self, saved: &LogStatus) -> Retention {
         let of_topic = self.of_topics.get(&saved.name).filter(|_| self.is_between_points);
-        of_topic.map_or(saved.retention, |of_topic| most_generous(saved.retention, *of_topic))
+        of_topic.map_or(saved.retention, |(_, of_topic)| most_generous(saved.retention, *of_topic))
     }
 
     /// The retention under which the `restored` log keeps the same records as the `saved` one.
@@ -43,31 +42,6 @@ impl Retentions {
         }
         let bytes = source.bytes.map(|limit| limit.saturating_add(growth).max(restored.bytes));
         Retention { bytes, ..source }
-    }
-}
-
-/// Gives each topic the highest of its partitions' `raised` limits, which are listed by log name.
-/// Otherwise any later change to the topic would apply the old limit again.
-pub(super) async fn raise_topic_limits(client: &Client, raised: &[(&str, u64)]) {
-    let mut topics = BTreeMap::<&str, u64>::new();
-    for (log, limit) in raised {
-        let highest = topics.entry(log.split('/').nth(1).unwrap_or_default()).or_default();
-        *highest = (*highest).max(*limit);
-    }
-    for (topic, limit) in topics {
-        let setting = [("retention.bytes".to_owned(), Some(limit.to_string()))];
-        let alter = async { Operator::new(client, None).await?.alter(topic, None, &setting).await };
-        match alter.await {
-            Ok(()) => tracing::warn!(
-                topic,
-                limit,
-                "raised retention.bytes, because the records are larger than in the source"
-            ),
-            Err(error) => tracing::warn!(
-                topic, limit, %error,
-                "set retention.bytes to this limit, or the topic's next change will delete records"
-            ),
-        }
     }
 }
 
@@ -95,7 +69,7 @@ mod tests {
     fn a_topic_without_a_limit_overrides_its_points_only_between_them() {
         let saved = log(400);
         for (is_between_points, limit) in [(true, None), (false, Some(1000))] {
-            let of_topics = BTreeMap::from([(saved.name.clone(), Retention::default())]);
+            let of_topics = BTreeMap::from([(saved.name.clone(), Default::default())]);
             let retentions = Retentions { of_topics, is_between_points, expanded: BTreeSet::new() };
             assert_eq!(retentions.equivalent(&saved, &saved).bytes, limit);
         }

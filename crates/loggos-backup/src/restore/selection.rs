@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{LogStatus, Retention};
-use loggos_protocol::internal_logs::is_internal;
+use loggos_protocol::internal_logs::{S2_CATALOG, is_internal, needs_snapshot};
 
 use super::KAFKA_CATALOG;
 use super::plan::{Contents, RestorePlan, Source};
@@ -111,9 +111,20 @@ impl<'a> Selection<'a> {
             revision_min: if self.has_revision_bump { 0 } else { plan.revision_min },
             local_retentions: self.last_point().local_retentions.clone(),
             until_ms: self.until_ms,
+            whole: self.trimmed_new_catalogs(),
+            lifts_retention: self.until_ms.is_some(),
             expanded: self.expanded_logs(),
             ..plan
         }
+    }
+
+    /// The catalogs that were first saved after the target time, and had been trimmed by then. The
+    /// records that replace the trimmed ones may be anywhere in the log, so all of it is needed.
+    fn trimmed_new_catalogs(&self) -> BTreeSet<u32> {
+        let is_new = |id| self.base.is_none_or(|base| base.logs.iter().all(|log| log.log != id));
+        let catalogs =
+            self.logs.values().filter(|log| needs_snapshot(&log.name) || log.name == S2_CATALOG);
+        catalogs.filter(|log| log.first > 0 && is_new(log.log)).map(|log| log.log).collect()
     }
 
     fn expanded_logs(&self) -> BTreeSet<u32> {

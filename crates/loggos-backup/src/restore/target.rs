@@ -14,13 +14,14 @@ use loggos_client::blocking::Client;
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
 use loggos_kafka::groups::rewind_offsets;
-use loggos_protocol::internal_logs::{RESTORE_MARKER, is_internal};
+use loggos_protocol::internal_logs::{RESTORE_MARKER, S2_CATALOG, is_internal};
 use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX};
 use loggos_state::{Command, CommandKind};
 
+use super::catalogs::{raise_streams, raise_topics};
 use super::plan::{Contents, RestorePlan};
 use super::read_back::ExpectedRecords;
-use super::retention::{Retentions, raise_topic_limits};
+use super::retention::Retentions;
 use super::vacancy::{Task, choose_task};
 use super::writer::GroupWriter;
 use super::{KAFKA_CATALOG, KAFKA_GROUPS_PREFIX};
@@ -74,7 +75,7 @@ impl RestoreTarget {
         Ok(RestoreTarget { client, groups: Vec::new(), task, stall_timeout })
     }
 
-    /// Whether there is no restore to resume, so that nothing will be written.
+    /// Whether there is no restore to resume, so that no record will be written.
     pub fn only_compares(&self) -> bool {
         self.task == Task::Compare
     }
@@ -146,8 +147,8 @@ impl RestoreTarget {
                 client.fence(FenceToken(log.fence))?;
             }
             let retention = retentions.equivalent(log, &written[&log.log]);
-            if retention != retentions.in_source(log) {
-                raised.extend(retention.bytes.map(|limit| (log.name.as_str(), limit)));
+            if plan.lifts_retention || retention != log.retention {
+                raised.push((log.name.as_str(), retention));
             }
             if retention != written[&log.log].retention {
                 client.set_retention(retention)?;
@@ -158,11 +159,12 @@ impl RestoreTarget {
             let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
             rewound.map_err(|error| BackupError::Kafka(error.to_string()))?;
         }
+        self.client.block_on(async |to| raise_streams(to, &raised).await)?;
         if let Some(marker) = self.client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex)? {
             self.client.delete_log(LogId(marker.log))?;
         }
         // Topics cannot be changed while the marker exists.
-        self.client.block_on(async |to| raise_topic_limits(to, &raised).await);
+        self.client.block_on(async |to| raise_topics(to, &raised, &retentions.of_topics).await)?;
         self.client.close();
         Ok(())
     }
@@ -188,7 +190,7 @@ impl RestoreTarget {
         on_read: impl FnMut(u64),
     ) -> Result<(), BackupError> {
         let found = self.flush_and_find(&contents.logs, BackupError::Differs)?;
-        let retentions = self.retentions(plan)?;
+        let (retentions, mut raised) = (self.retentions(plan)?, Vec::new());
         for log in &contents.logs {
             let LogStatus { tail, fence, retention, .. } = found[&log.log];
             if tail < log.tail || fence < log.fence {
@@ -197,9 +199,15 @@ impl RestoreTarget {
             // After a raise, all partitions have their topic's new limit.
             let expected = [log.retention, retentions.equivalent(log, &found[&log.log])];
             if !expected.contains(&retention)
-                && retentions.of_topics.get(&log.name) != Some(&retention)
+                && retentions
+                    .of_topics
+                    .get(&log.name)
+                    .is_none_or(|(_, of_topic)| *of_topic != retention)
             {
                 return Err(BackupError::RetentionDiffers(log.name.clone()));
+            }
+            if plan.lifts_retention || retention != log.retention {
+                raised.push((log.name.as_str(), retention));
             }
         }
         self.check_tokens(plan.access_tokens, BackupError::TokenMissing)?;
@@ -208,7 +216,9 @@ impl RestoreTarget {
         plan.key_spaces.iter().try_for_each(|(space, store)| {
             let keys = space.read_keys(store)?;
             self.client.block_on(async |to| compare_space(to, space, &keys).await)
-        })
+        })?;
+        // This is the only step after the marker is deleted, so it may have been interrupted.
+        self.client.block_on(async |to| raise_topics(to, &raised, &retentions.of_topics).await)
     }
 
     /// Appends the records that the logs in `made` lack, checks the logs, and returns them.
@@ -255,10 +265,10 @@ impl RestoreTarget {
         let written = self.flush_and_find(logs, BackupError::Differs)?;
         for log in logs {
             let found = &written[&log.log];
-            // An earlier attempt may have appended rewound offsets. After a finished restore, the
-            // gateways record the new ids of the topics' logs.
+            // An earlier attempt may have rewound offsets or raised a stream's retention. After a
+            // finished restore, the gateways record the new ids of the topics' logs.
             let may_have_grown = (self.task != Task::Begin
-                && log.name.starts_with(KAFKA_GROUPS_PREFIX))
+                && (log.name.starts_with(KAFKA_GROUPS_PREFIX) || log.name == S2_CATALOG))
                 || (self.only_compares() && log.name == KAFKA_CATALOG);
             if found.tail < log.tail || (found.tail > log.tail && !may_have_grown) {
                 return Err(BackupError::Differs(log.name.clone()));

@@ -61,3 +61,31 @@ fn restore_notices_a_foreign_record_in_a_catalog_of_the_right_length() {
     let said = messages(&command(&target, &["restore", "--from", &set, "--resume"]), 4);
     assert!(said.contains("differs from the backup") && !said.contains("--resume"), "{said}");
 }
+
+#[test]
+fn a_restore_without_retention_lifts_the_limits_of_topics_and_streams() {
+    secure::choose(None);
+    let (source, http, _) = with_gateways();
+    source.command("kafka topics create clicks --config retention.ms=7654000").unwrap();
+    assert_eq!(send(&http, "POST /v1/basins", &json!({"basin": "my-basin"})).status, 201);
+    let in_basin = |http: &str, line: &str, body: &Value| {
+        call(http, line, &[("s2-basin", "my-basin"), JSON], body.to_string().as_bytes())
+    };
+    let stream = json!({"stream": "s", "config": {"retention_policy": {"age": 7654}}});
+    assert_eq!(in_basin(&http, "POST /v1/streams", &stream).status, 201);
+    let records = json!({"records": [{"body": "x"}]});
+    in_basin(&http, "POST /v1/streams/s/records", &records).ok();
+    let limited = |cluster: &Cluster| {
+        contents(cluster).values().filter(|(log, _)| log.retention.age_s == Some(7654)).count()
+    };
+    assert_eq!(limited(&source), 2);
+    backup(&source, &folder(&source));
+
+    let (target, http, _) = with_gateways();
+    assert_eq!(restore(&target, &folder(&source), &["--without-retention"]), Some(0));
+    assert_eq!(restore(&target, &folder(&source), &["--without-retention", "--resume"]), Some(0));
+    // Each of these applies the catalog's retention to the log.
+    target.command("kafka topics set clicks --config max.message.bytes=5000").unwrap();
+    in_basin(&http, "POST /v1/streams/s/records", &records).ok();
+    assert_eq!(limited(&target), 0);
+}
