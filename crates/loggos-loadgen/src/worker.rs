@@ -20,7 +20,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use loggos_base::{GroupId, LogId};
-use loggos_protocol::IoBackend;
+use loggos_protocol::{ClusterId, IoBackend};
 use loggos_security::Credentials;
 use rustix::time::{
     ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
@@ -319,11 +319,12 @@ impl Worker {
     /// Drives one connection, reconnecting as needed until the run is over.
     async fn drive(self: Rc<Self>, index: usize, first: Session) {
         let slot = &self.slots[index];
+        let cluster = first.welcome.standing.cluster;
         let mut session = Some(first);
         loop {
             let next = match session.take() {
                 Some(session) => Some(session),
-                None => self.reconnect(slot).await,
+                None => self.reconnect(slot, cluster).await,
             };
             let Some(next) = next else { break };
             if slot.reader.get().is_none() {
@@ -362,7 +363,11 @@ impl Worker {
         leave
     }
 
-    async fn reconnect(&self, slot: &ConnectionSlot) -> Option<Session> {
+    async fn reconnect(
+        &self,
+        slot: &ConnectionSlot,
+        cluster: Option<ClusterId>,
+    ) -> Option<Session> {
         loop {
             if self.is_over(slot, Nanos::now()) {
                 return None;
@@ -374,12 +379,14 @@ impl Worker {
                 Some(_) => self.plan.addresses.clone(),
             };
             match find_node(&self.plan, addresses, slot.group, reader).await {
-                Ok(session) => return Some(session),
-                Err(error) => {
-                    tracing::debug!(%error, "no leader yet");
-                    tokio::time::sleep(RECONNECT_PAUSE).await;
+                Ok(session) if cluster.is_none() || session.welcome.standing.cluster == cluster => {
+                    return Some(session);
                 }
+                // Another cluster has taken the address, and must not get this load.
+                Ok(_) => tracing::debug!("another cluster answers"),
+                Err(error) => tracing::debug!(%error, "no leader yet"),
             }
+            tokio::time::sleep(RECONNECT_PAUSE).await;
         }
     }
 

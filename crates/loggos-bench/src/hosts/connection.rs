@@ -84,6 +84,8 @@ impl Connection {
         let mut ssh = Command::new("ssh");
         ssh.args(options.config.iter().flat_map(|path| [Path::new("-F"), path]));
         ssh.args(["-T", "-oBatchMode=yes", "-oConnectTimeout=10", "-oRemoteCommand=none"]);
+        // If this process is killed while the host is unreachable, ssh must end by itself.
+        ssh.args(["-oServerAliveInterval=15", "-oServerAliveCountMax=3"]);
         // Override two of the user's settings: parallel connections would compete for forwarded
         // ports, and verbose output would hide an error.
         ssh.args(["-oClearAllForwardings=yes", "-oLogLevel=ERROR", "--", name, SCRIPT]);
