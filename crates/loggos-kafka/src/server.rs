@@ -43,7 +43,8 @@ impl KafkaGateway {
     /// host and port. A client that connects to the nth listener receives the address of each
     /// broker's nth listener.
     ///
-    /// # Errors As for [`KafkaGateway::start`].
+    /// # Errors
+    /// As for [`KafkaGateway::start`].
     pub fn start_with_listeners(
         first: TcpListener,
         more: Vec<(TcpListener, (String, u16))>,

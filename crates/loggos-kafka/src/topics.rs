@@ -68,7 +68,8 @@ pub(crate) fn encoding(topic: &Topic) -> Option<Encoding> {
 /// Returns the log and local retention of each partition whose topic sets one. Newly enabled tiered
 /// storage must respect these.
 ///
-/// # Errors If the cluster is unavailable.
+/// # Errors
+/// If the cluster is unavailable.
 pub async fn local_retentions(
     client: &Client,
 ) -> Result<Vec<(LogId, LocalRetention)>, ClientError> {
@@ -82,9 +83,10 @@ pub async fn local_retentions(
     Ok(found)
 }
 
-/// Returns each partition's retention according to its topic's settings, keyed by log name.
+/// Returns the name and the retention of each partition's topic, keyed by log name.
 ///
-/// # Errors If the cluster is unavailable.
+/// # Errors
+/// If the cluster is unavailable.
 pub async fn retentions(
     client: &Client,
 ) -> Result<BTreeMap<String, (String, Retention)>, ClientError> {

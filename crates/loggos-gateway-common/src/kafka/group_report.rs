@@ -101,7 +101,8 @@ fn total_lag(partitions: &[PartitionReport]) -> u64 {
 
 /// Reads all consumer groups, sorted by name.
 ///
-/// # Errors If the cluster does not answer, or the client may not read the logs under
+/// # Errors
+/// If the cluster does not answer, or the client may not read the logs under
 /// `loggos/kafka/`.
 pub async fn read_all(client: &Client) -> Result<Vec<GroupReport>, ClientError> {
     let shards = try_join_all((0..SHARDS).map(|shard| read_shard(client, shard))).await?;

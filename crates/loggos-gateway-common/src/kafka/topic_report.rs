@@ -54,7 +54,8 @@ pub struct ListedTopic(Arc<Topic>);
 /// Lists the topics in which `token` may see at least one partition, sorted by name. Without a
 /// token, lists all topics.
 ///
-/// # Errors If the cluster does not answer, or the client may not read the logs under
+/// # Errors
+/// If the cluster does not answer, or the client may not read the logs under
 /// `loggos/kafka/`.
 pub async fn list(client: &Client, token: Option<&Token>) -> Result<Vec<ListedTopic>, ClientError> {
     let mut topics = topics::read_all(client).await?;
@@ -71,7 +72,8 @@ impl ListedTopic {
     /// Builds the topic's report from the partitions that `token` may see. Consumer lag comes from
     /// `groups`.
     ///
-    /// # Errors If the cluster does not answer.
+    /// # Errors
+    /// If the cluster does not answer.
     pub async fn report(
         &self,
         client: &Client,

@@ -15,7 +15,8 @@ use super::store::Store;
 /// Lowers each committed offset that is beyond its partition's end to that end. No consumer may be
 /// running.
 ///
-/// # Errors If the cluster does not answer, or the topics or groups cannot be read.
+/// # Errors
+/// If the cluster does not answer, or the topics or groups cannot be read.
 pub async fn rewind_offsets(client: &Client) -> Result<(), Box<dyn Error>> {
     let ends = read_ends(client).await?;
     for shard in 0..SHARDS {

@@ -90,7 +90,8 @@ impl<'a> Batch<'a> {
     /// only if it has condition headers, non-consecutive offsets, a codec other than the topic's,
     /// or compression framing that some consumers cannot read.
     ///
-    /// # Errors If a record is malformed or too large, or breaks the topic's rules.
+    /// # Errors
+    /// If a record is malformed or too large, or breaks the topic's rules.
     pub fn store(&self, intake: &mut Intake) -> Result<Block, Failure> {
         let (mut size, mut scratch) = (ExpandedSize::default(), Vec::new());
         let found = intake.check(&self.header, (self.codec, self.records), |record| {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::apis::kafka::client::Kafka;
 use crate::harness::free_ports;
-use crate::harness::http::{get, send, wait_until_ready};
+use crate::harness::http::{get, send, try_request, wait_until_ready};
 
 const MARKER: &str = "loggos/restore-in-progress";
 
@@ -66,10 +66,11 @@ fn restore_notices_a_foreign_record_in_a_catalog_of_the_right_length() {
 fn a_restore_without_retention_lifts_the_limits_of_topics_and_streams() {
     secure::choose(None);
     let (source, http, _) = with_gateways();
-    source.command("kafka topics create clicks --config retention.ms=7654000").unwrap();
+    source.command("kafka topics create clicks retention.ms=7654000").unwrap();
     assert_eq!(send(&http, "POST /v1/basins", &json!({"basin": "my-basin"})).status, 201);
     let in_basin = |http: &str, line: &str, body: &Value| {
-        call(http, line, &[("s2-basin", "my-basin"), JSON], body.to_string().as_bytes())
+        let headers = [("s2-basin", "my-basin"), ("content-type", "application/json")];
+        try_request(http, line, &headers, body.to_string().as_bytes()).unwrap()
     };
     let stream = json!({"stream": "s", "config": {"retention_policy": {"age": 7654}}});
     assert_eq!(in_basin(&http, "POST /v1/streams", &stream).status, 201);
@@ -85,7 +86,7 @@ fn a_restore_without_retention_lifts_the_limits_of_topics_and_streams() {
     assert_eq!(restore(&target, &folder(&source), &["--without-retention"]), Some(0));
     assert_eq!(restore(&target, &folder(&source), &["--without-retention", "--resume"]), Some(0));
     // Each of these applies the catalog's retention to the log.
-    target.command("kafka topics set clicks --config max.message.bytes=5000").unwrap();
+    target.command("kafka topics set clicks max.message.bytes=5000").unwrap();
     in_basin(&http, "POST /v1/streams/s/records", &records).ok();
     assert_eq!(limited(&target), 0);
 }
