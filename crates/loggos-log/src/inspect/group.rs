@@ -19,7 +19,7 @@ use super::report::{
 use super::slots::InspectedSlots;
 use crate::error::{Damage, LogError};
 use crate::format::block_header::{Owner, PROMISE_BLOCK};
-use crate::format::checkpoint::{self, CheckpointFile, CheckpointHeader};
+use crate::format::checkpoint::{self, CheckpointFile, CheckpointHeader, Unusable};
 use crate::format::headers::{
     BlockLocation, EntryHeader, EntryKind, SegmentHeader, check_location, check_numbers, join,
     segment_name, segment_numbers,
@@ -264,7 +264,14 @@ impl<'a> GroupInspection<'a> {
             let CheckpointFile { name, header } = file;
             let mut report = CheckpointReport { file: name.clone(), ..CheckpointReport::default() };
             match header {
-                Err(why) => report.why = Some(why.to_string()),
+                Err(why) => {
+                    // Startup skips a damaged checkpoint, but stops at one from a newer version.
+                    if matches!(why, Unusable::Newer(_)) {
+                        self.not_read =
+                            Some(NotRead { what: format!("reading {name}"), why: why.to_string() });
+                    }
+                    report.why = Some(why.to_string());
+                }
                 Ok(header) => {
                     report.slot = Some(header.slot.0);
                     report.sequence = Some(header.sequence);
