@@ -13,6 +13,7 @@ pub(super) enum Got {
     Tail { id: RequestId, level: ReadLevel },
     Lead { id: RequestId, node: NodeId },
     Status { id: RequestId },
+    Trim { id: RequestId },
     OpenSession { id: RequestId },
     CloseSession { id: RequestId },
     Follow { id: RequestId, from: Position },
@@ -28,6 +29,7 @@ impl Got {
             | Got::Tail { id, .. }
             | Got::Lead { id, .. }
             | Got::Status { id }
+            | Got::Trim { id }
             | Got::OpenSession { id }
             | Got::CloseSession { id }
             | Got::Follow { id, .. }
@@ -200,6 +202,7 @@ pub(super) fn owned(request: Request<'_>) -> Got {
         Request::Tail { request, level, .. } => Got::Tail { id: request, level },
         Request::TransferLeadership { request, node } => Got::Lead { id: request, node },
         Request::Status { request } => Got::Status { id: request },
+        Request::Trim { request, .. } => Got::Trim { id: request },
         Request::OpenSession { request, .. } => Got::OpenSession { id: request },
         Request::CloseSession { request, .. } => Got::CloseSession { id: request },
         Request::Follow { request, from, .. } => Got::Follow { id: request, from },
