@@ -69,10 +69,6 @@ pub enum BackupError {
     TimestampsLost,
     #[error("all logs were written, but Kafka's topics and offsets cannot be checked: {0}")]
     Kafka(String),
-    #[error(
-        "cannot raise the retention of the topic {0:?}, which may delete restored records: {1}"
-    )]
-    TopicRetention(String, String),
     /// The store cannot copy the tier's objects. Reading through the nodes may still work.
     #[error("{0}")]
     TierCopy(String),

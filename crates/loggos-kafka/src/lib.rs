@@ -39,4 +39,4 @@ pub use error::{Code, Failure};
 pub use loggos_gateway_common::kafka::{topic_report, wire};
 pub use options::{KafkaOptions, TlsOptions};
 pub use server::KafkaGateway;
-pub use topics::{local_retentions, retentions};
+pub use topics::local_retentions;

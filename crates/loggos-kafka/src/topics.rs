@@ -13,12 +13,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::try_join_all;
-use loggos_client::{Client, ClientError, LogId, Retention};
+use loggos_client::{Client, ClientError, LogId};
 use loggos_gateway_common::kafka::table::{Row, Rows, Table, random};
 use loggos_gateway_common::kafka::topics::{CATALOG_LOG, live_topics};
 pub(crate) use loggos_gateway_common::kafka::topics::{
     Phase, Topic, log_name, read_all, read_partitions,
 };
+use loggos_protocol::internal_logs::KAFKA_BROKER_SETTINGS;
 use loggos_protocol::kafka::fields::Codec;
 use loggos_protocol::tier::LocalRetention;
 use tokio::sync::{Notify, OnceCell};
@@ -29,7 +30,6 @@ use crate::epoch_clock::epoch_min;
 use crate::records::Encoding;
 use crate::settings::{self, Settings};
 
-const SETTINGS_LOG: &str = "loggos/kafka/broker-settings";
 /// The most topics that one request works on at a time.
 pub(crate) const TOPICS_AT_ONCE: usize = 16;
 
@@ -83,22 +83,6 @@ pub async fn local_retentions(
     Ok(found)
 }
 
-/// Returns the name and the retention of each partition's topic, keyed by log name.
-///
-/// # Errors
-/// If the cluster is unavailable.
-pub async fn retentions(
-    client: &Client,
-) -> Result<BTreeMap<String, (String, Retention)>, ClientError> {
-    let topics = read_all(client).await?;
-    Ok(topics
-        .iter()
-        .flat_map(|topic| {
-            topic.log_names().map(|name| (name, (topic.name.clone(), topic.retention())))
-        })
-        .collect())
-}
-
 #[derive(Debug)]
 pub(crate) struct Topics {
     client: Client,
@@ -120,7 +104,7 @@ impl Topics {
     pub(crate) fn new(client: Client) -> Topics {
         let catalog = Table::new(client.clone(), CATALOG_LOG);
         let (names, loaded, bound, first_use) = Default::default();
-        let broker_settings = Table::new(client.clone(), SETTINGS_LOG);
+        let broker_settings = Table::new(client.clone(), KAFKA_BROKER_SETTINGS);
         Topics { client, catalog, broker_settings, names, loaded, bound, first_use }
     }
 

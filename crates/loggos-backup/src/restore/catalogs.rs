@@ -1,4 +1,4 @@
-//! Raises the retention of Kafka's topics and S2's streams to that of their restored logs.
+//! Reads and raises the retention of Kafka's topics and S2's streams in the restored catalogs.
 //!
 //! A gateway applies the catalog's retention to a log at the topic's next change, or at the
 //! stream's next append. A lower limit in the catalog would then delete restored records.
@@ -6,54 +6,27 @@
 use std::collections::BTreeMap;
 
 use loggos_client::{
-    Client, ClientError, FenceToken, LogId, Position, ReadLevel, Record, Retention,
+    Client, ClientError, FenceToken, LogId, LogStatus, Position, ReadLevel, Record, Retention,
 };
+use loggos_gateway_common::kafka::settings::{RETENTION_BYTES, RETENTION_MS, Settings};
+use loggos_gateway_common::kafka::table::Table;
+use loggos_gateway_common::kafka::topics::Topic;
 use loggos_gateway_common::table_log::{Replay, TableLog, Until};
-use loggos_kafka::operator::Operator;
-use loggos_protocol::internal_logs::S2_CATALOG;
+use loggos_protocol::internal_logs::{KAFKA_BROKER_SETTINGS, KAFKA_TOPICS, S2_CATALOG};
 use serde_json::{Value, json};
 use tracing::warn;
 
 use super::retention::most_generous;
 use crate::error::BackupError;
 
-/// Raises each topic to the highest limits of its partitions in `logs`. `of_topics` has the topics'
-/// current limits, by the same log names.
-pub(super) async fn raise_topics(
-    client: &Client,
-    logs: &[(&str, Retention)],
-    of_topics: &BTreeMap<String, (String, Retention)>,
-) -> Result<(), BackupError> {
-    let mut topics = BTreeMap::new();
-    for (log, retention) in logs {
-        let Some((topic, old)) = of_topics.get(*log) else { continue };
-        let (_, new) = topics.entry(topic).or_insert((*old, *old));
-        *new = most_generous(*new, *retention);
-    }
-    for (topic, (old, new)) in topics.into_iter().filter(|(_, (old, new))| old != new) {
-        let ms = |of: Retention| of.age_s.map(|age_s| age_s.saturating_mul(1000));
-        let limits =
-            [("retention.ms", ms(old), ms(new)), ("retention.bytes", old.bytes, new.bytes)];
-        let mut settings = Vec::new();
-        for (setting, _, limit) in limits.into_iter().filter(|(_, old, new)| old != new) {
-            let limit = limit.and_then(|limit| i64::try_from(limit).ok()).unwrap_or(-1);
-            warn!(topic, limit, "raising {setting}, so that the restored records are kept");
-            settings.push((setting.to_owned(), Some(limit.to_string())));
-        }
-        let alter =
-            async { Operator::new(client, None).await?.alter(topic, None, &settings).await };
-        alter
-            .await
-            .map_err(|error| BackupError::TopicRetention(topic.clone(), error.to_string()))?;
-    }
-    Ok(())
-}
+/// Where a record of S2's catalog has its stream's retention.
+const POLICY: &str = "/entry/stream/config/retention_policy";
 
 /// The newest record for each key of S2's catalog, as JSON so that all other fields are preserved.
 #[derive(Default)]
-struct Streams(BTreeMap<String, Value>);
+struct NewestRecords(BTreeMap<String, Value>);
 
-impl Replay for Streams {
+impl Replay for NewestRecords {
     type Error = ClientError;
 
     fn apply(&mut self, record: Record) -> Result<(), ClientError> {
@@ -63,36 +36,121 @@ impl Replay for Streams {
     }
 }
 
-/// Raises each stream to the age limit of its log in `logs`. No gateway may be using the catalog.
-pub(super) async fn raise_streams(
-    client: &Client,
-    logs: &[(&str, Retention)],
-) -> Result<(), BackupError> {
-    // The name of a stream's log ends with the stream's id.
-    let id_of =
-        |name: &str| u64::from_str_radix(name.strip_prefix("s2/")?.rsplit_once('.')?.1, 16).ok();
-    let ages =
-        BTreeMap::from_iter(logs.iter().filter_map(|(name, of)| Some((id_of(name)?, of.age_s))));
-    if ages.is_empty() {
-        return Ok(());
-    }
-    let Some(found) = client.find_log(S2_CATALOG, ReadLevel::ReadIndex).await? else {
-        return Ok(());
-    };
-    let fence = (found.fence > 0).then_some(FenceToken(found.fence));
-    let mut catalog = TableLog::new(client.of_log(LogId(found.log)), fence, Position(found.first));
-    let mut streams = Streams::default();
-    catalog.replay(&mut streams, Until::Tail).await?;
-    for (stream, mut change) in streams.0 {
-        let new = change["entry"]["stream"]["id"].as_u64().and_then(|id| ages.get(&id));
-        if let Some((policy, new)) =
-            change.pointer_mut("/entry/stream/config/retention_policy").zip(new)
-            && policy["age"].as_u64().is_some_and(|old| new.is_none_or(|new| new > old))
+/// The name of a stream's log ends with the stream's id.
+fn stream_id(log: &str) -> Option<u64> {
+    u64::from_str_radix(log.strip_prefix("s2/")?.rsplit_once('.')?.1, 16).ok()
+}
+
+pub(super) struct Catalogs {
+    topics: Table<Topic>,
+    /// The retention of each partition's topic, by log name.
+    partitions: BTreeMap<String, Retention>,
+    stream_log: Option<TableLog>,
+    /// The catalog record of each stream, by its id.
+    streams: BTreeMap<u64, Value>,
+}
+
+impl Catalogs {
+    /// Reads only the catalogs among the restored `logs`. The access token may not cover the others.
+    pub(super) async fn read(client: &Client, logs: &[LogStatus]) -> Result<Catalogs, ClientError> {
+        let saved = |name| logs.iter().find(|log| log.name == name);
+        let topics = Table::<Topic>::ignoring_restore(client.clone(), KAFKA_TOPICS);
+        let brokers = Table::<Settings>::ignoring_restore(client.clone(), KAFKA_BROKER_SETTINGS);
+        if saved(KAFKA_TOPICS).is_some() {
+            topics.read().await?;
+            brokers.read().await?;
+        }
+        let defaults = brokers.cached().get("").map(|row| row.value.for_topics());
+        let mut partitions = BTreeMap::new();
+        for row in topics.cached().values() {
+            // The defaults may be newer than the topic's copy, which a gateway will then replace.
+            let topic = Topic {
+                inherited: defaults.clone().unwrap_or_default(),
+                ..Topic::clone(&row.value)
+            };
+            partitions.extend(topic.log_names().map(|name| (name, topic.retention())));
+        }
+
+        let (mut stream_log, mut records) = (None, NewestRecords::default());
+        if let Some(saved) = saved(S2_CATALOG)
+            && let Some(found) = client.find_log(S2_CATALOG, ReadLevel::ReadIndex).await?
         {
-            *policy = new.map_or(json!({"infinite": {}}), |age_s| json!({"age": age_s}));
-            warn!(%stream, %policy, "raising the retention, so that the restored records are kept");
-            catalog.append(&[change.to_string()]).await?;
+            let fence = (saved.fence > 0).then_some(FenceToken(saved.fence));
+            let log = TableLog::new(client.of_log(LogId(found.log)), fence, Position(found.first));
+            stream_log.insert(log).replay(&mut records, Until::Tail).await?;
+        }
+        let by_id = |record: Value| Some((record["entry"]["stream"]["id"].as_u64()?, record));
+        let streams = records.0.into_values().filter_map(by_id).collect();
+        Ok(Catalogs { topics, partitions, stream_log, streams })
+    }
+
+    /// The retention of the topic or stream that the log belongs to.
+    pub(super) fn retention_of(&self, log: &str) -> Option<Retention> {
+        let Some(id) = stream_id(log) else { return self.partitions.get(log).copied() };
+        let age_s =
+            self.streams.get(&id)?.pointer(POLICY).and_then(|policy| policy["age"].as_u64());
+        Some(Retention { age_s, ..Retention::default() })
+    }
+
+    /// Warns about restored partitions that have records but no topic.
+    pub(super) fn warn_of_missing_topics(&self, logs: &[LogStatus]) {
+        for log in logs.iter().filter(|log| log.name.starts_with("kafka/") && log.first < log.tail)
+        {
+            if !self.partitions.contains_key(&log.name) {
+                warn!(
+                    log = log.name,
+                    "this partition has no topic. Create it with its retention before clients \
+                     connect, or the default retention may delete its records"
+                );
+            }
         }
     }
-    Ok(())
+
+    /// Raises each topic and stream to the highest limits of its `logs`, and changes no log.
+    /// The restore's marker must still keep the gateways away.
+    pub(super) async fn raise(
+        mut self,
+        logs: &BTreeMap<&str, Retention>,
+    ) -> Result<(), BackupError> {
+        self.raise_topics(logs).await?;
+        for (log, new) in logs {
+            if self.retention_of(log).is_some_and(|old| most_generous(old, *new) != old)
+                && let Some(record) = stream_id(log).and_then(|id| self.streams.get_mut(&id))
+                && let Some((policy, catalog)) =
+                    record.pointer_mut(POLICY).zip(self.stream_log.as_mut())
+            {
+                *policy = new.age_s.map_or(json!({"infinite": {}}), |age_s| json!({"age": age_s}));
+                warn!(log, %policy, "raising the stream's retention to keep the restored records");
+                catalog.append(&[record.to_string()]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn raise_topics(&self, logs: &BTreeMap<&str, Retention>) -> Result<(), BackupError> {
+        for (name, row) in self.topics.cached() {
+            let mut topic = Topic::clone(&row.value);
+            let Some(old) = topic.log_names().find_map(|log| self.retention_of(&log)) else {
+                continue;
+            };
+            let new = topic
+                .log_names()
+                .filter_map(|log| logs.get(&*log).copied())
+                .fold(old, most_generous);
+            let ms = |of: Retention| of.age_s.map(|age_s| age_s.saturating_mul(1000));
+            let limits = [
+                (RETENTION_MS.name, ms(old), ms(new)),
+                (RETENTION_BYTES.name, old.bytes, new.bytes),
+            ];
+            for (setting, _, limit) in limits.into_iter().filter(|(_, old, new)| old != new) {
+                let limit = limit.and_then(|limit| i64::try_from(limit).ok()).unwrap_or(-1);
+                warn!(topic = name, limit, "raising {setting} to keep the restored records");
+                topic.settings.0.insert(setting.to_owned(), limit.to_string());
+            }
+            if new != old && !self.topics.swap(&name, Some(&row), Some(topic)).await? {
+                return Err(BackupError::Differs(KAFKA_TOPICS.to_owned()));
+            }
+        }
+        Ok(())
+    }
 }

@@ -11,6 +11,7 @@ use loggos_protocol::internal_logs::{
 use loggos_protocol::tier::LocalRetention;
 use serde::Serialize;
 
+use super::retention::{most_generous, with_growth};
 use crate::error::BackupError;
 use crate::keys::SavedSpace;
 use crate::runs::{Run, RunSource, is_misdated, merge};
@@ -114,6 +115,24 @@ impl<'a> RestorePlan<'a> {
             whole: BTreeSet::new(),
             lifts_retention: false,
             expanded: BTreeSet::new(),
+        }
+    }
+
+    /// The retention under which the `restored` log keeps the records that the source had.
+    /// `in_catalog` is the retention of its topic or stream.
+    pub(super) fn retention_of(
+        &self,
+        saved: &LogStatus,
+        restored: &LogStatus,
+        in_catalog: Option<Retention>,
+    ) -> Retention {
+        // Between two points, the catalog may have settings that neither point has recorded.
+        let in_catalog = in_catalog.filter(|_| self.until_ms.is_some());
+        let source = most_generous(saved.retention, in_catalog.unwrap_or(saved.retention));
+        if self.expanded.contains(&saved.log) {
+            with_growth(source, saved.bytes, restored.bytes)
+        } else {
+            source
         }
     }
 

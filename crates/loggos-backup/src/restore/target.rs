@@ -18,10 +18,10 @@ use loggos_protocol::internal_logs::{RESTORE_MARKER, S2_CATALOG, is_internal};
 use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX};
 use loggos_state::{Command, CommandKind};
 
-use super::catalogs::{raise_streams, raise_topics};
+use super::catalogs::Catalogs;
 use super::plan::{Contents, RestorePlan};
 use super::read_back::ExpectedRecords;
-use super::retention::Retentions;
+use super::retention::most_generous;
 use super::vacancy::{Task, choose_task};
 use super::writer::GroupWriter;
 use super::{KAFKA_CATALOG, KAFKA_GROUPS_PREFIX};
@@ -75,7 +75,7 @@ impl RestoreTarget {
         Ok(RestoreTarget { client, groups: Vec::new(), task, stall_timeout })
     }
 
-    /// Whether there is no restore to resume, so that no record will be written.
+    /// Whether there is no restore to resume, so that nothing will be written.
     pub fn only_compares(&self) -> bool {
         self.task == Task::Compare
     }
@@ -140,46 +140,44 @@ impl RestoreTarget {
         }
         self.client.block_on(async |to| set_revision_floor(to, plan.revision_min).await)?;
         self.restore_tokens(plan.access_tokens)?;
-        let (retentions, mut raised) = (self.retentions(plan)?, Vec::new());
-        for log in logs {
-            let client = self.client.of_log(id_of(log.log));
-            if log.fence > written[&log.log].fence {
-                client.fence(FenceToken(log.fence))?;
-            }
-            let retention = retentions.equivalent(log, &written[&log.log]);
-            if plan.lifts_retention || retention != log.retention {
-                raised.push((log.name.as_str(), retention));
-            }
-            if retention != written[&log.log].retention {
-                client.set_retention(retention)?;
-            }
-        }
+        self.apply_settings(plan, logs, &written)?;
         if logs.iter().any(|log| log.name == KAFKA_CATALOG) {
             let rewind = || self.client.block_on(async |to| rewind_offsets(to).await);
             let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
             rewound.map_err(|error| BackupError::Kafka(error.to_string()))?;
         }
-        self.client.block_on(async |to| raise_streams(to, &raised).await)?;
         if let Some(marker) = self.client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex)? {
             self.client.delete_log(LogId(marker.log))?;
         }
-        // Topics cannot be changed while the marker exists.
-        self.client.block_on(async |to| raise_topics(to, &raised, &retentions.of_topics).await)?;
         self.client.close();
         Ok(())
     }
 
-    /// Reads the topics from the cluster, so their catalog must have been restored.
-    fn retentions(&self, plan: &RestorePlan<'_>) -> Result<Retentions, BackupError> {
-        let mut of_topics = BTreeMap::new();
-        if plan.logs.values().any(|log| log.name == KAFKA_CATALOG) {
-            of_topics = self.client.block_on(async |to| loggos_kafka::retentions(to).await)?;
+    /// Sets the fence and the retention of each log, once its records are `written`.
+    fn apply_settings(
+        &self,
+        plan: &RestorePlan<'_>,
+        logs: &[LogStatus],
+        written: &BTreeMap<u32, LogStatus>,
+    ) -> Result<(), BackupError> {
+        let catalogs = self.client.block_on(async |to| Catalogs::read(to, logs).await)?;
+        let mut raised = BTreeMap::new();
+        for log in logs {
+            let restored = &written[&log.log];
+            let client = self.client.of_log(LogId(restored.log));
+            if log.fence > restored.fence {
+                client.fence(FenceToken(log.fence))?;
+            }
+            let retention = plan.retention_of(log, restored, catalogs.retention_of(&log.name));
+            if retention != restored.retention {
+                client.set_retention(retention)?;
+            }
+            if plan.lifts_retention || retention != log.retention {
+                raised.insert(log.name.as_str(), retention);
+            }
         }
-        Ok(Retentions {
-            of_topics,
-            is_between_points: plan.until_ms.is_some(),
-            expanded: plan.expanded.clone(),
-        })
+        catalogs.warn_of_missing_topics(logs);
+        self.client.block_on(async |_| catalogs.raise(&raised).await)
     }
 
     /// Succeeds if an earlier run has restored the plan.
@@ -190,24 +188,18 @@ impl RestoreTarget {
         on_read: impl FnMut(u64),
     ) -> Result<(), BackupError> {
         let found = self.flush_and_find(&contents.logs, BackupError::Differs)?;
-        let (retentions, mut raised) = (self.retentions(plan)?, Vec::new());
         for log in &contents.logs {
             let LogStatus { tail, fence, retention, .. } = found[&log.log];
             if tail < log.tail || fence < log.fence {
                 return Err(BackupError::Differs(log.name.clone()));
             }
-            // After a raise, all partitions have their topic's new limit.
-            let expected = [log.retention, retentions.equivalent(log, &found[&log.log])];
-            if !expected.contains(&retention)
-                && retentions
-                    .of_topics
-                    .get(&log.name)
-                    .is_none_or(|(_, of_topic)| *of_topic != retention)
-            {
+            let may_be_raised = plan.expanded.contains(&log.log)
+                || (plan.until_ms.is_some()
+                    && ["kafka/", "s2/"].iter().any(|of| log.name.starts_with(of)));
+            let expected =
+                if may_be_raised { most_generous(log.retention, retention) } else { log.retention };
+            if retention != expected {
                 return Err(BackupError::RetentionDiffers(log.name.clone()));
-            }
-            if plan.lifts_retention || retention != log.retention {
-                raised.push((log.name.as_str(), retention));
             }
         }
         self.check_tokens(plan.access_tokens, BackupError::TokenMissing)?;
@@ -216,9 +208,7 @@ impl RestoreTarget {
         plan.key_spaces.iter().try_for_each(|(space, store)| {
             let keys = space.read_keys(store)?;
             self.client.block_on(async |to| compare_space(to, space, &keys).await)
-        })?;
-        // This is the only step after the marker is deleted, so it may have been interrupted.
-        self.client.block_on(async |to| raise_topics(to, &raised, &retentions.of_topics).await)
+        })
     }
 
     /// Appends the records that the logs in `made` lack, checks the logs, and returns them.
@@ -265,11 +255,11 @@ impl RestoreTarget {
         let written = self.flush_and_find(logs, BackupError::Differs)?;
         for log in logs {
             let found = &written[&log.log];
-            // An earlier attempt may have rewound offsets or raised a stream's retention. After a
-            // finished restore, the gateways record the new ids of the topics' logs.
-            let may_have_grown = (self.task != Task::Begin
-                && (log.name.starts_with(KAFKA_GROUPS_PREFIX) || log.name == S2_CATALOG))
-                || (self.only_compares() && log.name == KAFKA_CATALOG);
+            // An earlier attempt may have rewound offsets or raised a retention. After a finished
+            // restore, the gateways record the new ids of the topics' logs.
+            let may_have_grown = self.task != Task::Begin
+                && (log.name.starts_with(KAFKA_GROUPS_PREFIX)
+                    || [KAFKA_CATALOG, S2_CATALOG].contains(&&*log.name));
             if found.tail < log.tail || (found.tail > log.tail && !may_have_grown) {
                 return Err(BackupError::Differs(log.name.clone()));
             }

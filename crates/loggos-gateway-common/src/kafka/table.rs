@@ -81,9 +81,9 @@ impl<V: Value> Table<V> {
         }
     }
 
-    /// Reads a table once, even during a restore.
-    pub(super) async fn inspect(client: Client, name: &str) -> Result<Rows<V>, ClientError> {
-        Table { waits_for_restore: false, ..Table::<V>::new(client, name) }.read().await
+    /// Like [`Table::new`], but the table can also be used while a restore is in progress.
+    pub fn ignoring_restore(client: Client, name: &str) -> Table<V> {
+        Table { waits_for_restore: false, ..Table::new(client, name) }
     }
 
     /// The rows as of the last read.

@@ -34,7 +34,7 @@ pub fn log_name(topic: &str, index: i32) -> String {
 /// Reads all topics, sorted by name, without writing to the cluster. After a restore, the ids in
 /// [`Topic::logs`] may be stale, so look the logs up by name.
 pub async fn read_all(client: &Client) -> Result<Vec<Arc<Topic>>, ClientError> {
-    Ok(live_topics(&Table::inspect(client.clone(), CATALOG_LOG).await?))
+    Ok(live_topics(&Table::ignoring_restore(client.clone(), CATALOG_LOG).read().await?))
 }
 
 /// Reads the log status of each of a topic's partitions, keyed by index. Partitions without a log

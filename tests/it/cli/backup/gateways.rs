@@ -63,30 +63,37 @@ fn restore_notices_a_foreign_record_in_a_catalog_of_the_right_length() {
 }
 
 #[test]
-fn a_restore_without_retention_lifts_the_limits_of_topics_and_streams() {
+fn topics_and_streams_keep_the_limits_that_a_restore_has_lifted() {
     secure::choose(None);
     let (source, http, _) = with_gateways();
-    source.command("kafka topics create clicks retention.ms=7654000").unwrap();
+    source.command("kafka topics create clicks").unwrap();
     assert_eq!(send(&http, "POST /v1/basins", &json!({"basin": "my-basin"})).status, 201);
     let in_basin = |http: &str, line: &str, body: &Value| {
         let headers = [("s2-basin", "my-basin"), ("content-type", "application/json")];
         try_request(http, line, &headers, body.to_string().as_bytes()).unwrap()
     };
-    let stream = json!({"stream": "s", "config": {"retention_policy": {"age": 7654}}});
+    let stream = json!({"stream": "s", "config": {"retention_policy": {"infinite": {}}}});
     assert_eq!(in_basin(&http, "POST /v1/streams", &stream).status, 201);
     let records = json!({"records": [{"body": "x"}]});
     in_basin(&http, "POST /v1/streams/s/records", &records).ok();
+    let until = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis().to_string();
+    std::thread::sleep(std::time::Duration::from_millis(20));
+    source.command("kafka topics set clicks retention.ms=7654000").unwrap();
+    in_basin(&http, "PATCH /v1/streams/s", &json!({"retention_policy": {"age": 7654}})).ok();
     let limited = |cluster: &Cluster| {
         contents(cluster).values().filter(|(log, _)| log.retention.age_s == Some(7654)).count()
     };
     assert_eq!(limited(&source), 2);
     backup(&source, &folder(&source));
 
-    let (target, http, _) = with_gateways();
-    assert_eq!(restore(&target, &folder(&source), &["--without-retention"]), Some(0));
-    assert_eq!(restore(&target, &folder(&source), &["--without-retention", "--resume"]), Some(0));
-    // Each of these applies the catalog's retention to the log.
-    target.command("kafka topics set clicks max.message.bytes=5000").unwrap();
-    in_basin(&http, "POST /v1/streams/s/records", &records).ok();
-    assert_eq!(limited(&target), 0);
+    for flag in ["--without-retention", &format!("--until={until}")] {
+        let (target, http, _) = with_gateways();
+        assert_eq!(restore(&target, &folder(&source), &[flag]), Some(0));
+        assert_eq!(restore(&target, &folder(&source), &[flag, "--resume"]), Some(0));
+        assert_eq!(limited(&target), 0, "{flag}");
+        // Each of these applies the catalog's retention to the log.
+        target.command("kafka topics set clicks max.message.bytes=5000").unwrap();
+        in_basin(&http, "POST /v1/streams/s/records", &records).ok();
+        assert_eq!(limited(&target), 0, "{flag}");
+    }
 }
