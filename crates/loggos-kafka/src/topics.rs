@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use futures_util::future::try_join_all;
 use loggos_client::{Client, ClientError, LogId};
 use loggos_gateway_common::kafka::table::{Row, Rows, Table, random};
-use loggos_gateway_common::kafka::topics::{CATALOG_LOG, live_topics};
+use loggos_gateway_common::kafka::topics::{CATALOG_LOG, live_topics, read_logs};
 pub(crate) use loggos_gateway_common::kafka::topics::{
     Phase, Topic, log_name, read_all, read_partitions,
 };
@@ -126,6 +126,29 @@ impl Topics {
             catalog: &self.catalog,
             broker_settings: &self.broker_settings,
         }
+    }
+
+    /// Exempts a new topic from the default retention if its logs already have records, as after a
+    /// restore. Otherwise any client that names the topic would create it and delete those records.
+    pub(crate) async fn sparing_adopted_records(
+        &self,
+        topic: &Topic,
+    ) -> Result<Topic, ClientError> {
+        self.broker_settings.read().await?;
+        let (mut topic, defaults) = (topic.clone(), self.reconciler().defaults());
+        let mut limits = vec![&settings::RETENTION_MS, &settings::RETENTION_BYTES];
+        limits.retain(|limit| defaults.is_set(limit) && !topic.settings.is_set(limit));
+        if !limits.is_empty() {
+            let prefix = log_name(&topic.name, 0).trim_end_matches('0').to_owned();
+            let logs = read_logs(&self.client, &prefix, topic.partitions as usize).await?;
+            if logs.values().any(|log| log.name.starts_with(&prefix) && log.first < log.tail) {
+                topic
+                    .settings
+                    .0
+                    .extend(limits.iter().map(|limit| (limit.name.into(), "-1".into())));
+            }
+        }
+        Ok(topic)
     }
 
     /// Creates, updates or deletes a topic's logs until they match its catalog entry.

@@ -51,7 +51,7 @@ pub(super) struct Catalogs {
 }
 
 impl Catalogs {
-    /// Reads only the catalogs among the restored `logs`. The access token may not cover the others.
+    /// Reads only the catalogs among the restored `logs`. The access token may not cover others.
     pub(super) async fn read(client: &Client, logs: &[LogStatus]) -> Result<Catalogs, ClientError> {
         let saved = |name| logs.iter().find(|log| log.name == name);
         let topics = Table::<Topic>::ignoring_restore(client.clone(), KAFKA_TOPICS);
@@ -97,11 +97,7 @@ impl Catalogs {
         for log in logs.iter().filter(|log| log.name.starts_with("kafka/") && log.first < log.tail)
         {
             if !self.partitions.contains_key(&log.name) {
-                warn!(
-                    log = log.name,
-                    "this partition has no topic. Create it with its retention before clients \
-                     connect, or the default retention may delete its records"
-                );
+                warn!(log = log.name, "this partition has no topic; create the topic again");
             }
         }
     }

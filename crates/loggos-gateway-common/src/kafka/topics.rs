@@ -54,7 +54,7 @@ pub async fn read_partitions(
 
 /// Lists the logs whose names begin with `prefix`. The last page may add other logs to the result.
 /// `expected` is an estimated count that sets the page size.
-pub(super) async fn read_logs(
+pub async fn read_logs(
     client: &Client,
     prefix: &str,
     expected: usize,

@@ -74,8 +74,12 @@ impl<'a> Changes<'a> {
                     let why = format!("Topic '{name}' already exists.");
                     return Err(Code::TopicAlreadyExists.because(why));
                 }
-            } else if self.commit("create-topic", &rows, topic.clone()).await? {
-                return Ok(());
+            } else {
+                let topic =
+                    self.topics.sparing_adopted_records(topic).await.map_err(admin_failure)?;
+                if self.commit("create-topic", &rows, topic).await? {
+                    return Ok(());
+                }
             }
         }
         Err(admin_failure(contended(name)))

@@ -30,6 +30,11 @@ fn topics_inherit_the_defaults_of_all_brokers() {
             .age_s
     };
     assert_eq!(["old", "own", "new"].map(age_s), [Some(600), None, Some(600)]);
+    let restored =
+        cluster.client().create_log(&loggos_client::LogConfig::named("kafka/adopted/0")).unwrap();
+    cluster.client().of_log(restored).append(&["older than the topic"]).unwrap();
+    kafka.create_topic("adopted", 1);
+    assert_eq!(age_s("adopted"), None);
     assert_eq!(kafka.setting("old", "retention.ms").unwrap(), "600000");
     cluster.command("log set kafka/new/0 --retention-age none").unwrap();
     assert_eq!(kafka.configure_broker("", "message.max.bytes", "4000000"), 0);
