@@ -69,6 +69,10 @@ pub enum BackupError {
     TimestampsLost,
     #[error("all logs were written, but Kafka's topics and offsets cannot be checked: {0}")]
     Kafka(String),
+    #[error("all logs were written, but Kafka's {0:?} was trimmed by hand and cannot be read")]
+    CatalogUnreadable(&'static str),
+    #[error("an earlier attempt's retention has trimmed the log {0:?}: restore to a new cluster")]
+    AlreadyTrimmed(String),
     /// The store cannot copy the tier's objects. Reading through the nodes may still work.
     #[error("{0}")]
     TierCopy(String),

@@ -218,7 +218,10 @@ fn write_plan(
                 ));
             }
             let advice = match error {
-                BackupError::NoRoom(_) | BackupError::TimestampsLost => "",
+                BackupError::NoRoom(_)
+                | BackupError::TimestampsLost
+                | BackupError::CatalogUnreadable(_)
+                | BackupError::AlreadyTrimmed(_) => "",
                 BackupError::Differs(_) => {
                     ": unless an earlier run has finished, restore to a new cluster"
                 }

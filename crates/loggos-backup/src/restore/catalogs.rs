@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 
 use loggos_client::{
     Client, ClientError, FenceToken, LogId, LogStatus, Position, ReadLevel, Record, Retention,
+    snapshot,
 };
 use loggos_gateway_common::kafka::settings::{RETENTION_BYTES, RETENTION_MS, Settings};
 use loggos_gateway_common::kafka::table::Table;
-use loggos_gateway_common::kafka::topics::Topic;
+use loggos_gateway_common::kafka::topics::{Topic, log_name};
 use loggos_gateway_common::table_log::{Replay, TableLog, Until};
 use loggos_protocol::internal_logs::{KAFKA_BROKER_SETTINGS, KAFKA_TOPICS, S2_CATALOG};
 use serde_json::{Value, json};
@@ -42,6 +43,8 @@ fn stream_id(log: &str) -> Option<u64> {
 }
 
 pub(super) struct Catalogs {
+    /// A table of Kafka that was trimmed without a snapshot, as earlier versions allowed.
+    pub unreadable: Option<&'static str>,
     topics: Table<Topic>,
     /// The retention of each partition's topic, by log name.
     partitions: BTreeMap<String, Retention>,
@@ -56,7 +59,18 @@ impl Catalogs {
         let saved = |name| logs.iter().find(|log| log.name == name);
         let topics = Table::<Topic>::ignoring_restore(client.clone(), KAFKA_TOPICS);
         let brokers = Table::<Settings>::ignoring_restore(client.clone(), KAFKA_BROKER_SETTINGS);
-        if saved(KAFKA_TOPICS).is_some() {
+        let mut unreadable = None;
+        for name in [KAFKA_TOPICS, KAFKA_BROKER_SETTINGS] {
+            if saved(name).is_some_and(|log| log.first > 0)
+                && let Some(log) = client.find_log(name, ReadLevel::ReadIndex).await?
+                && snapshot::find(&client.of_log(LogId(log.log)), &mut Position(log.first))
+                    .await?
+                    .is_none()
+            {
+                unreadable = Some(name);
+            }
+        }
+        if saved(KAFKA_TOPICS).is_some() && unreadable.is_none() {
             topics.read().await?;
             brokers.read().await?;
         }
@@ -81,7 +95,7 @@ impl Catalogs {
         }
         let by_id = |record: Value| Some((record["entry"]["stream"]["id"].as_u64()?, record));
         let streams = records.0.into_values().filter_map(by_id).collect();
-        Ok(Catalogs { topics, partitions, stream_log, streams })
+        Ok(Catalogs { unreadable, topics, partitions, stream_log, streams })
     }
 
     /// The retention of the topic or stream that the log belongs to.
@@ -92,16 +106,6 @@ impl Catalogs {
         Some(Retention { age_s, ..Retention::default() })
     }
 
-    /// Warns about restored partitions that have records but no topic.
-    pub(super) fn warn_of_missing_topics(&self, logs: &[LogStatus]) {
-        for log in logs.iter().filter(|log| log.name.starts_with("kafka/") && log.first < log.tail)
-        {
-            if !self.partitions.contains_key(&log.name) {
-                warn!(log = log.name, "this partition has no topic; create the topic again");
-            }
-        }
-    }
-
     /// Raises each topic and stream to the highest limits of its `logs`, and changes no log.
     /// The restore's marker must still keep the gateways away.
     pub(super) async fn raise(
@@ -110,6 +114,11 @@ impl Catalogs {
     ) -> Result<(), BackupError> {
         self.raise_topics(logs).await?;
         for (log, new) in logs {
+            if (log.starts_with("kafka/") || stream_id(log).is_some())
+                && self.retention_of(log).is_none()
+            {
+                warn!(log, "restored as a plain log, because no topic or stream includes it");
+            }
             if self.retention_of(log).is_some_and(|old| most_generous(old, *new) != old)
                 && let Some(record) = stream_id(log).and_then(|id| self.streams.get_mut(&id))
                 && let Some((policy, catalog)) =
@@ -129,10 +138,12 @@ impl Catalogs {
             let Some(old) = topic.log_names().find_map(|log| self.retention_of(&log)) else {
                 continue;
             };
-            let new = topic
-                .log_names()
-                .filter_map(|log| logs.get(&*log).copied())
-                .fold(old, most_generous);
+            // This includes logs that the topic would adopt if it got more partitions.
+            let prefix = log_name(&name, 0).trim_end_matches('0').to_owned();
+            let own = logs
+                .range::<&str, _>(prefix.as_str()..)
+                .take_while(|(log, _)| log.starts_with(&prefix));
+            let new = own.map(|(_, retention)| *retention).fold(old, most_generous);
             let ms = |of: Retention| of.age_s.map(|age_s| age_s.saturating_mul(1000));
             let limits = [
                 (RETENTION_MS.name, ms(old), ms(new)),

@@ -86,8 +86,6 @@ pub struct RestorePlan<'a> {
     pub(super) until_ms: Option<u64>,
     /// The catalogs to which `until_ms` does not apply, by source id.
     pub(super) whole: BTreeSet<u32>,
-    /// Whether the logs may get higher limits than their topics or streams have.
-    pub(super) lifts_retention: bool,
     /// The partitions with records that an earlier version has saved uncompressed, by source id.
     pub(super) expanded: BTreeSet<u32>,
     /// The logs' local retentions, by source id.
@@ -113,21 +111,18 @@ impl<'a> RestorePlan<'a> {
             now_ms: now_ms(),
             until_ms: None,
             whole: BTreeSet::new(),
-            lifts_retention: false,
             expanded: BTreeSet::new(),
         }
     }
 
     /// The retention under which the `restored` log keeps the records that the source had.
-    /// `in_catalog` is the retention of its topic or stream.
+    /// `in_catalog` is the retention of its topic or stream, if that may be newer than the log's.
     pub(super) fn retention_of(
         &self,
         saved: &LogStatus,
         restored: &LogStatus,
         in_catalog: Option<Retention>,
     ) -> Retention {
-        // Between two points, the catalog may have settings that neither point has recorded.
-        let in_catalog = in_catalog.filter(|_| self.until_ms.is_some());
         let source = most_generous(saved.retention, in_catalog.unwrap_or(saved.retention));
         if self.expanded.contains(&saved.log) {
             with_growth(source, saved.bytes, restored.bytes)
@@ -147,7 +142,7 @@ impl<'a> RestorePlan<'a> {
     /// Removes every log's retention from the plan, so that no restored record is deleted.
     pub fn without_retention(mut self) -> RestorePlan<'a> {
         self.logs.values_mut().for_each(|log| log.retention = Retention::default());
-        RestorePlan { lifts_retention: true, ..self }
+        self
     }
 
     /// Reads every object, and checks that no record is missing.

@@ -112,7 +112,6 @@ impl<'a> Selection<'a> {
             local_retentions: self.last_point().local_retentions.clone(),
             until_ms: self.until_ms,
             whole: self.trimmed_new_catalogs(),
-            lifts_retention: self.until_ms.is_some(),
             expanded: self.expanded_logs(),
             ..plan
         }

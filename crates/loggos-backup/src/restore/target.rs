@@ -140,8 +140,13 @@ impl RestoreTarget {
         }
         self.client.block_on(async |to| set_revision_floor(to, plan.revision_min).await)?;
         self.restore_tokens(plan.access_tokens)?;
-        self.apply_settings(plan, logs, &written)?;
-        if logs.iter().any(|log| log.name == KAFKA_CATALOG) {
+        for log in logs.iter().filter(|log| log.fence > written[&log.log].fence) {
+            self.client.of_log(id_of(log.log)).fence(FenceToken(log.fence))?;
+        }
+        let catalogs = self.client.block_on(async |to| Catalogs::read(to, logs).await)?;
+        let unreadable = catalogs.unreadable;
+        self.apply_retentions(plan, logs, &written, catalogs)?;
+        if unreadable.is_none() && logs.iter().any(|log| log.name == KAFKA_CATALOG) {
             let rewind = || self.client.block_on(async |to| rewind_offsets(to).await);
             let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
             rewound.map_err(|error| BackupError::Kafka(error.to_string()))?;
@@ -150,34 +155,40 @@ impl RestoreTarget {
             self.client.delete_log(LogId(marker.log))?;
         }
         self.client.close();
-        Ok(())
+        unreadable.map_or(Ok(()), |log| Err(BackupError::CatalogUnreadable(log)))
     }
 
-    /// Sets the fence and the retention of each log, once its records are `written`.
-    fn apply_settings(
+    /// Sets the retention of each log. Afterwards, no topic or stream has lower limits than a log
+    /// with its records.
+    fn apply_retentions(
         &self,
         plan: &RestorePlan<'_>,
         logs: &[LogStatus],
         written: &BTreeMap<u32, LogStatus>,
+        catalogs: Catalogs,
     ) -> Result<(), BackupError> {
-        let catalogs = self.client.block_on(async |to| Catalogs::read(to, logs).await)?;
-        let mut raised = BTreeMap::new();
+        // Between two points, a catalog may have limits that neither point has recorded. It may
+        // also have been raised by an earlier attempt.
+        let was_raised = |log: &LogStatus| {
+            [KAFKA_CATALOG, S2_CATALOG].contains(&&*log.name) && written[&log.log].tail > log.tail
+        };
+        let is_catalog_newer = plan.until_ms.is_some() || logs.iter().any(was_raised);
+        let mut with_records = BTreeMap::new();
         for log in logs {
             let restored = &written[&log.log];
-            let client = self.client.of_log(LogId(restored.log));
-            if log.fence > restored.fence {
-                client.fence(FenceToken(log.fence))?;
-            }
-            let retention = plan.retention_of(log, restored, catalogs.retention_of(&log.name));
+            let in_catalog = catalogs.retention_of(&log.name).filter(|_| is_catalog_newer);
+            let retention = plan.retention_of(log, restored, in_catalog);
             if retention != restored.retention {
-                client.set_retention(retention)?;
+                if restored.first > log.first && retention == Retention::default() {
+                    return Err(BackupError::AlreadyTrimmed(log.name.clone()));
+                }
+                self.client.of_log(LogId(restored.log)).set_retention(retention)?;
             }
-            if plan.lifts_retention || retention != log.retention {
-                raised.insert(log.name.as_str(), retention);
+            if log.first < log.tail {
+                with_records.insert(log.name.as_str(), retention);
             }
         }
-        catalogs.warn_of_missing_topics(logs);
-        self.client.block_on(async |_| catalogs.raise(&raised).await)
+        self.client.block_on(async |_| catalogs.raise(&with_records).await)
     }
 
     /// Succeeds if an earlier run has restored the plan.
