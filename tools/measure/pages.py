@@ -248,7 +248,7 @@ def plot(results: Results, file: Path) -> None:
         set multiplot layout 1,2
         set border 3; set tics nomirror scale 0; set grid ytics; unset key
         set xrange [0:8]; set xtics 1,2; set xlabel "nodes"; set yrange [0:*]
-        set style fill solid 0.6 noborder; set boxwidth 1.2
+        set style fill solid 0.6 noborder; set boxwidth 1.2; set pointintervalbox 0
     """
     panels = [
         ("Thousand appends a second, 256 in flight", 256, "appends/s", 1000),
