@@ -62,6 +62,7 @@ mod replica;
 #[cfg(feature = "tokio")]
 mod sequences;
 #[doc(hidden)]
+#[cfg(feature = "tokio")]
 pub mod snapshot;
 #[cfg(all(test, feature = "tokio"))]
 mod tests;
