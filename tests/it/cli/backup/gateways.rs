@@ -66,6 +66,7 @@ fn restore_notices_a_foreign_record_in_a_catalog_of_the_right_length() {
 fn topics_and_streams_keep_the_limits_that_a_restore_has_lifted() {
     secure::choose(None);
     let (source, http, _) = with_gateways();
+    create(&source.client(), "kafka/clicks/0").append(&["x"]).unwrap();
     source.command("kafka topics create clicks").unwrap();
     assert_eq!(send(&http, "POST /v1/basins", &json!({"basin": "my-basin"})).status, 201);
     let in_basin = |http: &str, line: &str, body: &Value| {
