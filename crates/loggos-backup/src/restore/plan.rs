@@ -84,6 +84,7 @@ pub struct RestorePlan<'a> {
     /// When the plan was made. Records from the future are restored with this timestamp.
     pub(super) now_ms: u64,
     pub(super) until_ms: Option<u64>,
+    pub(super) drops_retention: bool,
     /// The catalogs to which `until_ms` does not apply, by source id.
     pub(super) whole: BTreeSet<u32>,
     /// The partitions with records that an earlier version has saved uncompressed, by source id.
@@ -110,6 +111,7 @@ impl<'a> RestorePlan<'a> {
             access_tokens: &[],
             now_ms: now_ms(),
             until_ms: None,
+            drops_retention: false,
             whole: BTreeSet::new(),
             expanded: BTreeSet::new(),
         }
@@ -142,7 +144,7 @@ impl<'a> RestorePlan<'a> {
     /// Removes every log's retention from the plan, so that no restored record is deleted.
     pub fn without_retention(mut self) -> RestorePlan<'a> {
         self.logs.values_mut().for_each(|log| log.retention = Retention::default());
-        self
+        RestorePlan { drops_retention: true, ..self }
     }
 
     /// Reads every object, and checks that no record is missing.

@@ -173,7 +173,7 @@ impl RestoreTarget {
             [KAFKA_CATALOG, S2_CATALOG].contains(&&*log.name) && written[&log.log].tail > log.tail
         };
         let is_catalog_newer = plan.until_ms.is_some() || logs.iter().any(was_raised);
-        let mut with_records = BTreeMap::new();
+        let mut to_keep = BTreeMap::new();
         for log in logs {
             let restored = &written[&log.log];
             let in_catalog = catalogs.retention_of(&log.name).filter(|_| is_catalog_newer);
@@ -184,11 +184,12 @@ impl RestoreTarget {
                 }
                 self.client.of_log(LogId(restored.log)).set_retention(retention)?;
             }
-            if log.first < log.tail {
-                with_records.insert(log.name.as_str(), retention);
+            // An empty log may be so new that its gateway had not set its limits yet.
+            if log.first < log.tail || plan.drops_retention {
+                to_keep.insert(log.name.as_str(), retention);
             }
         }
-        self.client.block_on(async |_| catalogs.raise(&with_records).await)
+        self.client.block_on(async |_| catalogs.raise(&to_keep).await)
     }
 
     /// Succeeds if an earlier run has restored the plan.

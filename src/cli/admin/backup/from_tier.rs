@@ -60,6 +60,10 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
         "warning: a tier has no keys or access tokens, and none of the records that were still on \
          the disks (at least {untiered}); new records will reuse their positions"
     );
+    if contents.logs.iter().any(|log| log.retention != Default::default()) {
+        let why = "the tier may lack the latest changes to a log's retention";
+        super::warn_of(&[format!("{why}; --without-retention keeps every restored record")]);
+    }
     let mut output = write_plan(target, &plan, &contents, "the tier")?;
     if args.json {
         output.json(&json!({
