@@ -17,7 +17,7 @@ use loggos_client::{Client, ClientError, LogId};
 use loggos_gateway_common::kafka::table::{Row, Rows, Table, random};
 use loggos_gateway_common::kafka::topics::{CATALOG_LOG, live_topics, read_logs};
 pub(crate) use loggos_gateway_common::kafka::topics::{
-    Phase, Topic, log_name, read_all, read_partitions,
+    Phase, Topic, log_name, log_prefix, read_all, read_partitions,
 };
 use loggos_protocol::internal_logs::KAFKA_BROKER_SETTINGS;
 use loggos_protocol::kafka::fields::Codec;
@@ -139,7 +139,7 @@ impl Topics {
         let mut limits = vec![&settings::RETENTION_MS, &settings::RETENTION_BYTES];
         limits.retain(|limit| defaults.is_set(limit) && !topic.settings.is_set(limit));
         if !limits.is_empty() {
-            let prefix = log_name(&topic.name, 0).trim_end_matches('0').to_owned();
+            let prefix = log_prefix(&topic.name);
             let logs = read_logs(&self.client, &prefix, topic.partitions as usize).await?;
             if logs.values().any(|log| log.name.starts_with(&prefix) && log.first < log.tail) {
                 topic

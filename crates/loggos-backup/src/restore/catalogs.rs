@@ -11,7 +11,7 @@ use loggos_client::{
 };
 use loggos_gateway_common::kafka::settings::{RETENTION_BYTES, RETENTION_MS, Settings};
 use loggos_gateway_common::kafka::table::Table;
-use loggos_gateway_common::kafka::topics::{Topic, log_name};
+use loggos_gateway_common::kafka::topics::{Topic, log_prefix};
 use loggos_gateway_common::table_log::{Replay, TableLog, Until};
 use loggos_protocol::internal_logs::{KAFKA_BROKER_SETTINGS, KAFKA_TOPICS, S2_CATALOG};
 use serde_json::{Value, json};
@@ -139,7 +139,7 @@ impl Catalogs {
                 continue;
             };
             // This includes logs that the topic would adopt if it got more partitions.
-            let prefix = log_name(&name, 0).trim_end_matches('0').to_owned();
+            let prefix = log_prefix(&name);
             let own = logs
                 .range::<&str, _>(prefix.as_str()..)
                 .take_while(|(log, _)| log.starts_with(&prefix));

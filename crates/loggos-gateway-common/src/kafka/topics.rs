@@ -23,12 +23,17 @@ const PREFIX_CHARS: usize = 200;
 
 /// The name of a partition's log, which the patterns of access tokens are matched against.
 pub fn log_name(topic: &str, index: i32) -> String {
+    format!("{}{index}", log_prefix(topic))
+}
+
+/// The common prefix of the names of a topic's logs.
+pub fn log_prefix(topic: &str) -> String {
     if topic.len() <= PLAIN_BYTES_MAX {
-        return format!("kafka/{topic}/{index}");
+        return format!("kafka/{topic}/");
     }
     let digest = digest(&SHA256, topic.as_bytes());
     let digest = u128::from_be_bytes(*digest.as_ref().first_chunk().expect("16 of 32 bytes"));
-    format!("kafka/{topic:.PREFIX_CHARS$}/{digest:032x}/{index}")
+    format!("kafka/{topic:.PREFIX_CHARS$}/{digest:032x}/")
 }
 
 /// Reads all topics, sorted by name, without writing to the cluster. After a restore, the ids in
@@ -43,9 +48,7 @@ pub async fn read_partitions(
     client: &Client,
     topic: &Topic,
 ) -> Result<BTreeMap<i32, LogStatus>, ClientError> {
-    let first = log_name(&topic.name, 0);
-    let mut logs =
-        read_logs(client, first.trim_end_matches('0'), topic.partitions as usize).await?;
+    let mut logs = read_logs(client, &log_prefix(&topic.name), topic.partitions as usize).await?;
     Ok((0..)
         .zip(topic.log_names())
         .filter_map(|(index, name)| Some((index, logs.remove(&name)?)))
