@@ -25,6 +25,8 @@ pub enum BackupError {
     Used(String),
     #[error("the cluster has been used by a restore that is unfinished: finish it with --resume")]
     Unfinished,
+    #[error("the unfinished restore drops all retentions: add --resume and --without-retention")]
+    BegunWithoutRetention,
     #[error("the cluster has been used: it is the one that wrote this data; restore to a new one")]
     SameCluster,
     #[error(
@@ -69,7 +71,10 @@ pub enum BackupError {
     TimestampsLost,
     #[error("all logs were written, but Kafka's topics and offsets cannot be checked: {0}")]
     Kafka(String),
-    #[error("all logs were written, but Kafka's {0:?} was trimmed by hand and cannot be read")]
+    #[error(
+        "all logs are restored, but Kafka clients cannot use them: in the source, the internal log \
+         {0:?} was trimmed by hand"
+    )]
     CatalogUnreadable(&'static str),
     #[error("an earlier attempt's retention has trimmed the log {0:?}: restore to a new cluster")]
     AlreadyTrimmed(String),

@@ -22,3 +22,5 @@ pub use target::RestoreTarget;
 
 const KAFKA_CATALOG: &str = "loggos/kafka/topics";
 const KAFKA_GROUPS_PREFIX: &str = "loggos/kafka/groups/";
+/// The fence of the restore's marker once an attempt has run with `--without-retention`.
+const WITHOUT_RETENTION_FENCE: u64 = 1;

@@ -24,7 +24,7 @@ use super::read_back::ExpectedRecords;
 use super::retention::most_generous;
 use super::vacancy::{Task, choose_task};
 use super::writer::GroupWriter;
-use super::{KAFKA_CATALOG, KAFKA_GROUPS_PREFIX};
+use super::{KAFKA_CATALOG, KAFKA_GROUPS_PREFIX, WITHOUT_RETENTION_FENCE};
 use crate::error::BackupError;
 use crate::keys::{advance_unused_default, compare_space, restore_space, set_revision_floor};
 use crate::runs::{Run, expanded, is_misdated};
@@ -103,6 +103,11 @@ impl RestoreTarget {
         // The marker keeps gateways away from their internal logs, and permits `--resume`.
         self.push_creation(&LogConfig::named(RESTORE_MARKER))?;
         self.groups.iter_mut().try_for_each(GroupWriter::send)?;
+        if plan.drops_retention
+            && let Some(marker) = self.client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex)?
+        {
+            self.client.of_log(LogId(marker.log)).fence(FenceToken(WITHOUT_RETENTION_FENCE))?;
+        }
         if logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX) {
             self.permit_batches()?;
         }
@@ -146,6 +151,7 @@ impl RestoreTarget {
         let catalogs = self.client.block_on(async |to| Catalogs::read(to, logs).await)?;
         let unreadable = catalogs.unreadable;
         self.apply_retentions(plan, logs, &written, catalogs)?;
+        self.check_untrimmed(logs)?;
         if unreadable.is_none() && logs.iter().any(|log| log.name == KAFKA_CATALOG) {
             let rewind = || self.client.block_on(async |to| rewind_offsets(to).await);
             let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
@@ -179,9 +185,6 @@ impl RestoreTarget {
             let in_catalog = catalogs.retention_of(&log.name).filter(|_| is_catalog_newer);
             let retention = plan.retention_of(log, restored, in_catalog);
             if retention != restored.retention {
-                if restored.first > log.first && retention == Retention::default() {
-                    return Err(BackupError::AlreadyTrimmed(log.name.clone()));
-                }
                 self.client.of_log(LogId(restored.log)).set_retention(retention)?;
             }
             // An empty log may be so new that its gateway had not set its limits yet.
@@ -190,6 +193,18 @@ impl RestoreTarget {
             }
         }
         self.client.block_on(async |_| catalogs.raise(&to_keep).await)
+    }
+
+    /// Fails if an earlier attempt's retention has trimmed a log that now has none. The flush
+    /// waits for trims that the leader has already proposed.
+    fn check_untrimmed(&mut self, logs: &[LogStatus]) -> Result<(), BackupError> {
+        let found = self.flush_and_find(logs, BackupError::Differs)?;
+        let is_trimmed = |log: &&LogStatus| {
+            let now = &found[&log.log];
+            now.retention.is_unlimited() && now.first > log.first && !is_internal(&log.name)
+        };
+        let trimmed = logs.iter().find(is_trimmed);
+        trimmed.map_or(Ok(()), |log| Err(BackupError::AlreadyTrimmed(log.name.clone())))
     }
 
     /// Succeeds if an earlier run has restored the plan.
@@ -220,7 +235,9 @@ impl RestoreTarget {
         plan.key_spaces.iter().try_for_each(|(space, store)| {
             let keys = space.read_keys(store)?;
             self.client.block_on(async |to| compare_space(to, space, &keys).await)
-        })
+        })?;
+        let catalogs = self.client.block_on(async |to| Catalogs::read(to, &contents.logs).await)?;
+        catalogs.unreadable.map_or(Ok(()), |log| Err(BackupError::CatalogUnreadable(log)))
     }
 
     /// Appends the records that the logs in `made` lack, checks the logs, and returns them.

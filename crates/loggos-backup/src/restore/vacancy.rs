@@ -10,6 +10,7 @@ use loggos_client::{Client, ReadLevel};
 use loggos_protocol::internal_logs::RESTORE_MARKER;
 use loggos_protocol::tier::is_catalog;
 
+use super::WITHOUT_RETENTION_FENCE;
 use super::plan::RestorePlan;
 use crate::error::BackupError;
 use crate::keys::list_spaces;
@@ -29,11 +30,16 @@ pub(super) async fn choose_task(
     plan: &RestorePlan<'_>,
     resumes: bool,
 ) -> Result<Task, BackupError> {
+    let marker = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await?;
+    let is_unfinished = marker.is_some();
+    if marker.is_some_and(|marker| marker.fence == WITHOUT_RETENTION_FENCE) && !plan.drops_retention
+    {
+        return Err(BackupError::BegunWithoutRetention);
+    }
     let used = match check_vacant(client, plan, false).await {
         Err(used @ BackupError::Used(_)) => used,
         vacant => return vacant.map(|()| Task::Begin),
     };
-    let is_unfinished = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await?.is_some();
     if !resumes {
         return Err(if is_unfinished { BackupError::Unfinished } else { used });
     }
