@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use loggos_gateway_common::metrics::METRICS;
-use partition::Partition;
+use partition::{Partition, Sources};
 pub(crate) use rotation::Rotation;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -29,6 +29,10 @@ const RESPONSE_BYTES_MIN: usize = 16 << 10;
 /// The maximum number of concurrent lookups of partition bounds per fetch. Concurrent lookups share
 /// a round trip to the quorum.
 const LOOKUPS_MAX: usize = 256;
+/// The usual size of a partition in a request, and the most partitions for which that size is
+/// trusted to reserve memory.
+const PARTITION_BYTES: usize = 28;
+const RESERVED_MAX: usize = 8192;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The initial delay before a fetch reads again after finding some records, but less than
 /// `bytes_min`. The delay doubles each time.
@@ -55,7 +59,7 @@ impl Fetch {
         let _isolation = input.i8()?;
         let session = input.since(7, |input| Ok((input.i32()?, input.i32()?)))?;
         let is_incremental = session.is_some_and(|(id, epoch)| id != 0 && epoch > 0);
-        let mut partitions = Vec::new();
+        let mut partitions = Vec::with_capacity((input.size() / PARTITION_BYTES).min(RESERVED_MAX));
         let topics = input.structs(|input| {
             let key = match input.since(13, Reader::uuid)? {
                 Some(id) => TopicKey::Id(id),
@@ -78,7 +82,7 @@ impl Fetch {
     ) -> Reservation {
         if self.is_incremental {
             self.topics.clear();
-            self.write(Code::FetchSessionIdNotFound, out);
+            self.write(Code::FetchSessionIdNotFound, &mut rotation.sources, out);
             return Reservation::default();
         }
         let now = Instant::now();
@@ -87,7 +91,10 @@ impl Fetch {
         for (key, count) in &self.topics {
             let mut previous = None;
             for partition in partitions.by_ref().take(*count) {
-                if previous.and_then(|previous| partition.resolve_like(caller, previous)).is_none()
+                let known = &mut rotation.sources;
+                if previous
+                    .and_then(|previous| partition.resolve_like(caller, previous, known))
+                    .is_none()
                 {
                     partition.resolve(caller, key).await;
                 }
@@ -120,7 +127,7 @@ impl Fetch {
                     self.partitions.iter().for_each(|partition| partition.watch_if_idle(caller));
                 }
                 METRICS.fetched_bytes.inc_by(bytes as u64);
-                self.write(Code::None, out);
+                self.write(Code::None, &mut rotation.sources, out);
                 return memory;
             }
             drop(memory);
@@ -165,7 +172,8 @@ impl Fetch {
         lookups.count().await;
     }
 
-    fn write(self, code: Code, out: &mut Writer) {
+    fn write(self, code: Code, known: &mut Sources, out: &mut Writer) {
+        known.clear();
         out.throttle_time();
         out.since(7, |out| {
             out.i16(code);
@@ -177,7 +185,9 @@ impl Fetch {
                 TopicKey::Name(name) => out.string(&name),
                 TopicKey::Id(id) => out.uuid(id),
             }
-            out.structs(partitions.by_ref().take(count), |out, partition| partition.write(out));
+            out.structs(partitions.by_ref().take(count), |out, partition| {
+                partition.write(known, out)
+            });
         });
     }
 }

@@ -35,6 +35,11 @@ impl Reader {
         Reader { rest: bytes, version, is_flexible, elements_left: ELEMENTS_MAX }
     }
 
+    /// The number of bytes that are left.
+    pub fn size(&self) -> usize {
+        self.rest.len()
+    }
+
     /// Returns the bytes that have not been read.
     #[inline]
     pub fn into_rest(self) -> Bytes {
@@ -86,6 +91,7 @@ impl Reader {
         self.rest.try_get_u128().or(Err(TRUNCATED))
     }
 
+    #[inline]
     fn varint(&mut self) -> Decoded<usize> {
         let mut value = 0;
         for shift in (0..32).step_by(7) {

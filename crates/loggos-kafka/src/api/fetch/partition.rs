@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use loggos_client::tier::ReadError;
 use loggos_client::{Action, ClientError, LogId, ReadLevel};
+use rustc_hash::FxHashMap;
 use tokio::time::{Instant, timeout};
 
 use super::pauses::Pauses;
@@ -26,6 +27,10 @@ const LISTED_MIN: usize = 64;
 /// How long to wait for a listing. It needs every Paxos group to be available, whereas a single
 /// lookup needs only the group of its log.
 const LISTING_TIME_MAX: Duration = Duration::from_millis(200);
+
+/// The topic and the cached bounds of each partition in a connection's previous fetch. A consumer
+/// names the same partitions every time, and reusing these takes no lock or reference count.
+pub(super) type Sources = FxHashMap<LogId, (Arc<Topic>, Tail)>;
 
 pub(super) struct Partition {
     index: i32,
@@ -81,10 +86,17 @@ impl Partition {
 
     /// Resolves this partition using the topic of `sibling`, which saves a catalog lookup. Returns
     /// `None` if the caller must fall back to [`Partition::resolve`].
-    pub(super) fn resolve_like(&mut self, caller: &Caller, sibling: &Partition) -> Option<()> {
+    pub(super) fn resolve_like(
+        &mut self,
+        caller: &Caller,
+        sibling: &Partition,
+        known: &mut Sources,
+    ) -> Option<()> {
         let (topic, _) = sibling.source.as_ref().ok()?;
         caller.authorize(Some(Action::Read), &topic.name, self.index).ok()?;
-        self.source = Ok((topic.clone(), caller.app.tails.of(topic.log(self.index)?)));
+        let log = topic.log(self.index)?;
+        let known = known.remove(&log).filter(|(old, _)| Arc::ptr_eq(old, topic));
+        self.source = Ok(known.unwrap_or_else(|| (topic.clone(), caller.app.tails.of(log))));
         Some(())
     }
 
@@ -285,8 +297,14 @@ impl Partition {
         self.records = Fetched::none(self.offset);
     }
 
-    pub(super) fn write(self, out: &mut Writer) {
-        let code = self.source.err().unwrap_or(Code::None).counted();
+    pub(super) fn write(self, known: &mut Sources, out: &mut Writer) {
+        let code = match self.source {
+            Ok((topic, tail)) => {
+                known.insert(tail.log, (topic, tail));
+                Code::None
+            }
+            Err(code) => code.counted(),
+        };
         let offset = |position: u64| if code == Code::None { position as i64 } else { -1 };
         out.i32(self.index);
         out.i16(code);
