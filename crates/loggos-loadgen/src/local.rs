@@ -24,7 +24,7 @@ use super::scratch::Scratch;
 use keys::Keys;
 use loggos_base::GroupId;
 use loggos_base::limits::MEMBERS_MAX;
-use loggos_bench::process::command_without_settings;
+use loggos_bench::process::{command_without_settings, cpu_s, log_tail, rss_bytes_max};
 use loggos_security::Credentials;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -38,8 +38,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 /// The maximum number of start attempts. A start is retried if another process takes a chosen port.
 const START_ATTEMPTS_MAX: usize = 3;
-/// Bytes of a node's log shown when it ends too early.
-const LOG_TAIL_BYTES: usize = 600;
 const CLUSTER_NAME: &str = "bench";
 
 /// How many nodes to start, and how.
@@ -304,12 +302,9 @@ impl LocalCluster {
     pub fn usage(&self) -> Usage {
         let mut usage = Usage::default();
         for node in &self.nodes {
-            let folder = PathBuf::from(format!("/proc/{}", node.child.id()));
-            let stat = std::fs::read_to_string(folder.join("stat")).unwrap_or_default();
-            let status = std::fs::read_to_string(folder.join("status")).unwrap_or_default();
-            usage.cpu_s += cpu_ticks(&stat).unwrap_or(0) as f64
-                / rustix::param::clock_ticks_per_second() as f64;
-            usage.rss_bytes_max = usage.rss_bytes_max.max(rss_bytes_max(&status).unwrap_or(0));
+            let process = node.child.id();
+            usage.cpu_s += cpu_s(process);
+            usage.rss_bytes_max = usage.rss_bytes_max.max(rss_bytes_max(process));
         }
         usage
     }
@@ -419,46 +414,9 @@ fn serve(options: &LocalOptions, data: &Path, flags: &[OsString], log: &Path) ->
         .spawn()
 }
 
-fn log_tail(path: &Path) -> String {
-    let text = std::fs::read(path).unwrap_or_default();
-    let tail = &text[text.len().saturating_sub(LOG_TAIL_BYTES)..];
-    String::from_utf8_lossy(tail).trim().replace('\n', "; ")
-}
-
-/// User and system time in clock ticks from `/proc/PID/stat` (proc_pid_stat(5)).
-fn cpu_ticks(stat: &str) -> Option<u64> {
-    // The process name may contain parentheses and spaces, so split at the last `)`.
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
-}
-
-/// The peak resident size from `/proc/PID/status` (proc_pid_status(5)), in bytes.
-pub fn rss_bytes_max(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kib * 1024)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn proc_files_are_read_whatever_the_process_is_called() {
-        let stat = "42 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 9 0 1 2 3";
-        assert_eq!(cpu_ticks(stat), Some(200));
-        assert_eq!(cpu_ticks("nonsense"), None);
-        let status = "Name:\tloggos\nVmHWM:\t   2048 kB\nVmRSS:\t 1 kB\n";
-        assert_eq!(rss_bytes_max(status), Some(2 * 1024 * 1024));
-        assert_eq!(rss_bytes_max(""), None);
-        // The real files of this process parse too.
-        let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
-        let status = std::fs::read_to_string("/proc/self/status").unwrap();
-        assert!(cpu_ticks(&stat).is_some() && rss_bytes_max(&status).unwrap() > 0);
-    }
 
     #[test]
     fn free_addresses_differ() {

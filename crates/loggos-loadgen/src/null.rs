@@ -18,11 +18,11 @@ use std::time::Instant;
 use rustix::time::ClockId;
 
 use super::clock::cpu_time;
-use super::local::rss_bytes_max;
 use super::workload::{LOGS_MAX, STAMP_BYTES};
 use loggos_base::limits::{APPEND_BYTES_MAX, APPEND_RECORDS_MAX, MIB, RECORD_BYTES_MAX};
 use loggos_base::records::{RECORD_PREFIX_SIZE, push_record};
 use loggos_base::{ClusterDigest, ClusterId, LogId, NodeId, Position, SessionId};
+use loggos_bench::process::rss_bytes_max;
 use loggos_client::INFLIGHT_MAX;
 use loggos_protocol::{
     ErrorCode, Limits, PROTOCOL_VERSION, Request, RequestId, Response, Standing, Timestamps,
@@ -174,7 +174,6 @@ impl NullState {
     }
 
     fn put_status(&self, scratch: &mut Vec<u8>) {
-        let status_file = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let status = NodeStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: CLUSTER_NAME.to_owned(),
@@ -185,7 +184,7 @@ impl NullState {
             resources: ResourceStatus {
                 process_id: std::process::id(),
                 cpu_us: cpu_time(ClockId::ProcessCPUTime).as_micros() as u64,
-                rss_bytes_max: rss_bytes_max(&status_file).unwrap_or(0),
+                rss_bytes_max: rss_bytes_max("self"),
                 uptime_ms: self.started.elapsed().as_millis() as u64,
                 ..ResourceStatus::default()
             },

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use loggos_loadgen::local::rss_bytes_max;
+use loggos_bench::process::rss_bytes_max;
 use loggos_node::wire::status::{IoBackend, ResourceStatus};
 use loggos_security::certificate_status;
 use loggos_tls::Certificates;
@@ -46,14 +46,13 @@ pub(crate) fn reporter(io: IoBackend) -> fn() -> ResourceStatus {
 /// The process's resource usage so far.
 fn status(io: IoBackend) -> ResourceStatus {
     let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let (disk_free_bytes, disk_bytes) =
         DISK_BYTES.lock().unwrap_or_else(PoisonError::into_inner).unzip();
     ResourceStatus {
         io: Some(io),
         process_id: std::process::id(),
         cpu_us: cpu.tv_sec as u64 * 1_000_000 + cpu.tv_nsec as u64 / 1_000,
-        rss_bytes_max: rss_bytes_max(&status).unwrap_or(0),
+        rss_bytes_max: rss_bytes_max("self"),
         log_lines_dropped: crate::cli::stderr::lines_dropped(),
         disk_free_bytes,
         disk_bytes,

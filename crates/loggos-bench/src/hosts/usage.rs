@@ -7,6 +7,8 @@ use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
+use crate::process::{cpu_s, cpu_s_at};
+
 /// The utilization at which a resource counts as exhausted.
 const SATURATION: f64 = 0.8;
 
@@ -90,11 +92,6 @@ fn sum(line: &str, places: std::ops::Range<usize>) -> u64 {
         .sum()
 }
 
-fn cpu_s(stat: impl AsRef<Path>) -> f64 {
-    let ticks = read(stat).rsplit_once(')').map_or(0, |(_, rest)| sum(rest, 11..13));
-    ticks as f64 / rustix::param::clock_ticks_per_second() as f64
-}
-
 impl Sample {
     /// Reads the counters from /proc. The column numbers come from proc(5).
     pub(super) fn take(processes: impl Iterator<Item = (Job, u32)>) -> Sample {
@@ -120,13 +117,12 @@ impl Sample {
                 let io = read(format!("/proc/{process}/io"));
                 let written_bytes =
                     io.split_once("\nwrite_bytes:").map_or(0, |(_, rest)| sum(rest, 0..1));
-                sample.server =
-                    ServerUsage { cpu_s: cpu_s(format!("/proc/{process}/stat")), written_bytes };
+                sample.server = ServerUsage { cpu_s: cpu_s(process), written_bytes };
             }
             for thread in
                 fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten()
             {
-                let seconds = cpu_s(thread.path().join("stat"));
+                let seconds = cpu_s_at(thread.path().join("stat"));
                 sample.threads.insert(thread.file_name().display().to_string(), (job, seconds));
             }
         }

@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use loggos_bench::process::log_tail;
+
 use crate::error::Error;
 use crate::os::host::{self, Stop};
 use crate::os::job::Running;
-use crate::os::process::{guarded, tail};
+use crate::os::process::guarded;
 use crate::os::shell::shown;
 use crate::results::loads::closed_name;
 use crate::results::record::{LOGGOS, Run, RunRecord};
@@ -169,7 +171,7 @@ impl Runner {
         let phases = Duration::from_secs_f64(settings.duration_s + settings.warmup_s);
         let status = Running::new("loggos bench", child).wait(phases + OVERHEAD_MAX, &self.stop)?;
         if !status.success() {
-            let why = tail(&err);
+            let why = log_tail(&err);
             return Err(Error::Failed(format!("{stem}: loggos bench: {status}: {why}")));
         }
         let text = std::fs::read_to_string(&out).map_err(Error::at(&out))?;

@@ -1,6 +1,6 @@
 //! Starts and stops child processes, and ensures that they die with this tool.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
@@ -8,8 +8,6 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// Between two looks at what another process does.
 pub const POLL_PAUSE: Duration = Duration::from_millis(20);
-/// Bytes of a failed process's log that are shown.
-const TAIL_BYTES: usize = 600;
 
 /// `command` in a process group of its own, killed by the kernel when this tool dies without a
 /// chance to end it (where util-linux's `setpriv` is). Start it on the main thread: that signal is
@@ -65,32 +63,6 @@ pub fn find(names: &[&str]) -> Option<PathBuf> {
     })
 }
 
-/// CPU time of a process since it started, in seconds; 0 when it cannot be read.
-#[cfg(feature = "peers")]
-pub fn cpu_s(process: u32) -> f64 {
-    let stat = std::fs::read_to_string(format!("/proc/{process}/stat"));
-    let ticks = stat.ok().and_then(|stat| cpu_ticks(&stat)).unwrap_or(0);
-    ticks as f64 / rustix::param::clock_ticks_per_second() as f64
-}
-
-/// User and system time in clock ticks from `/proc/PID/stat` (proc_pid_stat(5)).
-#[cfg(feature = "peers")]
-fn cpu_ticks(stat: &str) -> Option<u64> {
-    // The name may hold anything, brackets and spaces too: the fields begin behind the last one.
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
-}
-
-/// The end of a log, on one line.
-pub fn tail(path: &Path) -> String {
-    let text = std::fs::read(path).unwrap_or_default();
-    let tail = &text[text.len().saturating_sub(TAIL_BYTES)..];
-    String::from_utf8_lossy(tail).trim().replace('\n', "; ")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -112,14 +84,5 @@ mod tests {
     fn programs_are_found() {
         assert!(find(&["no-such-program", "sh"]).is_some());
         assert!(find(&["no-such-program", "/no/such/file"]).is_none());
-    }
-
-    #[test]
-    #[cfg(feature = "peers")]
-    fn proc_files_are_read_whatever_the_process_is_called() {
-        let stat = "42 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 9 0 1 2 3";
-        assert_eq!(cpu_ticks(stat), Some(200));
-        assert_eq!(cpu_ticks("nonsense"), None);
-        assert!(cpu_s(std::process::id()) >= 0.0);
     }
 }

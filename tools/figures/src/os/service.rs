@@ -10,11 +10,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use loggos_bench::process::{log_tail, memory_bytes};
+
 use crate::error::Error;
 use crate::os::host::{self, Stop};
 #[cfg(feature = "peers")]
-use crate::os::process::{POLL_PAUSE, cpu_s};
-use crate::os::process::{end, guarded, tail};
+use crate::os::process::POLL_PAUSE;
+use crate::os::process::{end, guarded};
 
 /// How long a server may take to end when asked to; then it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,7 +62,7 @@ impl Service {
         match waited.map_err(Error::system(format!("waiting for {}", self.name)))? {
             None => Ok(()),
             Some(status) => {
-                let (name, why) = (&self.name, tail(&self.log));
+                let (name, why) = (&self.name, log_tail(&self.log));
                 Err(Error::Failed(format!("{name} has ended by itself ({status}): {why}")))
             }
         }
@@ -94,7 +96,10 @@ impl Service {
         if status.success() {
             Ok(())
         } else {
-            Err(Error::Failed(format!("{name} did not shut down ({status}): {}", tail(&self.log))))
+            Err(Error::Failed(format!(
+                "{name} did not shut down ({status}): {}",
+                log_tail(&self.log)
+            )))
         }
     }
 
@@ -113,12 +118,6 @@ impl Service {
     }
 }
 
-/// Reads a field of `/proc/PID/status` that is given in kB.
-fn memory_bytes(status: &str, field: &str) -> Option<u64> {
-    let value = status.lines().find_map(|line| line.strip_prefix(field))?;
-    Some(value.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
-}
-
 impl Drop for Service {
     fn drop(&mut self) {
         end(&mut self.child, &self.name, STOP_TIMEOUT);
@@ -128,7 +127,7 @@ impl Drop for Service {
 /// CPU time of all `services` since they started, in seconds.
 #[cfg(feature = "peers")]
 pub fn cpu_s_of(services: &[Service]) -> f64 {
-    services.iter().map(|service| cpu_s(service.child.id())).sum()
+    services.iter().map(|service| loggos_bench::process::cpu_s(service.child.id())).sum()
 }
 
 /// Ports on loopback that nobody listens on (a moment ago).
@@ -214,13 +213,6 @@ mod tests {
         }));
         assert!(caught.is_err() && id != 0);
         assert!(!Path::new(&format!("/proc/{id}")).exists());
-    }
-
-    #[test]
-    fn memory_is_read_in_bytes() {
-        let status = "Name:\tloggos\nVmHWM:\t    3000 kB\nVmRSS:\t       2 kB\n";
-        assert_eq!(memory_bytes(status, "VmRSS:"), Some(2048));
-        assert_eq!(memory_bytes(status, "VmSwap:"), None);
     }
 
     #[test]

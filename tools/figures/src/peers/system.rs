@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use loggos_bench::process::cpu_s;
 use serde::{Deserialize, Serialize};
 
 use super::batched::{self, Batched};
@@ -17,7 +18,6 @@ use super::zookeeper::{self, ZooKeeperConnection};
 use crate::args::{DriveArgs, PeerName};
 use crate::error::Error;
 use crate::os::host::Stop;
-use crate::os::process::cpu_s;
 use crate::os::service::{Service, cpu_s_of, wait_until};
 use crate::os::shell::quoted;
 use crate::results::bench::{
