@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
+use loggos_bench::report::LatencyReport;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use crate::error::Error;
 use crate::local::runs::connections;
 use crate::os::host::Stop;
-use crate::results::bench::{LatencyReport, OperationsReport};
+use crate::results::bench::OperationsReport;
 use crate::results::loads::{BASE_BYTES, BASE_DEPTH};
 
 /// Keys (nodes, subjects) that operations go to in turn: few enough to stay in memory.

@@ -65,15 +65,7 @@ impl Table {
 
 /// A count with commas: `1,234,567`.
 pub fn count(value: f64) -> String {
-    let digits = format!("{:.0}", value.max(0.0));
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
+    loggos_bench::report::count(value).replace(' ', ",")
 }
 
 /// Three digits that mean something, and no more behind the point than that takes.

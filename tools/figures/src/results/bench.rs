@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use loggos_bench::report::LatencyReport;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -108,22 +109,6 @@ pub struct OperationsReport {
     /// Their bytes a second.
     pub bytes_per_s: f64,
     pub latency_us: LatencyReport,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct LatencyReport {
-    /// Half are not longer.
-    pub p50: f64,
-    /// 90 in 100 are not longer.
-    pub p90: f64,
-    /// 99 in 100 are not longer.
-    pub p99: f64,
-    /// 999 in 1000 are not longer.
-    pub p999: f64,
-    /// 9999 in 10000 are not longer.
-    pub p9999: f64,
-    pub max: f64,
-    pub mean: f64,
 }
 
 /// What the machine can do at best.
