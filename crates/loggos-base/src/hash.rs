@@ -3,13 +3,11 @@
 //! An attacker cannot choose the keys, so the hash needs no collision resistance and is a single
 //! multiplication.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
 /// A hash map keyed by internally assigned ids, such as [`super::LogId`].
 pub type IdMap<K, V> = HashMap<K, V, BuildHasherDefault<IdHasher>>;
-/// A hash set of internally assigned ids.
-pub type IdSet<K> = HashSet<K, BuildHasherDefault<IdHasher>>;
 
 /// 2^64 divided by the golden ratio, which spreads consecutive numbers far apart (Knuth, *The Art
 /// of Computer Programming*, volume 3, section 6.4).
@@ -45,6 +43,8 @@ impl Hasher for IdHasher {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use super::*;
     use crate::LogId;
 

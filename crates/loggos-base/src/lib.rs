@@ -24,7 +24,7 @@ pub mod time;
 
 pub use checksum::RunningChecksum;
 pub use fair_queue::FairQueue;
-pub use hash::{IdMap, IdSet};
+pub use hash::IdMap;
 pub use ids::IncarnationTag;
 pub use ids::{Abandonment, Ballot, Slot, TokenId};
 pub use log_map::LogMap;
