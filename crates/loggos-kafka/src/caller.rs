@@ -1,4 +1,4 @@
-//! The authenticated client of a connection.
+//! The authenticated client of a connection. Unlike HTTP, Kafka does not authenticate each request.
 
 use std::net::IpAddr;
 use std::sync::Arc;

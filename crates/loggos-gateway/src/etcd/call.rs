@@ -28,12 +28,12 @@ use super::message::{Message, Messages};
 use super::metadata::Metadata;
 use crate::common::accounts::Admission;
 use crate::common::app::{App, stopped};
-use crate::common::caller::{Caller, secret_of};
 use crate::common::error::ApiError;
 use crate::common::limits::{
     ETCD_BYTES_MAX, JSON_BYTES_MAX, LEADER_WAIT_MAX, STREAM_LEADER_WAIT_MAX,
 };
 use crate::common::request::{check_origin, read_body};
+use crate::common::request_caller::{Caller, secret_of};
 use crate::serving::activity::MayStall;
 use crate::serving::https::certificate_secret;
 

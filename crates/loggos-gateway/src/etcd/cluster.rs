@@ -15,9 +15,9 @@ use super::messages::{
     MemberAddRequest, MemberAddResponse, MemberListResponse, MemberRequest, MoveLeaderRequest,
 };
 use crate::common::app::App;
-use crate::common::caller::Caller;
 use crate::common::cluster::change_members;
 use crate::common::error::ApiError;
+use crate::common::request_caller::Caller;
 
 pub(super) async fn list(at: Context, _: Empty) -> Result<MemberListResponse, EtcdError> {
     let header = at.header(at.latest_status().await?.header);

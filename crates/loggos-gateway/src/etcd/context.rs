@@ -12,8 +12,8 @@ use super::leader::Leaders;
 use super::members::Members;
 use super::messages::Header;
 use crate::common::app::App;
-use crate::common::caller::Caller;
 use crate::common::limits::{LEADER_WAIT_MAX, RENEWAL_STREAMS_MAX, WATCHES_MAX};
+use crate::common::request_caller::Caller;
 
 #[derive(Debug)]
 pub(super) struct Port {

@@ -16,11 +16,11 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::common::app::{App, stopped};
 use crate::common::body::{EVENT_STREAM, session_response};
-use crate::common::caller::Caller;
 use crate::common::cluster::{change_members, check_ready};
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::HISTORY_INTERVAL;
 use crate::common::request::{NoQuery, read_json};
+use crate::common::request_caller::Caller;
 use crate::monitoring::history::Sample;
 
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);

@@ -21,10 +21,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::common::app::stopped;
 use crate::common::body::{EVENT_STREAM, session_response};
-use crate::common::caller::Caller;
 use crate::common::error::ApiError;
 use crate::common::limits::{CHUNK_BYTES, HEARTBEAT_INTERVAL};
 use crate::common::request::{InPath, InQuery};
+use crate::common::request_caller::Caller;
 use crate::common::subscription::{Start, Subscription, error_event, locate};
 use crate::common::timeline::Timeline;
 use crate::json::records::{Encoding, write_json};

@@ -9,9 +9,9 @@ use loggos_gateway_common::kafka::topic_report::{self, TopicReport};
 use serde::{Deserialize, Serialize};
 
 use crate::common::body::{JsonReply, SortedJson};
-use crate::common::caller::Caller;
 use crate::common::error::ApiError;
 use crate::common::request::InQuery;
+use crate::common::request_caller::Caller;
 
 const ITEMS_DEFAULT: usize = 100;
 const ITEMS_MAX: usize = 1000;

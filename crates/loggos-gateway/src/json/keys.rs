@@ -24,10 +24,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::app::stopped;
 use crate::common::body::{EVENT_STREAM, JsonReply, SortedJson, session_response};
-use crate::common::caller::Caller;
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::{APPEND_JSON_BYTES_MAX, HEARTBEAT_INTERVAL};
 use crate::common::request::{InQuery, Level, parse_json, read_body};
+use crate::common::request_caller::Caller;
 use crate::common::subscription::{Start, Subscription, error_event, locate};
 use crate::common::timeline::Timeline;
 use crate::json::records::Encoding;

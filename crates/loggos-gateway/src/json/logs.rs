@@ -12,12 +12,12 @@ use loggos_protocol::internal_logs::require_ordinary;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::common::body::{JsonReply, SortedJson};
-use crate::common::caller::Caller;
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::{LOGS_DEFAULT, LOGS_MAX};
 use crate::common::request::{
     InPath, InQuery, Level, NoQuery, fence, read_json, refuse_body, refuse_parameters,
 };
+use crate::common::request_caller::Caller;
 use crate::common::timeline::Timeline;
 use search::Search;
 use tier_sizes::TierSizes;

@@ -23,7 +23,6 @@ use tokio::time::Instant;
 
 use crate::common::app::{App, stopped};
 use crate::common::body::{Chunks, JsonReply, SortedJson};
-use crate::common::caller::Caller;
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::huge_responses::Admission;
 use crate::common::limits::{
@@ -33,6 +32,7 @@ use crate::common::request::{
     InPath, InQuery, Level, accepts, check_record_count, fence, is_form, is_json, parse_json,
     read_body,
 };
+use crate::common::request_caller::Caller;
 use crate::common::timeline::Timeline;
 
 /// The largest record of any log.

@@ -25,8 +25,8 @@ use tier::TierReports;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::common::app::App;
-use crate::common::caller::Caller;
 use crate::common::error::{ApiCode, ApiError};
+use crate::common::request_caller::Caller;
 
 /// How long the gateway's own node may take to answer a scrape.
 const OWN_NODE_TIME_MAX: Duration = Duration::from_secs(2);

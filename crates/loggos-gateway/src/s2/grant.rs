@@ -19,8 +19,8 @@ use super::record::Input;
 use super::scope::Scope;
 use super::store::Access;
 use crate::common::accounts::Usage;
-use crate::common::caller::Caller;
 use crate::common::request::refuse_parameters;
+use crate::common::request_caller::Caller;
 
 #[derive(Clone, Debug)]
 pub(super) struct Grant {
