@@ -82,6 +82,26 @@ pub(crate) fn signal(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).expect("our own child can be signalled");
 }
 
+/// Ends a child process, also when the test fails.
+pub(crate) struct KillOnDrop(pub Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        _ = self.0.kill();
+        _ = self.0.wait();
+    }
+}
+
+/// Sets the flag that stops a test's threads, also when the test fails.
+pub(crate) struct SetOnDrop<'a>(pub &'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// Idle nodes of a test leave the disk to the others.
 const NO_PREALLOCATION: [&str; 2] = ["--preallocate-bytes", "0"];
 

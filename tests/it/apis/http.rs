@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::harness;
 use crate::harness::http::{get, open, send, start_cluster, try_request, wait_until_ready};
-use crate::harness::{Cluster, free_address, loggos, scratch_dir, signal, wait_for};
+use crate::harness::{Cluster, KillOnDrop, free_address, loggos, scratch_dir, signal, wait_for};
 
 /// What an append of bytes says that it is.
 const BYTES: [(&str, &str); 1] = [("content-type", "application/octet-stream")];
@@ -299,17 +299,6 @@ fn stop_drains(cluster: &mut Cluster, http: &[String]) {
     assert!(asked.elapsed() < Duration::from_secs(30), "{:?}", asked.elapsed());
 }
 
-/// Our own process, ended also when the test fails.
-pub(super) struct Gateway(pub(super) std::process::Child);
-
-impl Drop for Gateway {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn a_gateway_runs_alone_and_starts_before_its_cluster() {
     let mut cluster = Cluster::formatted(1);
@@ -318,7 +307,7 @@ fn a_gateway_runs_alone_and_starts_before_its_cluster() {
         let target = &cluster.nodes[0].address;
         let mut command = loggos();
         command.args(["gateway", "--target", target, "--http", &http, "--cluster", "test"]);
-        Gateway(command.spawn().expect("the binary can be started"))
+        KillOnDrop(command.spawn().expect("the binary can be started"))
     };
     let mut gateway = start();
     wait_for("it runs", || try_request(&http, "GET /healthz", &[], &[]).ok());

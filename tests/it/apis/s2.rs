@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::harness;
 use crate::harness::history::History;
 use crate::harness::http::{Reply, start_cluster, try_request, wait_until_ready};
-use crate::harness::{Cluster, read_all, wait_for};
+use crate::harness::{Cluster, SetOnDrop, read_all, wait_for};
 
 const HEADERS: [(&str, &str); 2] = [("content-type", "application/json"), ("s2-basin", "of-tests")];
 const APPEND: &str = "POST /v1/streams/s/records";
@@ -95,15 +95,6 @@ impl Api {
     }
 }
 
-/// Stops the clients, also when the test fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 #[test]
 fn appends_and_reads_are_linearizable_over_gateways_and_failovers() {
     let kills = harness::scaled("LOGGOS_GATEWAY_KILLS", 4);
@@ -111,7 +102,7 @@ fn appends_and_reads_are_linearizable_over_gateways_and_failovers() {
     let (http, stop) = (&http, &AtomicBool::new(false));
     let histories = [(Api::S2, History::default()), (Api::Json, History::default())];
     std::thread::scope(|scope| {
-        let _stop = Stop(stop);
+        let _stop = SetOnDrop(stop);
         for (api, history) in &histories {
             (0..3).for_each(|own| _ = scope.spawn(move || api.client(own, http, history, stop)));
         }

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
 use loggos_client::{ClientError, Position, RefuseReason};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::harness::http::{
     Gateways, get, open, send, start_cluster, try_request, wait_until_ready,
 };
-use crate::harness::{self, Cluster, free_address, loggos, secure, wait_for};
+use crate::harness::{self, Cluster, KillOnDrop, free_address, loggos, secure, wait_for};
 
 const FOLLOW: &str = "/api/v1/logs/orders/follow?from=tail";
 const RECORDS: &str = "/api/v1/logs/orders/records";
@@ -81,7 +81,7 @@ impl EventSource {
 }
 
 /// A command that prints changes until it fails.
-struct Subscriber(Child);
+struct Subscriber(KillOnDrop);
 
 impl Subscriber {
     /// Returns once the command has printed a line.
@@ -90,21 +90,15 @@ impl Subscriber {
         command.args(line.split(' ')).args(["--target", &cluster.targets(), "--timeout", "60"]);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         assert!(BufReader::new(child.stdout.as_mut().unwrap()).lines().next().is_some());
-        Subscriber(child)
+        Subscriber(KillOnDrop(child))
     }
 
     #[track_caller]
     fn assert_fails(mut self, cause: &str) {
-        let status = wait_for("the command fails", || self.0.try_wait().unwrap());
-        let message = std::io::read_to_string(self.0.stderr.take().unwrap()).unwrap();
+        let KillOnDrop(child) = &mut self.0;
+        let status = wait_for("the command fails", || child.try_wait().unwrap());
+        let message = std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
         assert!(!status.success() && message.contains(cause), "{status}: {message}");
-    }
-}
-
-impl Drop for Subscriber {
-    fn drop(&mut self) {
-        // It has usually ended by itself.
-        _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }
 
@@ -209,7 +203,7 @@ fn separate_gateway_moves_on_to_the_cluster_that_replaces_its_own() {
     run(&cluster, &["log create orders"]);
     let http = free_address();
     let line = ["gateway", "--target", &cluster.targets(), "--http", &http];
-    let _gateway = super::http::Gateway(loggos().args(line).spawn().unwrap());
+    let _gateway = KillOnDrop(loggos().args(line).spawn().unwrap());
     wait_until_ready(&http);
     write(&http, "lost");
     let sources = [FOLLOW, WATCH].map(|path| EventSource::start(&http, path));

@@ -14,7 +14,7 @@ use crate::harness;
 use crate::harness::segments::{
     entry_offsets, flip, flip_file, read_own, segment_numbers, segment_path,
 };
-use crate::harness::{Cluster, NodeProcess, wait_for};
+use crate::harness::{Cluster, NodeProcess, SetOnDrop, wait_for};
 
 const SEGMENT_BYTES: usize = 4 << 20;
 const BLOCK_BYTES: usize = 4096;
@@ -137,15 +137,6 @@ fn flip_bits(cluster: &Cluster, flips: usize, tail: &AtomicU64) -> u64 {
     first
 }
 
-/// Ends the load, also when the test fails.
-struct LoadGuard<'a>(&'a AtomicBool);
-
-impl Drop for LoadGuard<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
-}
-
 #[test]
 fn flipped_bits_stop_nobody() {
     let flips: usize = harness::scaled("LOGGOS_SCRUB_FLIPS", REGIONS.len() as u64);
@@ -160,7 +151,7 @@ fn flipped_bits_stop_nobody() {
                 tail.store(position + 1, Relaxed);
             }
         }));
-        let _guard = LoadGuard(&is_over);
+        let _guard = SetOnDrop(&is_over);
         flip_bits(&cluster, flips, &tail)
     });
     let tail = cluster.wait_until_equal();

@@ -3,8 +3,7 @@
 use std::process::Stdio;
 
 use super::client::{Kafka, batch, produce_at_leader, record, start};
-use crate::apis::http::Gateway;
-use crate::harness::{Cluster, free_ports, loggos, secure, wait_for};
+use crate::harness::{Cluster, KillOnDrop, free_ports, loggos, secure, wait_for};
 
 /// The address of the leader of the topic `t`, and the number of brokers.
 fn route(kafka: &mut Kafka) -> Option<(String, usize)> {
@@ -44,7 +43,7 @@ fn standalone_gateways_agree_on_a_leader_and_replace_a_dead_one() {
     let mut gateways = Vec::from_iter(free_ports(4).chunks(2).map(|ports| {
         let [kafka, http] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
         let args = ["gateway", "--target", &cluster.targets(), "--kafka", &kafka, "--http", &http];
-        let process = Gateway(loggos().args(args).stderr(Stdio::null()).spawn().unwrap());
+        let process = KillOnDrop(loggos().args(args).stderr(Stdio::null()).spawn().unwrap());
         (Kafka::connect(&kafka), kafka, process)
     }));
     let (leader, _) = wait_for("both name the same leader", || {

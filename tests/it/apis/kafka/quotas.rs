@@ -7,8 +7,7 @@ use loggos_kafka::Code;
 use loggos_kafka::wire::Writer;
 
 use super::client::{Kafka, batch, record, start};
-use crate::apis::http::Gateway;
-use crate::harness::{Cluster, free_ports, loggos, secure};
+use crate::harness::{Cluster, KillOnDrop, free_ports, loggos, secure};
 
 const PARTITIONS: i32 = 12;
 const LIMIT: [&str; 2] = ["--limit-write-bytes-per-s", "50000"];
@@ -63,6 +62,6 @@ fn standalone_gateway_learns_the_quota_from_the_nodes() {
     cluster.start_node_with(0, &LIMIT);
     let [kafka, http] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
     let args = ["gateway", "--target", &cluster.targets(), "--kafka", &kafka, "--http", &http];
-    let _gateway = Gateway(loggos().args(args).stderr(Stdio::null()).spawn().unwrap());
+    let _gateway = KillOnDrop(loggos().args(args).stderr(Stdio::null()).spawn().unwrap());
     check_throttling(&cluster, &kafka);
 }
