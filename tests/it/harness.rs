@@ -70,6 +70,17 @@ pub(crate) fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
+/// The command must have failed with `code` and said one line with each of `words` in it.
+#[track_caller]
+pub(crate) fn assert_refused(output: &Output, code: i32, words: &[&str]) {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    for word in words {
+        assert!(stderr.contains(word), "`{word}` is missing in: {stderr}");
+    }
+    assert!(!stderr.contains("panicked"), "{stderr}");
+}
+
 pub(crate) fn json_output(output: &Output) -> Value {
     serde_json::from_str(&stdout(output)).expect("one JSON object")
 }

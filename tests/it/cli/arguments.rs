@@ -2,8 +2,7 @@
 
 use std::process::{Command, Output};
 
-use super::bad_input::assert_refused;
-use crate::harness::{Cluster, secure};
+use crate::harness::{Cluster, assert_refused, secure};
 
 /// Runs a shell's command line in the cluster's directory.
 pub(super) fn shell(cluster: &Cluster, line: &str) -> Output {

@@ -5,22 +5,14 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use loggos::base::limits::RECORD_BYTES_MAX;
 
 use crate::harness;
-use crate::harness::{Cluster, format_node, free_ports, run, scratch_dir, wait_for};
-
-/// The command must have failed with `code` and said one line with each of `words` in it.
-pub(super) fn assert_refused(output: &Output, code: i32, words: &[&str]) {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{stderr}");
-    for word in words {
-        assert!(stderr.contains(word), "`{word}` is missing in: {stderr}");
-    }
-    assert!(!stderr.contains("panicked"), "{stderr}");
-}
+use crate::harness::{
+    Cluster, assert_refused, format_node, free_ports, run, scratch_dir, wait_for,
+};
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("a plain path")

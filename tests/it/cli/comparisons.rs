@@ -6,8 +6,7 @@ use std::process::Output;
 
 use serde_json::{Value, json};
 
-use super::bad_input::assert_refused;
-use crate::harness::{json_lines, loggos, scratch_dir, stdout};
+use crate::harness::{assert_refused, json_lines, loggos, scratch_dir, stdout};
 
 fn bench(folder: &Path, line: &str) -> Output {
     loggos().arg("bench").args(line.split(' ')).current_dir(folder).output().unwrap()

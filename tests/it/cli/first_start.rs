@@ -8,9 +8,9 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::bad_input::assert_refused;
 use crate::harness::{
-    Cluster, free_address, free_ports, http, loggos, read_all, scratch_dir, secure, wait_for,
+    Cluster, assert_refused, free_address, free_ports, http, loggos, read_all, scratch_dir, secure,
+    wait_for,
 };
 
 struct Dev(Child);

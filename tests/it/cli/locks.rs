@@ -6,8 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::bad_input::assert_refused;
-use crate::harness::{Cluster, loggos, run, secure, wait_for};
+use crate::harness::{Cluster, assert_refused, loggos, run, secure, wait_for};
 
 /// Prints the ids of the guard, of the command, and of an orphan in another session.
 const SCRIPT: &str = "echo $PPID $$ $(setsid sleep 100 >/dev/null 2>&1 & echo $!); read line";

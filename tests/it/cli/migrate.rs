@@ -15,7 +15,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::harness::{Cluster, loggos, run, scratch_dir, wait_for};
+use crate::harness::{Cluster, assert_refused, loggos, run, scratch_dir, wait_for};
 
 const ALL: [&str; 3] = ["node1", "node2", "node3"];
 /// The fixture has one log whose name is no longer valid.
@@ -124,12 +124,6 @@ fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
     File::options().write(true).open(path).unwrap().write_all_at(bytes, offset).unwrap();
 }
 
-#[track_caller]
-fn assert_refused(output: &Output, code: i32, text: &str) {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(code) && stderr.contains(text), "{output:?}");
-}
-
 #[test]
 fn every_log_arrives_and_the_directories_are_unchanged() {
     let old = Fixture::unpack();
@@ -195,7 +189,7 @@ fn a_target_with_conflicting_data_is_left_alone() {
         let log = client.create_log(&LogConfig::named(name)).unwrap();
         prepare(&client.of_log(log));
         let output = old.migration(&["node2", "node3"], &cluster).output().unwrap();
-        assert_refused(&output, 3, &format!("{name:?} {why}"));
+        assert_refused(&output, 3, &[&format!("{name:?} {why}")]);
         assert_eq!(client.list_logs(ReadLevel::ReadIndex).unwrap().len(), 2);
         assert_eq!(client.tail(ReadLevel::ReadIndex).unwrap(), Position(0));
         client.delete_log(log).unwrap();
@@ -219,26 +213,30 @@ fn a_target_with_conflicting_data_is_left_alone() {
 #[test]
 fn directories_that_are_no_stopped_quorum_are_refused() {
     let old = Fixture::unpack();
-    assert_refused(&old.check(&["node2"]), 2, "at least 2 are needed, not 1");
-    assert_refused(&old.check(&["node2", "node2"]), 2, "both directories of node 2");
-    assert_refused(&old.check(&["twin", "node2"]), 2, "different clusters: they disagree on slot");
-    assert_refused(&old.check(&["node2", "absent"]), 2, "absent/identity.toml");
+    assert_refused(&old.check(&["node2"]), 2, &["at least 2 are needed, not 1"]);
+    assert_refused(&old.check(&["node2", "node2"]), 2, &["both directories of node 2"]);
+    assert_refused(
+        &old.check(&["twin", "node2"]),
+        2,
+        &["different clusters: they disagree on slot"],
+    );
+    assert_refused(&old.check(&["node2", "absent"]), 2, &["absent/identity.toml"]);
 
     let path = old.path("twin/identity.toml");
     let text = fs::read_to_string(&path).unwrap();
     let body = text.split_once('\n').unwrap().1.trim_end().replace("legacy", "other") + "\n";
     fs::write(path, format!("# checksum {:08x}\n{body}", crc32fast::hash(body.as_bytes())))
         .unwrap();
-    assert_refused(&old.check(&["twin", "node2"]), 2, "different clusters: their names");
+    assert_refused(&old.check(&["twin", "node2"]), 2, &["different clusters: their names"]);
 
     let current = Cluster::blank(1);
     let output = run(&["migrate", "--check", "--from", current.nodes[0].data.to_str().unwrap()]);
-    assert_refused(&output, 2, "reads only format 2");
+    assert_refused(&output, 2, &["reads only format 2"]);
 
     // A running node holds this lock.
     let lock = File::open(old.path("node3/LOCK")).unwrap();
     flock(&lock, FlockOperation::LockExclusive).unwrap();
-    assert_refused(&old.check(&ALL), 2, "node3 is in use");
+    assert_refused(&old.check(&ALL), 2, &["node3 is in use"]);
 }
 
 #[test]
@@ -246,7 +244,7 @@ fn damage_is_not_mistaken_for_a_torn_tail() {
     let refuses = |file: &str, damage: fn(&Fixture, &Path)| {
         let old = Fixture::unpack();
         damage(&old, &old.path(file));
-        assert_refused(&old.check(&["node2", "node3"]), 1, &format!("{file} is damaged"));
+        assert_refused(&old.check(&["node2", "node3"]), 1, &[&format!("{file} is damaged")]);
         old
     };
     let first = "node2/group-0000/segment-0000000000000001.log";
@@ -272,7 +270,7 @@ fn a_log_that_lost_its_last_segments_is_damaged() {
     };
     let late = files(&old.path("node2")).into_iter().filter(is_late);
     late.for_each(|path| fs::remove_file(path).unwrap());
-    assert_refused(&old.check(&["node2", "node3"]), 1, "was durable");
+    assert_refused(&old.check(&["node2", "node3"]), 1, &["was durable"]);
 }
 
 #[test]
@@ -282,12 +280,12 @@ fn names_that_are_invalid_now_must_be_renamed() {
         let flags = rename.iter().flat_map(|pair| ["--rename", pair]);
         old.command(&["node2", "node3"], &["--check"]).args(flags).output().unwrap()
     };
-    assert_refused(&check(&[]), 2, "\"odd//name\" cannot be used");
-    assert_refused(&check(&["odd//name=orders"]), 2, "two logs would have it");
-    assert_refused(&check(&["odd//name=loggos/audit/0"]), 2, "reserved");
-    assert_refused(&check(&["odd//name=s2/catalog"]), 2, "reserved");
-    assert_refused(&check(&["gone=back"]), 2, "no such log");
-    assert_refused(&check(&["default=other"]), 2, "cannot rename");
+    assert_refused(&check(&[]), 2, &["\"odd//name\" cannot be used"]);
+    assert_refused(&check(&["odd//name=orders"]), 2, &["two logs would have it"]);
+    assert_refused(&check(&["odd//name=loggos/audit/0"]), 2, &["reserved"]);
+    assert_refused(&check(&["odd//name=s2/catalog"]), 2, &["reserved"]);
+    assert_refused(&check(&["gone=back"]), 2, &["no such log"]);
+    assert_refused(&check(&["default=other"]), 2, &["cannot rename"]);
     let output = check(&["odd//name=fine"]);
     assert!(output.stdout.starts_with(b"would migrate 9 logs"), "{output:?}");
 }
@@ -298,5 +296,5 @@ fn a_node_refuses_an_old_directory_and_names_the_command() {
     crate::harness::secure::choose(None);
     let old = Fixture::unpack();
     let output = run(&["serve", "--data", old.path("node1").to_str().unwrap()]);
-    assert_refused(&output, 2, "loggos migrate --from");
+    assert_refused(&output, 2, &["loggos migrate --from"]);
 }
