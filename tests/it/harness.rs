@@ -261,6 +261,11 @@ impl NodeProcess {
         std::fs::read_to_string(&self.stderr).unwrap_or_default()
     }
 
+    pub(crate) fn wait_for_log(&self, words: &str) {
+        let what = format!("node {} logs `{words}`", self.id);
+        wait_for(&what, || self.log().contains(words).then_some(()));
+    }
+
     /// Its own word on how it is; `None` while it does not answer.
     pub(crate) fn status(&self) -> Option<NodeStatus> {
         let client = Client::connect([self.address.clone()], quick()).ok()?;
@@ -311,6 +316,13 @@ impl Cluster {
     /// Formats `count` nodes and starts them.
     pub(crate) fn start(count: usize) -> Cluster {
         Cluster::start_with(count, &[], &[])
+    }
+
+    /// As [`Cluster::start`], and waits until a leader is elected.
+    pub(crate) fn start_with_leader(count: usize) -> Cluster {
+        let cluster = Cluster::start(count);
+        cluster.wait_for_leader();
+        cluster
     }
 
     /// As [`Cluster::start`], with additional flags for `format` and for `serve`.
@@ -501,6 +513,12 @@ impl Cluster {
         let mut child = self.nodes[index].child.take().expect("the node runs");
         child.kill().expect("our own child can be killed");
         child.wait().expect("our own child can be waited for");
+    }
+
+    /// All nodes are down before the first one starts again.
+    pub(crate) fn kill_and_restart_all(&mut self) {
+        (0..self.nodes.len()).for_each(|index| self.kill_node(index));
+        (0..self.nodes.len()).for_each(|index| self.start_node(index));
     }
 
     /// Stops the only node with SIGTERM. A stop abandons its checkpoint if the disk is slow, so the

@@ -24,8 +24,7 @@ const EXAMPLES: [(&str, &str); 9] = [
 
 #[test]
 fn every_example_runs() {
-    let cluster = Cluster::start(3);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(3);
     let folder = Path::new(env!("CARGO_BIN_EXE_loggos")).with_file_name("examples");
     for (name, promised) in EXAMPLES {
         let mut program = Command::new(folder.join(name));

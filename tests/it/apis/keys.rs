@@ -288,8 +288,7 @@ fn commands_keep_to_their_tokens() {
 
 #[test]
 fn a_command_that_loses_its_lock_is_killed() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let start = |line| {
         let mut child = command(&cluster, None, line).stdout(Stdio::piped()).spawn().unwrap();
         let first = BufReader::new(child.stdout.take().unwrap()).lines().next();

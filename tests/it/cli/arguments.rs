@@ -14,8 +14,7 @@ pub(super) fn shell(cluster: &Cluster, line: &str) -> Output {
 
 #[test]
 fn arguments_are_honoured_or_reported() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     for line in [
         "loggos log create a --retention-age 7D --record-bytes-max 1K",
         "loggos log create a --retention-age 168h --strict; loggos log create a --strict",
@@ -66,8 +65,7 @@ fn arguments_are_honoured_or_reported() {
 
 #[test]
 fn the_habits_of_other_tools_work() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let run = |line| shell(&cluster, &format!("export XDG_CONFIG_HOME=$PWD; {line}"));
     for (line, printed) in [
         ("loggos log create a >log; seq 20 | loggos append a >log; loggos tail a", "20\n"),

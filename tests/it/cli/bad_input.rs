@@ -185,8 +185,7 @@ fn a_port_in_use_is_named() {
 
 #[test]
 fn a_directory_in_use_is_refused() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let data = text(&cluster.nodes[0].data);
     assert_refused(&run(&["serve", "--data", data]), 2, &[data, "in use"]);
     assert_refused(&run(&["inspect", data]), 2, &[data, "in use"]);
@@ -226,8 +225,7 @@ fn nodes_of_two_clusters_refuse_each_other() {
 
 #[test]
 fn garbage_ends_its_connection_and_nothing_else() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let address = &cluster.nodes[0].address;
     let http = b"GET / HTTP/1.1\r\nHost: loggos\r\n\r\n".to_vec();
     let zeros = vec![0; 100_000];
@@ -249,8 +247,7 @@ fn garbage_ends_its_connection_and_nothing_else() {
 
 #[test]
 fn an_oversized_record_is_refused_and_the_connection_stays() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let client = cluster.client();
     let error = client.append(&[vec![7; RECORD_BYTES_MAX + 1]]).expect_err("it is too large");
     assert!(error.to_string().contains("limit"), "{error}");
@@ -311,8 +308,7 @@ fn a_target_that_cannot_be_resolved_is_named_at_once() {
 
 #[test]
 fn damage_in_the_middle_of_the_log_is_found_and_the_node_does_not_start() {
-    let mut cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::start_with_leader(1);
     let client = cluster.client();
     for number in 0..50u32 {
         client.append(&[number.to_le_bytes()]).expect("the node commits");
@@ -373,8 +369,7 @@ fn more_segments_than_files_may_be_open_are_inspected() {
 
 #[test]
 fn a_segment_cut_at_any_byte_is_told_of_and_the_node_does_not_start() {
-    let mut cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::start_with_leader(1);
     cluster.client().append(&[b"one"]).expect("the node commits");
     cluster.kill_node(0);
     let data = cluster.nodes[0].data.clone();
@@ -390,8 +385,7 @@ fn a_segment_cut_at_any_byte_is_told_of_and_the_node_does_not_start() {
 
 #[test]
 fn damage_that_a_running_node_finds_keeps_it_away_until_it_is_mended() {
-    let mut cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::start_with_leader(1);
     let client = cluster.client();
     let group = cluster.nodes[0].data.join("group-0000");
     let (segment, flag) = (group.join("segment-0000000000000001.log"), group.join("damaged"));

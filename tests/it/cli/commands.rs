@@ -24,8 +24,7 @@ fn run_with_input(args: &[&str], input: &str) -> Output {
 
 #[test]
 fn append_read_tail_status_and_inspect_agree() {
-    let mut cluster = Cluster::start(3);
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::start_with_leader(3);
     let targets = cluster.targets();
     let lines: Vec<String> = (0..1000).map(|number| format!("line {number}")).collect();
     let appended = run_with_input(&["append", "--target", &targets], &(lines.join("\n") + "\n"));
@@ -82,8 +81,7 @@ fn append_read_tail_status_and_inspect_agree() {
 
 #[test]
 fn every_replica_answers_at_every_linearizable_level_what_was_acknowledged() {
-    let cluster = Cluster::start(3);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(3);
     let client = cluster.client();
     for count in 1..=20u64 {
         client.append(&[count.to_le_bytes()]).expect("the cluster commits");
@@ -101,8 +99,7 @@ fn every_replica_answers_at_every_linearizable_level_what_was_acknowledged() {
 
 #[test]
 fn follow_prints_what_is_appended_later() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let targets = cluster.targets();
     let mut follower = loggos()
         .args(["read", "--target", &targets, "--from", "0", "--to", "3", "--level", "local"])
@@ -122,8 +119,7 @@ fn follow_prints_what_is_appended_later() {
 
 #[test]
 fn headers_and_times_are_read_back() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let targets = cluster.targets();
     let append = |input: &str, flags: &[&str]| {
         let args = [&["append", "--target", &targets][..], flags].concat();

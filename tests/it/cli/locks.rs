@@ -34,8 +34,7 @@ fn exit_code(holder: &mut Child) -> Option<i32> {
 
 #[test]
 fn the_command_and_its_descendants_end_with_the_lock() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     for signal in [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM] {
         let (mut holder, processes) = hold(&cluster, "job", "--default-signal");
         kill_process(Pid::from_child(&holder), signal).unwrap();
@@ -58,8 +57,7 @@ fn the_command_and_its_descendants_end_with_the_lock() {
 
 #[test]
 fn waiters_time_out_while_a_holder_under_nohup_finishes() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let (mut holder, [guard, command, daemon]) = hold(&cluster, "job", "--ignore-signal=HUP");
     for process in [Pid::from_child(&holder), guard, command] {
         kill_process(process, Signal::HUP).unwrap();

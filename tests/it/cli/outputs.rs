@@ -45,8 +45,7 @@ fn ended(mut child: Child) -> (Option<i32>, String) {
 
 #[test]
 fn lost_output_after_an_effect_is_exit_4() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let at = cluster.targets();
     // One record: of two the first may go alone, and the second then stays behind with good reason.
     let appended = run_into_full(&["append", "--target", &at], b"one\n");
@@ -75,8 +74,7 @@ fn lost_output_after_an_effect_is_exit_4() {
 
 #[test]
 fn a_closed_pipe_does_not_drop_input_in_silence() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let at = cluster.targets();
     let input: Vec<u8> = (0..100_000).flat_map(|n| format!("{n}\n").into_bytes()).collect();
     let mut child = start(&["append", "--target", &at], input, Stdio::piped());
@@ -97,8 +95,7 @@ fn a_closed_pipe_does_not_drop_input_in_silence() {
 
 #[test]
 fn following_ends_with_its_reader() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let at = cluster.targets();
     stdout(&run_with_input(&["append", "--target", &at], b"one\n"));
     let mut child = start(&["read", "--follow", "--target", &at], Vec::new(), Stdio::piped());
@@ -111,8 +108,7 @@ fn following_ends_with_its_reader() {
 
 #[test]
 fn append_tail_and_fence_speak_json() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let at = cluster.targets();
     let appended = run_with_input(&["append", "--json", "--target", &at], b"one\ntwo\nthree\n");
     let appended = json_lines(&appended);
@@ -137,8 +133,7 @@ fn append_tail_and_fence_speak_json() {
 
 #[test]
 fn an_append_of_nothing_says_so() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let at = cluster.targets();
     let empty = run_with_input(&["append", "--fence", "9", "--target", &at], b"");
     assert_eq!(empty.status.code(), Some(2));
@@ -161,8 +156,7 @@ fn an_append_of_nothing_says_so() {
 
 #[test]
 fn log_names_that_are_no_paths_are_refused() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let at = cluster.targets();
     for name in [".", "..", "//", "/a", "a/", "a//b", "a/../b"] {
         let refused = run(&["log", "create", name, "--target", &at]);
@@ -192,8 +186,7 @@ fn a_restarted_follower_shows_what_it_holds() {
 
 #[test]
 fn a_node_outlives_its_terminal() {
-    let mut cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::start_with_leader(1);
     let id = Pid::from_raw(cluster.nodes[0].process_id() as i32).expect("a process has a number");
     for _ in 0..3 {
         kill_process(id, Signal::HUP).expect("our own child can be signalled");
@@ -208,8 +201,7 @@ fn a_node_outlives_its_terminal() {
 
 #[test]
 fn a_copy_is_inspected_without_a_trace() {
-    let mut cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::start_with_leader(1);
     cluster.client().append(&["one"]).expect("the node commits");
     cluster.kill_node(0);
     let dir = scratch_dir();

@@ -87,7 +87,7 @@ fn recovered_cluster_refuses_its_former_life_and_grows_again() {
 
     let new = cluster.format_newcomer(free_address());
     cluster.start_node_with(new, &["--join-as", "voter"]);
-    wait_for("it has joined", || cluster.nodes[new].log().contains("is a member").then_some(()));
+    cluster.nodes[new].wait_for_log("is a member");
     for index in [0, new] {
         cluster.kill_node(index);
         cluster.start_node(index);
@@ -110,9 +110,7 @@ fn recover_during_backfill() -> (Cluster, Value) {
             .then_some(())
     });
     cluster.start_node(0);
-    wait_for("it fetches the old records", || {
-        cluster.nodes[0].log().contains("a snapshot is installed").then_some(())
-    });
+    cluster.nodes[0].wait_for_log("a snapshot is installed");
     (0..3).for_each(|index| cluster.kill_node(index));
 
     let report = recover(&cluster, 0, "--abandon-members 2,3").expect("it fits");
@@ -141,7 +139,7 @@ fn survivor_names_the_records_that_it_had_not_fetched_and_grows_again() {
 
     let new = cluster.format_newcomer(free_address());
     cluster.start_node_with(new, &["--join-as", "voter"]);
-    wait_for("it has joined", || cluster.nodes[new].log().contains("is a member").then_some(()));
+    cluster.nodes[new].wait_for_log("is a member");
     for position in KEPT {
         if lost.contains(&position) {
             let read = read_own(&cluster, new, LogId(0), position).expect("it has a mark");

@@ -80,8 +80,7 @@ fn race(client: &Client, name: usize, stop: &AtomicBool, wins: &AtomicUsize) -> 
 
 #[test]
 fn of_racing_conditional_appends_one_wins_each_position_over_kills() {
-    let mut cluster = Cluster::start(3);
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::start_with_leader(3);
     let stop = Arc::new(AtomicBool::new(false));
     let wins = Arc::new(AtomicUsize::new(0));
     let racers: Vec<_> = (0..CLIENTS)
@@ -135,8 +134,7 @@ fn of_racing_conditional_appends_one_wins_each_position_over_kills() {
 
 #[test]
 fn a_fenced_off_writer_stays_so_over_kills_and_restarts() {
-    let mut cluster = Cluster::start(3);
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::start_with_leader(3);
     let [old, new] = [1, 2].map(|token| {
         let client = Client::connect(cluster.addresses(), patient_options()).expect("it answers");
         (client, AppendOptions { fence: Some(FenceToken(token)), ..AppendOptions::default() })
@@ -155,8 +153,7 @@ fn a_fenced_off_writer_stays_so_over_kills_and_restarts() {
     cluster.kill_node(leader);
     check(2);
     cluster.start_node(leader);
-    (0..3).for_each(|index| cluster.kill_node(index));
-    (0..3).for_each(|index| cluster.start_node(index));
+    cluster.kill_and_restart_all();
     check(3);
     cluster.wait_until_equal();
     for node in &cluster.nodes {

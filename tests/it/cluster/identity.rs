@@ -73,13 +73,6 @@ fn wait_for_tail(cluster: &Cluster, records: u64) {
     });
 }
 
-/// Waits until the node has said, or been told, that it runs on another disk.
-fn wait_for_refusal(cluster: &Cluster, index: usize, words: &str) {
-    wait_for("the peers refuse each other in words", || {
-        cluster.nodes[index].log().contains(words).then_some(())
-    });
-}
-
 /// Three nodes of which the third was away while records were appended.
 fn third_was_away(records: usize) -> Cluster {
     let mut cluster = Cluster::formatted(3);
@@ -97,8 +90,8 @@ fn a_wiped_member_votes_nothing_away() {
     cluster.start_node(1);
     cluster.start_node(2);
     // Node 3 lacks everything, and node 2 is another directory: they are no quorum.
-    wait_for_refusal(&cluster, 1, "was founded on the directory of incarnation");
-    wait_for_refusal(&cluster, 2, "was founded on the directory of incarnation");
+    cluster.nodes[1].wait_for_log("was founded on the directory of incarnation");
+    cluster.nodes[2].wait_for_log("was founded on the directory of incarnation");
     assert!(cluster.nodes[2].log().contains("member replace"), "{}", cluster.nodes[2].log());
     let status = cluster.nodes[1].status().expect("a blank node tells how it is");
     assert_eq!((status.role, status.cluster_id), (RoleStatus::Blank, None));
@@ -146,8 +139,8 @@ fn a_disk_of_a_cluster_of_the_same_name_is_refused() {
     move_to(&old.nodes[2].data.clone(), &right);
     move_to(&kept, &old.nodes[2].data.clone());
     old.start_node(2);
-    wait_for_refusal(&old, 2, "of the same name");
-    wait_for_refusal(&old, 0, "of the same name");
+    old.nodes[2].wait_for_log("of the same name");
+    old.nodes[0].wait_for_log("of the same name");
     append(&old, "new", 3);
     assert_eq!(old.nodes[2].status().expect("it runs").tail, 50, "it learns nothing");
     for index in 0..2 {
@@ -282,8 +275,8 @@ fn every_order_of_wrong_disks_loses_nothing() {
             }
             cluster.start_node(index);
             match wrong {
-                Wrong::Wiped => wait_for_refusal(&cluster, index, "was founded on the directory"),
-                Wrong::Foreign => wait_for_refusal(&cluster, index, "of the same name"),
+                Wrong::Wiped => cluster.nodes[index].wait_for_log("was founded on the directory"),
+                Wrong::Foreign => cluster.nodes[index].wait_for_log("of the same name"),
                 Wrong::Swapped => {
                     let status = cluster.nodes[index].wait();
                     assert!([Some(2), Some(6)].contains(&status.code()), "{status:?}");
@@ -316,7 +309,7 @@ fn a_wiped_majority_waits() {
     (0..3).for_each(|index| cluster.kill_node(index));
     let kept = [1, 2].map(|index| format_again(&cluster, index));
     (0..3).for_each(|index| cluster.start_node(index));
-    wait_for_refusal(&cluster, 0, "was founded on the directory of incarnation");
+    cluster.nodes[0].wait_for_log("was founded on the directory of incarnation");
     let init = cluster.init(&cluster.nodes[1].address);
     assert_eq!(init.status.code(), Some(3), "{init:?}");
     assert_eq!(cluster.leader(), None);
@@ -372,7 +365,7 @@ fn an_older_copy_of_a_disk_is_refused() {
     move_to(&older, &data);
     cluster.start_node(copied);
     for index in [copied, other] {
-        wait_for_refusal(&cluster, index, "older copy of its disk");
+        cluster.nodes[index].wait_for_log("older copy of its disk");
     }
     assert!(cluster.nodes[copied].log().contains("member replace"));
     let answer = try_append(&cluster.nodes[other].address);

@@ -96,12 +96,10 @@ fn host_that_lost_its_disk_comes_back_by_itself() {
     wait_for("it has joined", || (roles(&cluster, "member list") == "2v 3v 4v").then_some(()));
     check_records(&cluster, index, 0..3);
 
-    wait_for("it knows", || cluster.nodes[index].log().contains("is a member").then_some(()));
+    cluster.nodes[index].wait_for_log("is a member");
     cluster.kill_node(index);
     cluster.start_node_with(index, &["--join-as", "voter"]);
-    wait_for("it asks only once", || {
-        cluster.nodes[index].log().contains("already joined").then_some(())
-    });
+    cluster.nodes[index].wait_for_log("already joined");
 }
 
 #[test]

@@ -76,8 +76,7 @@ fn batches_take_effect_once_over_a_leader_kill_and_a_restart() {
     assert_eq!(in_flight.map(|queued| first.wait(queued)), [4, 6, 8, 10].map(Ok));
 
     cluster.start_node(leader);
-    (0..3).for_each(|index| cluster.kill_node(index));
-    (0..3).for_each(|index| cluster.start_node(index));
+    cluster.kill_and_restart_all();
     let expected =
         [Err(ProduceError::AlreadyAppended), Ok(2), Err(ProduceError::SequenceGap), Ok(12)];
     assert_eq!([0, 1, 7, 6].map(|number| second.send(number)), expected);

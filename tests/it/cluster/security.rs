@@ -100,8 +100,7 @@ fn a_token_holds_its_scope_until_it_is_revoked() {
     let listed = succeeds(command(&cluster, Some(&shop), "log list"));
     assert!(listed.contains("shop/c") && !listed.contains("payroll"), "{listed}");
 
-    (0..3).for_each(|index| cluster.kill_node(index));
-    (0..3).for_each(|index| cluster.start_node(index));
+    cluster.kill_and_restart_all();
     let options = ClientOptions { token: Secret::new(&shop), ..keys.options() };
     let client = wait_for("the token is known again", || {
         Client::connect(cluster.addresses(), options.clone()).ok()
@@ -224,9 +223,7 @@ fn certificates_and_their_authority_are_replaced_under_load() {
     };
 
     std::fs::copy(keys.file("node-2.pem"), keys.file("node-1.pem")).expect("it is ours");
-    wait_for("the wrong file is told", || {
-        cluster.nodes[0].log().contains("previous ones stay in use").then_some(())
-    });
+    cluster.nodes[0].wait_for_log("previous ones stay in use");
     assert_eq!(
         cluster.nodes[0].status().map(|status| status.node),
         Some(1),

@@ -29,8 +29,7 @@ fn trimming_frees_disk_space() {
         let mut counts = cluster.nodes.iter().map(|node| segments(&node.data));
         counts.all(|count| count <= SEGMENTS_LEFT_MAX).then_some(())
     });
-    (0..3).for_each(|index| cluster.kill_node(index));
-    (0..3).for_each(|index| cluster.start_node(index));
+    cluster.kill_and_restart_all();
     let client = cluster.client();
     for number in 95..100 {
         let read = client.read(Position(number), ReadOptions::default()).expect("it is kept");

@@ -40,8 +40,7 @@ fn check_nodes(cluster: &Cluster, first: u64, tail: u64) {
 
 #[test]
 fn trimmed_records_are_reported_everywhere() {
-    let mut cluster = Cluster::start(3);
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::start_with_leader(3);
     let client = cluster.client();
     for number in 0..100 {
         client.append(&[format!("record {number}")]).expect("the cluster commits");
@@ -52,8 +51,7 @@ fn trimmed_records_are_reported_everywhere() {
     check_nodes(&cluster, 60, 100);
 
     // A crash: the log is replayed.
-    (0..3).for_each(|index| cluster.kill_node(index));
-    (0..3).for_each(|index| cluster.start_node(index));
+    cluster.kill_and_restart_all();
     cluster.wait_for_leader();
     cluster.wait_until_equal();
     check_nodes(&cluster, 60, 100);
@@ -67,8 +65,7 @@ fn trimmed_records_are_reported_everywhere() {
 
 #[test]
 fn followers_stop_or_skip_where_records_were_trimmed() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let client = cluster.client();
     client.append(&["0", "1", "2", "3"]).expect("the cluster commits");
     assert_eq!(client.trim(Position(2), None), Ok(Position(2)));
@@ -94,8 +91,7 @@ fn followers_stop_or_skip_where_records_were_trimmed() {
 
 #[test]
 fn fenced_log_is_trimmed_by_its_owner_only() {
-    let cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(1);
     let client = cluster.client();
     client.append(&["0", "1"]).expect("the cluster commits");
     client.fence(FenceToken(7)).expect("no token was taken before");
@@ -111,8 +107,7 @@ fn fenced_log_is_trimmed_by_its_owner_only() {
 
 #[test]
 fn retention_trims_by_itself() {
-    let cluster = Cluster::start(3);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(3);
     let client = cluster.client();
     let targets = cluster.targets();
     let set = |flag: &str, value: &str| {

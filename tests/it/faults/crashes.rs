@@ -65,8 +65,7 @@ struct Loaded {
 
 impl Loaded {
     fn start(nodes: usize, writers: usize) -> Loaded {
-        let cluster = Cluster::start(nodes);
-        cluster.wait_for_leader();
+        let cluster = Cluster::start_with_leader(nodes);
         let stop = Arc::new(AtomicBool::new(false));
         let writers =
             (0..writers).map(|name| start_writer(name, cluster.addresses(), stop.clone()));
@@ -185,8 +184,7 @@ fn a_single_node_killed_under_load_comes_back_with_everything() {
 
 #[test]
 fn a_node_that_is_asked_to_stop_leaves_little_to_replay() {
-    let mut cluster = Cluster::start(1);
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::start_with_leader(1);
     let client = cluster.client();
     let record = vec![7; 500_000];
     for _ in 0..20 {

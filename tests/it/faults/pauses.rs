@@ -61,8 +61,7 @@ fn queue_reads(
 
 #[test]
 fn a_leader_paused_beyond_its_lease_serves_nothing_stale() {
-    let cluster = Cluster::start(3);
-    cluster.wait_for_leader();
+    let cluster = Cluster::start_with_leader(3);
     let history = Arc::new(History::default());
     let stop = Arc::new(AtomicBool::new(false));
     let acknowledged = Arc::new(AtomicUsize::new(0));
