@@ -352,18 +352,13 @@ impl Cluster {
 
     /// As [`Cluster::formatted`], with these flags for `format` besides.
     pub(crate) fn formatted_with(count: usize, flags: &[&str]) -> Cluster {
-        let ports = free_ports(count).into_iter();
-        let places = ports.map(|port| (format!("127.0.0.1:{port}"), None));
-        Cluster::formatted_at_with(places.collect(), flags)
+        let places = (0..count).map(|_| (free_address(), None));
+        Cluster::blank_at_with(places.collect(), flags).founded()
     }
 
     /// Formats nodes with these addresses, each in a network namespace or in the test's own.
     pub(crate) fn formatted_at(places: Vec<(String, Option<String>)>) -> Cluster {
-        Cluster::formatted_at_with(places, &[])
-    }
-
-    fn formatted_at_with(places: Vec<(String, Option<String>)>, flags: &[&str]) -> Cluster {
-        Cluster::blank_at_with(places, flags).founded()
+        Cluster::blank_at(places).founded()
     }
 
     /// Founds the cluster; none of its nodes runs, before and afterwards.
@@ -381,8 +376,7 @@ impl Cluster {
 
     /// Formats `count` nodes; the cluster is not founded.
     pub(crate) fn blank(count: usize) -> Cluster {
-        let ports = free_ports(count).into_iter();
-        Cluster::blank_at_with(ports.map(|port| (format!("127.0.0.1:{port}"), None)).collect(), &[])
+        Cluster::blank_at((0..count).map(|_| (free_address(), None)).collect())
     }
 
     /// As [`Cluster::formatted_at`]; the cluster is not founded.
@@ -421,8 +415,7 @@ impl Cluster {
     /// Formats a node in each of these folders, with these flags for `format` besides, and founds
     /// their cluster; none runs.
     pub(crate) fn formatted_on(data: Vec<PathBuf>, flags: &[&str]) -> Cluster {
-        let ports = free_ports(data.len()).into_iter();
-        let places = ports.map(|port| (format!("127.0.0.1:{port}"), None));
+        let places = (0..data.len()).map(|_| (free_address(), None));
         Cluster::formatted_in(scratch_dir(), data, places.collect(), flags).founded()
     }
 

@@ -11,7 +11,7 @@ use loggos::base::limits::RECORD_BYTES_MAX;
 
 use crate::harness;
 use crate::harness::{
-    Cluster, assert_refused, format_node, free_ports, run, scratch_dir, wait_for,
+    Cluster, assert_refused, format_node, free_address, run, scratch_dir, wait_for,
 };
 
 fn text(path: &Path) -> &str {
@@ -112,8 +112,7 @@ fn a_damaged_identity_is_refused() {
 fn a_missing_promise_file_is_damage() {
     let dir = scratch_dir();
     let data = dir.path().join("data");
-    let port = free_ports(1)[0];
-    format_node(&data, "one", 1, &format!("1=127.0.0.1:{port}"));
+    format_node(&data, "one", 1, &format!("1={}", free_address()));
     fs::remove_file(data.join("group-0000/vote")).expect("format writes it");
     let words = [text(&data), "group-0000/vote", "missing"];
     assert_refused(&run(&["serve", "--data", text(&data)]), 6, &words);
@@ -143,8 +142,7 @@ fn too_few_open_files_are_named() {
 #[test]
 fn a_log_of_another_cluster_is_refused() {
     let dir = scratch_dir();
-    let port = free_ports(1)[0];
-    let members = format!("1=127.0.0.1:{port}");
+    let members = format!("1={}", free_address());
     let (mine, other) = (dir.path().join("mine"), dir.path().join("other"));
     format_node(&mine, "mine", 1, &members);
     format_node(&other, "other", 1, &members);
@@ -263,8 +261,7 @@ fn an_oversized_record_is_refused_and_the_connection_stays() {
 
 #[test]
 fn an_unreachable_target_is_named() {
-    let port = free_ports(1)[0];
-    let target = format!("127.0.0.1:{port}");
+    let target = free_address();
     // Each waits for its default timeout, so they run side by side.
     let commands = [&["tail"][..], &["status"], &["read", "--from", "0"], &["bench"]];
     let waiting = commands.map(|command| {

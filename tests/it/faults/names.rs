@@ -9,7 +9,7 @@ use loggos_client::blocking::Client;
 
 use crate::harness;
 use crate::harness::netns::Network;
-use crate::harness::{Cluster, wait_for};
+use crate::harness::{Cluster, free_address, wait_for};
 
 const PORT: u16 = 7400;
 
@@ -52,13 +52,7 @@ fn wait_until_whole(addresses: &[String]) {
 
 #[test]
 fn cluster_goes_on_when_two_nodes_move() {
-    let network = match Network::new(3) {
-        Ok(network) => network,
-        Err(why) => {
-            harness::skip(&format!("this host permits no network namespaces here ({why})"));
-            return;
-        }
-    };
+    let Some(network) = Network::new(3) else { return };
     let mut cluster: Cluster = network.formatted_by_names();
     let mut addresses: Vec<String> = (0..3).map(|index| network.first_address(index)).collect();
     let mut published: Vec<Option<String>> = addresses.iter().cloned().map(Some).collect();
@@ -112,8 +106,7 @@ fn unknown_names_stop_no_start() {
         ("node-2.loggos.invalid:7400".to_owned(), None),
         ("node-3.loggos.invalid:7400".to_owned(), None),
     ]);
-    let port = harness::free_ports(1)[0];
-    let listen = format!("127.0.0.1:{port}");
+    let listen = free_address();
     cluster.start_node_with(0, &["--listen", &listen]);
     wait_for("it listens", || std::net::TcpStream::connect(&listen).ok());
     // Whatever it says to a client before its cluster is founded: it is there.

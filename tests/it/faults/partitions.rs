@@ -20,13 +20,7 @@ const APPENDS: usize = 200;
 
 #[test]
 fn a_leader_cut_off_from_the_others_serves_nothing_stale() {
-    let network = match Network::new(3) {
-        Ok(network) => network,
-        Err(why) => {
-            harness::skip(&format!("this host permits no network namespaces here ({why})"));
-            return;
-        }
-    };
+    let Some(network) = Network::new(3) else { return };
     let cluster = network.start_cluster();
     cluster.wait_for_leader();
     let history = Arc::new(History::default());

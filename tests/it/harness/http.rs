@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
-use super::{Cluster, TEST_TIMEOUT, free_ports, secure, wait_for};
+use super::{Cluster, TEST_TIMEOUT, free_address, secure, wait_for};
 
 /// A reply whose body has not been read.
 pub(crate) struct Head {
@@ -115,8 +115,7 @@ pub(crate) fn send(address: &str, request: &str, body: &Value) -> Reply {
 /// Three nodes, and where each serves HTTP.
 pub(crate) fn start_cluster() -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::formatted(3);
-    let ports = free_ports(3).into_iter();
-    let http: Vec<String> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
+    let http: Vec<String> = (0..3).map(|_| free_address()).collect();
     for (index, address) in http.iter().enumerate() {
         cluster.start_node_with(index, &["--http", address]);
     }
@@ -138,8 +137,7 @@ impl Gateways {
     pub(crate) fn start(flags: &[&str]) -> Gateways {
         secure::choose(None);
         let mut cluster = Cluster::formatted(1);
-        let ports = free_ports(2);
-        let [http, etcd] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
+        let (http, etcd) = (free_address(), free_address());
         cluster.start_node_with(0, &[&["--http", &http, "--etcd", &etcd], flags].concat());
         wait_until_ready(&http);
         wait_for("etcd's gateway is ready", || {

@@ -39,11 +39,8 @@ fn ip(args: &[&str]) -> Result<(), String> {
 }
 
 impl Network {
-    /// A network for `count` nodes.
-    ///
-    /// # Errors
-    /// Why this host permits none.
-    pub(crate) fn new(count: usize) -> Result<Network, String> {
+    /// A network for `count` nodes. If this host permits none, reports the test as skipped.
+    pub(crate) fn new(count: usize) -> Option<Network> {
         // Several tests of one process may have a network at the same time.
         static MADE: AtomicU32 = AtomicU32::new(0);
         let id = std::process::id() * 4 + MADE.fetch_add(1, Ordering::Relaxed) % 4;
@@ -53,7 +50,8 @@ impl Network {
             namespaces: Vec::new(),
             subnet: format!("10.{}.{}", 213 + id / 250 % 16, id % 250),
         };
-        network.build(count)
+        let skip = |why| super::skip(&format!("this host permits no network namespaces ({why})"));
+        network.build(count).map_err(skip).ok()
     }
 
     /// On an error what is there is dropped.
