@@ -9,6 +9,10 @@ from rounds import Figures, Round
 
 FIGURES = "tools/figures/target/release/figures"
 PHASES = "--duration 1.5 --warmup 0.3"
+# As much as an idle node preallocates. A group with fewer than two spare segments of 64 MiB fills
+# new ones with zeros during the run, which slows every flush.
+SPACE = "1G"
+SPACE_LIGHT = "256M"
 
 # Nodes, record size and appends in flight.
 SIZES = [1, 3, 5, 7]
@@ -30,7 +34,7 @@ def bench(current: Round, loads: dict[str, str]) -> Figures:
     """Runs each load on a new cluster. Every other round reverses the order."""
     for name, flags in list(loads.items())[:: (-1) ** current.number]:
         # Preallocating takes longer than the run, so light loads get no more than they need.
-        space = "64M" if "--connections 1 " in flags else "512M"
+        space = SPACE_LIGHT if "--connections 1 " in flags else SPACE
         line = f"bench --json {PHASES} --preallocate-bytes {space} --data {current.scratch} {flags}"
         [report] = current.json_lines(f"{current.loggos} {line}")
         appends, resources = report["appends"], report["resources"]
@@ -74,7 +78,7 @@ def figures(current: Round, line: str) -> str:
 
 
 def peers(current: Round) -> Figures:
-    flags = f"{PHASES} --no-floor --preallocate-bytes 512M --out {current.scratch}"
+    flags = f"{PHASES} --no-floor --preallocate-bytes {SPACE} --out {current.scratch}"
     current.run(figures(current, f"peers --only etcd-batched,nats,nats-sync-always {flags}"))
     rates = {
         (run["system"], run["name"], run["repeat"]): run["report"]["appends"]["per_s"]
