@@ -89,7 +89,8 @@ class Session:
                 file.rename(self.folder / f"{subject}-{number:02}.json")
 
     def publish(self, results: Path, subjects: Iterable[str]) -> None:
-        (results / "build.json").write_text(json.dumps(self.build, indent=1) + "\n")
+        # Without this file, an interrupted update cannot pass for the results of one build.
+        (results / "build.json").unlink(missing_ok=True)
         for subject in subjects:
             rounds = [json.loads(file.read_text()) for file in self.files(subject)]
             series: Series = defaultdict(list)
@@ -100,3 +101,4 @@ class Session:
             (results / subject / "figures.json").write_text(f"{{\n{lines}\n}}\n")
             raw = json.dumps([of["raw"] for of in rounds]).encode()
             (results / subject / "raw.json.gz").write_bytes(gzip.compress(raw, mtime=0))
+        (results / "build.json").write_text(json.dumps(self.build, indent=1) + "\n")

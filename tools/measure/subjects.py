@@ -4,6 +4,7 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from statistics import mean
+from typing import Any
 
 from rounds import Figures, Round
 
@@ -30,6 +31,14 @@ OPTIONS = {
 }
 
 
+def check_complete(name: str, report: dict[str, Any]) -> None:
+    appends = report["appends"]
+    if report.get("interrupted"):
+        sys.exit(f"{name} was interrupted")
+    if appends["failed"] or appends["unknown"] or not appends["ok"]:
+        sys.exit(f"appends of {name} were not acknowledged: {appends}")
+
+
 def bench(current: Round, loads: dict[str, str]) -> Figures:
     """Runs each load on a new cluster. Every other round reverses the order."""
     for name, flags in list(loads.items())[:: (-1) ** current.number]:
@@ -38,8 +47,7 @@ def bench(current: Round, loads: dict[str, str]) -> Figures:
         line = f"bench --json {PHASES} --preallocate-bytes {space} --data {current.scratch} {flags}"
         [report] = current.json_lines(f"{current.loggos} {line}")
         appends, resources = report["appends"], report["resources"]
-        if appends["failed"] or appends["unknown"]:
-            sys.exit(f"appends of `loggos {line}` were not acknowledged: {appends}")
+        check_complete(f"`loggos {line}`", report)
         for warning in report["warnings"]:
             print(f"  {name}: {warning}")
         yield f"{name}: appends/s", appends["per_s"]
@@ -80,10 +88,10 @@ def figures(current: Round, line: str) -> str:
 def peers(current: Round) -> Figures:
     flags = f"{PHASES} --no-floor --preallocate-bytes {SPACE} --out {current.scratch}"
     current.run(figures(current, f"peers --only etcd-batched,nats,nats-sync-always {flags}"))
-    rates = {
-        (run["system"], run["name"], run["repeat"]): run["report"]["appends"]["per_s"]
-        for run in current.files("*/raw/*.json")
-    }
+    rates = {}
+    for run in current.files("*/raw/*.json"):
+        check_complete(f"{run['system']} at {run['name']}", run["report"])
+        rates[run["system"], run["name"], run["repeat"]] = run["report"]["appends"]["per_s"]
     for (system, load, turn), rate in rates.items():
         if system != "loggos":
             yield f"{system}: {load}", rate
@@ -99,7 +107,12 @@ def keys(current: Round) -> Figures:
 def failover(current: Round) -> Figures:
     current.run(figures(current, f"failover --kills 20 --out {current.scratch}"))
     [report] = current.files("*/raw/failover.json")
-    return [("pause ms", kill["gap_ms"]) for kill in report["sizes"][0]["kills"]]
+    for kill in report["sizes"][0]["kills"]:
+        # A pause that never ends lies between no two acknowledgements, so it would look short.
+        # The kill comes early in a load of 4 s.
+        if kill["acknowledged"] < 2 * report["rate_per_s"]:
+            sys.exit(f"most appends were not acknowledged after the leader was killed: {kill}")
+        yield "pause ms", kill["gap_ms"]
 
 
 def kafka(current: Round) -> Figures:
