@@ -11,6 +11,7 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -68,8 +69,27 @@ class Session:
         self.build = {"commit": commit, "date": time.strftime("%F"), "host": report["host"]}
         self.folder = Path("target/measure", commit)
         self.folder.mkdir(parents=True, exist_ok=True)
+        self.check_conditions(Path(loggos), report["host"])
         # The rounds use a copy, so that a build in the meantime does not change them.
         self.loggos = Path(shutil.copy(loggos, self.folder / "loggos"))
+
+    def check_conditions(self, loggos: Path, host: dict[str, Any]) -> None:
+        """Builds with other features, profiles or uncommitted changes report the same commit."""
+        now = {
+            "binary": sha256(loggos.read_bytes()).hexdigest(),
+            "subjects.py": sha256(Path(__file__).with_name("subjects.py").read_bytes()).hexdigest(),
+            # The usable memory can change with a reboot.
+            "machine": host | {"memory_bytes": None},
+        }
+        file = self.folder / "conditions.json"
+        if not self.files("*"):
+            file.write_text(json.dumps(now))
+        before = json.loads(file.read_text()) if file.exists() else {}
+        if changed := [name for name, value in now.items() if before.get(name) != value]:
+            sys.exit(
+                f"the rounds in {self.folder} were measured with a different {' and '.join(changed)}; "
+                "undo the change to resume, or delete that folder to start again"
+            )
 
     def files(self, subject: str) -> list[Path]:
         return sorted(self.folder.glob(f"{subject}-*.json"))
