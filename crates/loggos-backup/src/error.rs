@@ -23,7 +23,10 @@ pub enum BackupError {
     NoPoint,
     #[error("the cluster has been used, see {0}: restore to a new one")]
     Used(String),
-    #[error("the cluster has been used by a restore that is unfinished: finish it with --resume")]
+    #[error(
+        "the cluster has been used by a restore that is unfinished: finish it with --resume \
+         and the same flags, or restore to a new cluster"
+    )]
     Unfinished,
     #[error("the unfinished restore drops all retentions: add --resume and --without-retention")]
     BegunWithoutRetention,
@@ -76,7 +79,10 @@ pub enum BackupError {
          {0:?} was trimmed by hand"
     )]
     CatalogUnreadable(&'static str),
-    #[error("an earlier attempt's retention has trimmed the log {0:?}: restore to a new cluster")]
+    #[error(
+        "the log {0:?} lacks its first records, because an earlier attempt has used another point \
+         or applied a retention: restore to a new cluster"
+    )]
     AlreadyTrimmed(String),
     /// The store cannot copy the tier's objects. Reading through the nodes may still work.
     #[error("{0}")]

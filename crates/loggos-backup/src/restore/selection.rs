@@ -78,6 +78,10 @@ impl<'a> Selection<'a> {
             };
             incomplete.extend(has_gap.then_some(later.name.as_str()));
         }
+        let last = BTreeSet::from_iter(points[points.len() - 1].logs.iter().map(|log| log.log));
+        let deleted =
+            base.iter().flat_map(|point| &point.logs).filter(|log| !last.contains(&log.log));
+        incomplete.extend(deleted.map(|log| log.name.as_str()).filter(|name| !is_internal(name)));
         let saved = base.iter().flat_map(|point| &point.key_spaces);
         let mut key_spaces: BTreeMap<_, _> =
             saved.map(|space| (space.name.clone(), space.clone())).collect();
@@ -158,7 +162,7 @@ impl<'a> Selection<'a> {
             };
             lines.push(format!(
                 "these logs may lack records of the target time, because they were trimmed or \
-                 replaced between two points: {names}{more}; --point {} has their later records",
+                 deleted between two points: {names}{more}; --point {} has any later records",
                 self.last_point().number
             ));
         }

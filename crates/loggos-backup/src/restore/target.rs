@@ -47,6 +47,33 @@ fn can_keep_timestamps(client: &Client) -> Result<bool, BackupError> {
     Ok(true)
 }
 
+/// The logs that begin later in the cluster than in the plan. Gateways trim their own logs.
+fn trimmed<'a>(
+    planned: &'a [LogStatus],
+    found: &'a BTreeMap<u32, LogStatus>,
+) -> impl Iterator<Item = &'a LogStatus> {
+    let ordinary = planned.iter().filter(|log| !is_internal(&log.name));
+    ordinary.filter_map(|log| found.get(&log.log).filter(|now| now.first > log.first))
+}
+
+/// Fails if a log lacks its first records, and has no retention that would explain it.
+fn check_untrimmed(
+    planned: &[LogStatus],
+    found: &BTreeMap<u32, LogStatus>,
+) -> Result<(), BackupError> {
+    let unexplained = trimmed(planned, found).find(|log| log.retention.is_unlimited());
+    unexplained.map_or(Ok(()), |log| Err(BackupError::AlreadyTrimmed(log.name.clone())))
+}
+
+fn warn_of_trimmed(planned: &[LogStatus], found: &BTreeMap<u32, LogStatus>) {
+    for LogStatus { name, first, .. } in trimmed(planned, found) {
+        tracing::warn!(
+            "the log {name:?} lacks the saved records below position {first}: they were trimmed \
+             after a restore, or that restore was from a later point"
+        );
+    }
+}
+
 /// A cluster that may be restored to.
 pub struct RestoreTarget {
     client: Client,
@@ -120,6 +147,8 @@ impl RestoreTarget {
             }
             made => made?,
         };
+        check_untrimmed(logs, &made)?;
+        warn_of_trimmed(logs, &made);
         let id_of = |log: u32| LogId(made[&log].log);
         for log in logs.iter().filter(|log| log.first > 0) {
             self.push_plain(CommandKind::StartAt, id_of(log.log), &log.first.to_le_bytes())?;
@@ -151,7 +180,8 @@ impl RestoreTarget {
         let catalogs = self.client.block_on(async |to| Catalogs::read(to, logs).await)?;
         let unreadable = catalogs.unreadable;
         self.apply_retentions(plan, logs, &written, catalogs)?;
-        self.check_untrimmed(logs)?;
+        // The flush waits for any trims that the leader has already proposed.
+        check_untrimmed(logs, &self.flush_and_find(logs, BackupError::Differs)?)?;
         if unreadable.is_none() && logs.iter().any(|log| log.name == KAFKA_CATALOG) {
             let rewind = || self.client.block_on(async |to| rewind_offsets(to).await);
             let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
@@ -195,18 +225,6 @@ impl RestoreTarget {
         self.client.block_on(async |_| catalogs.raise(&to_keep).await)
     }
 
-    /// Fails if an earlier attempt's retention has trimmed a log that now has none. The flush
-    /// waits for trims that the leader has already proposed.
-    fn check_untrimmed(&mut self, logs: &[LogStatus]) -> Result<(), BackupError> {
-        let found = self.flush_and_find(logs, BackupError::Differs)?;
-        let is_trimmed = |log: &&LogStatus| {
-            let now = &found[&log.log];
-            now.retention.is_unlimited() && now.first > log.first && !is_internal(&log.name)
-        };
-        let trimmed = logs.iter().find(is_trimmed);
-        trimmed.map_or(Ok(()), |log| Err(BackupError::AlreadyTrimmed(log.name.clone())))
-    }
-
     /// Succeeds if an earlier run has restored the plan.
     fn compare(
         mut self,
@@ -229,6 +247,10 @@ impl RestoreTarget {
                 return Err(BackupError::RetentionDiffers(log.name.clone()));
             }
         }
+        if plan.drops_retention {
+            check_untrimmed(&contents.logs, &found)?;
+        }
+        warn_of_trimmed(&contents.logs, &found);
         self.check_tokens(plan.access_tokens, BackupError::TokenMissing)?;
         // No log lacks a record, so this only checks them.
         self.write_records(plan, contents, &found, on_read)?;

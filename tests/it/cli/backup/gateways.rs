@@ -69,6 +69,22 @@ fn restore_that_began_without_retention_is_only_resumed_without_it() {
 }
 
 #[test]
+fn restore_is_not_resumed_from_a_point_before_a_trim() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    let (set, log) = (folder(&source), create(&source.client(), "last"));
+    log.set_retention(Retention { age_s: Some(3600), ..Retention::default() }).unwrap();
+    log.append(&["x", "y"]).unwrap();
+    backup(&source, &set);
+    log.trim(Position(1), None).unwrap();
+    backup(&source, &set);
+    create(&target.client(), "last").fence(FenceToken(1)).unwrap();
+    create(&target.client(), MARKER);
+    assert_eq!(restore(&target, &set, &["--resume"]), Some(4));
+    let resumed = command(&target, &["restore", "--from", &set, "--resume", "--point", "1"]);
+    assert!(messages(&resumed, 4).contains("lacks its first records"));
+}
+
+#[test]
 fn restore_notices_a_foreign_record_in_a_catalog_of_the_right_length() {
     let (source, target) = (Cluster::start(1), Cluster::start(1));
     let set = folder(&source);
