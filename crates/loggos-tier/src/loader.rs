@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{RemoteHandle, Shared};
+use loggos_base::LogId;
 use loggos_base::limits::{KIB, MIB};
 use loggos_io::tier::{ObjectId, RecordBlock, TierError, TierErrorKind};
 
@@ -24,10 +25,9 @@ use crate::store::Pending;
 
 /// Adjacent blocks are fetched together, up to this size.
 const REQUEST_BYTES_MAX: u64 = 8 * MIB as u64;
-/// A verification fetches small blocks with their neighbours, which belong to the next logs. It
-/// divides an object into windows of this size, which cost hardly more to fetch than one block.
-const WINDOW_BYTES: u32 = 128 * KIB as u32;
-const SMALL_BLOCK_BYTES_MAX: u32 = WINDOW_BYTES / 4;
+/// Small blocks may be fetched with their neighbours, which belong to other logs. For that, an
+/// object is divided into windows of this size, which cost hardly more to fetch than one block.
+const WINDOW_BYTES_MAX: usize = 128 * KIB;
 
 pub(crate) type Download<T> = Shared<RemoteHandle<Result<T, TierError>>>;
 /// Tasks for the worker to start.
@@ -39,8 +39,13 @@ pub(crate) struct Loader {
     /// Pages are cached separately from blocks, so that a scan does not evict the manifest.
     pages: RefCell<Cache<Download<Rc<[Entry]>>>>,
     blocks: RefCell<Cache<Download<Arc<RecordBlock>>>>,
-    /// Raw windows of objects, used only by verification.
+    /// Raw windows of objects.
     windows: RefCell<Cache<Download<Bytes>>>,
+    /// The distance between windows. It is shorter in a small cache, so that several of them fit.
+    window_bytes: u32,
+    /// The windows in which only one log has been read lately, with that log. It has as many
+    /// entries as `windows`, so reads that are too scattered for that cache fetch few windows.
+    visited: RefCell<Cache<LogId>>,
     /// The blocks that one step of a verification was still waiting for at its deadline.
     unverified: RefCell<Vec<(Entry, Download<Arc<RecordBlock>>)>>,
 }
@@ -93,6 +98,8 @@ impl Loader {
             pages,
             blocks,
             windows,
+            window_bytes: (cache_bytes / 32).clamp(1, WINDOW_BYTES_MAX) as u32,
+            visited: RefCell::new(Cache::new(cache_bytes / 8)),
             unverified: RefCell::default(),
         }
     }
@@ -168,18 +175,50 @@ impl Loader {
         if let Some(index) = unverified.iter().position(|(kept, _)| kept.at == entry.at) {
             return unverified.swap_remove(index).1;
         }
-        let Location { object, offset, size, .. } = entry.at;
-        if size > SMALL_BLOCK_BYTES_MAX {
-            return self.fetch(&[entry]).remove(0);
+        match self.window_of(entry.at) {
+            Some(window) => self.decode(entry, window.offset, self.window(window)),
+            None => self.fetch(&[entry]).remove(0),
         }
-        let (offset, size) = (offset - offset % WINDOW_BYTES, WINDOW_BYTES + SMALL_BLOCK_BYTES_MAX);
-        let window = Location { object, offset, size, decoded_size: size };
-        let request =
-            usable_or_start(&self.windows, window, || self.request(object, window.bytes()));
-        self.decode(entry, offset, request)
     }
 
-    /// Starts a download for each block, bypassing the cache.
+    /// The window that contains this chunk, if the chunk is small enough for their overlap.
+    fn window_of(&self, Location { object, offset, size, .. }: Location) -> Option<Location> {
+        let overlap = self.window_bytes / 4;
+        let (offset, bytes) = (offset - offset % self.window_bytes, self.window_bytes + overlap);
+        (size <= overlap).then_some(Location { object, offset, size: bytes, decoded_size: bytes })
+    }
+
+    fn window(&self, at: Location) -> Download<Bytes> {
+        usable_or_start(&self.windows, at, || self.request(at.object, at.bytes()))
+    }
+
+    /// Takes a small block from its window, once a second log is read there. A backup of many logs
+    /// then shares its requests, and the reader of a single log downloads only its own blocks.
+    fn fetch_shared(&self, entry: Entry) -> Option<Download<Arc<RecordBlock>>> {
+        let (window, log, mut visited) =
+            (self.window_of(entry.at)?, entry.start.0, self.visited.borrow_mut());
+        if !self.windows.borrow().contains(&window)
+            && visited.remove(&window).is_none_or(|visitor| visitor == log)
+        {
+            visited.insert(window, log, false);
+            return None;
+        }
+        let (shared, objects, at) = (self.window(window), self.objects.clone(), entry.at);
+        Some(self.spawn(async move {
+            let content = match open_chunk(at, window.offset, &shared.await?) {
+                // A slice would keep the whole window in memory.
+                Ok(content) => Ok(Bytes::copy_from_slice(&content)),
+                // The object may have been repaired since its window was cached.
+                Err(_) => {
+                    open_chunk(at, at.offset, &download(&objects, at.object, at.bytes()).await?)
+                }
+            };
+            let block = content.and_then(|content| decode_block(&entry, &content));
+            block.map(Arc::new).map_err(|flaw| objects.damaged(at.object, flaw))
+        }))
+    }
+
+    /// Starts a download for each block, bypassing the cache of blocks.
     fn fetch(&self, entries: &[Entry]) -> Vec<Download<Arc<RecordBlock>>> {
         let shares_request = |one: &Entry, next: &Entry| {
             let (before, after) = (one.at.bytes(), next.at.bytes());
@@ -188,6 +227,12 @@ impl Loader {
         };
         let mut downloads = Vec::new();
         for adjacent in entries.chunk_by(shares_request) {
+            if let [single] = adjacent
+                && let Some(download) = self.fetch_shared(*single)
+            {
+                downloads.push(download);
+                continue;
+            }
             let (first, last) = (adjacent[0].at, adjacent[adjacent.len() - 1].at);
             let request = self.request(first.object, first.bytes().start..last.bytes().end);
             let decode = |entry: &Entry| self.decode(*entry, first.offset, request.clone());

@@ -153,6 +153,22 @@ fn the_verifications_of_small_logs_share_requests() {
 }
 
 #[test]
+fn reads_share_requests_only_if_they_are_of_several_logs() {
+    let (tier, logs) = (&mut Fixture::new(TierLimits::default()), Vec::from_iter(0..2000));
+    (0..3).for_each(|_| tier.upload(&logs, true).unwrap());
+    tier.restart();
+    let single = &mut tier.copy();
+    tier.read_all().unwrap();
+    let requests = tier.worker.counters().gets;
+    assert!(requests < 60, "{requests} requests for 6,000 blocks");
+
+    single.logs.retain(|log, _| *log == 7);
+    single.read_all().unwrap();
+    let bytes = single.worker.counters().downloaded_bytes;
+    assert!(bytes < 30_000, "{bytes} bytes for three blocks");
+}
+
+#[test]
 fn a_silent_store_and_a_bad_write_are_errors() {
     let tier = &mut Fixture::new(tiny());
     tier.upload(&[0], true).unwrap();
