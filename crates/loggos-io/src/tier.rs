@@ -16,7 +16,8 @@ use loggos_protocol::tier::{TierCounters, Verified};
 
 pub use lineage::{HeadInfo, Lineage, Origin, WriterId};
 pub use upkeep::{
-    CopiedLog, Inventory, ManifestChange, NewHead, StoreState, StoredLog, Upload, UploadRound,
+    CopiedLog, Inventory, ManifestChange, NewHead, StoreState, StoredLog, Upload, UploadReport,
+    UploadRound,
 };
 
 /// Runs jobs outside the group's thread. Every job completes exactly once, in any order, and its
@@ -80,7 +81,12 @@ pub enum TierTask {
         is_dry_run: bool,
     },
     /// Finds unreferenced objects without deleting them. Ends in [`TierOutput::Inventory`].
-    FindGarbage(Arc<TierView>, WriterId),
+    FindGarbage {
+        view: Arc<TierView>,
+        writer: WriterId,
+        /// Whether to read the whole manifest again, which finds any damage in it.
+        clears_cache: bool,
+    },
     Delete(Vec<ObjectId>, WriterId),
 }
 
@@ -99,7 +105,7 @@ pub enum TierOutput {
     Done,
     /// The new root of the manifest. Every object that it adds has been verified by reading it
     /// back.
-    Uploaded(Bytes, StoreState),
+    Uploaded(Bytes, StoreState, UploadReport),
     Inspected(StoreState),
     /// The versions in the store that are newer than the view's manifest.
     TakenOver(RangeInclusive<u64>),
@@ -133,8 +139,13 @@ pub struct TierView {
 impl TierView {
     /// Whether any tiered record of `log` below `end` is retained.
     pub fn retains(&self, log: LogId, end: Position) -> bool {
+        self.first(log).is_some_and(|first| first < end)
+    }
+
+    /// The first retained position of `log`, if the log has tiered records.
+    pub fn first(&self, log: LogId) -> Option<Position> {
         let found = self.firsts.binary_search_by_key(&log, |(log, _)| *log);
-        found.is_ok_and(|at| self.firsts[at].1 < end)
+        found.ok().map(|at| self.firsts[at].1)
     }
 }
 

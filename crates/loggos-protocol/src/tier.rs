@@ -257,6 +257,12 @@ pub struct TierProgress {
     pub local_bytes: u64,
     /// The uncompressed size of the retained records in the tier.
     pub tiered_bytes: u64,
+    /// The size of all of the group's objects, including garbage. `None` until this leader has
+    /// listed the store.
+    pub stored_bytes: Option<u64>,
+    /// The part of `stored_bytes` that deleted records take in objects that are still in use, as of
+    /// the last listing.
+    pub dead_bytes: Option<u64>,
     /// The time since uploads were last fully caught up, in milliseconds.
     pub lag_ms: u64,
     /// The rate to which appends are limited, because uploads are behind.

@@ -3,7 +3,7 @@
 
 mod newer;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use crate::format::entry::Entry;
 use crate::format::head::decode_copies;
 use crate::format::object::{open_chunk, read_footer};
 use crate::heads::{is_fork_marked, read_attachment, read_newest_usable};
-use crate::manifest::Root;
+use crate::manifest::{Root, Summaries};
 use crate::objects::{Objects, is_gap, reread};
 use crate::rebuild;
 use crate::store::Store;
@@ -140,11 +140,11 @@ pub async fn find_record_objects(
     view: &TierView,
 ) -> Result<Vec<ObjectId>, TierError> {
     let objects = Objects { store, url: url.to_owned(), group, counters: Rc::default() };
-    let mut referenced = BTreeSet::new();
+    let mut referenced = BTreeMap::new();
     for top in Root::decode(&view.root)?.0 {
-        top.add_references(&objects, view, &mut referenced).await?;
+        top.add_references(&objects, view, &Summaries::default(), &mut referenced).await?;
     }
-    Ok(referenced.into_iter().filter(|object| object.part > 0 && !is_gap(*object)).collect())
+    Ok(referenced.into_keys().filter(|object| object.part > 0 && !is_gap(*object)).collect())
 }
 
 /// Verifies an object of records, and returns its blocks by log and position.

@@ -17,7 +17,7 @@
 //! objects that both histories share.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join3;
 use futures_util::{StreamExt, stream};
@@ -25,7 +25,7 @@ use loggos_base::ClusterId;
 use loggos_io::tier::{Inventory, ObjectId, Origin, TierError, TierErrorKind, TierView, WriterId};
 
 use crate::heads::{self, Heads};
-use crate::manifest::Root;
+use crate::manifest::{Root, Summaries};
 use crate::objects::{Objects, is_gap, reread};
 use crate::owner;
 
@@ -36,9 +36,19 @@ const DELETES_PER_CHECK: usize = 256;
 /// The most referenced objects that are probed directly because the listing lacks them.
 const PROBES_MAX: usize = 8;
 
-/// The versions and nonces of the uploads that a committed manifest has referred to. This is the
-/// only evidence for objects whose writer the log does not record.
-pub(crate) type CommittedUploads = RefCell<BTreeSet<(u64, u64)>>;
+/// The knowledge that a worker keeps from one search to the next.
+pub(crate) struct SearchMemory {
+    /// The versions and nonces of the uploads that a committed manifest has referred to. This is
+    /// the only evidence for objects whose writer the log does not record.
+    committed: RefCell<BTreeSet<(u64, u64)>>,
+    pub summaries: Summaries,
+}
+
+impl SearchMemory {
+    pub(crate) fn new(summary_bytes_max: usize) -> SearchMemory {
+        SearchMemory { committed: RefCell::default(), summaries: Summaries::new(summary_bytes_max) }
+    }
+}
 
 /// Finds garbage, unknown and lost objects. `writer` identifies this process. Fails if a needed
 /// index cannot be read, because the objects that it refers to would look unused.
@@ -46,18 +56,28 @@ pub(crate) async fn find(
     objects: &Objects,
     view: &TierView,
     writer: WriterId,
-    committed: &CommittedUploads,
+    SearchMemory { committed, summaries }: &SearchMemory,
 ) -> Result<Inventory, TierError> {
     let (root, mut pruned) = (Root::decode(&view.root)?, Root(Vec::new()));
-    let mut referenced = BTreeSet::new();
+    let (sizes, mut usages) = (objects.sizes().await?, BTreeMap::new());
+    summaries.retain(|index| sizes.contains_key(index));
+    summaries.expire_one();
     for top in &root.0 {
-        let has_records = top.add_references(objects, view, &mut referenced).await?;
+        let has_records = top.add_references(objects, view, summaries, &mut usages).await?;
         pruned.0.extend(has_records.then_some(top));
     }
-    let listed = BTreeSet::from_iter(objects.list().await?);
+    summaries.retain(|index| usages.contains_key(index));
+    let referenced = BTreeSet::from_iter(usages.keys().copied());
+    let listed = BTreeSet::from_iter(sizes.keys().copied());
     let unlisted = Vec::from_iter(referenced.difference(&listed).filter(|of| of.part > 0).copied());
     let mut found =
         Inventory { loss: find_loss(objects, &unlisted).await?, ..Inventory::default() };
+    let heads = objects.list_folder(&objects.heads_folder()).await?;
+    found.stored_bytes = sizes.values().chain(heads.iter().map(|(_, size)| size)).sum();
+    found.object_count = sizes.len();
+    for (object, usage) in usages.iter().filter(|(object, _)| object.part > 0) {
+        found.dead_bytes += sizes.get(object).map_or(0, |size| usage.dead_bytes(*size));
+    }
 
     let upload = |object: &ObjectId| (object.version, object.nonce);
     let mut committed = committed.borrow_mut();

@@ -58,9 +58,9 @@ fn mark_name(objects: &Objects) -> String {
 async fn list(objects: &Objects) -> Result<(Vec<ObjectId>, bool), TierError> {
     let names = objects.list_folder(&objects.heads_folder()).await?;
     let parse = |name: &String| ObjectId::parse(name).filter(|object| file_name(*object) == *name);
-    let mut listed = Vec::from_iter(names.iter().filter_map(parse));
+    let mut listed = Vec::from_iter(names.iter().filter_map(|(name, _)| parse(name)));
     listed.sort_unstable();
-    Ok((listed, names.iter().any(|name| name == FORK_MARK)))
+    Ok((listed, names.iter().any(|(name, _)| name == FORK_MARK)))
 }
 
 fn head_numbers(listed: &[ObjectId]) -> impl DoubleEndedIterator<Item = u64> {

@@ -15,7 +15,8 @@ pub struct TierLimits {
     pub merged_entries_max: usize,
     /// A longer list of logs is stored beside its head instead of inside it.
     pub inline_logs_bytes_max: usize,
-    /// The memory limit for decoded blocks and pages, including those being fetched.
+    /// The memory limit for decoded blocks and pages, including those being fetched, and for the
+    /// summaries of indexes.
     pub cache_bytes: usize,
     /// How far a scan reads ahead.
     pub read_ahead_bytes: usize,
@@ -25,6 +26,13 @@ pub struct TierLimits {
     /// How often an upload repeats a failed request, and the pause before the first repetition.
     pub retries_max: u32,
     pub retry_pause: Duration,
+}
+
+impl TierLimits {
+    /// The part of the cache that holds the summaries of indexes.
+    pub(crate) fn summary_bytes(&self) -> usize {
+        self.cache_bytes / 8
+    }
 }
 
 impl Default for TierLimits {

@@ -12,7 +12,9 @@
 //! Trims rewrite nothing. An entry whose records are trimmed is never followed, and the next merge
 //! drops it. Its object may be gone before that.
 
-use std::collections::BTreeSet;
+mod summary;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -23,6 +25,7 @@ use crate::format::entry::{Entry, Location, decode_page};
 use crate::format::object::{ObjectWriter, open_chunk, read_footer};
 use crate::limits::TierLimits;
 use crate::objects::{Objects, reread};
+pub(crate) use summary::{Summaries, Usage};
 
 /// No merge reaches this level, so such an index stays in the root until its records are trimmed.
 const UNMERGED_LEVEL: u64 = 100;
@@ -47,22 +50,27 @@ impl TopIndex {
         &self,
         objects: &Objects,
         view: &TierView,
-        referenced: &mut BTreeSet<ObjectId>,
+        summaries: &Summaries,
+        referenced: &mut BTreeMap<ObjectId, Usage>,
     ) -> Result<bool, TierError> {
-        referenced.insert(self.footer.at.object);
+        referenced.insert(self.footer.at.object, Usage::default());
         if !self.may_have_retained(view) {
             return Ok(false);
         }
         let (mut unread, mut has_records) = (vec![self.footer.at.object], false);
         while let Some(index) = unread.pop() {
-            Index::load(objects, index).await?.visit_retained(view, |_, entries| {
-                for entry in entries {
-                    has_records = true;
-                    if referenced.insert(entry.at.object) && entry.at.is_page() {
-                        unread.push(entry.at.object);
-                    }
+            let summary = summaries.get(objects, view, index).await?;
+            has_records |= !summary.records.is_empty() || !summary.indexes.is_empty();
+            for older in &summary.indexes {
+                if referenced.insert(*older, Usage::default()).is_none() {
+                    unread.push(*older);
                 }
-            })?;
+            }
+            // A merge may copy some of an object's entries, but one index always has all of them.
+            for (object, usage) in &summary.records {
+                let largest = referenced.entry(*object).or_default();
+                *largest = *usage.max(largest);
+            }
         }
         Ok(has_records)
     }

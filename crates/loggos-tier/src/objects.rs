@@ -2,6 +2,7 @@
 //! name the object.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::ops::Range;
@@ -152,15 +153,23 @@ impl Objects {
         }
     }
 
-    pub(crate) async fn list_folder(&self, folder: &str) -> Result<Vec<String>, TierError> {
+    pub(crate) async fn list_folder(&self, folder: &str) -> Result<Vec<(String, u64)>, TierError> {
         self.counters.borrow_mut().lists += 1;
         self.store.list(folder).await.map_err(|error| self.failed(folder, "listed", &error))
     }
 
     /// The group's indexes and objects of records.
     pub(crate) async fn list(&self) -> Result<Vec<ObjectId>, TierError> {
-        let names = self.list_folder(&folder(self.group)).await?;
-        Ok(names.iter().filter_map(|name| parse_object_name(name)).collect())
+        Ok(self.sizes().await?.into_keys().collect())
+    }
+
+    /// Like [`Objects::list`], with the size of each object.
+    pub(crate) async fn sizes(&self) -> Result<BTreeMap<ObjectId, u64>, TierError> {
+        let listed = self.list_folder(&folder(self.group)).await?;
+        Ok(listed
+            .iter()
+            .filter_map(|(name, size)| Some((parse_object_name(name)?, *size)))
+            .collect())
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<(), TierError> {

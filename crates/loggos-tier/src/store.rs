@@ -42,8 +42,9 @@ pub trait Store {
         })
     }
 
-    /// The last components of the names in `folder`. The list may lack recent objects.
-    fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<String>>>;
+    /// The last components of the names in `folder`, each with the size of its object. The list may
+    /// lack recent objects.
+    fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<(String, u64)>>>;
 
     /// A missing object may give [`io::ErrorKind::NotFound`].
     fn delete(&self, name: &str) -> Pending<'_, io::Result<()>>;

@@ -50,7 +50,11 @@ pub(crate) async fn upload(
         }
         error
     })?;
-    Ok(TierOutput::Uploaded(view.root.clone(), StoreState { is_full: true, ..state }))
+    Ok(TierOutput::Uploaded(
+        view.root.clone(),
+        StoreState { is_full: true, ..state },
+        writer.report(),
+    ))
 }
 
 async fn try_upload(
@@ -74,7 +78,7 @@ async fn try_upload(
     let Some(mut head) = head else {
         let (root, _) = next_root.await?;
         writer.check(|| owner::check(writer.objects, cluster)).await?;
-        return Ok(TierOutput::Uploaded(root, heads.state()));
+        return Ok(TierOutput::Uploaded(root, heads.state(), writer.report()));
     };
     let info = head.info;
     let prepared = async {
@@ -100,7 +104,7 @@ async fn try_upload(
         heads = writer.check(read_heads).await?;
     }
     let state = heads.advance(writer, &head, &view.lineage).await?;
-    Ok(TierOutput::Uploaded(head.root, state))
+    Ok(TierOutput::Uploaded(head.root, state, writer.report()))
 }
 
 /// Awaits the `next` head, and returns whether that took longer than the head interval. Meanwhile

@@ -31,7 +31,7 @@ pub struct Worker {
     /// Downloads and read-aheads, which may outlive their jobs.
     background: FuturesUnordered<Pending<'static, ()>>,
     spawned: Spawned,
-    committed: Rc<garbage::CommittedUploads>,
+    searches: Rc<garbage::SearchMemory>,
     /// Sends further rounds to the most recent upload.
     rounds: Option<mpsc::UnboundedSender<LaterRound>>,
 }
@@ -47,7 +47,7 @@ impl Worker {
             jobs: FuturesUnordered::new(),
             background: FuturesUnordered::new(),
             spawned: Spawned::default(),
-            committed: Rc::default(),
+            searches: Rc::new(garbage::SearchMemory::new(limits.summary_bytes())),
             rounds: None,
         }
     }
@@ -55,6 +55,7 @@ impl Worker {
     pub fn counters(&self) -> TierCounters {
         let mut counters = *self.counters.borrow();
         counters.cache_bytes = self.loader.as_ref().map_or(0, |of| of.cached_bytes() as u64);
+        counters.cache_bytes += self.searches.summaries.bytes() as u64;
         counters
     }
 
@@ -72,9 +73,9 @@ impl Worker {
         }
         let (id, loader) = (job.id, self.loader_for(&job));
         let (environment, limits) = (self.environment.clone(), self.limits);
-        let committed = self.committed.clone();
+        let searches = self.searches.clone();
         let running =
-            async move { run(loader?, &*environment, &limits, &committed, rounds, job).await };
+            async move { run(loader?, &*environment, &limits, &searches, rounds, job).await };
         self.jobs.push(running.map(move |result| (id, result)).boxed_local());
     }
 
@@ -112,7 +113,11 @@ impl Worker {
         })?;
         let objects =
             Objects { store, url: url.clone(), group: *group, counters: self.counters.clone() };
-        let loader = Loader::new(objects, self.spawned.clone(), self.limits.cache_bytes);
+        let loader = Loader::new(
+            objects,
+            self.spawned.clone(),
+            self.limits.cache_bytes - self.limits.summary_bytes(),
+        );
         Ok(self.loader.insert(Rc::new(loader)).clone())
     }
 }
@@ -121,7 +126,7 @@ async fn run(
     loader: Rc<Loader>,
     environment: &dyn Environment,
     limits: &TierLimits,
-    committed: &garbage::CommittedUploads,
+    searches: &garbage::SearchMemory,
     rounds: LaterRounds,
     TierJob { cluster, task, .. }: TierJob,
 ) -> TierResult {
@@ -174,9 +179,10 @@ async fn run(
             }
             Ok(TierOutput::TakenOver(versions))
         }
-        TierTask::FindGarbage(view, writer) => {
+        TierTask::FindGarbage { view, writer, clears_cache } => {
+            searches.summaries.retain(|_| !clears_cache);
             owner::check(objects, cluster).await?;
-            let found = garbage::find(objects, &view, writer, committed).await;
+            let found = garbage::find(objects, &view, writer, searches).await;
             // Check again: if the store has become unreachable meanwhile, its objects must not be
             // reported as lost.
             owner::check(objects, cluster).await?;

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use loggos_io::tier::{TierError, TierErrorKind};
+use loggos_io::tier::{TierError, TierErrorKind, UploadReport};
 
 use crate::limits::TierLimits;
 use crate::objects::Objects;
@@ -19,14 +19,14 @@ pub(crate) struct Writer<'a> {
     pub objects: &'a Objects,
     pub environment: &'a dyn Environment,
     pub limits: &'a TierLimits,
-    /// The objects that [`Writer::store`] has begun to write.
-    pub begun: RefCell<Vec<String>>,
+    /// The objects that [`Writer::store`] has begun to write, with their sizes.
+    pub begun: RefCell<Vec<(String, u64)>>,
 }
 
 impl Writer<'_> {
     /// Writes an object under a name that nobody else uses, and compares the stored bytes.
     pub(crate) async fn store(&self, name: &str, bytes: Bytes) -> Result<(), TierError> {
-        self.begun.borrow_mut().push(name.to_owned());
+        self.begun.borrow_mut().push((name.to_owned(), bytes.len() as u64));
         self.put(name, &bytes, PutMode::Unique).await?;
         let written = digest(&bytes);
         drop(bytes);
@@ -37,9 +37,16 @@ impl Writer<'_> {
         Ok(())
     }
 
+    pub(crate) fn report(&self) -> UploadReport {
+        // The attachments of a head only replace earlier ones.
+        let (begun, heads) = (self.begun.borrow(), self.objects.heads_folder());
+        let added = begun.iter().filter(|(name, _)| !name.starts_with(&heads));
+        UploadReport { added_bytes: added.map(|(_, size)| size).sum() }
+    }
+
     /// Deletes the objects of an upload that has failed. What is left becomes garbage later.
     pub(crate) async fn withdraw(&self) {
-        join_all(self.begun.take().iter().map(|name| self.objects.delete(name))).await;
+        join_all(self.begun.take().iter().map(|(name, _)| self.objects.delete(name))).await;
     }
 
     /// Also succeeds if the object exists, since a failed attempt may have created it. The caller

@@ -39,6 +39,13 @@ pub struct Upload {
     pub head: Option<NewHead>,
 }
 
+/// The details of a successful upload.
+#[derive(Clone, Debug, Default)]
+pub struct UploadReport {
+    /// The size of the new indexes and record objects.
+    pub added_bytes: u64,
+}
+
 #[derive(Clone, Debug)]
 pub enum ManifestChange {
     /// The manifest is unchanged, and only a new head is written.
@@ -102,6 +109,12 @@ pub struct Inventory {
     pub is_overtaken: bool,
     /// The store is backed by memory, so a reboot would lose it.
     pub is_in_memory: bool,
+    /// The number of the group's indexes and record objects, used or not.
+    pub object_count: usize,
+    /// The size of those objects and of the heads.
+    pub stored_bytes: u64,
+    /// The size of the deleted records in objects that are still in use.
+    pub dead_bytes: u64,
 }
 
 /// The records that a leader has collected at one time. An upload has one or more rounds.

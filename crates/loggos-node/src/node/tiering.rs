@@ -446,7 +446,7 @@ impl Tiering {
         if let Some(root) = self.upkeep.garbage.take_root(&view.root).filter(|_| !expects_upload) {
             let commit = TierCommit { base_version: view.version, root, evictions: Vec::new() };
             if due.is_empty() {
-                self.upkeep.garbage.search_soon();
+                self.upkeep.garbage.search_again();
             }
             return (Step::commit(commit), Some(now));
         }
@@ -590,7 +590,11 @@ impl Tiering {
             self.upkeep.garbage.on_rebuilt(began_at..now, result.as_ref().err());
         }
         (self.step, self.resume_at) = match (std::mem::take(&mut self.step), result) {
-            (Step::Uploading { commit, began_at, .. }, Ok(TierOutput::Uploaded(root, store))) => {
+            (
+                Step::Uploading { commit, began_at, .. },
+                Ok(TierOutput::Uploaded(root, store, report)),
+            ) => {
+                self.upkeep.garbage.on_uploaded(&report);
                 self.upkeep.custody.on_written(now, store);
                 self.upkeep.head_at = began_at;
                 if let bytes @ 1.. = std::mem::take(&mut self.pipeline.bytes) as u64

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use loggos_base::rng::Rng;
 
-use crate::parts::bucket::{Bucket, StoreRequest, StoreResponse, listing};
+use crate::parts::bucket::{Bucket, StoreRequest, StoreResponse};
 use crate::parts::fault_class::{Fault, FaultSet};
 use crate::parts::time::Time;
 use crate::plan::{Plan, Stream, TierPlan};
@@ -259,7 +259,7 @@ impl SimStore {
             }
             // A stale listing omits some objects, and includes some deleted ones.
             (Fault::StoreListsStale, StoreRequest::List(folder)) => {
-                Ok(listing(self.archive.names(folder).filter(|_| self.rng.below(2) == 0)))
+                Ok(self.archive.listing(folder, || self.rng.below(2) == 0))
             }
             _ => return None,
         })

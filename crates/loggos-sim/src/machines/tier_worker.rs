@@ -83,9 +83,13 @@ impl Store for Outbox {
         self.call(Call::Request(StoreRequest::Get(name.to_owned(), range)), |body| body)
     }
 
-    fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<String>>> {
+    fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<(String, u64)>>> {
         self.call(Call::Request(StoreRequest::List(folder.to_owned())), |body| {
-            String::from_utf8_lossy(&body).lines().map(str::to_owned).collect()
+            let parse = |line: &str| {
+                let (name, size) = line.split_once(' ')?;
+                Some((name.to_owned(), size.parse().ok()?))
+            };
+            String::from_utf8_lossy(&body).lines().filter_map(parse).collect()
         })
     }
 

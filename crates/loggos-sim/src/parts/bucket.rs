@@ -24,7 +24,7 @@ impl StoreRequest {
     }
 }
 
-/// A response body. A listing has one name per line, and a change returns an empty body.
+/// A response body. A listing has a name and a size per line, and a change has an empty body.
 pub(crate) type StoreResponse = Result<Bytes, ErrorKind>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,15 +69,16 @@ impl Bucket {
                 Ok(Bytes::new())
             }
             StoreRequest::Get(name, range) => self.get(name, range.as_ref()),
-            StoreRequest::List(folder) => Ok(listing(self.names(folder))),
+            StoreRequest::List(folder) => Ok(self.listing(folder, || true)),
             StoreRequest::Delete(name) => {
                 self.objects.remove(name).map(|_| Bytes::new()).ok_or(ErrorKind::NotFound)
             }
         }
     }
-}
 
-/// The body of a response that lists these names.
-pub(crate) fn listing<'a>(names: impl Iterator<Item = &'a str>) -> Bytes {
-    Vec::from_iter(names).join("\n").into()
+    /// The body of a response that lists `folder`. `includes` is asked once for each object.
+    pub(crate) fn listing(&self, folder: &str, mut includes: impl FnMut() -> bool) -> Bytes {
+        let line = |name| format!("{name} {}\n", self.objects[&format!("{folder}/{name}")].len());
+        String::from_iter(self.names(folder).filter(|_| includes()).map(line)).into()
+    }
 }

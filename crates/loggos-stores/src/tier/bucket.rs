@@ -110,7 +110,7 @@ impl Store for Bucket {
         })
     }
 
-    fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<String>>> {
+    fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<(String, u64)>>> {
         let path = self.client.path(folder);
         Box::pin(async move {
             let listed =
@@ -118,7 +118,7 @@ impl Store for Bucket {
             let listed = listed.await.map_err(cause)?.objects;
             Ok(listed
                 .into_iter()
-                .filter_map(|of| of.location.filename().map(String::from))
+                .filter_map(|of| Some((of.location.filename()?.to_owned(), of.size)))
                 .collect())
         })
     }

@@ -79,7 +79,7 @@ impl Store for Folder {
         })
     }
 
-    fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<String>>> {
+    fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<(String, u64)>>> {
         self.blocking(folder, |root, folder| match root.look_up(folder, list) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
             names => names,
@@ -188,11 +188,19 @@ fn read(path: &Path, range: Option<Range<u64>>) -> io::Result<Bytes> {
     Ok(bytes.into())
 }
 
-fn list(folder: &Path) -> io::Result<Vec<String>> {
-    let names = fs::read_dir(folder)?.map(|file| Ok(file?.file_name().to_string_lossy().into()));
-    let mut names = names.collect::<io::Result<Vec<String>>>()?;
-    names.retain(|name| !name.starts_with(TEMPORARY_PREFIX));
-    Ok(names)
+fn list(folder: &Path) -> io::Result<Vec<(String, u64)>> {
+    let mut listed = Vec::new();
+    for file in fs::read_dir(folder)? {
+        let file = file?;
+        let name = file.file_name().to_string_lossy().into_owned();
+        match fs::metadata(file.path()) {
+            _ if name.starts_with(TEMPORARY_PREFIX) => {}
+            // The file was deleted during the listing.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            metadata => listed.push((name, metadata?.len())),
+        }
+    }
+    Ok(listed)
 }
 
 fn write(directory: &Directory, name: &str, bytes: &[u8], mode: PutMode) -> io::Result<()> {
@@ -264,7 +272,7 @@ mod tests {
         make_tier(&mount, "ours");
         folder.get(OWNER, None).await.unwrap();
         folder.put(OBJECT, "x".into(), PutMode::Unique).await.unwrap();
-        assert_eq!(folder.list("group").await.unwrap(), ["object"]);
+        assert_eq!(folder.list("group").await.unwrap(), [("object".to_owned(), 1)]);
     }
 
     #[tokio::test]

@@ -114,6 +114,14 @@ impl ObjectWriter {
     }
 }
 
+/// The size of an object that has exactly these chunks. If the stored object has another size, it
+/// has further chunks, which shows without a request for its footer.
+pub(crate) fn sealed_size(entries: Vec<Entry>) -> u64 {
+    let chunks: u64 = entries.iter().map(|entry| u64::from(entry.at.size)).sum();
+    let empty = ObjectWriter::new(entries[0].at.object, 0);
+    chunks + ObjectWriter { entries, ..empty }.seal().bytes.len() as u64
+}
+
 /// Verifies the chunk `at` and returns its content. `bytes` are those of the object from `base` on.
 pub(crate) fn open_chunk(at: Location, base: u32, bytes: &Bytes) -> Result<Bytes, Flaw> {
     let start = (at.offset - base) as usize;

@@ -61,9 +61,11 @@ impl Store for Memory {
         Box::pin(ready(self.objects.borrow().get(name).map(cut).ok_or(ErrorKind::NotFound.into())))
     }
 
-    fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<String>>> {
-        let within = |name: &String| Some(name.strip_prefix(folder)?[1..].to_owned());
-        Box::pin(ready(Ok(self.objects.borrow().keys().filter_map(within).collect())))
+    fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<(String, u64)>>> {
+        let within = |(name, bytes): (&String, &Bytes)| {
+            Some((name.strip_prefix(folder)?[1..].to_owned(), bytes.len() as u64))
+        };
+        Box::pin(ready(Ok(self.objects.borrow().iter().filter_map(within).collect())))
     }
 
     fn delete(&self, name: &str) -> Pending<'_, io::Result<()>> {
@@ -203,7 +205,7 @@ impl Fixture {
         let nonce = self.writer.nonce(self.nonce);
         let head = self.has_heads.then(|| self.announce(nonce));
         let upload = TierTask::Upload(Box::new(Upload { view: self.view(), nonce, change, head }));
-        let TierOutput::Uploaded(root, _) = self.run(upload)? else { panic!() };
+        let TierOutput::Uploaded(root, ..) = self.run(upload)? else { panic!() };
         if commits {
             (self.version, self.root) = (self.version + 1, root);
         }
@@ -243,7 +245,11 @@ impl Fixture {
 
     /// Deletes the garbage of `view` without a grace period.
     pub(super) fn collect(&mut self, view: Arc<TierView>) -> Result<Inventory, TierError> {
-        let found = self.run(TierTask::FindGarbage(view.clone(), self.writer))?;
+        let found = self.run(TierTask::FindGarbage {
+            view: view.clone(),
+            writer: self.writer,
+            clears_cache: false,
+        })?;
         let TierOutput::Inventory(found) = found else { panic!() };
         if let Some(root) = found.root.clone().filter(|_| view.version == self.version) {
             (self.version, self.root) = (self.version + 1, root);

@@ -105,8 +105,19 @@ fn describe_log(name: &str, log: &TieredLog) -> String {
 
 /// Formats a table of replicas. Only a group's leader fills the columns from `local` onwards.
 fn describe_replicas(replicas: &[TierStatus]) -> String {
-    let head =
-        ["group", "node", "requests", "errors", "cache hits", "local", "tiered", "lag", "garbage"];
+    let head = [
+        "group",
+        "node",
+        "requests",
+        "errors",
+        "cache hits",
+        "local",
+        "tiered",
+        "lag",
+        "garbage",
+        "stored",
+        "dead",
+    ];
     let (mut rows, mut errors) = (vec![head.map(str::to_owned)], String::new());
     for TierStatus { group, node, counters, progress, problem, .. } in replicas {
         let blocks = counters.cache_hits + counters.cache_misses;
@@ -121,6 +132,8 @@ fn describe_replicas(replicas: &[TierStatus]) -> String {
             progress.map(|of| size(of.tiered_bytes)),
             progress.map(|of| time(of.lag_ms / 1000 * 1000)),
             progress.map(|of| of.garbage_objects.to_string()),
+            progress.and_then(|progress| progress.stored_bytes).map(size),
+            progress.and_then(|progress| progress.dead_bytes).map(size),
         ];
         rows.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
         let unknown = progress.and_then(|of| describe_unknown(of.unknown_objects));

@@ -24,6 +24,12 @@ const GAUGES: &[(&str, &str, Gauge)] = &[
     ("tier_tiered_bytes", "Uncompressed size of the retained records in the store", |s| {
         Some(s.progress.as_ref()?.tiered_bytes as f64)
     }),
+    ("tier_stored_bytes", "Size of all objects in the store, including garbage", |s| {
+        Some(s.progress.as_ref()?.stored_bytes? as f64)
+    }),
+    ("tier_dead_bytes", "Size of the deleted records in objects that are still in use", |s| {
+        Some(s.progress.as_ref()?.dead_bytes? as f64)
+    }),
     ("tier_upload_lag_seconds", "Time since the leader last had nothing to upload", |s| {
         Some(s.progress.as_ref()?.lag_ms as f64 / 1e3)
     }),

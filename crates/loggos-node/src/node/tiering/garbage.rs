@@ -15,7 +15,7 @@ use loggos_base::Instant;
 use loggos_base::limits::KIB;
 use loggos_io::tier::{
     Inventory, ObjectId, TierError, TierErrorKind, TierOutput, TierResult, TierTask, TierView,
-    WriterId,
+    UploadReport, WriterId,
 };
 use loggos_protocol::tier::{MaintenanceReport, TierProgress};
 use tracing::warn;
@@ -30,6 +30,9 @@ const WAITING_MAX: usize = 64 * KIB;
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// An index rebuild blocks uploads, so after a failure it pauses this many times as long as it ran.
 const REBUILD_PAUSE_FACTOR: u32 = 20;
+/// Listing this many objects takes about ten requests. While nothing changes, a larger tier is
+/// searched less often in proportion, so the requests of an idle group do not grow with its tier.
+const IDLE_OBJECTS_PER_SEARCH: usize = 10_000;
 
 #[derive(Debug)]
 enum Job {
@@ -45,6 +48,15 @@ pub(crate) struct GarbageCollector {
     /// Garbage, with the time at which it was first found.
     waiting: BTreeMap<ObjectId, Instant>,
     searched_at: Option<Instant>,
+    /// Whether the next search may rely on the indexes that the worker has read before.
+    trusts_cache: bool,
+    /// The view and the number of objects of the last search, if it found nothing to do.
+    settled: Option<(Arc<TierView>, usize)>,
+    /// The size of the group's objects, as of the last search and the uploads since.
+    stored_bytes: Option<u64>,
+    /// The size of the uploads since the last search began.
+    added_bytes: u64,
+    dead_bytes: Option<u64>,
     /// The manifest root that the last garbage search examined, and a replacement root that would
     /// free more objects.
     roots: Option<(Bytes, Bytes)>,
@@ -65,6 +77,7 @@ impl GarbageCollector {
     pub(super) fn report(&self, progress: &mut TierProgress) {
         progress.garbage_objects = self.waiting.len() as u64;
         progress.unknown_objects = self.unknown_count;
+        (progress.stored_bytes, progress.dead_bytes) = (self.stored_bytes, self.dead_bytes);
         let own = self.problem.as_ref().or(self.delete_error.as_ref());
         progress.error = progress.error.take().or(own.cloned());
     }
@@ -86,8 +99,19 @@ impl GarbageCollector {
         self.roots.take().filter(|(searched, _)| searched == present).map(|(_, root)| root)
     }
 
-    /// Requests a new search, and discards the result of any search in progress.
+    pub(super) fn on_uploaded(&mut self, report: &UploadReport) {
+        self.added_bytes += report.added_bytes;
+        self.stored_bytes = self.stored_bytes.map(|bytes| bytes + report.added_bytes);
+    }
+
+    /// Requests a search that reads the whole manifest, and so finds any damage in it.
     pub(crate) fn search_soon(&mut self) {
+        self.trusts_cache = false;
+        self.search_again();
+    }
+
+    /// Requests a new search, and discards the result of any search in progress.
+    pub(super) fn search_again(&mut self) {
         self.searched_at = None;
         if let Some(job @ Job::Search(_)) = &mut self.job {
             *job = Job::Outdated;
@@ -112,7 +136,17 @@ impl GarbageCollector {
             (false, Some((time.end + pause, error.text.clone())));
     }
 
-    /// Searches twice in each grace period, and sooner after a problem.
+    /// Half a grace period: less after a problem, and more in a large tier that has not changed.
+    fn search_pause(&self, view: &TierView, grace: Duration) -> Duration {
+        match &self.settled {
+            _ if self.problem.is_some() => RETRY_PAUSE_MAX.min(grace / 2),
+            Some((old, objects)) if (&old.root, &old.firsts) == (&view.root, &view.firsts) => {
+                grace / 2 * objects.div_ceil(IDLE_OBJECTS_PER_SEARCH).max(1) as u32
+            }
+            _ => grace / 2,
+        }
+    }
+
     pub(super) fn search_if_due(
         &mut self,
         now: Instant,
@@ -120,12 +154,15 @@ impl GarbageCollector {
         writer: WriterId,
         at: &mut TieringContext<'_>,
     ) {
-        let pause_max = if self.problem.is_some() { RETRY_PAUSE_MAX } else { Duration::MAX };
-        let pause = pause_max.min(at.grace() / 2);
+        let pause = self.search_pause(view, at.grace());
         if self.job.is_none() && self.searched_at.is_none_or(|at| at + pause <= now) {
             (self.job, self.searched_at) = (Some(Job::Search(view.clone())), Some(now));
-            self.roots = None;
-            at.submit(JobOwner::Garbage, TierTask::FindGarbage(view.clone(), writer));
+            (self.roots, self.added_bytes) = (None, 0);
+            let clears_cache = !std::mem::replace(&mut self.trusts_cache, true);
+            at.submit(
+                JobOwner::Garbage,
+                TierTask::FindGarbage { view: view.clone(), writer, clears_cache },
+            );
         }
     }
 
@@ -194,6 +231,9 @@ impl GarbageCollector {
                 self.delete_error = result.err().map(|error| error.text);
                 if let Some(error) = &self.delete_error {
                     warn!(error, "unused objects stay in the tier for now");
+                } else {
+                    // This updates the stored size.
+                    self.search_again();
                 }
             }
             _ => {}
@@ -204,10 +244,15 @@ impl GarbageCollector {
     fn on_searched(
         &mut self,
         now: Instant,
-        view: &TierView,
+        view: &Arc<TierView>,
         found: Inventory,
     ) -> MaintenanceReport {
-        let Inventory { mut garbage, mut unknown, root, loss, is_overtaken, is_in_memory } = found;
+        let Inventory { mut garbage, mut unknown, root, loss, is_overtaken, is_in_memory, .. } =
+            found;
+        let is_settled = garbage.is_empty() && root.is_none();
+        self.settled = is_settled.then(|| (view.clone(), found.object_count));
+        self.stored_bytes = Some(found.stored_bytes + self.added_bytes);
+        self.dead_bytes = Some(found.dead_bytes);
         // If the store has a newer version and ownership is not tracked, another copy of the
         // cluster may need these objects, so delete nothing.
         if is_overtaken && view.lineage.cluster.is_none() {
@@ -234,5 +279,26 @@ impl GarbageCollector {
         (report.unknown_objects, report.loss) = (self.unknown_count, self.problem.clone());
         self.is_in_memory = is_in_memory;
         report
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::{LogId, Position};
+
+    use super::*;
+
+    #[test]
+    fn a_large_tier_is_listed_less_often_until_it_changes() {
+        let view =
+            |first| TierView { firsts: vec![(LogId(0), Position(first))], ..TierView::default() };
+        let pause_s = |object_count, first| {
+            let mut collector = GarbageCollector::default();
+            let found = Inventory { object_count, ..Inventory::default() };
+            collector.on_searched(Instant(0), &Arc::new(view(0)), found);
+            collector.search_pause(&view(first), Duration::from_secs(2)).as_secs()
+        };
+        assert_eq!([0, 10_000, 100_000].map(|objects| pause_s(objects, 0)), [1, 1, 10]);
+        assert_eq!(pause_s(100_000, 1), 1);
     }
 }

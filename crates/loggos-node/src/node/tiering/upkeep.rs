@@ -108,7 +108,11 @@ impl Upkeep {
         }
         let last_writer = self.custody.store()?.head.map_or(self.custody.writer, |of| of.writer);
         Some(Action::Submit(match garbage {
-            None => TierTask::FindGarbage(view.clone(), self.custody.writer),
+            None => TierTask::FindGarbage {
+                view: view.clone(),
+                writer: self.custody.writer,
+                clears_cache: true,
+            },
             Some(garbage) => TierTask::Delete(std::mem::take(garbage), last_writer),
         }))
     }
@@ -169,6 +173,7 @@ impl Upkeep {
                 *garbage = Some(found.garbage);
             }
             (TierOutput::Done, Some(Stage::Purging(Some(_)))) => {
+                self.garbage.search_again();
                 self.maintenance.end(Ok(MaintenanceReport::default()));
             }
             _ => self.custody.forget_store(),

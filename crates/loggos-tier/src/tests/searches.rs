@@ -1,0 +1,62 @@
+//! The cost of a search for garbage, and the sizes that it reports.
+
+use super::{Fixture, tiny};
+use crate::TierLimits;
+
+fn with_history(uploads: usize) -> Fixture {
+    let mut tier = Fixture::new(TierLimits { cache_bytes: 16 << 20, ..tiny() });
+    (0..uploads).for_each(|_| tier.upload(&[0, 0, 1, 2], true).unwrap());
+    tier.collect(tier.view()).unwrap();
+    tier
+}
+
+fn reads_of_search(tier: &mut Fixture) -> u64 {
+    let before = tier.worker.counters().gets;
+    tier.collect(tier.view()).unwrap();
+    tier.worker.counters().gets - before
+}
+
+#[test]
+fn a_search_reads_only_the_indexes_that_have_changed() {
+    let (short, long) = (&mut with_history(20), &mut with_history(200));
+    assert_eq!(reads_of_search(short), reads_of_search(long));
+    long.logs.get_mut(&0).unwrap().start = 4;
+    let after_trim = reads_of_search(long);
+    long.restart();
+    assert!(after_trim * 5 < reads_of_search(long), "{after_trim}");
+}
+
+#[test]
+fn searches_find_damage_in_an_index_that_they_have_read_before() {
+    let mut indexes = with_history(8).names();
+    indexes.retain(|name| name.ends_with(".index"));
+    for name in &indexes {
+        let tier = &mut with_history(8);
+        tier.store.objects.borrow_mut().insert(name.clone(), "damaged".into());
+        assert!(indexes.iter().any(|_| tier.collect(tier.view()).is_err()), "{name}");
+
+        let tier = &mut with_history(8);
+        tier.store.objects.borrow_mut().remove(name);
+        tier.collect(tier.view()).unwrap_err();
+    }
+}
+
+#[test]
+fn a_search_reports_the_stored_bytes_and_a_single_deleted_record() {
+    let tier = &mut with_history(30);
+    let found = tier.collect(tier.view()).unwrap();
+    let size = |name: &String| tier.store.objects.borrow()[name].len() as u64;
+    assert_eq!((found.stored_bytes, found.dead_bytes), (tier.names().iter().map(size).sum(), 0));
+    tier.logs.get_mut(&2).unwrap().start = 1;
+    assert!((1..30).contains(&tier.collect(tier.view()).unwrap().dead_bytes));
+}
+
+/// Deleted blocks are detected by compressing a footer again. If a new version of LZ4 changes this
+/// size, the objects of earlier releases may seem to hold deleted records.
+#[test]
+fn the_size_of_a_footer_is_stable() {
+    let tier = &mut Fixture::new(TierLimits::default());
+    tier.upload(&Vec::from_iter(0..500), true).unwrap();
+    let object = &tier.store.objects.borrow()[&tier.names()[1]];
+    assert_eq!(crate::format::object::footer_bytes(object), Some(5770));
+}
