@@ -2,6 +2,7 @@
 
 mod copies;
 mod losses;
+mod space;
 
 use std::fs;
 use std::path::{Path, PathBuf};

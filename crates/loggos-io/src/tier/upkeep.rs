@@ -120,8 +120,9 @@ pub struct Inventory {
 /// The records that a leader has collected at one time. An upload has one or more rounds.
 #[derive(Clone, Debug, Default)]
 pub struct UploadRound {
-    /// Sorted by log and position.
-    pub blocks: Vec<RecordBlock>,
+    /// The blocks, in classes that never share an object. Each log is in one class, and each class
+    /// is sorted by log and position.
+    pub classes: Vec<Vec<RecordBlock>>,
     /// The period over which the uploads of the record objects are evenly spaced.
     pub spread: Duration,
     /// The upload waits for another round, which `TierTask::AddRound` must deliver.

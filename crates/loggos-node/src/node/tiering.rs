@@ -24,6 +24,7 @@ mod custody;
 mod draft;
 mod garbage;
 mod grace;
+mod lifetimes;
 mod link;
 mod maintenance;
 mod monitor;
@@ -508,7 +509,8 @@ impl Tiering {
         let (blocks, evictions) = round.finish();
         debug!(logs = evictions.len(), blocks = blocks.len(), "a round of tiering is collected");
         if !blocks.is_empty() {
-            let round = UploadRound { blocks, spread, is_continued: false };
+            let classes = lifetimes::classify(blocks, at.machine);
+            let round = UploadRound { classes, spread, is_continued: false };
             let mut draft = Draft::new(view, ManifestChange::Add(round), at);
             draft.evictions = evictions;
             // Collect the next round during this upload, unless uploads are failing anyway.

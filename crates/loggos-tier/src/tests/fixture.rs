@@ -187,7 +187,11 @@ impl Fixture {
             block(*log, tiered.end - 3..tiered.end)
         }));
         self.change(
-            ManifestChange::Add(UploadRound { blocks, spread: self.spread, is_continued: false }),
+            ManifestChange::Add(UploadRound {
+                classes: vec![blocks],
+                spread: self.spread,
+                is_continued: false,
+            }),
             commits,
         )?;
         if commits {

@@ -80,8 +80,10 @@ fn the_records_of_another_history_are_left_out_or_refused() {
         let tier = &mut Fixture::new(tiny());
         let (copy, mut other) = (&mut tier.copy(), block(0, 0..3));
         other.data = block(2, 0..3).data;
-        let change =
-            ManifestChange::Add(UploadRound { blocks: vec![other], ..UploadRound::default() });
+        let change = ManifestChange::Add(UploadRound {
+            classes: vec![vec![other]],
+            ..UploadRound::default()
+        });
         copy.change(ManifestChange::None, true).unwrap();
         copy.change(change, true).unwrap();
         tier.has_heads = has_heads;

@@ -13,10 +13,10 @@ use futures_channel::{mpsc, oneshot};
 use futures_util::StreamExt;
 use futures_util::future::join;
 use loggos_base::{LogId, Position};
-use loggos_io::tier::{ObjectId, TierError, TierErrorKind, TierView, UploadRound};
+use loggos_io::tier::{ObjectId, RecordBlock, TierError, TierErrorKind, TierView, UploadRound};
 
 use crate::format::entry::Entry;
-use crate::format::object::ObjectWriter;
+use crate::format::object::{ObjectWriter, SealedObject};
 use crate::manifest;
 use crate::writer::Writer;
 
@@ -85,33 +85,48 @@ impl Encoder<'_> {
     /// Encodes a round into objects. The returned receiver completes when all of them are stored.
     async fn encode(
         &mut self,
-        UploadRound { blocks, spread, .. }: UploadRound,
+        UploadRound { classes, spread, .. }: UploadRound,
     ) -> Result<oneshot::Receiver<()>, TierError> {
-        let (object_bytes, (signal, stored)) =
-            (self.writer.limits.object_bytes, oneshot::channel());
-        let bytes: usize = blocks.iter().map(|block| block.data.len()).sum();
-        let (mut blocks, mut bytes_left, signal) = (blocks.into_iter(), bytes, Rc::new(signal));
-        while blocks.len() > 0 {
+        let (signal, stored) = oneshot::channel();
+        let bytes: usize = classes.iter().map(|class| data_bytes(class)).sum();
+        let mut classes = Vec::from_iter(classes.into_iter().map(Vec::into_iter));
+        let (mut bytes_left, signal) = (bytes, Rc::new(signal));
+        while let Some(blocks) = classes.iter_mut().find(|blocks| blocks.len() > 0) {
             self.failure.get().cloned().map_or(Ok(()), Err)?;
-            self.last.part += 1;
-            let before = bytes_left;
-            let mut object = ObjectWriter::new(self.last, bytes_left.min(object_bytes) * 3 / 2);
-            for block in &mut blocks {
-                object.push_block(&block);
-                bytes_left -= block.data.len();
-                // A small remainder is not worth a request.
-                if object.size() >= object_bytes && bytes_left > object_bytes / 4 {
-                    break;
-                }
-            }
-            let sealed = object.seal();
+            let (sealed, taken_bytes) = self.next_object(blocks);
+            bytes_left -= taken_bytes;
             self.entries.extend(sealed.entries);
             _ = self.sealed.unbounded_send((self.last, sealed.bytes, Some(signal.clone())));
             if bytes_left > 0 && !spread.is_zero() {
-                let share = (before - bytes_left) as f64 / bytes as f64;
+                let share = taken_bytes as f64 / bytes as f64;
                 self.writer.environment.sleep(spread.mul_f64(share)).await;
             }
         }
         Ok(stored)
     }
+
+    /// Encodes the next blocks of a class. Returns the object, and the size of its records.
+    fn next_object(
+        &mut self,
+        blocks: &mut std::vec::IntoIter<RecordBlock>,
+    ) -> (SealedObject, usize) {
+        let (object_bytes, bytes) =
+            (self.writer.limits.object_bytes, data_bytes(blocks.as_slice()));
+        self.last.part += 1;
+        let mut object = ObjectWriter::new(self.last, bytes.min(object_bytes) * 3 / 2);
+        let mut taken_bytes = 0;
+        for block in blocks {
+            object.push_block(&block);
+            taken_bytes += block.data.len();
+            // A small remainder is not worth a request.
+            if object.size() >= object_bytes && bytes - taken_bytes > object_bytes / 4 {
+                break;
+            }
+        }
+        (object.seal(), taken_bytes)
+    }
+}
+
+fn data_bytes(blocks: &[RecordBlock]) -> usize {
+    blocks.iter().map(|block| block.data.len()).sum()
 }

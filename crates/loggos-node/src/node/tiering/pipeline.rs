@@ -13,7 +13,7 @@ use loggos_state::Eviction;
 use super::next_round::NextRound;
 use super::pace::Pace;
 use super::scan::ScanStep;
-use super::{JobOwner, TieringContext, TieringOptions};
+use super::{JobOwner, TieringContext, TieringOptions, lifetimes};
 
 /// The maximum number of rounds in one upload. No space is freed before the commit, and a failure
 /// wastes all of the rounds.
@@ -55,7 +55,8 @@ impl Pipeline {
         (self.has_backlog, self.next_round) = (next.is_some() || obstacle.is_some(), next);
         let bytes = blocks.iter().map(|block| block.data.len()).sum();
         self.bytes += bytes;
-        self.add(UploadRound { blocks, spread: pace.spread(bytes), is_continued }, at);
+        let classes = lifetimes::classify(blocks, at.machine);
+        self.add(UploadRound { classes, spread: pace.spread(bytes), is_continued }, at);
         None
     }
 
