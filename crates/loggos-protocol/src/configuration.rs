@@ -26,7 +26,7 @@ use crate::status::MemberRole;
 /// Level 5 adds [idempotent producers](crate::ProducerBatch), and level 6 [tiering](crate::tier).
 /// Level 7 protects a tier from copies of its cluster, and adds stored Kafka batches, huge records,
 /// runs that span logs, fence guards and backdated restores.
-pub const FEATURE_LEVEL_MAX: u16 = 7;
+pub const FEATURE_LEVEL_MAX: u16 = 8;
 
 /// The maximum length of the list of removed nodes. Once it is full, every unused id below the
 /// first entry also counts as removed.

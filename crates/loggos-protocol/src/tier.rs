@@ -12,6 +12,8 @@ pub const FEATURE_LEVEL: u16 = 6;
 /// The feature level from which a tier is protected from copies of its cluster, and can be restored
 /// without any disk.
 pub const HEADS_FEATURE_LEVEL: u16 = 7;
+/// The feature level from which a log can have a local retention before the cluster has a tier.
+pub const PRESET_FEATURE_LEVEL: u16 = 8;
 /// The longest URL of a tier, in bytes.
 pub const URL_BYTES_MAX: usize = 1024;
 /// The longest flush interval or grace period, in milliseconds: one year.

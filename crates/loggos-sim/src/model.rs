@@ -455,7 +455,13 @@ impl Model {
             (None, TierCommand::Configure(settings)) => {
                 self.tier = Some(Tier::new(settings.clone()))
             }
-            (Some(tier), TierCommand::Configure(settings)) => tier.settings = settings.clone(),
+            (Some(tier), TierCommand::Configure(settings)) => tier.configure(settings),
+            (tier, TierCommand::PresetLocalRetention(log, local))
+                if self.logs.contains_key(log) =>
+            {
+                Tier::preset(tier, *log, *local);
+            }
+            (Some(tier), _) if tier.settings.url.is_empty() => {}
             (Some(tier), TierCommand::SetLocalRetention(log, local)) => {
                 match local.filter(|_| self.logs.contains_key(log)) {
                     Some(local) => tier.own_retentions.insert(*log, local),
@@ -501,7 +507,7 @@ impl Model {
     }
 
     pub(super) fn tier(&self) -> Option<&Tier> {
-        self.tier.as_ref()
+        self.tier.as_ref().filter(|tier| !tier.settings.url.is_empty())
     }
 
     /// The positions from a log's first one to its first local one.

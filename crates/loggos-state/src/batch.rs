@@ -278,7 +278,10 @@ impl TierChange {
     /// Whether `command` is a tier change that may affect logs other than `command.log`.
     #[cold]
     pub(crate) fn affects_all_logs(command: &Command<'_>) -> bool {
-        !matches!(TierChange::of(command), None | Some(TierChange::SetLocalRetention(_)))
+        !matches!(
+            TierChange::of(command),
+            None | Some(TierChange::SetLocalRetention(_) | TierChange::PresetLocalRetention(_))
+        )
     }
 
     /// The change that `command` makes to the tier, if any.

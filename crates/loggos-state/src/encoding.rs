@@ -159,7 +159,7 @@ impl StateMachine {
     pub fn encoded_bytes_estimate(&self) -> usize {
         self.tables_bytes_max()
             + self.tokens().count() * TOKEN_BYTES_ESTIMATE
-            + self.tier().map_or(0, Tier::encoded_bytes_max)
+            + self.tier_or_presets().map_or(0, Tier::encoded_bytes_max)
     }
 
     /// The encoded state, for [`StateMachine::decode`]. Every replica that has applied the same

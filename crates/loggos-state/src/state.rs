@@ -114,6 +114,11 @@ impl StateMachine {
 
     /// The state of the object storage tier, if one is configured.
     pub fn tier(&self) -> Option<&Tier> {
+        self.tier.as_ref().filter(|tier| tier.has_store())
+    }
+
+    /// Like [`StateMachine::tier`], but also present if only local retentions have been set.
+    pub fn tier_or_presets(&self) -> Option<&Tier> {
         self.tier.as_ref()
     }
 

@@ -40,6 +40,16 @@ pub struct Tier {
 }
 
 impl Tier {
+    fn new(settings: TierSettings) -> Tier {
+        let (root, lineage, own_retentions) = Default::default();
+        Tier { settings, version: 0, root, lineage, own_retentions }
+    }
+
+    /// Whether a store has been set. Until then, this state only holds the logs' local retentions.
+    pub(super) fn has_store(&self) -> bool {
+        !self.settings.url.is_empty()
+    }
+
     pub fn settings(&self) -> &TierSettings {
         &self.settings
     }
@@ -74,12 +84,20 @@ impl Tier {
     ) -> CommandOutcome {
         CommandOutcome::Tier(match (tier, change) {
             (none @ None, TierChange::Configure(settings)) => {
-                let (root, lineage, own_retentions) = Default::default();
-                *none = Some(Tier { settings, version: 0, root, lineage, own_retentions });
+                *none = Some(Tier::new(settings));
+                TierOutcome::Done
+            }
+            (_, TierChange::PresetLocalRetention(_)) if logs.tail(log).is_none() => {
+                return CommandOutcome::Rejected(AppendRejection::NoSuchLog(log));
+            }
+            (tier, TierChange::PresetLocalRetention(local)) => {
+                let tier = tier.get_or_insert_with(|| Tier::new(TierSettings::new("")));
+                tier.set_own_retention(log, local);
                 TierOutcome::Done
             }
             (None, _) => TierOutcome::NoTier,
             (Some(tier), TierChange::Configure(settings)) => tier.configure(settings),
+            (Some(tier), _) if !tier.has_store() => TierOutcome::NoTier,
             (Some(tier), TierChange::Commit(commit)) => tier.commit(slot, commit, logs),
             (Some(tier), TierChange::SetLineage { base_version, version, lineage }) => {
                 tier.set_lineage(base_version, version, lineage)

@@ -16,6 +16,8 @@ pub enum TierChange {
     Configure(TierSettings),
     /// Overrides how much of the command's log stays on local disk. `None` restores the default.
     SetLocalRetention(Option<LocalRetention>),
+    /// Like `SetLocalRetention`, but also takes effect without a tier. From feature level 8 on.
+    PresetLocalRetention(Option<LocalRetention>),
     Commit(TierCommit),
     /// Replaces [`crate::Tier::lineage`], provided that the tier is still at `base_version`. From
     /// feature level 7 on.
@@ -102,6 +104,11 @@ impl TierChange {
                 version.put(out);
                 lineage.put(out);
             }
+            TierChange::PresetLocalRetention(None) => out.push(5),
+            TierChange::PresetLocalRetention(Some(local)) => {
+                out.push(6);
+                put_retention(local, out);
+            }
         }
         block
     }
@@ -122,6 +129,8 @@ impl TierChange {
                 version: Encoded::take(from)?,
                 lineage: Encoded::take(from)?,
             },
+            5 => TierChange::PresetLocalRetention(None),
+            6 => TierChange::PresetLocalRetention(Some(take_retention(from)?)),
             _ => return None,
         };
         from.rest().is_empty().then_some(change)

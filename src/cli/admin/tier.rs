@@ -41,8 +41,8 @@ fn tiered_log(client: &Client, log: LogId) -> Result<TieredLog, CliError> {
     found.map_err(CliError::failed)?.pop().ok_or_else(|| CliError::failed("the log was deleted"))
 }
 
-/// Applies Kafka topics' local retentions before any records are evicted. Logs accept that setting
-/// only once a tier exists, so the tier is first configured without limits.
+/// Applies Kafka topics' local retentions before any records are evicted. Below feature level 8,
+/// that setting needs a tier, so the tier is first configured without limits.
 async fn protect_kafka_topics(
     client: &loggos_client::Client,
     settings: &TierSettings,

@@ -139,6 +139,25 @@ fn old_records_leave_the_disks_and_read_back_on_every_member() {
 }
 
 #[test]
+fn a_log_that_is_pinned_before_the_tier_is_set_stays_on_disk() {
+    let (mut cluster, store) = (Cluster::start(1), scratch_dir());
+    let (client, pin) = (cluster.client(), "log set default --local-retention-age none");
+    let other = client.create_log(&LogConfig::named("other")).unwrap();
+    client.append(&["pinned"]).unwrap();
+    client.of_log(other).append(&["tiered"]).unwrap();
+    cluster.command(pin).unwrap();
+    restart(&mut cluster);
+    assert!(cluster.command("tier status").unwrap_err().contains("has no tier"));
+    assert!(cluster.command("tier status --log default").unwrap().contains("unlimited"));
+    set_tier(&cluster, store.path(), "--local-retention-age 1s").unwrap();
+    wait_until_tiered(&cluster, other, 1);
+    assert_eq!(first_local(&cluster, LogId(0)), 0);
+
+    let refusal = Cluster::start_at_level_0(1).command(pin).unwrap_err();
+    assert!(refusal.contains("needs feature level 8"), "{refusal}");
+}
+
+#[test]
 fn a_failing_store_is_reported_and_stops_no_append() {
     let (mut cluster, scratch) = (Cluster::start(1), scratch_dir());
     let (store, hidden) = (scratch.path().join("tier"), scratch.path().join("hidden"));

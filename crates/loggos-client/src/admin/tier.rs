@@ -133,14 +133,22 @@ impl Tier {
     /// are already tiered stay in the tier.
     ///
     /// # Errors
-    /// [`ClientError`], also when the cluster has no tier.
+    /// [`ClientError`], also when a cluster below feature level 8 has no tier.
     pub async fn set_local_retention(
         &self,
         log: LogId,
         local: Option<LocalRetention>,
     ) -> Result<(), ClientError> {
         let request = TierRequest::SetLocalRetention { log: log.0, local };
-        self.client.of_log(log).tier().ask(request).await.map(drop)
+        let group = self.client.of_log(log).tier();
+        match group.ask(request.clone()).await {
+            // A new cluster stays at level 0 until it needs a feature.
+            Err(ClientError::Server { code: ErrorCode::Unsupported, .. }) => {
+                self.client.raise_to_founders_level().await?;
+                group.ask(request).await.map(drop)
+            }
+            result => result.map(drop),
+        }
     }
 
     /// Reports how these logs, which may be in different groups, are split between local disks and

@@ -93,10 +93,15 @@ impl TierOperator {
             return None;
         }
         let age_s = self.pick(&[None, None, Some(0), Some(1), Some(3)]);
-        if has_tier && self.rng.below(3) > 0 {
+        if self.rng.below(3) > u64::from(!has_tier) {
             let bytes = self.pick(&[None, Some(0), Some(300), Some(8 * KIB as u64)]);
             let local = (self.rng.below(4) > 0).then_some(LocalRetention { age_s, bytes });
-            return Some((self.pick(&machine.logs().ids()), TierChange::SetLocalRetention(local)));
+            let change = if has_tier {
+                TierChange::SetLocalRetention
+            } else {
+                TierChange::PresetLocalRetention
+            };
+            return Some((self.pick(&machine.logs().ids()), change(local)));
         }
         let bytes = self.pick(&[None, Some(0), Some(64), Some(512)]).map(|kib| kib * KIB as u64);
         let mut settings = TierSettings::new(URL);

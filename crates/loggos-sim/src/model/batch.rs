@@ -68,6 +68,7 @@ pub(crate) enum Command<'a> {
 pub(crate) enum TierCommand<'a> {
     Configure(TierSettings),
     SetLocalRetention(LogId, Option<LocalRetention>),
+    PresetLocalRetention(LogId, Option<LocalRetention>),
     Commit { base_version: u64, root: &'a [u8], evictions: Vec<Eviction> },
     SetLineage { base_version: u64, version: u64, lineage: &'a [u8] },
 }
@@ -289,6 +290,8 @@ fn read_tier_command<'a>(log: LogId, block: &mut Bytes<'a>) -> Result<TierComman
             version: block.varint()?,
             lineage: block.sized()?,
         },
+        5 => TierCommand::PresetLocalRetention(log, None),
+        6 => TierCommand::PresetLocalRetention(log, Some(read_local_retention(block)?)),
         other => return Err(format!("change {other} of the tier")),
     })
 }

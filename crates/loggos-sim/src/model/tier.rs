@@ -32,6 +32,18 @@ impl Tier {
         }
     }
 
+    pub(super) fn configure(&mut self, settings: &TierSettings) {
+        self.version += u64::from(settings.url != self.settings.url);
+        self.settings = settings.clone();
+    }
+
+    /// Sets a log's local retention. If there is no tier yet, one without a URL holds it.
+    pub(super) fn preset(tier: &mut Option<Tier>, log: LogId, local: Option<LocalRetention>) {
+        let own = &mut tier.get_or_insert_with(|| Tier::new(TierSettings::new(""))).own_retentions;
+        own.remove(&log);
+        own.extend(local.map(|local| (log, local)));
+    }
+
     /// The settings, the version, the root, any lineage, and the logs' own local retentions.
     pub(super) fn read(bytes: &mut Bytes<'_>, has_lineage: bool) -> Result<Tier, String> {
         let mut tier = Tier::new(read_settings(bytes)?);

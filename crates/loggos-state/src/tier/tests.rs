@@ -104,3 +104,15 @@ fn only_an_upload_on_the_current_version_and_store_counts() {
     assert_eq!(configure(machine, "s3://a"), TierOutcome::InUse);
     assert_eq!(configure(machine, "s3://b"), TierOutcome::Done);
 }
+
+#[test]
+fn a_local_retention_can_precede_the_tier() {
+    let (machine, pinned) = (&mut StateMachine::new(), Some(LocalRetention::default()));
+    let preset = TierChange::PresetLocalRetention(pinned).encode();
+    let outcome = apply(machine, Command::new(TierChange::KIND, LogId(9), &preset));
+    assert_eq!(outcome, CommandOutcome::Rejected(AppendRejection::NoSuchLog(LogId(9))));
+    apply(machine, Command::new(TierChange::KIND, LOG, &preset));
+    assert_eq!((evict(machine, 0, 0, 0), machine.tier()), (TierOutcome::NoTier, None));
+    configure(machine, "s3://a");
+    assert_eq!(machine.tier().unwrap().own_retention(LOG), pinned);
+}

@@ -19,18 +19,25 @@ pub(super) fn run(args: &TierArgs) -> Result<(), CliError> {
     let replicas = client.block_on(ask_replicas).map_err(CliError::failed)?;
     // A leader's settings are the newest.
     let newest = replicas.iter().min_by_key(|of| (of.settings.is_none(), of.progress.is_none()));
-    let settings = newest.and_then(|of| of.settings.as_ref()).ok_or_else(no_tier)?;
+    let settings = newest.and_then(|of| of.settings.as_ref()).ok_or_else(no_tier);
     match &args.log {
         Some(name) => {
             let log = tiered_log(&client, LogId(find_log(&client, name)?.log))?;
+            // A log can have a local retention before the cluster has a tier.
+            if log.local.is_none() {
+                settings?;
+            }
             if args.json {
                 output.json(&log)?;
             } else {
                 output.write(describe_log(name, &log).as_bytes())?;
             }
         }
-        None if args.json => output.json(&json!({ "settings": settings, "replicas": replicas }))?,
+        None if args.json => {
+            output.json(&json!({ "settings": settings?, "replicas": replicas }))?
+        }
         None => {
+            let settings = settings?;
             if replicas
                 .iter()
                 .any(|of| of.progress.is_some() && of.settings.as_ref() != Some(settings))

@@ -4,8 +4,8 @@ use loggos_base::{Action, LogId, Position, Token};
 use loggos_io::Io;
 use loggos_io::tier::{ObjectId, TierOutput, TierResult, TierTask};
 use loggos_protocol::tier::{
-    FEATURE_LEVEL, HEADS_FEATURE_LEVEL, MaintenanceReport, TierEnvelope, TierMaintenance,
-    TierReply, TierRequest, TieredLog, Verified, check_url,
+    FEATURE_LEVEL, HEADS_FEATURE_LEVEL, MaintenanceReport, PRESET_FEATURE_LEVEL, TierEnvelope,
+    TierMaintenance, TierReply, TierRequest, TieredLog, Verified, check_url,
 };
 use loggos_state::{Command, TierChange};
 use serde_json::json;
@@ -102,7 +102,14 @@ impl Server {
             TierRequest::SetLocalRetention { log, local } => {
                 let (log, name) = self.existing_log(log)?;
                 let entry = AuditEntry::new("set-local-retention", name, json!({"local": local}));
-                self.change_tier(caller, log, &TierChange::SetLocalRetention(local), &entry)?;
+                let change = if self.node.machine().tier().is_some() {
+                    TierChange::SetLocalRetention(local)
+                } else {
+                    let feature = "a local retention in a cluster that has no tier";
+                    check_level(&self.node, feature, PRESET_FEATURE_LEVEL)?;
+                    TierChange::PresetLocalRetention(local)
+                };
+                self.change_tier(caller, log, &change, &entry)?;
             }
             TierRequest::Verify { log, from, clears_cache } => {
                 let (log, _) = self.existing_log(log)?;
@@ -209,7 +216,7 @@ impl Server {
         let mut found = TieredLog::default();
         (found.log, found.first_local) = (number, placed.first_local.0);
         (found.local_bytes, found.tiered_bytes) = (placed.local_bytes, placed.tiered_bytes);
-        found.local = machine.tier().and_then(|tier| tier.own_retention(log));
+        found.local = machine.tier_or_presets().and_then(|tier| tier.own_retention(log));
         Some(found)
     }
 
