@@ -7,6 +7,7 @@
 mod lineage;
 mod upkeep;
 
+use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -16,8 +17,8 @@ use loggos_protocol::tier::{TierCounters, Verified};
 
 pub use lineage::{HeadInfo, Lineage, Origin, WriterId};
 pub use upkeep::{
-    CopiedLog, Inventory, ManifestChange, NewHead, StoreState, StoredLog, Upload, UploadReport,
-    UploadRound,
+    CopiedLog, CopyCheck, Inventory, ManifestChange, NewHead, StoreState, StoredLog, Upload,
+    UploadReport, UploadRound,
 };
 
 /// Runs jobs outside the group's thread. Every job completes exactly once, in any order, and its
@@ -88,6 +89,8 @@ pub enum TierTask {
         clears_cache: bool,
     },
     Delete(Vec<ObjectId>, WriterId),
+    /// Verifies that the job's store is a copy of the tier. Ends in [`TierOutput::CopyChecked`].
+    CheckCopy(Box<CopyCheck>),
 }
 
 impl TierTask {
@@ -113,6 +116,8 @@ pub enum TierOutput {
     Records(Vec<Arc<RecordBlock>>),
     Verified(Verified),
     Inventory(Inventory),
+    /// The objects that have been found intact in the copy, and its highest head.
+    CopyChecked(BTreeSet<ObjectId>, Option<HeadInfo>),
 }
 
 /// The tiered records of a log, from some position to the first local one. Never empty.

@@ -462,6 +462,10 @@ mutants! {
     LiveTierTakenOver = 14 "live-tier-taken-over",
     /// A lost index stays lost.
     IndexNotRebuilt = 14 "index-not-rebuilt",
+    /// A tier moves to a copy of its store in which an object is missing or damaged.
+    BadCopyAccepted = 14 "bad-copy-accepted",
+    /// A tier moves without the objects that were uploaded after its store was copied.
+    MoveLeavesUploadsBehind = 14 "move-leaves-uploads-behind",
 }
 
 impl Mutant {

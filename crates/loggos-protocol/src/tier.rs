@@ -14,6 +14,8 @@ pub const FEATURE_LEVEL: u16 = 6;
 pub const HEADS_FEATURE_LEVEL: u16 = 7;
 /// The feature level from which a log can have a local retention before the cluster has a tier.
 pub const PRESET_FEATURE_LEVEL: u16 = 8;
+/// The feature level from which a tier that holds records can move to a copy of its store.
+pub const MOVE_FEATURE_LEVEL: u16 = 8;
 /// The longest URL of a tier, in bytes.
 pub const URL_BYTES_MAX: usize = 1024;
 /// The longest flush interval or grace period, in milliseconds: one year.
@@ -153,6 +155,16 @@ pub enum TierRequest {
     },
     /// Has the leader delete these unknown objects after a grace period.
     DeleteUnknown(Vec<String>),
+    /// Has the leader verify a copy of the store, and returns a [`MaintenanceReport`]. Repeat the
+    /// request like [`TierRequest::Maintain`].
+    Move {
+        /// A random number that identifies this run of the task.
+        id: u64,
+        /// The bucket and prefix, or the shared directory, of the copy.
+        url: String,
+        /// Whether the group switches to the copy once it is verified.
+        switches: bool,
+    },
 }
 
 /// A task for the leader of one group.
@@ -186,6 +198,8 @@ pub struct MaintenanceReport {
     pub unknown_objects: u64,
     /// Set if the store lacks retained records.
     pub loss: Option<String>,
+    /// Whether a [move](TierRequest::Move) has verified the copy, and is ready to switch.
+    pub is_verified: bool,
 }
 
 impl TierRequest {
@@ -240,7 +254,7 @@ pub struct TierStatus {
     pub group: u16,
     /// `None` if the cluster has no tier.
     pub settings: Option<TierSettings>,
-    /// Whether the manifest refers to any object. The URL cannot change while it does.
+    /// Whether the manifest refers to any object. If so, the URL can change only to a copy.
     pub has_objects: bool,
     /// Only the leader reports this.
     pub progress: Option<TierProgress>,

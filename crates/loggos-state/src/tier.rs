@@ -102,6 +102,9 @@ impl Tier {
             (Some(tier), TierChange::SetLineage { base_version, version, lineage }) => {
                 tier.set_lineage(base_version, version, lineage)
             }
+            (Some(tier), TierChange::Move { base_version, url, lineage }) => {
+                tier.move_to(base_version, url, lineage)
+            }
             (Some(_), TierChange::SetLocalRetention(_)) if logs.tail(log).is_none() => {
                 return CommandOutcome::Rejected(AppendRejection::NoSuchLog(log));
             }
@@ -143,6 +146,16 @@ impl Tier {
         // names.
         (self.version, self.lineage) =
             (version.min(COUNTER_MAX / 2).max(base_version + 1), lineage);
+        TierOutcome::Done
+    }
+
+    /// The copy may lack the objects of any later version. The new version in turn invalidates the
+    /// uploads to the old store that are still in progress.
+    fn move_to(&mut self, base_version: u64, url: String, lineage: Bytes) -> TierOutcome {
+        if base_version != self.version {
+            return TierOutcome::Stale;
+        }
+        (self.version, self.settings.url, self.lineage) = (base_version + 1, url, lineage);
         TierOutcome::Done
     }
 

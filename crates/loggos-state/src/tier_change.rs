@@ -26,6 +26,13 @@ pub enum TierChange {
         version: u64,
         lineage: Bytes,
     },
+    /// Switches to a copy of the store if the tier is still at `base_version`, for which
+    /// the leader has verified that copy. From feature level 8 on.
+    Move {
+        base_version: u64,
+        url: String,
+        lineage: Bytes,
+    },
 }
 
 /// Commits an upload: replaces the manifest's root, and releases the local copies of its records.
@@ -109,6 +116,12 @@ impl TierChange {
                 out.push(6);
                 put_retention(local, out);
             }
+            TierChange::Move { base_version, url, lineage } => {
+                out.push(7);
+                base_version.put(out);
+                url.put(out);
+                lineage.put(out);
+            }
         }
         block
     }
@@ -131,6 +144,11 @@ impl TierChange {
             },
             5 => TierChange::PresetLocalRetention(None),
             6 => TierChange::PresetLocalRetention(Some(take_retention(from)?)),
+            7 => TierChange::Move {
+                base_version: Encoded::take(from)?,
+                url: Encoded::take(from)?,
+                lineage: Encoded::take(from)?,
+            },
             _ => return None,
         };
         from.rest().is_empty().then_some(change)

@@ -17,6 +17,7 @@
 extern crate loggos_mutants;
 
 mod cache;
+mod copy_check;
 mod export;
 mod format;
 mod garbage;

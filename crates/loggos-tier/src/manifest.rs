@@ -94,8 +94,7 @@ impl Root {
         view: &TierView,
         mut visit: impl FnMut(&Entry),
     ) -> Result<bool, TierError> {
-        let needed = self.0.iter().filter(|top| top.may_have_retained(view));
-        let mut unread = Vec::from_iter(needed.map(|top| top.footer.at.object));
+        let mut unread = self.needed_indexes(view);
         let (mut seen, mut is_complete) = (BTreeSet::new(), true);
         while let Some(object) = unread.pop() {
             match Index::load(objects, object).await {
@@ -112,6 +111,12 @@ impl Root {
             }
         }
         Ok(is_complete)
+    }
+
+    /// The top-level indexes that may cover retained records.
+    pub(crate) fn needed_indexes(&self, view: &TierView) -> Vec<ObjectId> {
+        let needed = self.0.iter().filter(|top| top.may_have_retained(view));
+        needed.map(|top| top.footer.at.object).collect()
     }
 
     /// The highest version of any object that the manifest refers to.

@@ -14,7 +14,8 @@ use loggos_io::tier::{ObjectId, TierError, TierErrorKind};
 use loggos_protocol::tier::TierCounters;
 
 use crate::format::Flaw;
-use crate::store::{PutMode, Store};
+use crate::format::object::{open_chunk, read_footer};
+use crate::store::{Environment, PutMode, Store};
 
 /// How often a read must fail before its object counts as lost.
 pub(crate) const READ_ATTEMPTS: usize = 4;
@@ -65,6 +66,19 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
+    pub(crate) fn open(
+        environment: &dyn Environment,
+        url: &str,
+        group: GroupId,
+        counters: Rc<RefCell<TierCounters>>,
+    ) -> Result<Objects, TierError> {
+        let store = environment.open(url).map_err(|error| TierError {
+            kind: TierErrorKind::Unavailable,
+            text: format!("{url} cannot be used: {error}"),
+        })?;
+        Ok(Objects { store, url: url.to_owned(), group, counters })
+    }
+
     pub(crate) fn name(&self, object: ObjectId) -> String {
         object_name(self.group, object)
     }
@@ -144,6 +158,19 @@ impl Objects {
         range: Option<Range<u64>>,
     ) -> Result<Bytes, TierError> {
         self.request_get(name, range).await.map_err(|error| self.read_failed(name, &error))
+    }
+
+    /// Reads a whole index or record object, and verifies all of its checksums.
+    pub(crate) async fn get_intact(&self, object: ObjectId) -> Result<Bytes, TierError> {
+        reread(|| async {
+            let bytes = self.get(&self.name(object), None).await?;
+            let damaged = |flaw| self.damaged(object, flaw);
+            for chunk in read_footer(object, &bytes).map_err(damaged)? {
+                open_chunk(chunk.at, 0, &bytes).map_err(damaged)?;
+            }
+            Ok(bytes)
+        })
+        .await
     }
 
     pub(crate) async fn get_if_present(&self, name: &str) -> Result<Option<Bytes>, TierError> {

@@ -19,7 +19,7 @@ use crate::reader::{Reader, TIMED_OUT};
 use crate::store::{Environment, Pending};
 use crate::upload::{LaterRound, LaterRounds};
 use crate::writer::Writer;
-use crate::{garbage, heads, owner, take_over, upload};
+use crate::{copy_check, garbage, heads, owner, take_over, upload};
 
 pub struct Worker {
     environment: Rc<dyn Environment>,
@@ -107,12 +107,7 @@ impl Worker {
         if let Some(loader) = self.loader.clone().filter(is_same) {
             return Ok(loader);
         }
-        let store = self.environment.open(url).map_err(|error| TierError {
-            kind: TierErrorKind::Unavailable,
-            text: format!("{url} cannot be used: {error}"),
-        })?;
-        let objects =
-            Objects { store, url: url.clone(), group: *group, counters: self.counters.clone() };
+        let objects = Objects::open(&*self.environment, url, *group, self.counters.clone())?;
         let loader = Loader::new(
             objects,
             self.spawned.clone(),
@@ -132,6 +127,7 @@ async fn run(
 ) -> TierResult {
     let objects = &*loader.objects.clone();
     let deadline = || environment.sleep(limits.request_timeout);
+    let writer = Writer { objects, environment, limits, begun: RefCell::default() };
     match task {
         TierTask::Claim => {
             // The claim keeps running after the deadline, so that a retry finds the marker even in
@@ -163,10 +159,7 @@ async fn run(
             }
             Ok(TierOutput::Inspected(store))
         }
-        TierTask::Upload(job) => {
-            let writer = Writer { objects, environment, limits, begun: RefCell::default() };
-            upload::upload(&writer, cluster, *job, rounds).await
-        }
+        TierTask::Upload(job) => upload::upload(&writer, cluster, *job, rounds).await,
         TierTask::AddRound(_) => unreachable!("`submit` passes it to its upload"),
         TierTask::MarkFork(view) => {
             take_over::check(objects, cluster, &view).await?;
@@ -187,6 +180,9 @@ async fn run(
             // reported as lost.
             owner::check(objects, cluster).await?;
             found.map(TierOutput::Inventory)
+        }
+        TierTask::CheckCopy(job) => {
+            copy_check::check(&writer, cluster, &searches.summaries, *job).await
         }
         TierTask::Delete(unused, writer) => {
             garbage::delete(objects, cluster, writer, &unused).await.map(|()| TierOutput::Done)

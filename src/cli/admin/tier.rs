@@ -75,6 +75,9 @@ pub(crate) fn configure(args: &TierSettingsArgs, change: &ChangeArgs) -> Result<
         }
     };
     let ms = |period: Duration| period.as_millis() as u64;
+    if args.tier.as_ref().is_some_and(|url| *url != settings.url) {
+        note!("If the tier holds records, the nodes first read all of them from the new store.");
+    }
     settings.url = args.tier.clone().unwrap_or(settings.url);
     settings.local = args.local.apply(settings.local);
     settings.flush_ms = args.tier_flush_interval.map_or(settings.flush_ms, ms);

@@ -72,7 +72,7 @@ pub(crate) struct TierArgs {
 pub(crate) struct TierSettingsArgs {
     /// Move old records to s3://BUCKET/PREFIX, gs://…, az://…, or file:///DIRECTORY that all nodes
     /// share. Nodes take credentials from their environment. Unless a local retention is given,
-    /// records stay on disk for a day
+    /// records stay on disk for a day. A tier that holds records can move only to a copy of itself
     #[arg(long, value_name = "URL", value_parser = url)]
     pub tier: Option<String>,
     #[command(flatten)]

@@ -2,6 +2,7 @@
 
 mod copies;
 mod losses;
+mod moves;
 mod space;
 
 use std::fs;

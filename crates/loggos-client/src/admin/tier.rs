@@ -13,13 +13,14 @@
 
 mod maintenance;
 mod reports;
+mod store_move;
 
 pub use loggos_protocol::tier::{
     LocalRetention, MaintenanceReport, TierCounters, TierProgress, TierSettings, TierStatus,
     TieredLog, Verified,
 };
 
-use loggos_protocol::tier::{FEATURE_LEVEL, TierReply, TierRequest, URL_IN_USE};
+use loggos_protocol::tier::{FEATURE_LEVEL, TierReply, TierRequest};
 use loggos_protocol::{ErrorCode, GroupId, LogId, MemberRole, NodeId, NodeStatus, Position};
 
 use crate::admin::member_status::{ask_status, member_session};
@@ -88,22 +89,27 @@ impl Tier {
     /// is first marked as this cluster's, and every member that keeps records must find that mark.
     /// If the call is interrupted, repeat it.
     ///
+    /// While the tier holds records, a new URL must name a copy of the store, and needs feature
+    /// level 8. The leaders read the whole copy before they switch to it.
+    ///
     /// # Errors
     /// [`ClientError`], also when a member cannot use the store, the store belongs to another
-    /// cluster, or the URL would change while the tier holds records.
+    /// cluster, or a copy is incomplete.
     pub async fn configure(&self, settings: &TierSettings) -> Result<(), ClientError> {
         settings.validate().map_err(refused)?;
         let groups = self.groups().await?;
-        let mut is_new = false;
+        let (mut is_new, mut has_objects, mut moving) = (false, false, Vec::new());
         for group in &groups {
             let status = group.status().await?;
-            let moves = status.settings.is_none_or(|current| current.url != settings.url);
-            if moves && status.has_objects {
-                return Err(refused(URL_IN_USE));
+            has_objects |= status.has_objects;
+            match status.settings {
+                None => is_new = true,
+                Some(current) => moving.extend((current.url != settings.url).then_some(group)),
             }
-            is_new |= moves;
         }
-        if is_new {
+        if has_objects && !moving.is_empty() {
+            self.move_to_copy(moving, &settings.url).await?;
+        } else if is_new || !moving.is_empty() {
             self.claim(&settings.url).await?;
         }
         self.client.require_feature_level("tiering", FEATURE_LEVEL).await?;
@@ -121,6 +127,11 @@ impl Tier {
 
     async fn claim(&self, url: &str) -> Result<(), ClientError> {
         self.ask(TierRequest::Claim { url: url.to_owned(), takes_over: false }).await?;
+        self.check_members(url).await
+    }
+
+    /// Checks that every member that keeps records finds this cluster's mark in the store.
+    async fn check_members(&self, url: &str) -> Result<(), ClientError> {
         for member in self.client.status().await?.members {
             if member.role != MemberRole::Witness {
                 self.ask_member(NodeId(member.id), TierRequest::Check(url.to_owned())).await?;

@@ -149,6 +149,16 @@ impl Lineage {
         self.set_aside.drain(..self.set_aside.len().saturating_sub(SET_ASIDE_MAX));
     }
 
+    /// Continues after `head`, the highest one in a copy of the store. The copy usually lacks the
+    /// latest heads, and the value of its own has been forgotten.
+    pub fn follow_copy(&mut self, head: Option<&HeadInfo>) {
+        if !head.is_some_and(|head| self.has_chosen(head) && head.number >= self.head_number) {
+            self.head_number = head.map_or(0, |head| head.number);
+            self.inherited_head = self.inherited_head.min(self.head_number);
+            self.head_values = Vec::from_iter(head.map(|head| head.value));
+        }
+    }
+
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         self.cluster.map(|id| Bytes::copy_from_slice(&id.0.to_le_bytes())).put(&mut out);

@@ -1,13 +1,14 @@
 //! The arguments and results of the leader's background jobs.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_base::{ClusterId, FenceToken, LogConfig, LogId, Position};
 
-use super::{HeadInfo, ObjectId, RecordBlock, TierError, TierView};
+use super::{HeadInfo, ObjectId, RecordBlock, TierError, TierView, WriterId};
 
 /// The ownership and progress information read from the store.
 #[derive(Clone, Debug, Default)]
@@ -127,4 +128,18 @@ pub struct UploadRound {
     pub spread: Duration,
     /// The upload waits for another round, which `TierTask::AddRound` must deliver.
     pub is_continued: bool,
+}
+
+/// One pass over a copy of the store, which must hold every object that `view` needs.
+#[derive(Clone, Debug)]
+pub struct CopyCheck {
+    pub view: Arc<TierView>,
+    pub writer: WriterId,
+    /// The store from which to add the objects that are newer than the copy. `None` if the cluster
+    /// may not write.
+    pub source_url: Option<String>,
+    /// The objects that earlier passes have found intact.
+    pub checked: BTreeSet<ObjectId>,
+    /// The pass may take hours, so it stops once the owner of this reference is dropped.
+    pub demand: Weak<()>,
 }

@@ -33,6 +33,7 @@ mod pace;
 mod pipeline;
 mod round;
 mod scan;
+mod store_move;
 mod survey;
 mod take_over;
 mod throttle;
@@ -408,6 +409,12 @@ impl Tiering {
             }
             Some(Action::Record { lineage, version }) => {
                 (Step::record(view.version, version, &lineage, Proposed::Lineage), Some(now))
+            }
+            Some(Action::Move { base_version, url, lineage }) => {
+                let block = Some(
+                    TierChange::Move { base_version, url, lineage: lineage.encode() }.encode(),
+                );
+                (Step::Committing { base_version, block, command: Proposed::Lineage }, Some(now))
             }
             Some(Action::Wait) => {
                 self.progress.error = None;

@@ -7,6 +7,10 @@
 //! - A copy at a new address changes nothing in the store.
 //! - The original reads all of its records at the end, without its cache.
 //! - Once the copy is gone, a take-over lets the original upload again.
+//!
+//! Afterwards the original goes through a [move drill](move_drill).
+
+mod move_drill;
 
 use std::time::Duration;
 
@@ -32,15 +36,14 @@ const UPLOAD_WITHIN: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// The first violation.
-pub(super) fn run(
-    mut lone: LoneNode,
-    plan: &Plan,
-    rng: &mut Rng,
-) -> Result<Option<Check>, Violation> {
+pub(super) fn run(mut lone: LoneNode, plan: &Plan, rng: &mut Rng) -> Result<Vec<Check>, Violation> {
     _ = lone.ask(|client| client.create_log((), &LogConfig::named(LOG_NAME)));
-    let Some((log, _)) = lone.node().machine().logs().find(LOG_NAME) else { return Ok(None) };
+    let Some((log, _)) = lone.node().machine().logs().find(LOG_NAME) else { return Ok(Vec::new()) };
     let mut original = Original { lone, log, records: Vec::new() };
-    original.check(plan, rng).map(Some).map_err(|why| Violation::new("clone", why))
+    let cloned = original.check(plan, rng).map_err(|why| Violation::new("clone", why))?;
+    let moved =
+        move_drill::run(&mut original, plan, rng).map_err(|why| Violation::new("move", why))?;
+    Ok([cloned].into_iter().chain(moved).collect())
 }
 
 fn change_tier(lone: &mut LoneNode, log: LogId, change: &TierChange) {

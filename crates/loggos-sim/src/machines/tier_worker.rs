@@ -23,6 +23,9 @@ use loggos_tier::{Environment, Pending, PutMode, Store, Worker};
 use crate::parts::bucket::{StoreRequest, StoreResponse};
 use crate::plan::TierPlan;
 
+/// A URL that begins like this names a prefix within the one simulated bucket.
+pub(crate) const PREFIXED_URL: &str = "s3://simulated/";
+
 /// Something that the worker waits for.
 #[derive(Debug)]
 pub(crate) enum Call {
@@ -52,16 +55,23 @@ impl Responder {
 
 /// The worker's store and clock: a queue of the calls that its owner has not taken yet.
 #[derive(Clone, Default)]
-struct Outbox(Rc<RefCell<Vec<(Call, Responder)>>>);
+struct Outbox {
+    calls: Rc<RefCell<Vec<(Call, Responder)>>>,
+    prefix: String,
+}
 
 impl Outbox {
+    fn path(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
+    }
+
     fn call<T: 'static>(
         &self,
         call: Call,
         parse: fn(Bytes) -> T,
     ) -> Pending<'static, io::Result<T>> {
         let slot = Rc::new(ResponseSlot::default());
-        self.0.borrow_mut().push((call, Responder(Rc::downgrade(&slot))));
+        self.calls.borrow_mut().push((call, Responder(Rc::downgrade(&slot))));
         Box::pin(poll_fn(move |context| match slot.response.take() {
             Some(response) => Poll::Ready(response.map(parse).map_err(io::Error::from)),
             None => {
@@ -76,15 +86,15 @@ impl Store for Outbox {
     fn put(&self, name: &str, bytes: Bytes, mode: PutMode) -> Pending<'_, io::Result<()>> {
         let request =
             if mode == PutMode::Create { StoreRequest::Create } else { StoreRequest::Put };
-        self.call(Call::Request(request(name.to_owned(), bytes)), drop)
+        self.call(Call::Request(request(self.path(name), bytes)), drop)
     }
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Pending<'_, io::Result<Bytes>> {
-        self.call(Call::Request(StoreRequest::Get(name.to_owned(), range)), |body| body)
+        self.call(Call::Request(StoreRequest::Get(self.path(name), range)), |body| body)
     }
 
     fn list(&self, folder: &str) -> Pending<'_, io::Result<Vec<(String, u64)>>> {
-        self.call(Call::Request(StoreRequest::List(folder.to_owned())), |body| {
+        self.call(Call::Request(StoreRequest::List(self.path(folder))), |body| {
             let parse = |line: &str| {
                 let (name, size) = line.split_once(' ')?;
                 Some((name.to_owned(), size.parse().ok()?))
@@ -94,13 +104,14 @@ impl Store for Outbox {
     }
 
     fn delete(&self, name: &str) -> Pending<'_, io::Result<()>> {
-        self.call(Call::Request(StoreRequest::Delete(name.to_owned())), drop)
+        self.call(Call::Request(StoreRequest::Delete(self.path(name))), drop)
     }
 }
 
 impl Environment for Outbox {
-    fn open(&self, _: &str) -> io::Result<Rc<dyn Store>> {
-        Ok(Rc::new(self.clone()))
+    fn open(&self, url: &str) -> io::Result<Rc<dyn Store>> {
+        let prefix = url.strip_prefix(PREFIXED_URL).unwrap_or_default().to_owned();
+        Ok(Rc::new(Outbox { calls: self.calls.clone(), prefix }))
     }
 
     fn sleep(&self, duration: Duration) -> Pending<'static, ()> {
@@ -195,6 +206,6 @@ impl TierWorker {
             }
             queues.counters = self.worker.counters();
         }
-        WorkerOutput { calls: self.outbox.0.take(), ..output }
+        WorkerOutput { calls: self.outbox.calls.take(), ..output }
     }
 }

@@ -39,6 +39,11 @@ impl Bucket {
         self.objects.get(name)
     }
 
+    /// The objects by name, for an operator who works on the bucket directly.
+    pub(crate) fn objects_mut(&mut self) -> &mut BTreeMap<String, Bytes> {
+        &mut self.objects
+    }
+
     pub(crate) fn lose(&mut self, name: &str) {
         self.lost.extend(self.objects.remove_entry(name));
     }

@@ -287,6 +287,8 @@ named! {
         RestoreChecked = "restored records checked with their old timestamps",
         TakeoverDrilled = "lagging survivor found to take its tier over",
         MovedCopyDrilled = "copy at a new address found to leave the tier alone",
+        MoveDrilled = "tier found intact after a move to a copy of its store",
+        BadCopyDrilled = "move to an incomplete copy of a store found refused",
         ForkDrilled = "original found intact beside a copy at its address",
     }
 }

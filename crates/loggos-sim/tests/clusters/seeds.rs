@@ -142,7 +142,13 @@ fn expect_checks(checks: &[Check], limits: &Limits, is_suitable: fn(&Plan) -> bo
 
 #[test]
 fn survivors_and_copies_of_a_cluster_are_drilled() {
-    let checks = [Check::TakeoverDrilled, Check::ForkDrilled, Check::MovedCopyDrilled];
+    let checks = [
+        Check::TakeoverDrilled,
+        Check::ForkDrilled,
+        Check::MovedCopyDrilled,
+        Check::MoveDrilled,
+        Check::BadCopyDrilled,
+    ];
     expect_checks(&checks, &Limits { focus: Some(Focus::Tiering), ..Limits::default() }, |_| true);
 }
 

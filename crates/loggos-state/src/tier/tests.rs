@@ -116,3 +116,17 @@ fn a_local_retention_can_precede_the_tier() {
     configure(machine, "s3://a");
     assert_eq!(machine.tier().unwrap().own_retention(LOG), pinned);
 }
+
+#[test]
+fn of_a_move_and_an_upload_on_the_same_version_only_the_first_counts() {
+    let machine = &mut hundred_records();
+    let move_at =
+        |base_version| TierChange::Move { base_version, url: "s3://b".into(), lineage: "l".into() };
+    evict(machine, 0, 0, 10);
+    let before = machine.tier().cloned();
+    assert_eq!(change(machine, move_at(0)), TierOutcome::Stale);
+    assert_eq!(machine.tier(), before.as_ref());
+    assert_eq!(change(machine, move_at(1)), TierOutcome::Done);
+    assert_eq!(evict(machine, 1, 10, 20), TierOutcome::Stale);
+    assert_eq!(configure(machine, "s3://a"), TierOutcome::InUse);
+}

@@ -13,7 +13,7 @@ use crate::client::bad_answer;
 use crate::error::ClientError;
 use crate::network::session::Reply;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Tier {
     /// Lets this cluster write to its tier again after `loggos recover`, a move to new addresses or
@@ -125,12 +125,9 @@ impl Tier {
             let text = "the nodes are too old for this command: upgrade them".to_owned();
             return Err(ClientError::Server { code: ErrorCode::Unsupported, text });
         }
-        let id = RandomState::new().hash_one(std::process::id());
+        let id = new_task_id();
         loop {
-            let report = match self.ask(TierRequest::Maintain { id, task }).await? {
-                (Reply::Tier(TierReply::Maintenance(report)), _) => report,
-                (other, target) => return Err(bad_answer(target, &other)),
-            };
+            let report = self.poll_task(TierRequest::Maintain { id, task }).await?;
             if report.is_done {
                 return Ok(report);
             }
@@ -140,6 +137,20 @@ impl Tier {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+
+    pub(super) async fn poll_task(
+        &self,
+        request: TierRequest,
+    ) -> Result<MaintenanceReport, ClientError> {
+        match self.ask(request).await? {
+            (Reply::Tier(TierReply::Maintenance(report)), _) => Ok(report),
+            (other, target) => Err(bad_answer(target, &other)),
+        }
+    }
+}
+
+pub(super) fn new_task_id() -> u64 {
+    RandomState::new().hash_one(std::process::id())
 }
 
 fn done() -> MaintenanceReport {

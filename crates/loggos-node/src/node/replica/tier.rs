@@ -52,6 +52,21 @@ impl Node {
         Ok(self.tier().into_leading()?.upkeep.maintenance.poll(now, id, task))
     }
 
+    /// Starts a move to the copy of the store at `url`, or reports on the one with this id. The
+    /// group changes its store only after a call with `switches`.
+    ///
+    /// # Errors
+    /// As [`Node::maintain_tier`].
+    pub fn move_tier(
+        &mut self,
+        now: Instant,
+        id: u64,
+        url: &str,
+        switches: bool,
+    ) -> Result<Result<MaintenanceReport, String>, Rejection> {
+        Ok(self.tier().into_leading()?.upkeep.maintenance.poll_move(now, id, url, switches))
+    }
+
     #[inline]
     pub(super) fn runs_tiering(&self) -> bool {
         self.tier.is_some()
@@ -161,6 +176,9 @@ impl<'a> TierDriver<'a> {
                 JobOwner::Step => tiering.on_completed(now, result),
                 JobOwner::Round => tiering.on_round_taken(),
                 JobOwner::Garbage => tiering.upkeep.on_garbage_job(now, result),
+                JobOwner::Move(began_at) => {
+                    tiering.upkeep.maintenance.on_copy_checked(began_at, result)
+                }
                 JobOwner::Monitor => {
                     // The probe found damage. A garbage search rebuilds a damaged index.
                     if tiering.monitor.on_probed(now, from, result) {

@@ -55,6 +55,12 @@ pub(super) enum Action {
     },
     /// Commit this manifest root, without uploading any records.
     Commit(Bytes),
+    /// Switch to the copy of the store at `url`.
+    Move {
+        base_version: u64,
+        url: String,
+        lineage: Lineage,
+    },
     Wait,
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use loggos_base::{LogId, Position};
+use loggos_base::{Instant, LogId, Position};
 use loggos_io::tier::{JobId, TierJob, TierPort, TierResult, TierTask};
 use loggos_protocol::tier::TierCounters;
 
@@ -16,6 +16,8 @@ pub(crate) enum JobOwner {
     Round,
     Garbage,
     Monitor,
+    /// A pass over a copy of the store, by the time at which it began.
+    Move(Instant),
     /// A read of records, by the number that the server gave it.
     Read(u64),
     /// A client's request about the tier.

@@ -1,4 +1,4 @@
-//! The task that an operator has given the leader: a take-over, a rebuild, a search or a purge.
+//! The task that an operator has given the leader: a take-over, rebuild, search, purge or move.
 //!
 //! A task may take minutes, so the client polls it by its id. A new leader does not know the id,
 //! and starts the task again.
@@ -6,16 +6,20 @@
 use std::time::Duration;
 
 use loggos_base::Instant;
-use loggos_io::tier::ObjectId;
+use loggos_io::tier::{ObjectId, TierResult};
 use loggos_protocol::tier::{MaintenanceReport, TierMaintenance};
 
+use super::store_move::StoreMove;
 use super::take_over::Takeover;
 
 /// A task's client counts as gone once it has not asked for this long.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3);
+/// The client of a move polls all groups in turn, so it may have to wait for another's election.
+const MOVE_ABANDONED_AFTER: Duration = Duration::from_secs(30);
 
 pub(super) enum Stage {
     TakingOver(Takeover),
+    Moving(StoreMove),
     /// The task has yet to start. A take-over gets here only once it owns the store.
     Starting(TierMaintenance),
     /// Waits for a search of the store to succeed, which may need a rebuild first.
@@ -52,17 +56,50 @@ impl Maintenance {
         id: Option<u64>,
         asked: TierMaintenance,
     ) -> Result<MaintenanceReport, String> {
+        let first = match asked {
+            TierMaintenance::CheckTakeover => Stage::TakingOver(Takeover::new(true)),
+            TierMaintenance::Takeover => Stage::TakingOver(Takeover::new(false)),
+            _ => Stage::Starting(asked),
+        };
+        self.poll_or_start(now, id, first)
+    }
+
+    /// Like [`Maintenance::poll`], for a move. A repeated command continues a move to the same URL.
+    pub(crate) fn poll_move(
+        &mut self,
+        now: Instant,
+        id: u64,
+        url: &str,
+        switches: bool,
+    ) -> Result<MaintenanceReport, String> {
+        if let Some(Task { id: known, stage: Stage::Moving(moving), .. }) = &mut self.task
+            && moving.url == url
+        {
+            (*known, moving.may_switch) = (Some(id), switches);
+        }
+        self.poll_or_start(now, Some(id), Stage::Moving(StoreMove::new(url)))
+    }
+
+    pub(crate) fn on_copy_checked(&mut self, began_at: Instant, result: TierResult) {
+        if let Some(Stage::Moving(moving)) = self.stage() {
+            moving.on_checked(began_at, result);
+        }
+    }
+
+    pub(super) fn is_moving(&self) -> bool {
+        matches!(self.task, Some(Task { stage: Stage::Moving(_), .. }))
+    }
+
+    fn poll_or_start(
+        &mut self,
+        now: Instant,
+        id: Option<u64>,
+        stage: Stage,
+    ) -> Result<MaintenanceReport, String> {
         if self.would_start(id) {
             self.task = None;
         }
-        let task = self.task.get_or_insert_with(|| {
-            let stage = match asked {
-                TierMaintenance::CheckTakeover => Stage::TakingOver(Takeover::new(true)),
-                TierMaintenance::Takeover => Stage::TakingOver(Takeover::new(false)),
-                _ => Stage::Starting(asked),
-            };
-            Task { id, stage, polled_at: None }
-        });
+        let task = self.task.get_or_insert(Task { id, stage, polled_at: None });
         if task.id == id {
             task.polled_at = Some(now);
         }
@@ -71,6 +108,7 @@ impl Maintenance {
             Stage::TakingOver(take_over) => {
                 report.watch_ms = take_over.remaining.as_millis() as u64
             }
+            Stage::Moving(moving) => report.is_verified = task.id == id && moving.is_verified(),
             Stage::Starting(_) | Stage::Searching(_) | Stage::Purging(_) => {}
             Stage::Ended(result) => {
                 let result = result.clone();
@@ -87,13 +125,14 @@ impl Maintenance {
         self.task.get_or_insert(Task { id: None, stage, polled_at: None });
     }
 
-    /// Drops an unfetched result or an unfinished take-over once its client has stopped polling.
+    /// Drops an unfetched result, take-over or move once its client has stopped polling.
     pub(super) fn drop_abandoned(&mut self, now: Instant) {
         let is_long_ago = |polled_at: Instant| polled_at + ABANDONED_AFTER < now;
         self.task.take_if(|task| match &task.stage {
             Stage::TakingOver(take_over) => {
                 take_over.is_watching() && task.polled_at.is_some_and(is_long_ago)
             }
+            Stage::Moving(_) => task.polled_at.is_some_and(|at| at + MOVE_ABANDONED_AFTER < now),
             Stage::Ended(_) => task.polled_at.is_none_or(is_long_ago),
             Stage::Starting(_) | Stage::Searching(_) | Stage::Purging(_) => false,
         });
@@ -103,9 +142,12 @@ impl Maintenance {
         self.task.as_mut().map(|task| &mut task.stage)
     }
 
-    /// Ends the task that is under way, if there is one.
+    /// Ends the task that is under way, if there is one. A move goes on, because it does not depend
+    /// on the present store.
     pub(super) fn end(&mut self, result: Result<MaintenanceReport, String>) {
-        if let Some(stage) = self.stage().filter(|stage| !matches!(stage, Stage::Ended(_))) {
+        if let Some(stage) =
+            self.stage().filter(|stage| !matches!(stage, Stage::Ended(_) | Stage::Moving(_)))
+        {
             *stage = Stage::Ended(result.map(|mut report| {
                 report.is_done = true;
                 report

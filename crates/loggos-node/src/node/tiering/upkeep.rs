@@ -16,6 +16,7 @@ use super::custody::{Action, Custody};
 use super::garbage::GarbageCollector;
 use super::grace::GracePeriod;
 use super::maintenance::{Maintenance, Stage};
+use super::store_move::is_confirmed;
 use crate::node::NodeOptions;
 
 /// Garbage is kept for at least this many head intervals, so that another copy of the cluster has
@@ -72,10 +73,13 @@ impl Upkeep {
         &mut self,
         now: Instant,
         view: &Arc<TierView>,
-        at: &TieringContext<'_>,
+        at: &mut TieringContext<'_>,
     ) -> Option<Action> {
         self.maintenance.drop_abandoned(now);
-        let action = self.custody.prepare(now, view, at).or_else(|| self.take_over(now, view, at));
+        let action = self
+            .move_store(now, view, at)
+            .or_else(|| self.custody.prepare(now, view, at))
+            .or_else(|| self.take_over(now, view, at));
         if action.is_some() {
             return action;
         }
@@ -115,6 +119,30 @@ impl Upkeep {
             },
             Some(garbage) => TierTask::Delete(std::mem::take(garbage), last_writer),
         }))
+    }
+
+    fn move_store(
+        &mut self,
+        now: Instant,
+        view: &Arc<TierView>,
+        at: &mut TieringContext<'_>,
+    ) -> Option<Action> {
+        let stage = self.maintenance.stage()?;
+        let Stage::Moving(moving) = stage else { return None };
+        if moving.url != at.tier.settings().url {
+            return moving.advance(now, view, self.custody.writer, at).unwrap_or_else(|error| {
+                *stage = Stage::Ended(Err(error));
+                None
+            });
+        }
+        // A search follows a head, so its success shows that the new store describes the tier.
+        *stage = Stage::Starting(TierMaintenance::Search);
+        self.garbage.reset();
+        self.grace.postpone_shortening();
+        if !is_confirmed(view, at) {
+            self.maintenance.end(Ok(MaintenanceReport::default()));
+        }
+        None
     }
 
     fn take_over(
@@ -242,7 +270,10 @@ impl Upkeep {
         at: &mut TieringContext<'_>,
     ) {
         let (grace, writer) = (self.grace_period(now, at), self.custody.writer);
-        self.garbage.delete_expired(self.head_at, grace, writer, at);
+        // A move may still have to copy an object that has become garbage during its pass.
+        if !self.maintenance.is_moving() {
+            self.garbage.delete_expired(self.head_at, grace, writer, at);
+        }
         self.garbage.search_if_due(now, view, writer, at);
     }
 

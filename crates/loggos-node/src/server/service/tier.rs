@@ -4,8 +4,9 @@ use loggos_base::{Action, LogId, Position, Token};
 use loggos_io::Io;
 use loggos_io::tier::{ObjectId, TierOutput, TierResult, TierTask};
 use loggos_protocol::tier::{
-    FEATURE_LEVEL, HEADS_FEATURE_LEVEL, MaintenanceReport, PRESET_FEATURE_LEVEL, TierEnvelope,
-    TierMaintenance, TierReply, TierRequest, TieredLog, Verified, check_url,
+    FEATURE_LEVEL, HEADS_FEATURE_LEVEL, MOVE_FEATURE_LEVEL, MaintenanceReport,
+    PRESET_FEATURE_LEVEL, TierEnvelope, TierMaintenance, TierReply, TierRequest, TieredLog,
+    Verified, check_url,
 };
 use loggos_state::{Command, TierChange};
 use serde_json::json;
@@ -84,6 +85,9 @@ impl Server {
                 let report = self.maintain_tier(caller, Some(id), task)?;
                 self.respond_tier(caller.handle, TierReply::Maintenance(report));
             }
+            TierRequest::Move { id, url, switches } => {
+                self.move_tier(caller, id, &url, switches)?
+            }
             TierRequest::UnknownObjects { after } => {
                 self.tier_url()?;
                 let after = after.as_deref().and_then(ObjectId::parse);
@@ -157,6 +161,24 @@ impl Server {
             self.audit_tier(caller, &AuditEntry::new(action, &url, json!(null)))?;
         }
         self.node.maintain_tier(caller.now, id, task)?.map_err(refusal)
+    }
+
+    fn move_tier(
+        &mut self,
+        caller: Caller,
+        id: u64,
+        url: &str,
+        switches: bool,
+    ) -> Result<(), RequestError> {
+        check_url(url).map_err(invalid_argument)?;
+        check_level(&self.node, "moving a tier that holds records", MOVE_FEATURE_LEVEL)?;
+        let from = self.tier_url()?;
+        if self.node.tier().into_leading()?.upkeep.maintenance.would_start(Some(id)) {
+            self.audit_tier(caller, &AuditEntry::new("move-tier", url, json!({"from": from})))?;
+        }
+        let report = self.node.move_tier(caller.now, id, url, switches)?.map_err(refusal)?;
+        self.respond_tier(caller.handle, TierReply::Maintenance(report));
+        Ok(())
     }
 
     /// Handles `tier take-over` from an older client, which polls by retrying after each error.

@@ -1,0 +1,110 @@
+//! The store's side of a move: verifies that a copy of the tier can replace the original.
+//!
+//! The group goes on uploading while the operator copies, so the objects that are newer than the
+//! copy's head are added from the original. Any older object must be there. Its absence suggests
+//! that the copy is still running, and a tool that mirrors the original would delete new uploads.
+//!
+//! Guarantee: on success, every object that the view needs has been read intact from the copy.
+//! Nothing is deleted, and the original is only read.
+
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use loggos_base::ClusterId;
+use loggos_io::tier::{
+    CopyCheck, HeadInfo, ObjectId, TierError, TierErrorKind, TierOutput, TierResult,
+};
+
+use crate::heads::Heads;
+use crate::manifest::{Root, Summaries};
+use crate::objects::{Objects, is_gap};
+use crate::owner;
+use crate::store::PutMode;
+use crate::writer::Writer;
+
+/// The most objects in memory.
+const READS_MAX: usize = 4;
+
+/// Runs one pass over the store of `copy`.
+pub(crate) async fn check(
+    copy: &Writer<'_>,
+    cluster: ClusterId,
+    summaries: &Summaries,
+    mut job: CopyCheck,
+) -> TierResult {
+    let (objects, view) = (copy.objects, job.view.clone());
+    copy.check(|| owner::check(objects, cluster)).await?;
+    let top = copy.check(|| Heads::read(objects, 0)).await?.top;
+    let copied_version = match &top {
+        Some(top) if !may_be_own(&top.info, &job) => {
+            let what = "has a newer head that this cluster does not know: another copy of the \
+                        cluster may use that store, so copy the tier to an empty prefix";
+            return Err(objects.error(TierErrorKind::NotOwned, &objects.heads_folder(), what));
+        }
+        Some(top) => Root::decode(&top.root)?.last_version(),
+        None => u64::MAX,
+    };
+    let listed = copy.check(|| objects.sizes()).await?;
+    job.checked.retain(|object| listed.contains_key(object));
+    let open = |url| Objects::open(copy.environment, url, objects.group, objects.counters.clone());
+    let source = job.source_url.as_deref().and_then(|url| open(url).ok());
+    let pass = Pass { copy, source, copied_version, job: &job };
+
+    let mut unread = Root::decode(&view.root)?.needed_indexes(&view);
+    let mut needed = BTreeSet::from_iter(unread.iter().copied());
+    while let Some(index) = unread.pop() {
+        pass.verify(index).await?;
+        let summary = copy.check(|| summaries.get(objects, &view, index)).await?;
+        unread.extend(summary.indexes.iter().filter(|older| needed.insert(**older)));
+        needed.extend(summary.records.iter().map(|(object, _)| *object));
+    }
+    let records = needed.iter().filter(|object| object.part > 0 && !is_gap(**object));
+    let verified = stream::iter(records).map(|object| pass.verify(*object));
+    verified.buffer_unordered(READS_MAX).try_collect::<()>().await?;
+    copy.check(|| owner::check(objects, cluster)).await?;
+    job.checked.append(&mut needed);
+    Ok(TierOutput::CopyChecked(job.checked, top.map(|top| top.info)))
+}
+
+/// The log forgets the values of old heads, so any old head passes. If it is in fact the head of a
+/// running clone, that clone marks a fork after this group's first head.
+fn may_be_own(head: &HeadInfo, CopyCheck { view, writer, .. }: &CopyCheck) -> bool {
+    head.number < view.lineage.head_number
+        || view.lineage.has_chosen(head)
+        || head.writer == *writer
+}
+
+struct Pass<'a> {
+    copy: &'a Writer<'a>,
+    source: Option<Objects>,
+    /// The copy must have the needed objects up to this version.
+    copied_version: u64,
+    job: &'a CopyCheck,
+}
+
+impl Pass<'_> {
+    async fn verify(&self, object: ObjectId) -> Result<(), TierError> {
+        let Pass { copy, job, .. } = self;
+        if job.demand.strong_count() == 0 {
+            let text = "the move was abandoned".to_owned();
+            return Err(TierError { kind: TierErrorKind::Unavailable, text });
+        }
+        if job.checked.contains(&object) {
+            return Ok(());
+        }
+        let read = || copy.check(move || copy.objects.get_intact(object));
+        let mut flaw = match read().await {
+            Err(error) if error.kind != TierErrorKind::Unavailable => error,
+            result => return result.map(drop),
+        };
+        let Some(source) = self.source.as_ref().filter(|_| object.version > self.copied_version)
+        else {
+            flaw.text += ": copy the folders `group-*` again";
+            return Err(flaw);
+        };
+        let bytes = copy.check(|| source.get_intact(object)).await?;
+        copy.put(&copy.objects.name(object), &bytes, PutMode::Replace).await?;
+        drop(bytes);
+        read().await.map(drop)
+    }
+}
