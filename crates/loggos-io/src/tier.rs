@@ -17,8 +17,8 @@ use loggos_protocol::tier::{TierCounters, Verified};
 
 pub use lineage::{HeadInfo, Lineage, Origin, WriterId};
 pub use upkeep::{
-    CopiedLog, CopyCheck, Inventory, ManifestChange, NewHead, StoreState, StoredLog, Upload,
-    UploadReport, UploadRound,
+    CopiedLog, CopyCheck, Inventory, ManifestChange, NewHead, SparseObject, StoreState, StoredLog,
+    Upload, UploadReport, UploadRound,
 };
 
 /// Runs jobs outside the group's thread. Every job completes exactly once, in any order, and its
@@ -164,22 +164,58 @@ pub struct ObjectId {
     /// The object's number within its upload: 0 for the manifest index, and 1 onwards for record
     /// objects.
     pub part: u32,
+    /// For a rewritten object: the version, nonce and part with which its records were first
+    /// uploaded. It holds a subset of that object's records.
+    pub rewrite_of: Option<(u64, u64, u32)>,
 }
 
 impl ObjectId {
+    /// The id of an object that is not a rewrite.
+    pub const fn new(version: u64, nonce: u64, part: u32) -> ObjectId {
+        ObjectId { version, nonce, part, rewrite_of: None }
+    }
+
+    /// The object in which these records were first uploaded. In the order of their originals, the
+    /// objects of a manifest hold increasing positions of each log.
+    pub fn original(self) -> ObjectId {
+        self.rewrite_of.map_or(self, |(version, nonce, part)| ObjectId::new(version, nonce, part))
+    }
+
+    /// This id, marked as a rewrite of `source`.
+    pub fn replacing(self, source: ObjectId) -> ObjectId {
+        let ObjectId { version, nonce, part, .. } = source.original();
+        ObjectId { rewrite_of: Some((version, nonce, part)), ..self }
+    }
+
+    /// This id as the object's own bytes have it. Only its name and the manifest mark a rewrite.
+    pub fn unmarked(self) -> ObjectId {
+        ObjectId { rewrite_of: None, ..self }
+    }
+
     /// Parses an id from the start of an object's file name.
     pub fn parse(name: &str) -> Option<ObjectId> {
-        let mut fields = name.split(['-', '.']);
-        Some(ObjectId {
-            version: fields.next()?.parse().ok()?,
-            nonce: u64::from_str_radix(fields.next()?, 16).ok()?,
-            part: fields.next()?.parse().ok()?,
-        })
+        let parse = |text: &str| {
+            let mut fields = text.split(['-', '.']);
+            let (version, nonce) = (fields.next()?.parse().ok()?, fields.next()?);
+            Some(ObjectId::new(
+                version,
+                u64::from_str_radix(nonce, 16).ok()?,
+                fields.next()?.parse().ok()?,
+            ))
+        };
+        match name.split_once("-of-") {
+            Some((own, original)) => Some(parse(own)?.replacing(parse(original)?)),
+            None => parse(name),
+        }
     }
 
     /// The object's file name, with this extension.
     pub fn name_with(self, extension: &str) -> String {
-        format!("{:012}-{:016x}-{}.{extension}", self.version, self.nonce, self.part)
+        let stem = |id: ObjectId| format!("{:012}-{:016x}-{}", id.version, id.nonce, id.part);
+        match self.rewrite_of {
+            Some(_) => format!("{}-of-{}.{extension}", stem(self), stem(self.original())),
+            None => format!("{}.{extension}", stem(self)),
+        }
     }
 
     /// The file name of an index or record object.

@@ -466,6 +466,14 @@ mutants! {
     BadCopyAccepted = 14 "bad-copy-accepted",
     /// A tier moves without the objects that were uploaded after its store was copied.
     MoveLeavesUploadsBehind = 14 "move-leaves-uploads-behind",
+    /// A rewrite also drops the first retained record of a trimmed block.
+    RewriteDropsRecord = 14 "rewrite-drops-record",
+    /// A rewritten object does not name its original, and so loses its place among the others.
+    RewriteLosesOrder = 14 "rewrite-loses-order",
+    /// Objects are rewritten only to save space, so some deleted records stay in the store.
+    DeletedRecordsKept = 14 "deleted-records-kept",
+    /// A survivor's rebuild ignores the rewrites that are newer than its manifest.
+    SurvivorIgnoresRewrites = 14 "survivor-ignores-rewrites",
 }
 
 impl Mutant {

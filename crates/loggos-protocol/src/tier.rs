@@ -16,10 +16,15 @@ pub const HEADS_FEATURE_LEVEL: u16 = 7;
 pub const PRESET_FEATURE_LEVEL: u16 = 8;
 /// The feature level from which a tier that holds records can move to a copy of its store.
 pub const MOVE_FEATURE_LEVEL: u16 = 8;
+/// The feature level from which objects are rewritten without their deleted records.
+pub const REWRITE_FEATURE_LEVEL: u16 = 8;
 /// The longest URL of a tier, in bytes.
 pub const URL_BYTES_MAX: usize = 1024;
 /// The longest flush interval or grace period, in milliseconds: one year.
 const PERIOD_MS_MAX: u64 = 366 * 24 * 3600 * 1000;
+const ERASURE_MS_DEFAULT: u64 = 7 * 24 * 3600 * 1000;
+/// Finding deleted records, rewriting their objects and deleting those takes several grace periods.
+const ERASURE_GRACE_PERIODS_MIN: u64 = 4;
 
 /// The `detail` of a [`Response::Failed`](crate::Response::Failed) that the store has caused.
 pub const ERROR_DETAIL: u64 = 1;
@@ -55,13 +60,30 @@ pub struct TierSettings {
     pub flush_ms: u64,
     /// How long an object is kept after nothing refers to it.
     pub grace_ms: u64,
+    /// The time within which deleted records leave the store, if it has been set, which needs
+    /// feature level 8. In a change of the settings, `None` keeps the present value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub erasure_ms: Option<u64>,
 }
 
 impl TierSettings {
     /// The default settings: records stay local for a day.
     pub fn new(url: impl Into<String>) -> TierSettings {
         let local = LocalRetention { age_s: Some(24 * 3600), bytes: None };
-        TierSettings { url: url.into(), local, flush_ms: 30_000, grace_ms: 3_600_000 }
+        TierSettings {
+            url: url.into(),
+            local,
+            flush_ms: 30_000,
+            grace_ms: 3_600_000,
+            erasure_ms: None,
+        }
+    }
+
+    /// The time within which deleted records leave the store at feature level 8: a week unless it
+    /// has been set, and at least four grace periods.
+    pub fn effective_erasure_ms(&self) -> u64 {
+        let shortest = self.grace_ms.saturating_mul(ERASURE_GRACE_PERIODS_MIN);
+        self.erasure_ms.unwrap_or(ERASURE_MS_DEFAULT).max(shortest)
     }
 
     /// Checks the URL and the periods.
@@ -72,6 +94,9 @@ impl TierSettings {
         check_url(&self.url)?;
         if [self.flush_ms, self.grace_ms].iter().any(|ms| !(1..=PERIOD_MS_MAX).contains(ms)) {
             return Err("the flush interval and the grace period must be between 1 ms and a year");
+        }
+        if self.erasure_ms.is_some_and(|ms| ms < self.effective_erasure_ms()) {
+            return Err("the erasure period must be at least four grace periods");
         }
         Ok(())
     }

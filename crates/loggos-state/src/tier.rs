@@ -115,7 +115,7 @@ impl Tier {
         })
     }
 
-    fn configure(&mut self, settings: TierSettings) -> TierOutcome {
+    fn configure(&mut self, mut settings: TierSettings) -> TierOutcome {
         if settings.url != self.settings.url {
             if !self.root.is_empty() {
                 return TierOutcome::InUse;
@@ -125,6 +125,8 @@ impl Tier {
             self.version += 1;
             self.lineage.clear();
         }
+        // An older client drops the erasure period when it changes another setting.
+        settings.erasure_ms = settings.erasure_ms.or(self.settings.erasure_ms);
         self.settings = settings;
         TierOutcome::Done
     }

@@ -10,6 +10,8 @@ use loggos_protocol::kv::{Encoded, Reader};
 use loggos_protocol::tier::{LocalRetention, TierSettings};
 
 const MARKER: [u8; Retention::ENCODED_SIZE] = [0xff; Retention::ENCODED_SIZE];
+/// Stands in place of a flush interval, which is never 0, if an erasure period precedes that.
+const ERASURE_MARKER: u64 = 0;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TierChange {
@@ -171,6 +173,10 @@ pub(super) fn take_retention(from: &mut Reader<'_>) -> Option<LocalRetention> {
 pub(super) fn put_settings(settings: &TierSettings, out: &mut Vec<u8>) {
     settings.url.put(out);
     put_retention(&settings.local, out);
+    if let Some(erasure_ms) = settings.erasure_ms {
+        ERASURE_MARKER.put(out);
+        erasure_ms.put(out);
+    }
     settings.flush_ms.put(out);
     settings.grace_ms.put(out);
 }
@@ -178,6 +184,10 @@ pub(super) fn put_settings(settings: &TierSettings, out: &mut Vec<u8>) {
 pub(super) fn take_settings(from: &mut Reader<'_>) -> Option<TierSettings> {
     let mut settings = TierSettings::new(String::take(from)?);
     settings.local = take_retention(from)?;
-    (settings.flush_ms, settings.grace_ms) = (u64::take(from)?, u64::take(from)?);
+    settings.flush_ms = u64::take(from)?;
+    if settings.flush_ms == ERASURE_MARKER {
+        (settings.erasure_ms, settings.flush_ms) = (Some(u64::take(from)?), u64::take(from)?);
+    }
+    settings.grace_ms = u64::take(from)?;
     Some(settings)
 }

@@ -21,7 +21,7 @@ use crate::format::head::decode_copies;
 use crate::format::object::{open_chunk, read_footer};
 use crate::heads::{is_fork_marked, read_attachment, read_newest_usable};
 use crate::manifest::{Root, Summaries};
-use crate::objects::{Objects, is_gap, reread};
+use crate::objects::{Objects, in_log_order, reread};
 use crate::rebuild;
 use crate::store::Store;
 
@@ -144,7 +144,7 @@ pub async fn find_record_objects(
     for top in Root::decode(&view.root)?.0 {
         top.add_references(&objects, view, &Summaries::default(), &mut referenced).await?;
     }
-    Ok(referenced.into_keys().filter(|object| object.part > 0 && !is_gap(*object)).collect())
+    Ok(in_log_order(referenced.into_keys()))
 }
 
 /// Verifies an object of records, and returns its blocks by log and position.

@@ -11,23 +11,28 @@
 //! A rebuild is the one exception. It may find an object that the last rebuild missed, or prefer a
 //! failed attempt to the committed upload of the same version. So objects of records are kept while
 //! the manifest has a gap, or refers to another attempt at their version.
+//! Between an object and its rewrites, a rebuild never has to choose: it writes a new copy.
 //!
 //! This argument covers one history, but a copy of the disks starts a second one. So an object is
 //! garbage only with evidence that this history created it, and [`crate::heads`] protects the
 //! objects that both histories share.
 
 use std::cell::RefCell;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join3;
 use futures_util::{StreamExt, stream};
 use loggos_base::ClusterId;
-use loggos_io::tier::{Inventory, ObjectId, Origin, TierError, TierErrorKind, TierView, WriterId};
+use loggos_io::tier::{
+    Inventory, ObjectId, Origin, SparseObject, TierError, TierErrorKind, TierView, WriterId,
+};
 
 use crate::heads::{self, Heads};
-use crate::manifest::{Root, Summaries};
+use crate::manifest::{Root, Summaries, Usage};
 use crate::objects::{Objects, is_gap, reread};
 use crate::owner;
+use crate::rebuild::Families;
 
 /// The most deletions in flight.
 const DELETES_MAX: usize = 16;
@@ -70,29 +75,28 @@ pub(crate) async fn find(
     let referenced = BTreeSet::from_iter(usages.keys().copied());
     let listed = BTreeSet::from_iter(sizes.keys().copied());
     let unlisted = Vec::from_iter(referenced.difference(&listed).filter(|of| of.part > 0).copied());
+    check_substitutes(objects, &listed, &unlisted).await?;
     let mut found =
         Inventory { loss: find_loss(objects, &unlisted).await?, ..Inventory::default() };
     let heads = objects.list_folder(&objects.heads_folder()).await?;
     found.stored_bytes = sizes.values().chain(heads.iter().map(|(_, size)| size)).sum();
     found.object_count = sizes.len();
-    for (object, usage) in usages.iter().filter(|(object, _)| object.part > 0) {
-        found.dead_bytes += sizes.get(object).map_or(0, |size| usage.dead_bytes(*size));
-    }
+    measure(&usages, &sizes, view, &mut found);
 
     let upload = |object: &ObjectId| (object.version, object.nonce);
     let mut committed = committed.borrow_mut();
     committed.retain(|&(version, nonce)| {
-        let next = listed.range(ObjectId { version, nonce, part: 0 }..).next();
+        let next = listed.range(ObjectId::new(version, nonce, 0)..).next();
         next.is_some_and(|object| upload(object) == (version, nonce))
     });
     let is_recorded = |object: &ObjectId| view.lineage.origin(*object) == Origin::Own;
-    committed.extend(referenced.iter().filter(|object| !is_recorded(object)).map(upload));
+    // Only an object of a committed manifest is ever rewritten.
+    let evidence = referenced.iter().flat_map(|object| [*object, object.original()]);
+    committed.extend(evidence.filter(|object| !is_recorded(object)).map(|object| upload(&object)));
 
     let last_gap = unlisted.iter().rfind(|object| is_gap(**object)).map_or(0, |gap| gap.version);
     let may_stand_in = |object: &ObjectId| {
-        let later = referenced.range(ObjectId { nonce: 0, part: 0, ..*object }..);
-        let mut same_version = later.take_while(|other| other.version == object.version);
-        let is_twin = same_version.any(|other| other.part > 0 && other.nonce != object.nonce);
+        let is_twin = twins(*object, &usages).next().is_some();
         let is_foreign = view.lineage.origin(*object) == Origin::Foreign;
         object.part > 0 && !is_foreign && (object.version < last_gap || is_twin)
     };
@@ -115,6 +119,63 @@ pub(crate) async fn find(
     let takes_version = has_undecided && !found.is_overtaken;
     found.root = (takes_version || pruned.0.len() < root.0.len()).then(|| pruned.encode());
     Ok(found)
+}
+
+/// The record objects in `among` that are of another attempt to upload the version of `object`.
+fn twins<T>(object: ObjectId, among: &BTreeMap<ObjectId, T>) -> impl Iterator<Item = ObjectId> {
+    let is_upload = |object: &ObjectId| object.part > 0 && object.rewrite_of.is_none();
+    let later = among.range(ObjectId::new(object.version, 0, 0)..).map(|(other, _)| *other);
+    later
+        .take_while(move |other| is_upload(&object) && other.version == object.version)
+        .filter(move |other| is_upload(other) && other.nonce != object.nonce)
+}
+
+/// Adds the live and dead bytes of the record objects in use to `found`.
+fn measure(
+    usages: &BTreeMap<ObjectId, Usage>,
+    sizes: &BTreeMap<ObjectId, u64>,
+    view: &TierView,
+    found: &mut Inventory,
+) {
+    for (&object, usage) in usages.iter().filter(|(object, _)| object.part > 0) {
+        let Some(&size) = sizes.get(&object) else { continue };
+        let dead_bytes = usage.dead_bytes(size);
+        let live_bytes = size - dead_bytes;
+        found.dead_bytes += dead_bytes;
+        found.live_bytes += live_bytes;
+        // A twin is kept for as long as this object is, and nothing tracks its records.
+        let keeps_twin =
+            twins(object, sizes).any(|twin| view.lineage.origin(twin) != Origin::Foreign);
+        if dead_bytes > 0 || keeps_twin {
+            found.sparse.push(SparseObject { object, live_bytes, dead_bytes });
+        }
+    }
+    found.sparse.sort_by_key(|sparse| Reverse(sparse.dead_bytes * 100 / sparse.live_bytes.max(1)));
+}
+
+/// Fails, as for a lost index, if a rebuild could replace a missing object with a rewrite of it.
+/// A survivor's manifest may be older than that rewrite.
+async fn check_substitutes(
+    objects: &Objects,
+    listed: &BTreeSet<ObjectId>,
+    unlisted: &[ObjectId],
+) -> Result<(), TierError> {
+    let originals = BTreeSet::from_iter(unlisted.iter().map(|object| object.original()));
+    let related = listed.iter().copied().filter(|object| originals.contains(&object.original()));
+    let families = Families::of_listed(related);
+    let replaceable =
+        unlisted.iter().filter_map(|lost| Some((*lost, families.substitutes(*lost)?)));
+    for (lost, substitutes) in replaceable.take(PROBES_MAX) {
+        let Some(text) = find_loss(objects, &[lost]).await? else { continue };
+        for substitute in substitutes {
+            match objects.get_intact(*substitute).await {
+                Ok(_) => return Err(TierError { kind: TierErrorKind::Missing, text }),
+                Err(error) if error.kind == TierErrorKind::Unavailable => return Err(error),
+                Err(_) => {}
+            }
+        }
+    }
+    Ok(())
 }
 
 /// A listing may be incomplete, so an object counts as lost only if it cannot be read either.

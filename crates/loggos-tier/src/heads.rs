@@ -38,7 +38,7 @@ const DELETIONS_MIN: usize = 8;
 const DELETIONS_MAX: usize = 32;
 
 fn head_id(number: u64) -> ObjectId {
-    ObjectId { version: number, nonce: 0, part: 0 }
+    ObjectId::new(number, 0, 0)
 }
 
 fn file_name(object: ObjectId) -> String {
@@ -248,7 +248,7 @@ impl<'a> Heads<'a> {
             if let Some(previous) = previous.filter(is_same) {
                 return Ok::<_, TierError>(previous);
             }
-            let object = ObjectId { version: self.next_number, nonce, part };
+            let object = ObjectId::new(self.next_number, nonce, part);
             let (name, bytes) = (name(self.objects, object), seal_single(object, &content));
             writer.store(&name, bytes).await?;
             Ok(Attachment { object, digest })

@@ -29,6 +29,7 @@ mod objects;
 mod owner;
 mod reader;
 mod rebuild;
+mod rewrite;
 mod store;
 mod take_over;
 #[cfg(test)]

@@ -9,9 +9,10 @@
 //! A small merge copies its inputs' entries, which keeps lookups shallow. A large one has one entry
 //! for each log and input page instead, so its size follows the number of logs and not the data.
 //!
-//! Trims rewrite nothing. An entry whose records are trimmed is never followed, and the next merge
+//! Trims change no index. An entry whose records are trimmed is never followed, and the next merge
 //! drops it. Its object may be gone before that.
 
+mod patch;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use crate::format::entry::{Entry, Location, decode_page};
 use crate::format::object::{ObjectWriter, open_chunk, read_footer};
 use crate::limits::TierLimits;
 use crate::objects::{Objects, reread};
+pub(crate) use patch::Patch;
 pub(crate) use summary::{Summaries, Usage};
 
 /// No merge reaches this level, so such an index stays in the root until its records are trimmed.
@@ -121,7 +123,7 @@ impl Root {
 
     /// The highest version of any object that the manifest refers to.
     pub(crate) fn last_version(&self) -> u64 {
-        self.0.last().map_or(0, |top| top.footer.at.object.version)
+        self.0.iter().map(|top| top.footer.at.object.version).max().unwrap_or(0)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Root, TierError> {

@@ -38,11 +38,19 @@ pub fn parse_object_name(name: &str) -> Option<ObjectId> {
 /// A placeholder id for the objects that this version's rebuild could not find. No such object ever
 /// exists.
 pub(crate) fn gap(version: u64) -> ObjectId {
-    ObjectId { version, nonce: 0, part: u32::MAX }
+    ObjectId::new(version, 0, u32::MAX)
 }
 
 pub(crate) fn is_gap(object: ObjectId) -> bool {
     object == gap(object.version)
+}
+
+/// The record objects among those of a manifest, ordered so that each log's positions increase.
+pub(crate) fn in_log_order(objects: impl IntoIterator<Item = ObjectId>) -> Vec<ObjectId> {
+    let mut records =
+        Vec::from_iter(objects.into_iter().filter(|object| object.part > 0 && !is_gap(*object)));
+    records.sort_by_key(|object| object.original());
+    records
 }
 
 /// Repeats a read that finds its object missing or damaged, because a single read may be wrong.

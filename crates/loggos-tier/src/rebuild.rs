@@ -3,6 +3,7 @@
 //! It goes through the uploads from the newest to the oldest, and fills each log from its first
 //! local position downwards. A failed upload begins where the next committed one begins, so its
 //! blocks are never needed. Indexes are written as they fill up, which bounds the memory.
+//! A rewritten object takes the place of its original; see [`families`].
 //!
 //! Guarantees:
 //!
@@ -12,6 +13,7 @@
 //!   the status report as a loss. Only an operator can accept gaps.
 
 mod conflicts;
+mod families;
 pub(crate) mod footers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,8 +28,9 @@ use loggos_io::tier::{ObjectId, Origin, TierError, TierErrorKind, TierView, Writ
 use crate::format::entry::{Entry, Location};
 use crate::format::object::ObjectWriter;
 use crate::manifest::Root;
-use crate::objects::{Objects, gap, is_gap};
+use crate::objects::{Objects, gap, in_log_order, is_gap};
 use crate::writer::Writer;
+pub(crate) use families::Families;
 
 /// An index is not written before it has this many entries, whatever the limit for merges is.
 const INDEX_ENTRIES_MIN: usize = 64;
@@ -43,7 +46,8 @@ pub(crate) async fn rebuild(
     let Some(candidates) = footers::candidates(writer.objects, view).await? else {
         return Ok(view.root.clone());
     };
-    let mut footers = pin!(footers::read(writer.objects, view, candidates, Some(writer)));
+    let copier = footers::Copier::new(writer, nonce);
+    let mut footers = pin!(footers::read(writer.objects, view, candidates, Some(&copier)));
     let (mut selection, version) = (Selection::new(view), view.version + 1);
     let mut indexes = Indexes { writer, version, nonce, accepts_gaps, pages: Vec::new() };
     while let Some(entries) = footers.try_next().await? {
@@ -77,7 +81,11 @@ pub(crate) async fn find_objects(
     let (entries, rivals) = selection.finish();
     conflicts::check(objects, view, &entries, &rivals).await?;
     let chosen = BTreeSet::from_iter(entries.iter().map(|entry| entry.at.object));
-    Ok(Some(chosen.into_iter().filter(|object| !is_gap(*object)).collect()))
+    Ok(Some(in_log_order(chosen)))
+}
+
+fn original(entry: &Entry) -> ObjectId {
+    entry.at.object.original()
 }
 
 /// Decides which blocks enter the manifest.
@@ -106,9 +114,9 @@ impl<'a> Selection<'a> {
         wanted.map_or(0, |wanted| end.0.saturating_sub(wanted.start.max(*start).0))
     }
 
-    /// Adds the footer of the next object. Objects must come in descending order of version.
+    /// Adds the footer of the next object. Objects must come by descending original.
     fn add_object(&mut self, entries: Vec<Entry>) {
-        let version = |entries: &[Entry]| entries.first().map(|entry| entry.at.object.version);
+        let version = |entries: &[Entry]| entries.first().map(|entry| original(entry).version);
         if !entries.is_empty() && version(&entries) != version(&self.undecided) {
             self.decide_version();
         }
@@ -120,19 +128,19 @@ impl<'a> Selection<'a> {
     fn decide_version(&mut self) {
         let mut entries = std::mem::take(&mut self.undecided);
         entries.retain(|entry| self.view.retains(entry.end.0, entry.end.1));
-        entries.sort_unstable_by_key(|entry| (entry.at.object.nonce, entry.start));
+        entries.sort_unstable_by_key(|entry| (original(entry).nonce, entry.start));
         let best = entries
-            .chunk_by(|one, next| one.at.object.nonce == next.at.object.nonce)
+            .chunk_by(|one, next| original(one).nonce == original(next).nonce)
             .max_by_key(|attempt| attempt.iter().map(|entry| self.gain(entry)).sum::<u64>())
-            .map(|attempt| attempt[0].at.object.nonce);
+            .map(|attempt| original(&attempt[0]).nonce);
         for entry in entries.into_iter().rev() {
-            if Some(entry.at.object.nonce) == best && self.gain(&entry) > 0 {
+            if Some(original(&entry).nonce) == best && self.gain(&entry) > 0 {
                 let (log, start) = entry.start;
                 let wanted = self.wanted.get_mut(&log).expect("the block adds records to it");
                 let skipped = entry.end.1..std::mem::replace(&mut wanted.end, start);
                 self.add_gap(log, skipped);
                 self.chosen.push(entry);
-            } else if self.view.lineage.origin(entry.at.object) == Origin::Unrecorded {
+            } else if self.view.lineage.origin(original(&entry)) == Origin::Unrecorded {
                 self.rivals.push(entry);
             }
         }
@@ -176,7 +184,7 @@ impl Indexes<'_> {
                         rebuild` to index the others";
             return Err(TierError { kind: TierErrorKind::Missing, text: text.to_owned() });
         }
-        let object = ObjectId { version: self.version, nonce: self.nonce, part: 0 };
+        let object = ObjectId::new(self.version, self.nonce, 0);
         self.nonce = WriterId::of_nonce(self.nonce).nonce(self.nonce.wrapping_add(1));
         entries.sort_unstable_by_key(|entry| entry.start);
         let pages = entries.chunks(self.writer.limits.page_entries);

@@ -27,7 +27,7 @@ pub(crate) async fn check(
         owner == Some(id.to_string()) || top.as_ref().is_some_and(|top| top.cluster == id)
     };
     let is_own_object = |object: &ObjectId| {
-        let index = ObjectId { part: 0, ..*object };
+        let index = ObjectId::new(object.version, object.nonce, 0);
         lineage.origin(*object) == Origin::Own
             || root.0.iter().any(|top| top.footer.at.object == index)
     };

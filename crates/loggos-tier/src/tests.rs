@@ -3,6 +3,7 @@
 mod fixture;
 mod forks;
 mod rebuilds;
+mod rewrites;
 mod searches;
 
 use std::time::Duration;

@@ -21,20 +21,23 @@ use loggos_io::tier::{
 
 use crate::format::head::Head;
 use crate::heads::Heads;
+use crate::manifest::Summaries;
 use crate::owner;
 use crate::rebuild::rebuild;
+use crate::rewrite::rewrite;
 use crate::writer::Writer;
 pub(crate) use rounds::{LaterRound, LaterRounds};
 
 pub(crate) async fn upload(
     writer: &Writer<'_>,
     cluster: ClusterId,
+    summaries: &Summaries,
     job: Upload,
     later: LaterRounds,
 ) -> TierResult {
     let head = job.head.as_ref().filter(|_| matches!(job.change, ManifestChange::None));
     let (lone_head, view) = (head.map(|head| head.info), job.view.clone());
-    let full = match try_upload(writer, cluster, job, later).await {
+    let full = match try_upload(writer, cluster, summaries, job, later).await {
         Err(error) if error.kind == TierErrorKind::Full => error,
         result => return result,
     };
@@ -60,6 +63,7 @@ pub(crate) async fn upload(
 async fn try_upload(
     writer: &Writer<'_>,
     cluster: ClusterId,
+    summaries: &Summaries,
     Upload { view, nonce, change, head }: Upload,
     later: LaterRounds,
 ) -> TierResult {
@@ -70,6 +74,9 @@ async fn try_upload(
         match change {
             ManifestChange::None => Ok((view.root.clone(), Vec::new())),
             ManifestChange::Add(first) => rounds::store(writer, &view, nonce, first, later).await,
+            ManifestChange::Rewrite(sparse) => {
+                Ok((rewrite(writer, summaries, &view, nonce, &sparse).await?, Vec::new()))
+            }
             ManifestChange::Rebuild { accepts_gaps } => {
                 Ok((rebuild(writer, &view, nonce, accepts_gaps).await?, Vec::new()))
             }

@@ -1,6 +1,6 @@
 //! Runs the jobs of one group concurrently on one thread. Its owner submits jobs and polls it.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -127,7 +127,13 @@ async fn run(
 ) -> TierResult {
     let objects = &*loader.objects.clone();
     let deadline = || environment.sleep(limits.request_timeout);
-    let writer = Writer { objects, environment, limits, begun: RefCell::default() };
+    let writer = Writer {
+        objects,
+        environment,
+        limits,
+        begun: RefCell::default(),
+        skipped: OnceCell::new(),
+    };
     match task {
         TierTask::Claim => {
             // The claim keeps running after the deadline, so that a retry finds the marker even in
@@ -159,7 +165,9 @@ async fn run(
             }
             Ok(TierOutput::Inspected(store))
         }
-        TierTask::Upload(job) => upload::upload(&writer, cluster, *job, rounds).await,
+        TierTask::Upload(job) => {
+            upload::upload(&writer, cluster, &searches.summaries, *job, rounds).await
+        }
         TierTask::AddRound(_) => unreachable!("`submit` passes it to its upload"),
         TierTask::MarkFork(view) => {
             take_over::check(objects, cluster, &view).await?;

@@ -1,7 +1,7 @@
 //! Writes single objects and reads them back. Each request is retried with a growing pause, so a
 //! store that throttles or drops some requests does not fail a whole upload.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::io::{self, ErrorKind};
 
 use bytes::Bytes;
@@ -21,6 +21,8 @@ pub(crate) struct Writer<'a> {
     pub limits: &'a TierLimits,
     /// The objects that [`Writer::store`] has begun to write, with their sizes.
     pub begun: RefCell<Vec<(String, u64)>>,
+    /// The first reason for which a rewrite has left out an object.
+    pub skipped: OnceCell<TierError>,
 }
 
 impl Writer<'_> {
@@ -41,7 +43,10 @@ impl Writer<'_> {
         // The attachments of a head only replace earlier ones.
         let (begun, heads) = (self.begun.borrow(), self.objects.heads_folder());
         let added = begun.iter().filter(|(name, _)| !name.starts_with(&heads));
-        UploadReport { added_bytes: added.map(|(_, size)| size).sum() }
+        UploadReport {
+            added_bytes: added.map(|(_, size)| size).sum(),
+            skipped: self.skipped.get().cloned(),
+        }
     }
 
     /// Deletes the objects of an upload that has failed. What is left becomes garbage later.

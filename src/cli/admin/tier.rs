@@ -82,6 +82,7 @@ pub(crate) fn configure(args: &TierSettingsArgs, change: &ChangeArgs) -> Result<
     settings.local = args.local.apply(settings.local);
     settings.flush_ms = args.tier_flush_interval.map_or(settings.flush_ms, ms);
     settings.grace_ms = args.tier_grace_period.map_or(settings.grace_ms, ms);
+    settings.erasure_ms = args.tier_erasure_period.map(ms).or(settings.erasure_ms);
     settings.validate().map_err(CliError::usage)?;
     let configured = client.block_on(async |client| {
         if is_first {
@@ -95,7 +96,7 @@ pub(crate) fn configure(args: &TierSettingsArgs, change: &ChangeArgs) -> Result<
     if change.json {
         output.json(&settings)?;
     } else {
-        output.write(status::describe_settings(&settings).as_bytes())?;
+        output.write(status::describe_settings(&client, &settings).as_bytes())?;
     }
     output.flush()
 }

@@ -83,20 +83,26 @@ pub(crate) struct TierSettingsArgs {
     /// How long an unused object is kept for reads and backups that are under way [initially: 1h]
     #[arg(long, value_name = "TIME", value_parser = timeout)]
     pub tier_grace_period: Option<Duration>,
+    /// The time within which trimmed and deleted records leave the store; at least four grace
+    /// periods [initially: 7d]
+    #[arg(long, value_name = "TIME", value_parser = timeout)]
+    pub tier_erasure_period: Option<Duration>,
 }
 
 impl TierSettingsArgs {
     /// The clap ids of these flags.
-    pub(super) const IDS: [&str; 5] = [
+    pub(super) const IDS: [&str; 6] = [
         "tier",
         "local_retention_age",
         "local_retention_bytes",
         "tier_flush_interval",
         "tier_grace_period",
+        "tier_erasure_period",
     ];
 
     pub(crate) fn is_empty(&self) -> bool {
-        let period = self.tier_flush_interval.or(self.tier_grace_period);
+        let period =
+            self.tier_flush_interval.or(self.tier_grace_period).or(self.tier_erasure_period);
         self.tier.is_none() && self.local.is_empty() && period.is_none()
     }
 }

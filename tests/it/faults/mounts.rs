@@ -74,7 +74,7 @@ fn a_purge_frees_only_the_garbage_of_a_share_that_takes_no_write() {
     fs::create_dir(&tier).unwrap();
     cluster.set_quick_tier(tier.display()).unwrap();
     let objects = || {
-        let any = ObjectId { version: 1, nonce: 0, part: 1 };
+        let any = ObjectId::new(1, 0, 1);
         let any = tier.join(loggos_tier::object_name(Default::default(), any));
         let files = fs::read_dir(any.parent().unwrap()).unwrap().map(|of| of.unwrap().path());
         Vec::from_iter(files.filter(|path| path.extension() == any.extension()))

@@ -80,7 +80,7 @@ impl TierCopy {
             let group_ms = client.status()?.timestamp_ms;
             for object in objects {
                 let source = object_name(group, object);
-                let name = name_in_set(self.point, &source);
+                let name = name_in_set(self.point, &object_name(group, object.unmarked()));
                 set.copy(&url, &source, &name)?;
                 on_copied(self.add(set, group, name, group_ms)?);
             }

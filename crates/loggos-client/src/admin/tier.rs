@@ -20,7 +20,7 @@ pub use loggos_protocol::tier::{
     TieredLog, Verified,
 };
 
-use loggos_protocol::tier::{FEATURE_LEVEL, TierReply, TierRequest};
+use loggos_protocol::tier::{FEATURE_LEVEL, REWRITE_FEATURE_LEVEL, TierReply, TierRequest};
 use loggos_protocol::{ErrorCode, GroupId, LogId, MemberRole, NodeId, NodeStatus, Position};
 
 use crate::admin::member_status::{ask_status, member_session};
@@ -97,6 +97,18 @@ impl Tier {
     /// cluster, or a copy is incomplete.
     pub async fn configure(&self, settings: &TierSettings) -> Result<(), ClientError> {
         settings.validate().map_err(refused)?;
+        if settings.erasure_ms.is_some() {
+            self.client.raise_to_founders_level().await?;
+            // An older node would ignore the setting.
+            if !self.client.has_feature_level(REWRITE_FEATURE_LEVEL).await? {
+                let text = "an erasure period needs feature level 8: run `loggos cluster \
+                            upgrade --finalize`";
+                return Err(ClientError::Server {
+                    code: ErrorCode::Unsupported,
+                    text: text.into(),
+                });
+            }
+        }
         let groups = self.groups().await?;
         let (mut is_new, mut has_objects, mut moving) = (false, false, Vec::new());
         for group in &groups {

@@ -211,8 +211,7 @@ mod tests {
         let (mut lineage, writer) = (Lineage::default(), WriterId(5));
         lineage.set_writer(1, writer);
         lineage.inherit(None, 4..=6);
-        let origin =
-            |version| lineage.origin(ObjectId { version, nonce: writer.nonce(0), part: 1 });
+        let origin = |version| lineage.origin(ObjectId::new(version, writer.nonce(0), 1));
         assert_eq!([3, 6, 7].map(origin), [Origin::Own, Origin::Foreign, Origin::Foreign]);
     }
 
@@ -229,7 +228,7 @@ mod tests {
         assert!(lineage.has_chosen(&head) && lineage.encode().len() < 3 * 1024);
         assert_eq!(Lineage::decode(&lineage.encode()), lineage);
 
-        let origin = |version, nonce| lineage.origin(ObjectId { version, nonce, part: 1 });
+        let origin = |version, nonce| lineage.origin(ObjectId::new(version, nonce, 1));
         assert_eq!(origin(start + 900, nonce(start + 900)), Origin::Own);
         assert_eq!(origin(start + 901, nonce(start + 900)), Origin::Foreign);
         assert_eq!(origin(start, nonce(start)), Origin::Unrecorded);

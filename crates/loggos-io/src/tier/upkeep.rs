@@ -45,6 +45,8 @@ pub struct Upload {
 pub struct UploadReport {
     /// The size of the new indexes and record objects.
     pub added_bytes: u64,
+    /// Why a rewrite has left out one of its objects, if it has.
+    pub skipped: Option<TierError>,
 }
 
 #[derive(Clone, Debug)]
@@ -52,6 +54,9 @@ pub enum ManifestChange {
     /// The manifest is unchanged, and only a new head is written.
     None,
     Add(UploadRound),
+    /// Replaces each of these objects with one that holds only its retained records. Ignores those
+    /// that the manifest no longer needs.
+    Rewrite(BTreeSet<ObjectId>),
     /// Replaces all indexes with ones that are built from the footers of the record objects.
     Rebuild {
         /// Whether to continue if a record object is missing. If not, the rebuild fails, since the
@@ -115,6 +120,18 @@ pub struct Inventory {
     /// The size of those objects and of the heads.
     pub stored_bytes: u64,
     /// The size of the deleted records in objects that are still in use.
+    pub dead_bytes: u64,
+    /// The size of the rest of those objects.
+    pub live_bytes: u64,
+    /// The objects that keep deleted records in the store, with the largest dead share first.
+    pub sparse: Vec<SparseObject>,
+}
+
+/// An object that is in use, and that must be rewritten before some deleted records can go.
+#[derive(Clone, Copy, Debug)]
+pub struct SparseObject {
+    pub object: ObjectId,
+    pub live_bytes: u64,
     pub dead_bytes: u64,
 }
 

@@ -14,6 +14,7 @@
 //! Only the last step frees slots, and every replica then reclaims segments as after a trim. So a
 //! crash or a new leader between any two steps leaves nothing but orphans, which [`garbage`]
 //! removes. Records that are trimmed within their local retention are never uploaded.
+//! [`rewrites`] of objects with deleted records take steps 3 to 5 too.
 //!
 //! Guarantee: at most two rounds are in memory, and only the [`throttle`] delays appends. After a
 //! round that was not full, the next one waits for a round's worth of appends or for the flush
@@ -31,6 +32,7 @@ mod monitor;
 mod next_round;
 mod pace;
 mod pipeline;
+mod rewrites;
 mod round;
 mod scan;
 mod store_move;
@@ -51,7 +53,7 @@ use loggos_io::tier::{
     UploadRound,
 };
 use loggos_log::Log;
-use loggos_protocol::tier::{HEADS_FEATURE_LEVEL, TierProgress};
+use loggos_protocol::tier::{HEADS_FEATURE_LEVEL, REWRITE_FEATURE_LEVEL, TierProgress};
 use loggos_state::{
     BATCH_HEADER_SIZE, Eviction, StateMachine, Tier, TierChange, TierCommit, command_size_max,
 };
@@ -105,6 +107,8 @@ pub struct TieringOptions {
     /// The feature level from which the leader writes heads, the objects that record which cluster
     /// owns the store. Only the simulator changes it.
     pub heads_feature_level: u16,
+    /// The same for rewriting objects, which also needs heads.
+    pub rewrite_feature_level: u16,
 }
 
 impl Default for TieringOptions {
@@ -113,6 +117,7 @@ impl Default for TieringOptions {
             round_bytes: 64 * MIB,
             block_bytes: 512 * KIB,
             heads_feature_level: HEADS_FEATURE_LEVEL,
+            rewrite_feature_level: REWRITE_FEATURE_LEVEL,
         }
     }
 }
@@ -128,6 +133,8 @@ pub(crate) struct TieringContext<'a> {
     pub link: &'a mut TierLink,
     /// Whether the feature level allows tracking who owns the store; see [`custody`].
     pub has_heads: bool,
+    /// Whether the feature level allows rewritten objects.
+    pub may_rewrite: bool,
     /// The slot of the leader's next proposal.
     pub next_slot: Slot,
 }
@@ -390,6 +397,10 @@ impl Tiering {
         (self.progress.local_bytes, self.progress.tiered_bytes) = (local_bytes, tiered_bytes);
         self.behind_since = (!due.is_empty()).then(|| self.behind_since.unwrap_or(now));
         let view = Arc::new(view);
+        if self.upkeep.garbage.rewrites.confirm(&view.root) {
+            // The grace period of the old objects begins when a search finds them.
+            self.upkeep.garbage.search_again();
+        }
         // If the store is unusable and holds no retained records, clear the manifest, so that the
         // tier's URL can be changed.
         let is_cut_off = self.monitor.lacks_store() || self.upkeep.custody.obstacle().is_some();
@@ -466,7 +477,13 @@ impl Tiering {
         let waits_for_more = self.drained_at.is_some_and(|at| now < at + flush_interval)
             && self.applied_bytes < self.options.round_bytes
             && !at.log.is_space_short();
-        if due.is_empty() || waits_for_more {
+        let has_uploads = !due.is_empty() && !waits_for_more;
+        let batch_bytes = (ROUNDS_MAX * self.options.round_bytes) as u64;
+        if let Some(change) = self.upkeep.due_rewrite(now, has_uploads, batch_bytes, at) {
+            at.reader.end_scan();
+            return (Step::Describing(Draft::new(view, change, at)), Some(now));
+        }
+        if !has_uploads {
             self.throttle.outrun_since = None;
             let Some(lineage) = self.upkeep.custody.record_upload(&view, at) else {
                 return self.pause(now, at);
@@ -589,7 +606,8 @@ impl Tiering {
     /// Called when the job that the step waits for has ended.
     pub(crate) fn on_completed(&mut self, now: Instant, result: TierResult) {
         self.pipeline.rounds_left = 0;
-        if let Step::Uploading { .. } = self.step {
+        if let Step::Uploading { began_at, .. } = self.step {
+            self.upkeep.garbage.rewrites.on_uploaded(began_at..now, &result);
             self.monitor.on_written(now, &result);
         } else if self.upkeep.maintenance.stage().is_none() {
             // Skipped during an operator's task, which a leadership transfer would interrupt.

@@ -3,10 +3,12 @@
 //! Properties:
 //! - When a commit is chosen, its root reaches every retained record below each log's first local
 //!   position exactly once, with the chosen bytes and timestamp.
+//! - In the order of their originals, the objects hold increasing positions of each log.
 //! - No object is ever replaced with other bytes, so each chunk needs to be read only once.
 //! - No object is deleted while it is needed, or within the grace period after a commit needed it.
 //! - Records leave the disks only once a head describes them, and a single history marks no fork.
 //! - At rest, lost indexes have been rebuilt, and the highest head describes the tier.
+//! - At rest, with a short erasure period, no object in use holds a deleted record.
 //! - At rest, every object leads to a retained record, with the two exceptions that safe deletion
 //!   requires: another attempt at a version that is still needed, which a rebuild could choose, and
 //!   objects from before the lineage, which the leader must report as unknown.
@@ -24,7 +26,7 @@ use super::Violation;
 use super::values::Values;
 use crate::model::batch::{Command, TierCommand};
 use crate::model::heads::{Head, read_heads};
-use crate::model::objects::{Chunk, Entry, Key, read_root};
+use crate::model::objects::{Chunk, Entry, Key, read_footer, read_root};
 use crate::model::{Model, Step};
 use crate::parts::bucket::{Bucket, StoreRequest};
 use crate::parts::coverage::{Branch, Check, Coverage};
@@ -70,6 +72,16 @@ fn describes(head: &Head, model: &Model) -> bool {
     };
     model.tier().is_some_and(|tier| tier.root == head.root)
         && model.listing().all(|(log, _)| has_log(log))
+}
+
+fn check_erased(name: &str, model: &Model, bucket: &Bucket) -> Result<(), String> {
+    for block in read_footer(bucket.object(name).expect("it is not lost"))? {
+        let (log, start) = block.keys.start;
+        if !is_retained(model, (log, start.plus(1))) {
+            return Err(format!("{name} still holds the deleted record {start} of log {log}"));
+        }
+    }
+    Ok(())
 }
 
 impl TierObjects {
@@ -136,9 +148,10 @@ impl TierObjects {
         let new = self.reached.keys().filter(|object| !before.contains_key(object));
         new.chain(&self.top).try_for_each(|object| self.load(*object, truth).map(drop))?;
 
-        found.sort_unstable_by_key(|keys| keys.start);
+        // Backups and restores read the objects in this order.
+        found.sort_unstable_by_key(|(object, keys)| (object.original(), keys.start));
         let mut covered = BTreeMap::<LogId, Range<Position>>::new();
-        for Range { start: (log, start), end: (_, end) } in found {
+        for (_, Range { start: (log, start), end: (_, end) }) in found {
             let range = covered.entry(log).or_insert(start..start);
             if range.end != start {
                 return Err(format!("in log {log}, a block from {start} follows {range:?}"));
@@ -166,7 +179,7 @@ impl TierObjects {
     fn visit(
         &mut self,
         Entry { keys, chunk }: &Entry,
-        found: &mut Vec<Range<Key>>,
+        found: &mut Vec<(ObjectId, Range<Key>)>,
         truth: &Truth<'_>,
         coverage: &mut Coverage,
     ) -> Result<(), String> {
@@ -187,9 +200,9 @@ impl TierObjects {
             if held != *keys {
                 return Err(format!("{chunk:?} holds {held:?}, not {keys:?}"));
             }
-            found.push(held);
+            found.push((chunk.object, held));
         }
-        let ends = found[before..].iter().map(|keys| keys.end);
+        let ends = found[before..].iter().map(|(_, keys)| keys.end);
         if ends.len() > 0 {
             self.reached.entry(chunk.object).or_default().extend(ends);
         }
@@ -237,6 +250,7 @@ impl TierObjects {
             }
         }
         coverage.add(Check::TieredRecordChecked, records.len() as u64);
+        coverage.add(Branch::BlockRewritten, chunk.object.rewrite_of.is_some().into());
         coverage.add(Branch::RelocatedTiered, truth.model.was_relocated(log, first).into());
         let held = (log, first)..(log, first.plus(records.len() as u64));
         Ok(self.blocks.entry(chunk).or_insert(held).clone())
@@ -300,6 +314,13 @@ impl TierObjects {
         let top = read_heads(bucket, self.group).next();
         if self.lineage_from.is_some() && !top.is_some_and(|head| describes(&head, model)) {
             return Err("the highest head does not describe the tier".to_owned());
+        }
+        // The operator sets only short periods, and rewrites need heads.
+        if self.lineage_from.is_some()
+            && model.tier().is_some_and(|tier| tier.settings.erasure_ms.is_some())
+        {
+            let mut records = needed.iter().filter(|object| object.part > 0);
+            records.try_for_each(|object| check_erased(&name(object), model, bucket))?;
         }
         let is_kept = |object: &ObjectId| {
             needed.iter().filter(|other| other.version == object.version).any(|other| {

@@ -107,6 +107,8 @@ impl TierOperator {
         let mut settings = TierSettings::new(URL);
         settings.local = LocalRetention { age_s, bytes };
         (settings.flush_ms, settings.grace_ms) = (self.plan.flush_ms, self.plan.grace_ms);
+        let sets_erasure = self.plan.options.rewrite_feature_level == 0 && self.rng.below(2) == 0;
+        settings.erasure_ms = sets_erasure.then_some(4 * self.plan.grace_ms);
         Some((LogId(0), TierChange::Configure(settings)))
     }
 

@@ -265,6 +265,10 @@ pub(super) fn read_settings(bytes: &mut Bytes<'_>) -> Result<TierSettings, Strin
     let mut settings = TierSettings::new(String::from_utf8_lossy(bytes.sized()?));
     settings.local = read_local_retention(bytes)?;
     (settings.flush_ms, settings.grace_ms) = (bytes.varint()?, bytes.varint()?);
+    if settings.flush_ms == 0 {
+        settings.erasure_ms = Some(settings.grace_ms);
+        (settings.flush_ms, settings.grace_ms) = (bytes.varint()?, bytes.varint()?);
+    }
     Ok(settings)
 }
 

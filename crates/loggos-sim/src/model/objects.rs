@@ -37,10 +37,14 @@ fn read_key(bytes: &mut Bytes<'_>) -> Result<Key, String> {
 
 fn read_entry(bytes: &mut Bytes<'_>) -> Result<Entry, String> {
     let keys = read_key(bytes)?..read_key(bytes)?;
-    let (version, nonce, part) = (bytes.varint()?, bytes.varint()?, bytes.varint()? as u32);
+    let (version, nonce, part) = (bytes.varint()?, bytes.varint()?, bytes.varint()?);
+    let mut object = ObjectId::new(version, nonce, part as u32);
+    if part >> 32 == 1 {
+        object.rewrite_of = Some((bytes.varint()?, bytes.varint()?, bytes.varint()? as u32));
+    }
     let (offset, size) = (bytes.varint()? as usize, bytes.varint()? as usize);
     let _decoded_size = bytes.varint()?;
-    Ok(Entry { keys, chunk: Chunk { object: ObjectId { version, nonce, part }, offset, size } })
+    Ok(Entry { keys, chunk: Chunk { object, offset, size } })
 }
 
 pub(crate) fn read_root(root: &[u8]) -> Result<Vec<Entry>, String> {
@@ -50,6 +54,18 @@ pub(crate) fn read_root(root: &[u8]) -> Result<Vec<Entry>, String> {
         entries.push(read_entry(bytes)?);
     }
     Ok(entries)
+}
+
+/// The entries for all chunks of an object, which ends with their page, its u32 size and a magic.
+pub(crate) fn read_footer(object: &[u8]) -> Result<Vec<Entry>, String> {
+    let (rest, trailer) = object.split_at(object.len().saturating_sub(8));
+    let size = Bytes(trailer).number(4)? as usize;
+    read_entries(&read_chunk(&rest[rest.len().saturating_sub(size)..])?)
+}
+
+fn read_entries(page: &[u8]) -> Result<Vec<Entry>, String> {
+    let bytes = &mut Bytes(page);
+    (0..bytes.varint()?).map(|_| read_entry(bytes)).collect()
 }
 
 pub(super) fn read_chunk(chunk: &[u8]) -> Result<Vec<u8>, String> {
@@ -74,9 +90,7 @@ impl Chunk {
     }
 
     pub(crate) fn read_page(&self, object: &[u8]) -> Result<Vec<Entry>, String> {
-        let content = self.content(object)?;
-        let bytes = &mut Bytes(&content);
-        (0..bytes.varint()?).map(|_| read_entry(bytes)).collect()
+        read_entries(&self.content(object)?)
     }
 
     /// The key of the first record, and each record with its timestamp.

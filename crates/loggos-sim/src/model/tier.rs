@@ -34,7 +34,9 @@ impl Tier {
 
     pub(super) fn configure(&mut self, settings: &TierSettings) {
         self.version += u64::from(settings.url != self.settings.url);
+        let erasure_ms = settings.erasure_ms.or(self.settings.erasure_ms);
         self.settings = settings.clone();
+        self.settings.erasure_ms = erasure_ms;
     }
 
     /// Sets a log's local retention. If there is no tier yet, one without a URL holds it.
@@ -66,6 +68,7 @@ impl Tier {
             digest(&[trace::digest(url.as_bytes()), limits(local), *flush_ms, *grace_ms]);
         let head = digest(&[
             settings,
+            self.settings.erasure_ms.unwrap_or(0),
             self.version,
             trace::digest(&self.root),
             trace::digest(&self.lineage),

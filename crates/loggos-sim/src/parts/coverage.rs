@@ -199,6 +199,7 @@ named! {
         RelocatedTiered = "relocated records moved to the tier",
         MergeCopied = "entry copied into a merged index",
         MergeReferred = "older page referred to by a merged index",
+        BlockRewritten = "tiered block moved to a rewritten object",
         TierCacheHit = "tiered block found in the cache",
         TierCacheMissed = "tiered block fetched for a read",
         TierJobFailed = "upload, read or collection in the tier failed",

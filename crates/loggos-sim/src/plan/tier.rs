@@ -8,7 +8,7 @@ use std::time::Duration;
 use loggos_base::limits::{KIB, MIB};
 use loggos_base::rng::Rng;
 use loggos_node::node::TieringOptions;
-use loggos_protocol::tier::HEADS_FEATURE_LEVEL;
+use loggos_protocol::tier::{HEADS_FEATURE_LEVEL, REWRITE_FEATURE_LEVEL};
 use loggos_tier::TierLimits;
 
 use super::{Stream, pick};
@@ -74,6 +74,7 @@ impl TierPlan {
                 round_bytes: pick(rng, &[4 * KIB, 32 * KIB, 128 * KIB]),
                 block_bytes: pick(rng, &[100, KIB, 16 * KIB]),
                 heads_feature_level: pick(more, &[0, 0, 0, HEADS_FEATURE_LEVEL]),
+                rewrite_feature_level: pick(more, &[0, 0, 0, REWRITE_FEATURE_LEVEL]),
             },
             flush_ms: pick(rng, &[1, 200, 1000]),
             grace_ms: pick(rng, &[1, 200, 1000]),

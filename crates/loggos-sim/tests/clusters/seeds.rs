@@ -125,7 +125,9 @@ fn tiering_holds_and_replays() {
     {
         assert!(coverage.get(check) > 0, "{}: {coverage:?}", check.name());
     }
-    for branch in [Branch::MergeReferred, Branch::TierCacheHit, Branch::TierJobFailed] {
+    for branch in
+        [Branch::MergeReferred, Branch::BlockRewritten, Branch::TierCacheHit, Branch::TierJobFailed]
+    {
         assert!(coverage.get(branch) > 0, "{}: {coverage:?}", branch.name());
     }
 }

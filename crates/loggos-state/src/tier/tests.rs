@@ -130,3 +130,12 @@ fn of_a_move_and_an_upload_on_the_same_version_only_the_first_counts() {
     assert_eq!(evict(machine, 1, 10, 20), TierOutcome::Stale);
     assert_eq!(configure(machine, "s3://a"), TierOutcome::InUse);
 }
+
+#[test]
+fn an_older_client_does_not_reset_the_erasure_period() {
+    let (machine, mut settings) = (&mut StateMachine::new(), TierSettings::new("s3://a"));
+    settings.erasure_ms = Some(1 << 30);
+    change(machine, TierChange::Configure(settings.clone()));
+    configure(machine, "s3://a");
+    assert_eq!(*machine.tier().unwrap().settings(), settings);
+}

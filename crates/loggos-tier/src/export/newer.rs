@@ -13,7 +13,7 @@ use loggos_io::tier::{ObjectId, Origin, StoredLog, TierError, TierView};
 use crate::format::entry::Entry;
 use crate::manifest::Root;
 use crate::objects::Objects;
-use crate::rebuild::footers;
+use crate::rebuild::{Families, footers};
 
 pub(super) struct NewerObjects {
     /// The footers of the usable objects, oldest first. An unreadable footer is empty.
@@ -32,16 +32,16 @@ impl NewerObjects {
             (Root::decode(&view.root)?.last_version().max(view.version), &view.lineage);
         let has_one_history =
             !is_forked && lineage.inherited_head == 0 && lineage.set_aside.is_empty();
-        let is_usable = |object: &ObjectId| match lineage.origin(*object) {
+        let is_usable = |object: &ObjectId| match lineage.origin(object.original()) {
             Origin::Own => true,
             // An unknown writer may be a later leader, which the head's lineage could not record.
             Origin::Foreign => has_one_history,
             Origin::Unrecorded => false,
         };
         let mut newer = objects.list().await?;
-        newer.retain(|object| object.part > 0 && object.version > version);
+        newer.retain(|object| object.part > 0 && object.original().version > version);
         let (usable, doubtful): (Vec<_>, _) = newer.into_iter().partition(is_usable);
-        let usable = usable.into_iter().map(|object| (object, false)).collect();
+        let usable = Families::of_listed(usable);
         let mut footers: Vec<_> = footers::read(objects, view, usable, None).try_collect().await?;
         footers.reverse();
         Ok(NewerObjects { footers, doubtful: doubtful.len() })
@@ -74,12 +74,12 @@ impl NewerObjects {
                 // Only a retried upload repeats records. The retry may end before the gap, or have
                 // the same gap.
                 if end <= log.tiered_end {
-                    retries.insert(at.object.version);
+                    retries.insert(at.object.original().version);
                     continue;
                 }
                 if ended.contains(&id) || start > log.tiered_end && !allows_gaps {
                     ended.insert(id);
-                    after_gaps.insert(at.object);
+                    after_gaps.insert(at.object.original());
                     is_placed = false;
                 } else {
                     log.tiered_end = end;
@@ -125,7 +125,7 @@ mod tests {
     fn failed_retries_of_a_failed_upload_are_no_damage() {
         // Each object holds one record.
         let footer = |(version, part)| {
-            let object = ObjectId { version, nonce: 0, part };
+            let object = ObjectId::new(version, 0, part);
             let at = Location { object, offset: 0, size: 1, decoded_size: 1 };
             let [start, end] = [part - 1, part].map(|at| (LogId(0), Position(at.into())));
             vec![Entry { start, end, at }]

@@ -1,9 +1,10 @@
 //! A block of records: its log and first position, its arrivals, and the records' bytes.
 
 use bytes::Bytes;
-use loggos_base::records::CompressedBlock;
+use loggos_base::records::{CompressedBlock, Compression, Records, push_compressed};
 use loggos_base::{LogId, Position};
 use loggos_io::tier::{Arrival, RecordBlock};
+use loggos_protocol::kafka::StoredBatch;
 use loggos_protocol::kv::Reader;
 
 use super::entry::Entry;
@@ -45,4 +46,47 @@ pub(super) fn parse_block(bytes: &Bytes) -> Option<RecordBlock> {
         |bytes| !CompressedBlock::begins(bytes) || CompressedBlock::parse(bytes).is_ok();
     (size == block.data.len() && block.iter().all(|(_, _, bytes)| is_framed(bytes)))
         .then_some(block)
+}
+
+/// Removes the records below `first`.
+pub(crate) fn trim_block(block: RecordBlock, first: Position) -> Result<RecordBlock, Flaw> {
+    if first <= block.first {
+        return Ok(block);
+    }
+    let (mut arrivals, mut data) = (Vec::new(), Vec::new());
+    for (start, Arrival { records, timestamp_ms, .. }, bytes) in block.iter() {
+        let (trimmed, before) =
+            (first.0.saturating_sub(start.0).min(records.into()) as u32, data.len());
+        match trimmed {
+            0 => data.extend_from_slice(bytes),
+            _ if trimmed == records => continue,
+            _ => push_rest(bytes, trimmed, &mut data).ok_or("a block's records are invalid")?,
+        }
+        arrivals.push(Arrival {
+            records: records - trimmed,
+            bytes: (data.len() - before) as u32,
+            timestamp_ms,
+        });
+    }
+    Ok(RecordBlock { log: block.log, first, arrivals, data: data.into() })
+}
+
+/// Appends an arrival without its first `trimmed` records. A Kafka batch is served as it was sent,
+/// so it keeps their bytes and only hides them.
+fn push_rest(arrival: &[u8], trimmed: u32, out: &mut Vec<u8>) -> Option<()> {
+    if let Some(batch) = StoredBatch::parse(arrival) {
+        let rest = trimmed..batch.block.records;
+        return (!rest.is_empty()).then(|| batch.push_slice(rest, out));
+    }
+    let mut plain = Vec::new();
+    let (codec, mut records) = if CompressedBlock::begins(arrival) {
+        let compressed = CompressedBlock::parse(arrival).ok()?;
+        compressed.decompress(&mut plain).ok()?;
+        (compressed.codec, Records::new(&plain))
+    } else {
+        (Compression::None, Records::new(arrival))
+    };
+    records.nth(trimmed as usize - 1)?.ok()?;
+    push_compressed(out, codec, records.rest());
+    Some(())
 }

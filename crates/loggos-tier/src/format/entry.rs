@@ -9,6 +9,9 @@ use loggos_protocol::kv::{Encoded, Reader};
 
 use super::{Flaw, put_all, take};
 
+/// Set in the encoded part of a rewritten object. The id of its original follows.
+const REWRITE_BIT: u64 = 1 << u32::BITS;
+
 /// The log and position of a record: the sort key of the manifest.
 pub(crate) type Key = (LogId, Position);
 
@@ -60,13 +63,23 @@ impl Encoded for Entry {
         }
         let Location { object, offset, size, decoded_size } = self.at;
         put_all([object.version, object.nonce], out);
-        put_all([object.part, offset, size, decoded_size].map(u64::from), out);
+        match object.rewrite_of {
+            None => u64::from(object.part).put(out),
+            Some((version, nonce, part)) => {
+                put_all([u64::from(object.part) | REWRITE_BIT, version, nonce, part.into()], out);
+            }
+        }
+        put_all([offset, size, decoded_size].map(u64::from), out);
     }
 
     fn take(from: &mut Reader<'_>) -> Option<Entry> {
         let mut key = || Some((LogId(take(from)?), Position(take(from)?)));
         let (start, end) = (key()?, key()?);
-        let object = ObjectId { version: take(from)?, nonce: take(from)?, part: take(from)? };
+        let (version, nonce, part) = (take(from)?, take(from)?, u64::take(from)?);
+        let mut object = ObjectId::new(version, nonce, (part & !REWRITE_BIT).try_into().ok()?);
+        if part & REWRITE_BIT != 0 {
+            object.rewrite_of = Some((take(from)?, take(from)?, take(from)?));
+        }
         let (offset, size, decoded_size) = (take(from)?, take(from)?, take(from)?);
         let at = Location { object, offset, size, decoded_size };
         (start < end).then_some(Entry { start, end, at })

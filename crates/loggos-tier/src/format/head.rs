@@ -54,12 +54,12 @@ pub(crate) struct Attachment {
 
 impl Encoded for Attachment {
     fn put(&self, out: &mut Vec<u8>) {
-        let ObjectId { version, nonce, part } = self.object;
+        let ObjectId { version, nonce, part, .. } = self.object;
         put_all([version, nonce, part.into(), self.digest], out);
     }
 
     fn take(from: &mut Reader<'_>) -> Option<Attachment> {
-        let object = ObjectId { version: take(from)?, nonce: take(from)?, part: take(from)? };
+        let object = ObjectId::new(take(from)?, take(from)?, take(from)?);
         Some(Attachment { object, digest: take(from)? })
     }
 }

@@ -31,6 +31,13 @@ fn checksum(object: ObjectId, offset: u32, bytes: &[u8]) -> [u8; 4] {
     checksum.finish().0.to_le_bytes()
 }
 
+/// A footer does not mark its object as a rewrite, so that older versions can read the copies in a
+/// backup set.
+fn located_in(object: ObjectId, mut entries: Vec<Entry>) -> Vec<Entry> {
+    entries.iter_mut().for_each(|entry| entry.at.object = object);
+    entries
+}
+
 /// An object that is ready to be stored.
 pub(crate) struct SealedObject {
     pub bytes: Bytes,
@@ -107,7 +114,7 @@ impl ObjectWriter {
     /// When nothing was pushed.
     pub(crate) fn seal(mut self) -> SealedObject {
         let entries = std::mem::take(&mut self.entries);
-        let footer = self.write_page(&entries);
+        let footer = self.write_page(&located_in(self.object.unmarked(), entries.clone()));
         self.bytes.extend(footer.at.size.to_le_bytes());
         self.bytes.extend(MAGIC);
         SealedObject { bytes: self.bytes.into(), entries, footer }
@@ -161,6 +168,7 @@ pub(crate) fn read_footer_in_tail(
     let offset = object_size.checked_sub(bytes as u64).ok_or(TRUNCATED)? as u32;
     let at = Location { object, offset, size: (bytes - TRAILER_SIZE) as u32, decoded_size: 0 };
     decode_page(&open_chunk(at, offset, &tail.slice(tail.len() - bytes..))?)
+        .map(|entries| located_in(object, entries))
 }
 
 /// An object that consists of one chunk, without a footer.

@@ -1,16 +1,20 @@
 //! Finds the objects from which a manifest is rebuilt, and reads their footers. Whatever is left of
 //! the old manifest helps, so a rebuild makes no readable record unreadable.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::lock::Mutex;
 use futures_util::{Stream, StreamExt, stream};
 use loggos_base::limits::KIB;
 use loggos_io::tier::{ObjectId, Origin, TierError, TierErrorKind, TierView};
 
+use super::families::{Families, Family};
 use crate::format::entry::Entry;
 use crate::format::object::{footer_bytes, read_footer_in_tail};
 use crate::manifest::Root;
 use crate::objects::{Objects, READ_ATTEMPTS, is_gap, reread};
+use crate::rewrite::copy_retained;
 use crate::writer::Writer;
 
 /// The most footers that are requested at once.
@@ -18,61 +22,124 @@ const READS_MAX: usize = 16;
 /// This much of an object's end holds the footer, unless the object has thousands of blocks.
 const TAIL_BYTES: u64 = 64 * KIB as u64;
 
-/// Objects, each with whether a readable index lists it.
-type Candidates = BTreeMap<ObjectId, bool>;
+/// Writes new members of families as parts of a rebuild's upload.
+pub(crate) struct Copier<'a> {
+    writer: &'a Writer<'a>,
+    nonce: u64,
+    /// Locked during each copy, so that only one object is in memory.
+    last_part: Mutex<u32>,
+}
+
+impl<'a> Copier<'a> {
+    pub(super) fn new(writer: &'a Writer<'a>, nonce: u64) -> Copier<'a> {
+        Copier { writer, nonce, last_part: Mutex::new(0) }
+    }
+
+    /// Returns the entries of the copy, or `None` if the object with this footer is unreadable.
+    async fn copy(
+        &self,
+        view: &TierView,
+        mut footer: Vec<Entry>,
+    ) -> Result<Option<Vec<Entry>>, TierError> {
+        footer.retain(|entry| view.retains(entry.end.0, entry.end.1));
+        if footer.is_empty() {
+            return Ok(Some(footer));
+        }
+        let mut part = self.last_part.lock().await;
+        *part += 1;
+        Ok(copy_retained(self.writer, view, (self.nonce, *part), &footer).await?.ok())
+    }
+}
 
 /// The objects that may hold the view's records, or `None` if its manifest needs no rebuild.
 pub(super) async fn candidates(
     objects: &Objects,
     view: &TierView,
-) -> Result<Option<Candidates>, TierError> {
+) -> Result<Option<Families>, TierError> {
     let (root, mut found) = (Root::decode(&view.root)?, BTreeSet::new());
     let is_intact =
         root.visit_readable(objects, view, |entry| _ = found.insert(entry.at.object)).await?;
-    if is_intact && !found.iter().copied().any(is_gap) {
-        return Ok(None);
-    }
+    let has_gap = found.iter().copied().any(is_gap);
     found.retain(|object| !is_gap(*object));
-    let committed = root.0.iter().map(|top| &top.footer.at.object).chain(&found);
+    let tops = root.0.iter().map(|top| top.footer.at.object);
+    let committed = tops.chain(found.iter().map(|object| object.original()));
     let nonces = BTreeMap::from_iter(committed.map(|object| (object.version, object.nonce)));
+    // Any history may have written a rewrite, because it holds only the records of its original.
     let is_candidate = |object: &ObjectId| {
+        let object = object.original();
         object.part > 0
             && object.version <= root.last_version()
-            && view.lineage.origin(*object) != Origin::Foreign
+            && view.lineage.origin(object) != Origin::Foreign
             && nonces.get(&object.version).is_none_or(|nonce| *nonce == object.nonce)
     };
     // A single listing may be incomplete.
-    let mut candidates = Candidates::new();
+    let mut families = Families::default();
     for _ in 0..READ_ATTEMPTS {
-        let listed = objects.list().await?.into_iter().filter(is_candidate);
-        candidates.extend(listed.map(|object| (object, false)));
+        families.add_listed(objects.list().await?.into_iter().filter(is_candidate));
+        let is_outdated = found.iter().any(|object| families.substitutes(*object).is_some());
+        if is_intact && !has_gap && !is_outdated {
+            return Ok(None);
+        }
     }
-    candidates.extend(found.into_iter().map(|object| (object, true)));
-    Ok(Some(candidates))
+    families.decide_trust(found, view, root.last_version());
+    Ok(Some(families))
 }
 
-/// The entries of each object, from the newest object down. With a `writer`, requests are retried.
+/// The entries of one member of each family, from the newest original down. With a `copier`,
+/// requests are retried, and a new manifest may refer to the entries.
 pub(crate) fn read(
     objects: &Objects,
     view: &TierView,
-    candidates: Candidates,
-    writer: Option<&Writer<'_>>,
+    families: Families,
+    copier: Option<&Copier<'_>>,
 ) -> impl Stream<Item = Result<Vec<Entry>, TierError>> {
-    let read_entries = move |(object, is_indexed): (ObjectId, bool)| async move {
-        match reread(|| read_footer(objects, object, writer)).await {
-            Err(error) if error.kind != TierErrorKind::Unavailable => {
-                let mut entries = Vec::new();
-                let collect =
-                    |entry: &Entry| entries.extend((entry.at.object == object).then_some(*entry));
-                if is_indexed {
-                    Root::decode(&view.root)?.visit_readable(objects, view, collect).await?;
-                }
-                Ok(entries)
-            }
-            result => result,
+    let read = move |family| read_family(objects, view, family, copier);
+    stream::iter(families.0.into_values().rev()).map(read).buffered(READS_MAX)
+}
+
+async fn read_family(
+    objects: &Objects,
+    view: &TierView,
+    Family { mut members, indexed, trusted }: Family,
+    copier: Option<&Copier<'_>>,
+) -> Result<Vec<Entry>, TierError> {
+    let writer = copier.map(|copier| copier.writer);
+    let read = |object| reread(move || read_footer(objects, object, writer));
+    if let Some(trusted) = trusted {
+        match read(trusted).await {
+            Err(error) if error.kind == TierErrorKind::Missing => _ = members.remove(&trusted),
+            // Its blocks may be intact, and another member may have fewer records.
+            Err(error) if error.kind == TierErrorKind::Damaged => members.clear(),
+            result => return result,
         }
+    }
+    let mut footers = Vec::new();
+    for member in members {
+        match read(member).await {
+            Err(error) if error.kind != TierErrorKind::Unavailable => {}
+            footer => footers.push(footer?),
+        }
+    }
+    footers.sort_by_key(|footer| Reverse(retained_records(footer, view)));
+    for footer in footers {
+        let Some(copier) = copier else { return Ok(footer) };
+        if let Some(copied) = copier.copy(view, footer).await? {
+            return Ok(copied);
+        }
+    }
+    let mut entries = Vec::new();
+    if let Some(object) = indexed {
+        let collect = |entry: &Entry| entries.extend((entry.at.object == object).then_some(*entry));
+        Root::decode(&view.root)?.visit_readable(objects, view, collect).await?;
+    }
+    Ok(entries)
+}
+
+fn retained_records(footer: &[Entry], view: &TierView) -> u64 {
+    let retained = |&Entry { start: (log, start), end: (_, end), .. }: &Entry| {
+        Some(end.0.saturating_sub(start.max(view.first(log)?).0))
     };
-    stream::iter(candidates.into_iter().rev()).map(read_entries).buffered(READS_MAX)
+    footer.iter().filter_map(retained).sum()
 }
 
 async fn read_footer(

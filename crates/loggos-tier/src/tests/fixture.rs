@@ -233,14 +233,17 @@ impl Fixture {
 
     /// Reads every retained record, and compares it.
     pub(super) fn read_all(&mut self) -> Result<(), TierError> {
-        for (log, Range { start: mut next, end }) in self.logs.clone() {
+        for (log, Range { start, end }) in self.logs.clone() {
+            let mut next = start;
             while next < end {
                 let read =
                     TierTask::Read { range: self.range(log, next), records_max: 5, bytes_max: 200 };
                 let TierOutput::Records(blocks) = self.run(read)? else { panic!() };
                 for found in blocks {
                     next = next / 3 * 3 + 3;
-                    assert_eq!(*found, block(log, next - 3..next));
+                    // A rewrite may have removed trimmed records.
+                    let first = found.first.0.clamp(next - 3, start.max(next - 3));
+                    assert_eq!(*found, block(log, first..next));
                 }
             }
         }

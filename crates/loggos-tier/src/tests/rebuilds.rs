@@ -12,7 +12,7 @@ fn lose_indexes(tier: &mut Fixture) {
     tier.restart();
 }
 
-fn rebuild(tier: &mut Fixture) -> Result<(), TierError> {
+pub(super) fn rebuild(tier: &mut Fixture) -> Result<(), TierError> {
     lose_indexes(tier);
     tier.change(ManifestChange::Rebuild { accepts_gaps: false }, true)
 }

@@ -36,7 +36,7 @@ pub(super) async fn store(
     later: LaterRounds,
 ) -> Result<Added, TierError> {
     let (failure, (sealed, to_store)) = (&OnceCell::new(), mpsc::unbounded());
-    let last = ObjectId { version: view.version + 1, nonce, part: 0 };
+    let last = ObjectId::new(view.version + 1, nonce, 0);
     let encoder = Encoder { writer, failure, sealed, last, entries: Vec::new() };
     // No write is cancelled, because it could take effect after the upload was withdrawn.
     let stored = to_store.for_each_concurrent(None, |(object, bytes, round)| async move {

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use loggos_base::{GroupId, LogId, NodeId};
 use loggos_client::ClientError;
+use loggos_client::blocking::Client;
 use loggos_client::tier::{LocalRetention, TierSettings, TierStatus, TieredLog};
-use loggos_protocol::tier::is_catalog;
+use loggos_protocol::tier::{REWRITE_FEATURE_LEVEL, is_catalog};
 use serde_json::json;
 
 use super::{no_tier, tiered_log};
@@ -44,7 +45,11 @@ pub(super) fn run(args: &TierArgs) -> Result<(), CliError> {
             {
                 warning!("the groups have different settings: repeat `loggos cluster set`");
             }
-            let text = format!("{}\n{}", describe_settings(settings), describe_replicas(&replicas));
+            let text = format!(
+                "{}\n{}",
+                describe_settings(&client, settings),
+                describe_replicas(&replicas)
+            );
             output.write(text.as_bytes())?;
         }
     }
@@ -85,18 +90,24 @@ fn limits(LocalRetention { age_s, bytes }: LocalRetention) -> String {
     if text.is_empty() { "unlimited".to_owned() } else { text }
 }
 
-fn fields(fields: [(&str, String); 4]) -> String {
+fn fields<const COUNT: usize>(fields: [(&str, String); COUNT]) -> String {
     let mut text = String::new();
     write_rows(&fields.map(|(name, value)| [name.to_owned(), value]), &mut text);
     text
 }
 
-pub(super) fn describe_settings(settings: &TierSettings) -> String {
+pub(super) fn describe_settings(client: &Client, settings: &TierSettings) -> String {
+    let erasure = match client.status().map(|status| status.feature_level) {
+        Ok(REWRITE_FEATURE_LEVEL..) => time(settings.effective_erasure_ms()),
+        Ok(_) => format!("none below feature level {REWRITE_FEATURE_LEVEL}"),
+        Err(_) => "-".to_owned(),
+    };
     fields([
         ("tier", settings.url.clone()),
         ("local retention", limits(settings.local)),
         ("flush interval", time(settings.flush_ms)),
         ("grace period", time(settings.grace_ms)),
+        ("erasure period", erasure),
     ])
 }
 

@@ -80,6 +80,8 @@ impl Node {
         TierDriver {
             runs_tiering: self.runs_tiering(),
             has_heads: self.feature_level() >= self.proposer.tiering.options.heads_feature_level,
+            may_rewrite: self.feature_level()
+                >= self.proposer.tiering.options.rewrite_feature_level,
             link: &mut self.tier,
             tiering: &mut self.proposer.tiering,
             options: &self.options,
@@ -97,6 +99,7 @@ impl Node {
 pub(crate) struct TierDriver<'a> {
     runs_tiering: bool,
     has_heads: bool,
+    may_rewrite: bool,
     link: &'a mut Option<TierLink>,
     tiering: &'a mut Tiering,
     options: &'a NodeOptions,
@@ -204,6 +207,7 @@ impl<'a> TierDriver<'a> {
                 reader: log_reader,
                 link,
                 has_heads: self.has_heads,
+                may_rewrite: self.has_heads && self.may_rewrite,
                 next_slot,
             };
             tiering.monitor.probe_if_due(now, at);

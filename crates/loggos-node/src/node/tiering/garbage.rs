@@ -20,9 +20,10 @@ use loggos_io::tier::{
 use loggos_protocol::tier::{MaintenanceReport, TierProgress};
 use tracing::warn;
 
+use super::rewrites::Rewrites;
 use super::{JobOwner, TieringContext};
 
-/// The limit on objects awaiting deletion (about 4 MiB of memory), and on listed objects of unknown
+/// The limit on objects awaiting deletion (about 8 MiB of memory), and on listed objects of unknown
 /// origin. Later searches find the rest.
 const WAITING_MAX: usize = 64 * KIB;
 /// The longest pause after a search that failed or found a loss. The status shows the problem until
@@ -36,7 +37,8 @@ const IDLE_OBJECTS_PER_SEARCH: usize = 10_000;
 
 #[derive(Debug)]
 enum Job {
-    Search(Arc<TierView>),
+    /// With the time at which it began, if its findings are for a sweep.
+    Search(Arc<TierView>, Option<Instant>),
     Deletion,
     /// A job whose result will be ignored.
     Outdated,
@@ -71,6 +73,7 @@ pub(crate) struct GarbageCollector {
     delete_error: Option<String>,
     /// Whether the last search found the store on an in-memory file system.
     pub(super) is_in_memory: bool,
+    pub(super) rewrites: Rewrites,
 }
 
 impl GarbageCollector {
@@ -113,7 +116,7 @@ impl GarbageCollector {
     /// Requests a new search, and discards the result of any search in progress.
     pub(super) fn search_again(&mut self) {
         self.searched_at = None;
-        if let Some(job @ Job::Search(_)) = &mut self.job {
+        if let Some(job @ Job::Search(..)) = &mut self.job {
             *job = Job::Outdated;
         }
     }
@@ -154,9 +157,14 @@ impl GarbageCollector {
         writer: WriterId,
         at: &mut TieringContext<'_>,
     ) {
+        let sweeps = at.may_rewrite && self.rewrites.is_sweep_due(now, at.tier.settings());
+        if sweeps && self.dead_bytes != Some(0) || self.rewrites.problem.is_some() {
+            self.settled = None;
+        }
         let pause = self.search_pause(view, at.grace());
         if self.job.is_none() && self.searched_at.is_none_or(|at| at + pause <= now) {
-            (self.job, self.searched_at) = (Some(Job::Search(view.clone())), Some(now));
+            (self.job, self.searched_at) =
+                (Some(Job::Search(view.clone(), sweeps.then_some(now))), Some(now));
             (self.roots, self.added_bytes) = (None, 0);
             let clears_cache = !std::mem::replace(&mut self.trusts_cache, true);
             at.submit(
@@ -212,10 +220,11 @@ impl GarbageCollector {
         result: TierResult,
     ) -> Option<Result<MaintenanceReport, String>> {
         match (self.job.take()?, result) {
-            (Job::Search(view), Ok(TierOutput::Inventory(found))) => {
+            (Job::Search(view, sweep_at), Ok(TierOutput::Inventory(found))) => {
+                self.rewrites.plan(&found, sweep_at);
                 return Some(Ok(self.on_searched(now, &view, found)));
             }
-            (Job::Search(_), Err(error)) => {
+            (Job::Search(..), Err(error)) => {
                 warn!(%error, "the tier cannot be searched for unused objects");
                 let is_lost = matches!(error.kind, TierErrorKind::Missing | TierErrorKind::Damaged);
                 let failed = self.failed_rebuild.as_ref();

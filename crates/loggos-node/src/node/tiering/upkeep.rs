@@ -59,7 +59,8 @@ impl Upkeep {
         self.garbage.report(progress);
         let problem = (self.custody.obstacle().map(String::as_str))
             .or(self.custody.store().is_some_and(|store| store.is_full).then_some(FULL))
-            .or(self.garbage.is_in_memory.then_some(IN_MEMORY));
+            .or(self.garbage.is_in_memory.then_some(IN_MEMORY))
+            .or(self.garbage.rewrites.problem.as_deref());
         progress.error = progress.error.take().or(problem.map(str::to_owned));
     }
 
@@ -249,6 +250,23 @@ impl Upkeep {
             return Some(ManifestChange::Rebuild { accepts_gaps });
         }
         self.custody.is_head_due(now, at).then_some(ManifestChange::None)
+    }
+
+    /// The next batch of objects to rewrite, if one is due. Call only if the leader may write.
+    pub(super) fn due_rewrite(
+        &mut self,
+        now: Instant,
+        has_uploads: bool,
+        bytes_max: u64,
+        at: &TieringContext<'_>,
+    ) -> Option<ManifestChange> {
+        // While nothing may be deleted, a rewrite would only take more space. On a full disk, its
+        // commands would use up the reserve that uploads need.
+        let may_delete = self.custody.obstacle().is_none() && !self.maintenance.is_moving();
+        if !at.may_rewrite || !may_delete || !at.log.admits_appends() {
+            return None;
+        }
+        self.garbage.rewrites.take_batch(now, has_uploads, bytes_max).map(ManifestChange::Rewrite)
     }
 
     pub(super) fn next_head(&mut self, now: Instant, at: &TieringContext<'_>) -> HeadInfo {

@@ -5,8 +5,8 @@ use loggos_io::Io;
 use loggos_io::tier::{ObjectId, TierOutput, TierResult, TierTask};
 use loggos_protocol::tier::{
     FEATURE_LEVEL, HEADS_FEATURE_LEVEL, MOVE_FEATURE_LEVEL, MaintenanceReport,
-    PRESET_FEATURE_LEVEL, TierEnvelope, TierMaintenance, TierReply, TierRequest, TieredLog,
-    Verified, check_url,
+    PRESET_FEATURE_LEVEL, REWRITE_FEATURE_LEVEL, TierEnvelope, TierMaintenance, TierReply,
+    TierRequest, TieredLog, Verified, check_url,
 };
 use loggos_state::{Command, TierChange};
 use serde_json::json;
@@ -100,6 +100,9 @@ impl Server {
             TierRequest::DeleteUnknown(names) => self.delete_unknown_objects(caller, &names)?,
             TierRequest::Configure(settings) => {
                 settings.validate().map_err(invalid_argument)?;
+                if settings.erasure_ms.is_some() {
+                    check_level(&self.node, "an erasure period", REWRITE_FEATURE_LEVEL)?;
+                }
                 let entry = AuditEntry::new("set-tier", &settings.url, json!(settings));
                 self.change_tier(caller, LogId(0), &TierChange::Configure(settings), &entry)?;
             }
