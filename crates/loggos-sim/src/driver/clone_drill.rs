@@ -8,9 +8,10 @@
 //! - The original reads all of its records at the end, without its cache.
 //! - Once the copy is gone, a take-over lets the original upload again.
 //!
-//! Afterwards the original goes through a [move drill](move_drill).
+//! Afterwards the original goes through a [`move_drill`] and a [`rollback_drill`].
 
 mod move_drill;
+mod rollback_drill;
 
 use std::time::Duration;
 
@@ -43,7 +44,9 @@ pub(super) fn run(mut lone: LoneNode, plan: &Plan, rng: &mut Rng) -> Result<Vec<
     let cloned = original.check(plan, rng).map_err(|why| Violation::new("clone", why))?;
     let moved =
         move_drill::run(&mut original, plan, rng).map_err(|why| Violation::new("move", why))?;
-    Ok([cloned].into_iter().chain(moved).collect())
+    let rolled_back =
+        rollback_drill::run(original, plan, rng).map_err(|why| Violation::new("rollback", why))?;
+    Ok([cloned].into_iter().chain(moved).chain(rolled_back).collect())
 }
 
 fn change_tier(lone: &mut LoneNode, log: LogId, change: &TierChange) {
@@ -135,6 +138,12 @@ impl Original {
         let read = self.lone.read(self.log, Position(position as u64));
         let record = read.as_ref().ok().and_then(|records| records.first().copied());
         record.ok_or_else(|| format!("the original cannot read record {position}: {read:?}"))
+    }
+
+    /// Whether the leader reports an error, such as records that a take-over has not found.
+    fn has_problem(&self) -> bool {
+        let status = self.lone.node().tier_status(self.lone.now());
+        status.progress.is_some_and(|progress| progress.error.is_some())
     }
 
     fn check_records(&mut self) -> Result<(), String> {

@@ -290,6 +290,7 @@ named! {
         MovedCopyDrilled = "copy at a new address found to leave the tier alone",
         MoveDrilled = "tier found intact after a move to a copy of its store",
         BadCopyDrilled = "move to an incomplete copy of a store found refused",
+        RollbackDrilled = "disk from before a rewrite found to read its records",
         ForkDrilled = "original found intact beside a copy at its address",
     }
 }

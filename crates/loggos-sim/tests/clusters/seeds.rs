@@ -150,6 +150,7 @@ fn survivors_and_copies_of_a_cluster_are_drilled() {
         Check::MovedCopyDrilled,
         Check::MoveDrilled,
         Check::BadCopyDrilled,
+        Check::RollbackDrilled,
     ];
     expect_checks(&checks, &Limits { focus: Some(Focus::Tiering), ..Limits::default() }, |_| true);
 }

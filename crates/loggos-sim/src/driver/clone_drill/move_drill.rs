@@ -25,8 +25,7 @@ pub(super) fn run(
     plan: &Plan,
     rng: &mut Rng,
 ) -> Result<Option<Check>, String> {
-    let status = original.lone.node().tier_status(original.lone.now());
-    if status.progress.is_some_and(|progress| progress.error.is_some()) {
+    if original.has_problem() {
         return Ok(None);
     }
     let (objects, is_spoiled) = (original.lone.bucket.objects_mut(), rng.below(2) == 0);
