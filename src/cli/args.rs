@@ -8,6 +8,7 @@ mod bench;
 mod bench_hosts;
 mod bootstrap;
 mod client;
+mod compaction;
 mod dev;
 mod headings;
 mod invocation;
@@ -39,6 +40,7 @@ pub(super) use client::{
     ReadArgs, RetentionArgs, StatusArgs, StatusCheck, TARGET_DEFAULT, TailArgs, TargetArgs,
     TransferLeaderArgs, TrimArgs,
 };
+pub(super) use compaction::CompactionArgs;
 pub(super) use dev::DevArgs;
 pub(super) use invocation::Invocation;
 pub(super) use kafka::{KafkaCommand, KafkaGroupsArgs, SeekArgs, TopicsCommand};

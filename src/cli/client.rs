@@ -2,6 +2,7 @@
 
 pub(crate) mod abandon;
 pub(crate) mod append;
+mod compaction;
 pub(crate) mod confirm;
 pub(crate) mod keys;
 pub(crate) mod locks;

@@ -1,5 +1,6 @@
 //! The APIs that other programs use: HTTP, S2, key spaces, and the Rust libraries.
 
+pub(crate) mod compaction;
 mod console;
 mod cors;
 mod deprecated_client;

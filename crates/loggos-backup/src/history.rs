@@ -47,10 +47,10 @@ pub(crate) fn check_history(client: &Client, points: &[Point]) -> Result<(), Bac
     Ok(())
 }
 
-/// Returns a record's timestamp, or `None` if it was trimmed or abandoned, or its tier is down.
+/// Returns a record's timestamp, or `None` if it was removed or abandoned, or its tier is down.
 /// None of these should stop a backup.
 fn read_timestamp(client: &Client, log: LogId, position: Position) -> Option<u64> {
     let batch = client.of_log(log).read(position, Default::default()).ok()?;
-    let record = batch.iter().next()?;
+    let record = batch.iter().next().filter(|record| record.position == position)?;
     record.headers.get(LOST_HEADER).is_none().then_some(record.timestamp_ms)
 }

@@ -11,11 +11,12 @@
 //! A point is written after its objects and never replaced. A backup that is interrupted, or loses
 //! a race with another backup, leaves only objects that no point refers to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use loggos_base::Checksum;
 use loggos_client::LogStatus;
+use loggos_client::compaction::CompactionSettings;
 use loggos_protocol::internal_logs::RESTORE_MARKER;
 use loggos_protocol::tier::LocalRetention;
 use serde::de::DeserializeOwned;
@@ -39,6 +40,8 @@ pub(crate) const FORMAT_WITH_LARGE_VALUES: u32 = 3;
 pub(crate) const FORMAT_WITH_TIERED: u32 = 4;
 /// A point that may have Kafka batches or huge records.
 pub(crate) const FORMAT_WITH_BATCHES: u32 = 5;
+/// A point with compacted logs.
+pub(crate) const FORMAT_WITH_GAPS: u32 = 6;
 
 /// The manifest of one backup: the cluster's state and the objects written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -64,6 +67,8 @@ pub struct Point {
     /// False in points of earlier versions, which saved Kafka's batches uncompressed.
     #[serde(default)]
     pub(crate) keeps_batches: bool,
+    #[serde(default, skip_serializing_if = "Compacted::is_empty")]
+    pub(crate) compacted: Compacted,
     pub(crate) objects: Vec<Object>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tiered: Vec<TieredObject>,
@@ -74,6 +79,28 @@ pub struct Point {
     /// The state that was not saved. Absent in points from versions that backed up only logs.
     #[serde(default)]
     pub(crate) left_out: Option<LeftOut>,
+}
+
+/// What a point records about compaction by key, by log id.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Compacted {
+    pub settings: BTreeMap<u32, CompactionSettings>,
+    /// The logs for which the point has saved a gap.
+    pub gaps: BTreeSet<u32>,
+    /// The logs that were copied again from their beginning, with the index of the first object
+    /// that is valid for them.
+    pub restarts: BTreeMap<u32, usize>,
+}
+
+impl Compacted {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Compacted::default()
+    }
+
+    /// Whether the point lacks versions of the log's keys from the time before it.
+    pub(crate) fn lacks_history(&self, log: u32) -> bool {
+        self.gaps.contains(&log) || self.restarts.contains_key(&log)
+    }
 }
 
 /// Cluster state that the point does not include.
@@ -172,7 +199,7 @@ pub fn load_points(store: &Store, last: Option<usize>) -> Result<Vec<Point>, Bac
             }
             break;
         };
-        if point.format > FORMAT_WITH_BATCHES {
+        if point.format > FORMAT_WITH_GAPS {
             return Err(BackupError::NewerVersion(name));
         }
         if point.number != number

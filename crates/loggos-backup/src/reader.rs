@@ -1,5 +1,8 @@
 //! Reads the runs of one group from the objects of a set, point by point.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use bytes::Bytes;
 use loggos_client::copy::Heads;
 
@@ -10,6 +13,15 @@ use super::runs::{Run, RunSource};
 use super::store::Store;
 use super::tiered::TieredRuns;
 
+/// The number of a point, and the index of one of its objects. Tiered objects have no index.
+pub(crate) type Place = (usize, Option<usize>);
+/// The objects from which compacted logs are restored, by log id. Other logs use all objects.
+pub(crate) type ValidPlaces = BTreeMap<u32, Range<Place>>;
+
+fn is_valid(valid: &ValidPlaces, run: &Run, place: Place) -> bool {
+    valid.get(&run.log).is_none_or(|places| places.contains(&place))
+}
+
 pub(crate) struct GroupReader<'a> {
     store: &'a Store,
     group: u16,
@@ -17,20 +29,35 @@ pub(crate) struct GroupReader<'a> {
     /// The current point's sources. The tiered runs come first, so they win timestamp ties.
     sources: Vec<Box<dyn RunSource + 'a>>,
     heads: Heads,
+    valid: &'a ValidPlaces,
+    point: usize,
 }
 
 impl<'a> GroupReader<'a> {
-    pub(crate) fn new(store: &'a Store, points: &'a [Point], group: u16) -> GroupReader<'a> {
+    pub(crate) fn new(
+        store: &'a Store,
+        points: &'a [Point],
+        valid: &'a ValidPlaces,
+        group: u16,
+    ) -> GroupReader<'a> {
         let (points, sources, heads) = (points.iter(), Vec::new(), Heads::default());
-        GroupReader { store, group, points, sources, heads }
+        GroupReader { store, group, points, sources, heads, valid, point: 0 }
     }
 
     fn begin(&mut self, point: &'a Point) -> Result<(), BackupError> {
         let (store, group) = (self.store, self.group);
         let tiered = Vec::from_iter(point.tiered.iter().filter(|of| of.object.group == group));
-        let objects = Vec::from_iter(point.objects.iter().filter(|of| of.group == group));
-        let plain =
-            ObjectReader { store, objects: objects.into_iter(), name: "", rest: Bytes::new() };
+        let objects =
+            Vec::from_iter(point.objects.iter().enumerate().filter(|(_, of)| of.group == group));
+        self.point = point.number;
+        let plain = ObjectReader {
+            store,
+            objects: objects.into_iter(),
+            name: "",
+            rest: Bytes::new(),
+            valid: self.valid,
+            place: (point.number, None),
+        };
         self.sources = vec![Box::new(TieredRuns::new(store, &tiered)), Box::new(plain)];
         for (index, source) in self.sources.iter_mut().enumerate() {
             self.heads.push(index, source.next_run()?);
@@ -44,7 +71,10 @@ impl RunSource for GroupReader<'_> {
         loop {
             if let Some((index, run)) = self.heads.pop() {
                 self.heads.push(index, self.sources[index].next_run()?);
-                return Ok(Some(run));
+                if index > 0 || is_valid(self.valid, &run, (self.point, None)) {
+                    return Ok(Some(run));
+                }
+                continue;
             }
             let Some(point) = self.points.next() else { return Ok(None) };
             self.begin(point)?;
@@ -55,19 +85,26 @@ impl RunSource for GroupReader<'_> {
 /// Reads objects that consist of runs, one after the other.
 struct ObjectReader<'a> {
     store: &'a Store,
-    objects: std::vec::IntoIter<&'a Object>,
+    objects: std::vec::IntoIter<(usize, &'a Object)>,
+    valid: &'a ValidPlaces,
+    place: Place,
     name: &'a str,
     rest: Bytes,
 }
 
 impl RunSource for ObjectReader<'_> {
     fn next_run(&mut self) -> Result<Option<Run>, BackupError> {
-        if self.rest.is_empty() {
-            let Some(object) = self.objects.next() else { return Ok(None) };
-            (self.name, self.rest) = (&object.name, object.read(self.store)?);
+        loop {
+            if self.rest.is_empty() {
+                let Some((index, object)) = self.objects.next() else { return Ok(None) };
+                (self.name, self.rest, self.place.1) =
+                    (&object.name, object.read(self.store)?, Some(index));
+            }
+            let run = Run::read(&mut self.rest)
+                .ok_or_else(|| BackupError::damaged(self.name, "contains no records"))?;
+            if is_valid(self.valid, &run, self.place) {
+                return Ok(Some(run));
+            }
         }
-        Run::read(&mut self.rest)
-            .map(Some)
-            .ok_or_else(|| BackupError::damaged(self.name, "contains no records"))
     }
 }

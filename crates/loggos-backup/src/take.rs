@@ -16,8 +16,8 @@ use super::history::check_history;
 use super::keys::{list_spaces, save_space};
 use super::object::{OBJECT_BYTES, Object};
 use super::point::{
-    FORMAT_OF_LOGS, FORMAT_WITH_BATCHES, FORMAT_WITH_KEYS, FORMAT_WITH_LARGE_VALUES,
-    FORMAT_WITH_TIERED, LeftOut, Point, load_points,
+    FORMAT_OF_LOGS, FORMAT_WITH_BATCHES, FORMAT_WITH_GAPS, FORMAT_WITH_KEYS,
+    FORMAT_WITH_LARGE_VALUES, FORMAT_WITH_TIERED, LeftOut, Point, load_points,
 };
 use super::runs::Run;
 use super::store::Store;
@@ -46,6 +46,7 @@ pub fn take_point(
     let mut point = Point {
         format: FORMAT_OF_LOGS,
         keeps_batches: true,
+        compacted: Default::default(),
         number,
         cluster_id,
         began_ms: now_ms(),
@@ -76,6 +77,7 @@ pub fn take_point(
                 tier_copy.check_order(&run)?;
                 writer.push(group, &run)?;
             }
+            Ok(Copied::Restart(log)) => writer.restart(log)?,
             Ok(Copied::Point(logs)) => break logs,
             Err(CopyError::Overtaken(log)) => return Err(BackupError::Overtaken { log, attempts }),
             Err(CopyError::MissingRecord(log, position)) => {
@@ -89,6 +91,9 @@ pub fn take_point(
     let numbers = BTreeSet::from_iter(logs.iter().map(|log| log.log));
     point.last_records.retain(|log, _| numbers.contains(log));
     (point.logs, point.tiered) = (logs, tier_copy.objects);
+    let compacted =
+        client.block_on(async |client| client.compacted_logs(ReadLevel::ReadIndex).await)?;
+    point.compacted.settings.extend(compacted.iter().map(|log| (log.log, log.settings)));
     if point.logs.iter().any(|log| log.name == KAFKA_TOPICS) {
         // A catalog that cannot be read must not prevent the backup of the records.
         match client.block_on(loggos_kafka::local_retentions) {
@@ -109,7 +114,10 @@ pub fn take_point(
     // Objects that the store has copied may hold batches too.
     let has_batches = point.format == FORMAT_WITH_BATCHES
         || (!point.tiered.is_empty() && status.feature_level >= HUGE_FEATURE_LEVEL);
-    if has_batches || point.logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX)
+    if !point.compacted.is_empty() {
+        point.format = FORMAT_WITH_GAPS;
+    } else if has_batches
+        || point.logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX)
     {
         point.format = FORMAT_WITH_BATCHES;
     } else if !point.tiered.is_empty() {
@@ -167,10 +175,20 @@ impl<'a> ObjectWriter<'a> {
             self.point.format = FORMAT_WITH_BATCHES;
         }
         run.write(&mut self.bytes);
-        self.records += u64::from(run.records);
-        self.point.last_records.insert(run.log, (run.end() - 1, run.timestamp_ms));
+        if run.is_gap() {
+            self.point.compacted.gaps.insert(run.log);
+        } else {
+            self.records += u64::from(run.records);
+            self.point.last_records.insert(run.log, (run.end() - 1, run.timestamp_ms));
+        }
         self.point.extend_to(run.timestamp_ms, now_ms());
         if self.bytes.len() >= OBJECT_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    fn restart(&mut self, log: u32) -> Result<(), BackupError> {
+        self.flush()?;
+        self.point.compacted.restarts.insert(log, self.point.objects.len());
+        Ok(())
     }
 
     fn flush(&mut self) -> Result<(), BackupError> {

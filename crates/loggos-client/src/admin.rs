@@ -1,6 +1,8 @@
-//! The calls for operators: founding, status, members, access tokens, backups and tiering.
+//! The calls for operators: founding, status, members, access tokens, backups, tiering and
+//! compaction.
 
 pub(crate) mod cluster_status;
+pub mod compaction;
 #[doc(hidden)]
 pub mod copy;
 pub(crate) mod founding;

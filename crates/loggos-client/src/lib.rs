@@ -68,6 +68,8 @@ pub mod snapshot;
 mod tests;
 
 #[cfg(feature = "tokio")]
+pub use admin::compaction;
+#[cfg(feature = "tokio")]
 #[doc(hidden)]
 pub use admin::copy;
 #[cfg(feature = "tokio")]
@@ -96,8 +98,8 @@ pub use loggos_protocol::{
     Epoch, ErrorCode, FenceGuard, FenceToken, GroupId, HeaderList, KeySpaceStatus, LOST_HEADER,
     LimitStatus, Limits, LogConfig, LogId, LogStatus, Member, MemberChange, MemberRole, NodeId,
     NodeStatus, Position, ProducerBatch, Quota, ReadLevel, RecordParts, RefuseReason, RequestId,
-    Response, Retention, Secret, Sequence, SessionConfig, SessionId, StoredToken, Token, Welcome,
-    WireError,
+    Response, Retention, Secret, Sequence, SessionConfig, SessionId, StoredToken, TOMBSTONE_HEADER,
+    Token, Welcome, WireError,
 };
 
 #[cfg(feature = "tokio")]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use loggos_protocol::{KEY_HEADER, RecordParts};
+use loggos_protocol::{KEY_HEADER, RecordParts, TOMBSTONE_HEADER};
 
 use crate::headers::Headers;
 
@@ -44,6 +44,11 @@ impl NewRecord {
     /// Creates a record with no headers or timestamp.
     pub fn new(bytes: impl Into<Bytes>) -> NewRecord {
         NewRecord { bytes: bytes.into(), ..NewRecord::default() }
+    }
+
+    /// Creates a record that deletes this key from a compacted log. Kafka's clients see a null value.
+    pub fn tombstone(key: impl AsRef<[u8]>) -> NewRecord {
+        NewRecord::default().with_key(key).with_header(TOMBSTONE_HEADER, [])
     }
 
     /// Adds a header after the existing ones.

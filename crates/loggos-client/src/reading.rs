@@ -3,6 +3,7 @@
 pub(crate) mod detour;
 pub(crate) mod find_time;
 pub(crate) mod follower;
+pub(crate) mod gaps;
 pub(crate) mod records;
 #[doc(hidden)]
 pub mod stored;

@@ -118,6 +118,26 @@ impl Operator {
         Ok(Changes::of_operator(&self.topics).alter("alter-topic", name, edit).await?)
     }
 
+    /// The topics with the policy `compact` that are not cleaned yet.
+    pub async fn uncleaned_topics(&self) -> Outcome<Vec<String>> {
+        let topics = topics::read_all(&self.client).await?;
+        let waiting =
+            topics.iter().filter(|it| it.is_compacted() && it.applied_compaction.is_none());
+        Ok(waiting.map(|topic| topic.name.clone()).collect())
+    }
+
+    /// Lets compaction remove records from these [`Operator::uncleaned_topics`].
+    pub async fn permit_cleaning(&self, names: &[String]) -> Outcome<()> {
+        let edit = |topic: &mut Topic| {
+            topic.may_clean = true;
+            Ok(())
+        };
+        for name in names {
+            Changes::of_operator(&self.topics).alter("alter-topic", name, edit).await?;
+        }
+        Ok(())
+    }
+
     /// Deletes a topic with all its records.
     pub async fn delete(&self, name: &str) -> Outcome<()> {
         self.audit("delete-topic", name).await?;

@@ -44,6 +44,8 @@ pub(crate) fn new_topic(name: &str, partitions: i32) -> Topic {
         inherited: Settings::default(),
         applied_local: None,
         manages_local: false,
+        may_clean: true,
+        applied_compaction: None,
         assignments: BTreeMap::new(),
         phase: Phase::Changing,
         cluster: None,
@@ -136,8 +138,12 @@ impl Topics {
     ) -> Result<Topic, ClientError> {
         self.broker_settings.read().await?;
         let (mut topic, defaults) = (topic.clone(), self.reconciler().defaults());
-        let mut limits = vec![&settings::RETENTION_MS, &settings::RETENTION_BYTES];
-        limits.retain(|limit| defaults.is_set(limit) && !topic.settings.is_set(limit));
+        let mut limits = vec![
+            (&settings::RETENTION_MS, "-1"),
+            (&settings::RETENTION_BYTES, "-1"),
+            (&settings::CLEANUP_POLICY, "delete"),
+        ];
+        limits.retain(|(limit, _)| defaults.is_set(limit) && !topic.settings.is_set(limit));
         if !limits.is_empty() {
             let prefix = log_prefix(&topic.name);
             let logs = read_logs(&self.client, &prefix, topic.partitions as usize).await?;
@@ -145,7 +151,7 @@ impl Topics {
                 topic
                     .settings
                     .0
-                    .extend(limits.iter().map(|limit| (limit.name.into(), "-1".into())));
+                    .extend(limits.iter().map(|&(limit, value)| (limit.name.into(), value.into())));
             }
         }
         Ok(topic)

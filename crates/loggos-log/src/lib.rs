@@ -651,7 +651,21 @@ impl Log {
         handle: ReadHandle,
         wanted: Span,
     ) -> Result<(), NotStored> {
-        self.reader.start(handle, ReadTarget::Records(wanted), &mut self.shared, disk)
+        self.read_records_since(disk, handle, wanted, Slot::NONE)
+    }
+
+    /// Like [`Log::read_records`], but ignores the copies in slots below `floor`.
+    ///
+    /// # Errors
+    /// The same as for [`Log::read_position`].
+    pub fn read_records_since<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        handle: ReadHandle,
+        wanted: Span,
+        floor: Slot,
+    ) -> Result<(), NotStored> {
+        self.reader.start(handle, ReadTarget::Records(wanted, floor), &mut self.shared, disk)
     }
 
     /// Returns the next read that a record index has served. The block holds whole appends, so it

@@ -309,6 +309,18 @@ mutants! {
     RelocatedTimestampLost = 4 "relocated-timestamp-lost",
     /// A leader never compacts its log.
     NeverCompacts = 4 "never-compacts",
+    /// A tombstone is removed before its retention has passed.
+    TombstonePurgedEarly = 15 "tombstone-purged-early",
+    /// Copies from before a sweep bring back the records that it has removed.
+    StaleGenerationCopied = 15 "stale-generation-copied",
+    /// A read returns a cached or stored copy from before a sweep.
+    UncleanedCopyServed = 15 "uncleaned-copy-served",
+    /// A new leader continues a sweep without mapping its keys again.
+    SweepResumedWithoutKeys = 15 "sweep-resumed-without-keys",
+    /// A scan or a backup misses a tombstone unnoticed, so that a deleted key returns.
+    PurgeNotReported = 15 "purge-not-reported",
+    /// A backup that a sweep overtakes lacks every version of a key.
+    HorizonNotReported = 15 "horizon-not-reported",
     /// A leader admits appends based only on its own free space, so its peers use up their
     /// reserves.
     AdmittedByOwnRoom = 4 "admitted-by-own-room",

@@ -17,8 +17,10 @@
 //! needs, so replicas apply an append without decompressing it.
 
 pub(crate) mod kafka_batch;
+pub mod sparse;
 
 use self::kafka_batch::StoredBatch;
+use self::sparse::SparseBlock;
 use crate::compression::Compression;
 use crate::limits::{APPEND_BYTES_MAX, PAYLOAD_SIZE_MAX, RECORD_BYTES_MAX};
 use crate::records::{RECORD_PREFIX_SIZE, Records, RecordsError, check_record_block, split_record};
@@ -77,7 +79,8 @@ impl<'a> CompressedBlock<'a> {
         let header = bytes.first_chunk::<HEADER_SIZE>().filter(|_| Self::begins(bytes));
         let header = header.ok_or(CompressionError::Header)?;
         let field = |at: usize| u32::from_le_bytes(std::array::from_fn(|byte| header[at + byte]));
-        let mut known = Compression::ALL[1..].iter().chain(&[Compression::KafkaBatch]);
+        let mut known =
+            Compression::ALL[1..].iter().chain(&[Compression::KafkaBatch, Compression::Sparse]);
         let codec = known.find(|codec| **codec as u8 == header[4]);
         let codec = *codec.ok_or(CompressionError::UnknownCodec(header[4]))?;
         let size = RECORD_PREFIX_SIZE + (field(0) & !COMPRESSED_BIT) as usize;
@@ -90,6 +93,8 @@ impl<'a> CompressedBlock<'a> {
             CompressedBlock { codec, records, plain_bytes, largest_record_bytes, data, framed };
         let is_valid = if codec == Compression::KafkaBatch {
             StoredBatch::of(&block).is_some_and(|batch| batch.is_valid())
+        } else if codec == Compression::Sparse {
+            may_compress(plain_bytes, 0) && SparseBlock::of(&block).is_some()
         } else {
             may_compress(plain_bytes, largest_record_bytes)
                 && size == framed_size(data_bytes, plain_bytes)
@@ -98,9 +103,12 @@ impl<'a> CompressedBlock<'a> {
         is_valid.then_some(block).ok_or(CompressionError::Header)
     }
 
-    /// The size that counts towards retention: the size as sent for a Kafka batch, and the
-    /// uncompressed size for any other block.
+    /// The size that counts towards retention: the size as sent for a Kafka batch, the stated size
+    /// for a block with gaps, and the uncompressed size for any other block.
     pub fn retained_bytes(&self) -> usize {
+        if let Some(sparse) = SparseBlock::of(self) {
+            return sparse.retained_bytes;
+        }
         StoredBatch::of(self).map_or(self.plain_bytes, |batch| batch.bytes().len())
     }
 
@@ -254,7 +262,8 @@ impl<'a> Piece<'a> {
 }
 
 /// Returns the records of a reply uncompressed: `block` itself if nothing in it is compressed, and
-/// otherwise the new contents of `scratch`. Bytes that are not a valid piece are left unchanged.
+/// otherwise the new contents of `scratch`. Blocks with gaps, and bytes that are not a valid piece,
+/// are left unchanged.
 ///
 /// # Errors
 /// When compressed data is invalid, or the records would not have fitted a frame.
@@ -267,7 +276,9 @@ pub fn decompress_records<'a>(
     // different size.
     let (mut copied, mut at, mut stated) = (0, 0, 0);
     for piece in Piece::all(block) {
-        if let Piece::Compressed(compressed) = piece {
+        if let Piece::Compressed(compressed) = piece
+            && compressed.codec != Compression::Sparse
+        {
             scratch.extend_from_slice(&block[copied..at]);
             stated += at - copied + compressed.plain_bytes;
             if stated > PAYLOAD_SIZE_MAX {

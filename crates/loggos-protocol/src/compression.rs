@@ -20,6 +20,10 @@ pub enum Compression {
     #[doc(hidden)]
     #[serde(skip)]
     KafkaBatch = 3,
+    /// Records with gaps between their positions. Only compaction by key writes these.
+    #[doc(hidden)]
+    #[serde(skip)]
+    Sparse = 4,
 }
 
 impl Compression {
@@ -39,6 +43,7 @@ impl Compression {
         match self {
             Compression::None => "none",
             Compression::KafkaBatch => "kafka",
+            Compression::Sparse => "sparse",
             Compression::Lz4 => "lz4",
             #[cfg(feature = "zstd")]
             Compression::Zstd => "zstd",
@@ -57,7 +62,7 @@ impl Compression {
         out.resize(start + lz4_flex::block::get_maximum_output_size(plain.len()), 0);
         let room = &mut out[start..];
         match self {
-            Compression::None | Compression::KafkaBatch => None,
+            Compression::None | Compression::KafkaBatch | Compression::Sparse => None,
             Compression::Lz4 => lz4_flex::block::compress_into(plain, room).ok(),
             #[cfg(feature = "zstd")]
             Compression::Zstd => zstd::compress(plain, room),
@@ -67,7 +72,7 @@ impl Compression {
     /// Decompresses `data` into `room`, and returns the size. Fails if it does not fit.
     pub(crate) fn decompress(self, data: &[u8], room: &mut [u8]) -> Option<usize> {
         match self {
-            Compression::None | Compression::KafkaBatch => None,
+            Compression::None | Compression::KafkaBatch | Compression::Sparse => None,
             Compression::Lz4 => lz4_flex::block::decompress_into(data, room).ok(),
             #[cfg(feature = "zstd")]
             Compression::Zstd => zstd::decompress(data, room),
@@ -124,6 +129,19 @@ impl Codecs {
     #[must_use]
     pub const fn with_huge_records(self) -> Codecs {
         Codecs(self.0 | Codecs::HUGE_RECORDS)
+    }
+
+    /// Adds the flag that the client skips the gaps of compacted logs. Other clients get a
+    /// placeholder for each removed record.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_gaps(self) -> Codecs {
+        Codecs(self.0 | 1 << Compression::Sparse as u8)
+    }
+
+    #[doc(hidden)]
+    pub fn has_gaps(self) -> bool {
+        self.contains(Compression::Sparse)
     }
 
     /// Whether the client accepts frames with huge records.

@@ -18,6 +18,10 @@ use crate::limits::{OVERSIZE_RECORD_BYTES_MAX, RECORD_BYTES_MAX};
 
 /// The name of the header that holds a record's key. Every protocol that has keys uses this one.
 pub const KEY_HEADER: &str = "key";
+/// The name of the header that marks a record without a body as a *tombstone*, which deletes its
+/// key from a compacted log. Kafka's clients see a null value.
+pub const TOMBSTONE_HEADER: &str = "loggos-null";
+
 /// The name of the header that marks an abandoned record: every copy of it was damaged, and an
 /// operator has given it up. Such a record keeps its position, and has no body.
 pub const LOST_HEADER: &str = "loggos-lost";
@@ -111,6 +115,17 @@ impl<'a> RecordParts<'a> {
     #[inline]
     pub fn plain(body: &'a [u8]) -> RecordParts<'a> {
         RecordParts { body, ..RecordParts::default() }
+    }
+
+    /// The value of the first [`KEY_HEADER`].
+    #[inline]
+    pub fn key(&self) -> Option<&'a [u8]> {
+        self.headers.iter().find_map(|(name, value)| (name == KEY_HEADER).then_some(value))
+    }
+
+    /// Whether the record has no body, and the [`TOMBSTONE_HEADER`].
+    pub fn is_tombstone(&self) -> bool {
+        self.body.is_empty() && self.headers.iter().any(|(name, _)| name == TOMBSTONE_HEADER)
     }
 
     /// Whether there is anything besides the body.

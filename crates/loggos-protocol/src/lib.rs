@@ -30,6 +30,7 @@
 #![warn(unreachable_pub)]
 
 mod checksum;
+pub mod compaction;
 mod compressed_block;
 mod compression;
 mod conditions;
@@ -69,6 +70,8 @@ mod timestamps;
 mod tokens;
 
 pub use checksum::Checksum;
+#[doc(hidden)]
+pub use compressed_block::sparse;
 pub use compressed_block::{
     CompressedBlock, CompressionError, Piece, decompress_records, push_compressed,
     push_compressed_batch,
@@ -78,7 +81,8 @@ pub use conditions::{AppendConditions, LogConfig, Retention, SessionConfig};
 pub use configuration::{Configuration, FEATURE_LEVEL_MAX, Member, MemberChange, split_address};
 pub use decoder::{Frame, FrameDecoder, PayloadBuffer};
 pub use envelope::{
-    EnvelopeError, HeaderList, KEY_HEADER, LOST_HEADER, OVERSIZE_HEADER, RecordParts, push_header,
+    EnvelopeError, HeaderList, KEY_HEADER, LOST_HEADER, OVERSIZE_HEADER, RecordParts,
+    TOMBSTONE_HEADER, push_header,
 };
 pub use error::WireError;
 pub use extent::Extent;

@@ -363,6 +363,10 @@ impl Checker {
         self.model.tiered(log)
     }
 
+    pub(super) fn uncleaned_records(&self) -> u64 {
+        self.model.uncleaned_records()
+    }
+
     /// How many retained records are not in the tier.
     pub(super) fn local_records(&self) -> u64 {
         self.model.local_records()

@@ -23,6 +23,7 @@
 //! - A commit of the tier, like a trim, only ever raises a log's first local position.
 
 pub(super) mod batch;
+pub(crate) mod cleaning;
 pub(crate) mod compressed;
 mod copies;
 pub(crate) mod heads;
@@ -106,6 +107,8 @@ struct Log {
     first_local: Position,
     tail: Position,
     fence: FenceToken,
+    /// How often its compaction by key has changed.
+    generation: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -180,6 +183,7 @@ pub(super) struct Model {
     /// The range of positions that each slot has given to records of each log.
     given: BTreeMap<(LogId, Slot), Range<Position>>,
     copies: BTreeMap<LogId, Copies>,
+    cleanings: BTreeMap<LogId, cleaning::Cleaning>,
     /// Every first position that a trim has given to a log.
     firsts: BTreeSet<(LogId, Position)>,
     keys: KeysModel,
@@ -196,12 +200,12 @@ fn digest_log(id: LogId, log: &Log) -> u64 {
     let name = log.name.bytes().fold(0, add);
     let Log { record_bytes_max, retention, first, tail, fence, .. } = log;
     let numbers = [u64::from(id.0), u64::from(*record_bytes_max), first.0, tail.0, fence.0, name];
-    digest(&[1, digest(&numbers), digest(retention), log.first_local.0])
+    digest(&[1, digest(&numbers), digest(retention), log.first_local.0, log.generation])
 }
 
 fn new_log(name: String, record_bytes_max: u32, retention: [u64; 3]) -> Log {
     let (first, tail, fence) = (Position(0), Position(0), FenceToken(0));
-    Log { name, record_bytes_max, retention, first, first_local: first, tail, fence }
+    Log { name, record_bytes_max, retention, first, first_local: first, tail, fence, generation: 0 }
 }
 
 fn digest_session(id: SessionId, session: &Session) -> u64 {
@@ -318,6 +322,7 @@ impl Model {
                 adds = self.change_tier(change)?;
                 Decision::Done
             }
+            Command::Cleaning(log, change) => self.change_cleaning(*log, change),
             Command::Members | Command::Backdate | Command::EndRestore => Decision::Done,
             Command::Trim { log, fence, before } => self.trim(*log, *fence, *before),
             Command::Relocate(copies) => {
@@ -363,20 +368,32 @@ impl Model {
         let first = log.first.max(before).min(log.tail);
         self.firsts.insert((id, first));
         self.put_log(id, Log { first, first_local: log.first_local.max(first), fence, ..log });
+        self.advance_sweep(id, first);
         Decision::Trimmed { first }
     }
 
     /// Applies a relocation, and returns whether it takes effect. `checks/values.rs` compares the
     /// copied bytes.
     fn relocate(&mut self, copies: &Relocate<'_>) -> Result<bool, String> {
-        for (position, (timestamp_ms, _)) in (copies.first.0..).zip(&copies.records) {
-            if self.timestamp(copies.log, Position(position)) != Some(*timestamp_ms) {
+        for (position, (timestamp_ms, record)) in (copies.first.0..).zip(&copies.records) {
+            if self.timestamp(copies.log, Position(position)) != Some(*timestamp_ms)
+                && !cleaning::is_removed(record)
+            {
                 return Err(format!("record {position} did not arrive at {timestamp_ms}"));
             }
         }
         let Some(log) = self.logs.get(&copies.log) else { return Ok(false) };
         let slot = Slot(self.states.len() as u64 + 1);
-        self.copies.entry(copies.log).or_default().relocate(slot, copies, log.first_local..log.tail)
+        let counts = self.is_current(copies)
+            && self.copies.entry(copies.log).or_default().relocate(
+                slot,
+                copies,
+                log.first_local..log.tail,
+            )?;
+        if counts {
+            self.check_gaps(copies)?;
+        }
+        Ok(counts)
     }
 
     /// When a record arrived, in milliseconds since 1970.
@@ -451,6 +468,10 @@ impl Model {
 
     /// Applies a tier command, and returns whether it is a commit that takes effect.
     fn change_tier(&mut self, command: &TierCommand<'_>) -> Result<bool, String> {
+        if matches!(command, TierCommand::Commit { evictions, .. } if evictions.iter().any(|of| self.has_gaps(of.log)))
+        {
+            return Ok(false);
+        }
         match (&mut self.tier, command) {
             (None, TierCommand::Configure(settings)) => {
                 self.tier = Some(Tier::new(settings.clone()))

@@ -1,6 +1,7 @@
 //! The building blocks of a run: time, hosts, records, histories and counters.
 
 pub(crate) mod bucket;
+pub(crate) mod changelog;
 pub mod coverage;
 pub mod fault_class;
 pub mod history;

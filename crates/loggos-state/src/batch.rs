@@ -39,6 +39,7 @@ use loggos_protocol::kv::{ChangeRequest, SpaceRequest};
 use loggos_protocol::spanning::{self, Part};
 use loggos_protocol::{FenceGuard, ProducerBatch};
 
+use super::cleaning_change::CleaningChange;
 use super::kv::Tick;
 use super::log_set::LogSet;
 use super::relocation::Relocation;
@@ -98,7 +99,8 @@ pub enum CommandKind {
     /// Drops the records of its log below a position, which the block holds (u64).
     Trim = 7,
     /// Sets its log's retention; the block holds a [`loggos_base::Retention`]. From feature level 6
-    /// on, a longer block holds a change to the tier (`tier_change.rs`).
+    /// on, a longer block holds a change to the tier (`tier_change.rs`), and from level 8 on also
+    /// one to compaction by key (`cleaning_change.rs`).
     SetRetention = 8,
     /// Copies retained records into this slot, so that their old slots can be freed
     /// (`relocation.rs`). A batch of relocations contains no other commands, and is sorted by log.
@@ -246,7 +248,9 @@ impl<'a> Command<'a> {
             CommandKind::StartAt if self.block.is_empty() => true,
             CommandKind::Trim | CommandKind::StartAt => self.block.len() == size_of::<Position>(),
             CommandKind::SetRetention => {
-                self.block.len() == Retention::ENCODED_SIZE || TierChange::of(self).is_some()
+                self.block.len() == Retention::ENCODED_SIZE
+                    || TierChange::of(self).is_some()
+                    || CleaningChange::decode(self.block).is_some()
             }
             CommandKind::Relocate => self.relocation().is_some(),
             CommandKind::CreateToken => StoredToken::decode(self.block).is_some(),

@@ -22,7 +22,7 @@ use super::relocation::{self, KeptRun, Relocated, Relocation};
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 use super::tier_change::Eviction;
 
-use boundary::Boundary;
+pub(crate) use boundary::Boundary;
 pub use boundary::TierSplit;
 
 /// The maximum number of entries in a log's sparse index.
@@ -36,6 +36,8 @@ pub(super) const ENCODED_SIZE_MAX: usize =
 const RELOCATED_BIT: u8 = 0x80;
 /// A flag in a log's encoded point count: the log has a [`Boundary`].
 const TIERED_BIT: u8 = 0x40;
+/// A flag in a log's encoded point count: sweeps have interrupted some of the log's laps.
+const INTERRUPTED_BIT: u8 = 0x20;
 
 /// An entry of the sparse index: a slot with records of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +96,7 @@ impl KeptLog {
     /// The slots that hold the log's records. `None` if the log retains no records.
     fn runs(&self) -> Option<Relocated> {
         let unmoved = Relocated::new(self.first, self.points.first()?.slot);
-        Some(self.relocated.as_deref().copied().unwrap_or(unmoved))
+        Some(self.relocated.as_deref().cloned().unwrap_or(unmoved))
     }
 
     /// The first slot in which an append needs a new index point.
@@ -182,7 +184,7 @@ impl KeptRecords {
         kept.relocated.take_if(|_| kept.first == tail);
         kept.local.take_if(|local| kept.first == tail || kept.first > local.position);
         if let Some(relocated) = &mut kept.relocated {
-            relocated.trim(kept.first);
+            relocated.skip_to(kept.first);
         }
         let dropped = match kept.first {
             first if first == tail => kept.points.len(),
@@ -214,6 +216,43 @@ impl KeptRecords {
         let (now, due) = (kept.first_slot(), kept.next_point());
         self.replace_first_slot(log, before, now);
         Some(due)
+    }
+
+    pub(super) fn can_restart_lap(&self, log: LogId) -> bool {
+        self.logs.get(&log).and_then(KeptLog::runs).is_some_and(|runs| runs.can_restart())
+    }
+
+    /// Begins a new lap at the first local record, even if the current one is unfinished.
+    pub(super) fn restart_lap(&mut self, log: LogId) {
+        let kept = self.logs.get_mut(&log).expect("the log exists");
+        let first = kept.first_local();
+        kept.relocated.iter_mut().for_each(|runs| runs.restart(first));
+    }
+
+    /// Accounts for `bytes` that were removed near `position`. It raises the earlier cumulative
+    /// sizes, so that all later ones stay valid. `end_bytes` is [`LogEnd::bytes`].
+    pub(super) fn shrink(
+        &mut self,
+        log: LogId,
+        position: Position,
+        bytes: u64,
+        end_bytes: &mut u32,
+    ) {
+        let kept = self.logs.get_mut(&log).expect("the log exists");
+        let count = kept.points.partition_point(|point| point.first <= position);
+        let (earlier, later) = kept.points.split_at_mut(count);
+        let Some(last) = earlier.last() else { return };
+        let bytes =
+            bytes.min(later.first().map_or((*end_bytes).into(), |next| next.bytes - last.bytes));
+        if later.is_empty() {
+            *end_bytes -= bytes as u32;
+        }
+        earlier.iter_mut().for_each(|point| point.bytes += bytes);
+        kept.local.iter_mut().for_each(|local| local.bytes = local.bytes.saturating_add(bytes));
+    }
+
+    pub(super) fn boundaries(&self, log: LogId, end: LogEnd) -> Option<[Boundary; 3]> {
+        self.logs.get(&log)?.boundaries(end)
     }
 
     /// Notes that records have moved to the object store. Returns the slot from which appends must
@@ -308,7 +347,11 @@ impl KeptRecords {
     pub(super) fn encode(&self, log: LogId, out: &mut Encoder) {
         let kept = &self.logs[&log];
         out.put_u64(kept.first.0);
-        let relocated_bit = if kept.relocated.is_some() { RELOCATED_BIT } else { 0 };
+        let relocated_bit = match &kept.relocated {
+            Some(runs) if runs.is_interrupted() => RELOCATED_BIT | INTERRUPTED_BIT,
+            Some(_) => RELOCATED_BIT,
+            None => 0,
+        };
         let tiered_bit = if kept.local.is_some() { TIERED_BIT } else { 0 };
         out.put_u8(kept.points.len() as u8 | relocated_bit | tiered_bit);
         for point in &kept.points {
@@ -336,7 +379,7 @@ impl KeptRecords {
         let wrong = |what| Err(DecodeError::Wrong(what));
         let first = Position(from.u64()?);
         let stated = from.u8()?;
-        let count = usize::from(stated & !(RELOCATED_BIT | TIERED_BIT));
+        let count = usize::from(stated & !(RELOCATED_BIT | TIERED_BIT | INTERRUPTED_BIT));
         if first > tail || count > POINTS_MAX || (count == 0) != (first == tail) {
             return wrong("a log's first position does not fit its tail or its index");
         }
@@ -366,7 +409,9 @@ impl KeptRecords {
             return wrong("the index of a log's records begins too early");
         }
         let (is_tiered, is_relocated) = (stated & TIERED_BIT != 0, stated & RELOCATED_BIT != 0);
+        let is_interrupted = stated & INTERRUPTED_BIT != 0;
         if (is_relocated && first == tail)
+            || (is_interrupted && !(is_relocated && from.parts() >= Parts::Cleaning))
             || (is_tiered && !(is_relocated && from.parts() >= Parts::Tier))
         {
             return wrong("a log's moved records do not fit the rest of the state");
@@ -376,7 +421,8 @@ impl KeptRecords {
         }
         if is_relocated {
             let local = (kept.first_local(), tail);
-            kept.relocated = Some(Box::new(Relocated::decode(from, local, applied)?));
+            kept.relocated =
+                Some(Box::new(Relocated::decode(from, local, applied, is_interrupted)?));
         }
         let next = kept.next_point();
         if let Some(slot) = kept.first_slot() {

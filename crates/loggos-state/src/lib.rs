@@ -18,6 +18,8 @@ extern crate loggos_mutants;
 #[cfg(test)]
 mod backdating_tests;
 mod batch;
+mod cleaning;
+mod cleaning_change;
 mod encoding;
 mod hash;
 mod kept_records;
@@ -42,6 +44,8 @@ pub use batch::{BATCH_HEADER_SIZE, BatchBuilder, BatchView, Command, CommandKind
 pub use batch::{
     BatchError, COMMAND_HEADER_SIZE, command_size_max, configuration_of, stated_counts,
 };
+pub use cleaning::{Backlog, Cleaning};
+pub use cleaning_change::{CleaningChange, SweepPlan, Swept};
 pub use encoding::StateEncoding;
 pub use hash::{STATE_HASH_INTERVAL, STATE_HASHES_MAX, SlotStateHash};
 pub use kept_records::TierSplit;

@@ -3,6 +3,8 @@
 //! They are a part of the state. A log is identified by its number, which is never used again. Log
 //! 0, `default`, exists from the first slot on and cannot be deleted.
 
+mod sweeps;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_base::limits::{
@@ -14,11 +16,13 @@ use loggos_base::{
     Retention, Slot, SlotLayout, Span,
 };
 use loggos_protocol::is_huge_record;
+use loggos_protocol::kv::Encoded;
 
+use super::cleaning::{self, Cleaning, Cleanings};
 use super::kept_records::{self, KeptRecords, LogEnd, TierSplit};
 use super::outcome::{AppendRejection, AppendResult, PositionRange};
 use super::relocation::{KeptRun, Relocation};
-use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder};
+use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder, Parts};
 use super::tier_change::Eviction;
 
 /// The maximum number of logs of a group.
@@ -27,6 +31,8 @@ pub const LOGS_MAX: usize = 1024 * 1024;
 const LOGS_MAX_AT_LEVEL_0: usize = 64 * 1024;
 /// The largest size of a log in a snapshot, without its name.
 const ENCODED_LOG_SIZE_MAX: usize = 38 + Retention::ENCODED_SIZE + kept_records::ENCODED_SIZE_MAX;
+/// A flag in the encoded size of a log's name: the log has a [`Cleaning`].
+const CLEANING_BIT: u16 = 1 << 15;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogState<'a> {
@@ -128,6 +134,7 @@ pub struct Logs {
     settings: IdMap<LogId, LogSettings>,
     tails: LogMap<LogTail>,
     kept: KeptRecords,
+    cleanings: Cleanings,
     by_name: BTreeMap<String, LogId>,
     /// The logs that have a retention limit.
     limited: BTreeSet<LogId>,
@@ -147,6 +154,7 @@ impl Default for Logs {
             limited: BTreeSet::new(),
             tails: LogMap::default(),
             kept: KeptRecords::default(),
+            cleanings: Cleanings::default(),
             last: LogId(0),
             count_max: LOGS_MAX,
             spans: Vec::new(),
@@ -264,6 +272,7 @@ impl Logs {
         self.limited.remove(&log);
         self.tails.remove(log);
         self.kept.remove(log);
+        self.cleanings.remove(log);
         // Also drop the records that the current slot has added to this log.
         self.spans.iter_mut().filter(|span| span.log == log).for_each(|span| span.records = 0);
         true
@@ -350,6 +359,9 @@ impl Logs {
 
     /// Records that `slot` holds copies of the log's records. Returns `false` if they are ignored.
     pub(super) fn relocate(&mut self, slot: Slot, log: LogId, relocation: &Relocation<'_>) -> bool {
+        if !self.is_current(log, relocation) {
+            return false;
+        }
         let Some(state) = self.tails.get_mut(log) else { return false };
         let Some(due) = self.kept.relocate(slot, (log, state.tail), relocation) else {
             return false;
@@ -357,6 +369,9 @@ impl Logs {
         state.next_point_slot = due;
         let records = relocation.timestamps.records() as u32;
         self.spans.push(Span { log, first: relocation.first, records });
+        if let Some(swept) = &relocation.swept {
+            self.note_swept(log, relocation.first, swept);
+        }
         true
     }
 
@@ -374,10 +389,10 @@ impl Logs {
         self.kept.run(log, |runs, _| runs.rest_of_lap(tail))
     }
 
-    /// The log's local records, as up to three [`KeptRun`]s in position order.
+    /// The log's local records, as a few [`KeptRun`]s in position order.
     pub fn runs(&self, log: LogId) -> impl Iterator<Item = KeptRun> + '_ {
         let tail = self.tail(log).unwrap_or_default();
-        (0..3).filter_map(move |at| self.kept.run(log, |runs, first| runs.all(first, tail)[at]))
+        (0..).map_while(move |at| self.kept.run(log, |runs, first| runs.all(first, tail).nth(at)))
     }
 
     /// Caps the timestamps that retention uses at `limit_ms`, in all logs.
@@ -410,6 +425,8 @@ impl Logs {
     pub fn live_bytes(&self, log: LogId) -> u64 {
         let Some((placed, tail)) = self.tier_split(log).zip(self.tail(log)) else { return 0 };
         let times = (tail.0 - placed.first_local.0).saturating_mul(Timestamps::RUN_SIZE as u64);
+        // Removed records have no timestamps, and their number is not known.
+        let times = if self.has_gaps(log) { times.min(placed.local_bytes / 8) } else { times };
         placed.local_bytes.saturating_add(times)
     }
 
@@ -501,6 +518,7 @@ impl Logs {
     /// The maximum number of bytes that the logs take in a snapshot.
     pub(super) fn encoded_bytes_max(&self) -> usize {
         8 + self.count() * (ENCODED_LOG_SIZE_MAX + LOG_NAME_BYTES_MAX)
+            + self.cleanings.count() * cleaning::ENCODED_SIZE_MAX
     }
 
     /// Encodes the table's header, and returns the logs in encoding order. Call only between slots.
@@ -523,7 +541,11 @@ impl Logs {
         out.put_u32(tail.bytes);
         out.put_bytes(&config.retention.encode());
         self.kept.encode(log, out);
-        out.put_u16(config.name.len() as u16);
+        let cleaning = self.cleanings.get(log);
+        out.put_u16(config.name.len() as u16 | cleaning.map_or(0, |_| CLEANING_BIT));
+        if let Some(cleaning) = cleaning {
+            out.put_with(|out| cleaning.put(out));
+        }
         out.put_and_fold(config.name.as_bytes());
     }
 
@@ -535,6 +557,7 @@ impl Logs {
             limited: BTreeSet::new(),
             tails: LogMap::default(),
             kept: KeptRecords::default(),
+            cleanings: Cleanings::default(),
             by_name: BTreeMap::new(),
             last: LogId(from.u32()?),
             count_max: LOGS_MAX,
@@ -563,7 +586,15 @@ impl Logs {
             let (timestamp_ms, bytes) = (from.u64()?, from.u32()?);
             let retention = Retention::decode(from.array()?);
             let next_point_slot = logs.kept.decode(log, (tail, applied), from)?;
-            let name_bytes = usize::from(from.u16()?).min(LOG_NAME_BYTES_MAX + 1);
+            let stated = from.u16()?;
+            if stated & CLEANING_BIT != 0 {
+                let is_known = from.parts() >= Parts::Cleaning;
+                match from.take_with(Cleaning::take).filter(|of| is_known && of.is_valid(tail)) {
+                    Some(cleaning) => logs.cleanings.update(log, |stored| *stored = cleaning),
+                    None => return wrong("a log's compaction does not fit the log"),
+                }
+            }
+            let name_bytes = usize::from(stated & !CLEANING_BIT).min(LOG_NAME_BYTES_MAX + 1);
             let name = std::str::from_utf8(from.bytes(name_bytes)?);
             let name = name.map_err(|_| DecodeError::Wrong("a log's name is not UTF-8"))?;
             let config = LogConfig { name: name.to_owned(), record_bytes_max, retention };

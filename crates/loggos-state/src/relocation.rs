@@ -15,6 +15,9 @@
 //!     | copies of this lap | copies of the last lap | where they were appended |
 //! ```
 //!
+//! Only a sweep of [`super::cleaning`] may begin a lap before the current one has passed the copies
+//! of the last lap. The interrupted lap then leaves another run between the first two.
+//!
 //! Guarantee: no record of a run has its newest copy below the slot that is noted for the run. That
 //! holds whichever commands are chosen, in whatever order. Example: a leader proposes the records 0
 //! to 9 in slot 7 and 10 to 19 in slot 8, and dies. Its successor fills slot 7 with a no-op. Slot 8
@@ -22,16 +25,22 @@
 
 use loggos_base::records::{Piece, Timestamps};
 use loggos_base::{Position, Slot};
+use loggos_protocol::kv::{Encoded, Reader};
 
+use super::cleaning_change::Swept;
 use super::snapshot::{DecodeError, Decoder, Encoder};
 
 /// The size of the header: u64 `first`, u64 `rest_from`, and the u32 size of the timestamps.
 const HEAD_SIZE: usize = 20;
+/// A flag in the size of the timestamps: `generation` and `swept` follow the header.
+const CLEANING_BIT: u32 = 1 << 31;
+/// The most interrupted laps of a log.
+const INTERRUPTED_MAX: usize = 3;
 /// The size of [`Relocated`] in a snapshot.
 pub(super) const ENCODED_SIZE: usize = 40;
 
 /// The payload of a [`super::CommandKind::Relocate`] command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Relocation<'a> {
     /// The position of the first record.
     pub first: Position,
@@ -42,6 +51,9 @@ pub struct Relocation<'a> {
     pub timestamps: Timestamps<'a>,
     /// Records and compressed blocks. Empty if the command only advances `rest_from`.
     pub records: &'a [u8],
+    /// The log's [`crate::Cleaning::generation`] when the records were read.
+    pub generation: u64,
+    pub swept: Option<Swept>,
 }
 
 impl<'a> Relocation<'a> {
@@ -52,8 +64,18 @@ impl<'a> Relocation<'a> {
     pub fn encode(&self) -> Vec<u8> {
         let timestamps = self.timestamps.bytes();
         let (first, rest_from) = (self.first.0.to_le_bytes(), self.rest_from.0.to_le_bytes());
-        let size = (timestamps.len() as u32).to_le_bytes();
-        [&first[..], &rest_from, &size, timestamps, self.records].concat()
+        let (mut size, mut cleaning) = (timestamps.len() as u32, Vec::new());
+        if self.generation > 0 {
+            size |= CLEANING_BIT;
+            self.generation.put(&mut cleaning);
+            self.swept.put(&mut cleaning);
+        }
+        [&first[..], &rest_from, &size.to_le_bytes(), &cleaning, timestamps, self.records].concat()
+    }
+
+    /// The position after the last record.
+    pub(super) fn end(&self) -> Position {
+        self.first.plus(self.timestamps.records())
     }
 
     /// Decodes the block of a command with the given record count. The records are not validated.
@@ -61,13 +83,26 @@ impl<'a> Relocation<'a> {
         let (first, rest) = block.split_first_chunk()?;
         let (rest_from, rest) = rest.split_first_chunk()?;
         let (size, rest) = rest.split_first_chunk()?;
-        let (runs, rest) = rest.split_at_checked(u32::from_le_bytes(*size) as usize)?;
+        let (size, from) = (u32::from_le_bytes(*size), &mut Reader::new(rest));
+        let (generation, swept) = if size & CLEANING_BIT == 0 {
+            (0, None)
+        } else {
+            (u64::take(from)?, Encoded::take(from)?)
+        };
+        let (runs, rest) = from.rest().split_at_checked((size & !CLEANING_BIT) as usize)?;
         let (first, timestamps) = (Position(u64::from_le_bytes(*first)), Timestamps::new(runs));
         first.0.checked_add(records.into())?;
         let is_whole =
             timestamps.bytes().len() == runs.len() && timestamps.records() == u64::from(records);
         let rest_from = Slot(u64::from_le_bytes(*rest_from));
-        is_whole.then_some(Relocation { first, rest_from, timestamps, records: rest })
+        is_whole.then_some(Relocation {
+            first,
+            rest_from,
+            timestamps,
+            records: rest,
+            generation,
+            swept,
+        })
     }
 
     /// Groups the records by timestamp, as (count, timestamp, bytes). Each compressed block is a
@@ -108,7 +143,7 @@ pub struct KeptRun {
 
 /// Tracks which slots hold a log's local records. Compaction copies a log in *laps*: passes over it
 /// in position order. The methods' argument `first` is the log's first local position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Relocated {
     /// The current lap has copied the retained records below this position.
     next: Position,
@@ -117,6 +152,9 @@ pub(super) struct Relocated {
     // The lowest slots of this lap's and the last lap's copies. Meaningless if there are none.
     lap_slot: Slot,
     last_lap_slot: Slot,
+    /// The end and the lowest slot of each interrupted lap. The ends rise, and lie strictly between
+    /// `next` and `originals`.
+    interrupted: Vec<(Position, Slot)>,
     /// The lowest slot of the records that were never copied. `None` if there are none.
     originals_slot: Option<Slot>,
 }
@@ -125,7 +163,15 @@ impl Relocated {
     /// The state of a log that was never relocated, and has no retained record below `slot`.
     pub(super) fn new(first: Position, slot: Slot) -> Relocated {
         let (lap_slot, last_lap_slot, originals_slot) = (Slot::NONE, Slot::NONE, Some(slot));
-        Relocated { next: first, originals: first, lap_slot, last_lap_slot, originals_slot }
+        let interrupted = Vec::new();
+        Relocated {
+            next: first,
+            originals: first,
+            interrupted,
+            lap_slot,
+            last_lap_slot,
+            originals_slot,
+        }
     }
 
     /// The lowest slot that may hold a local record. `None` if all records are in the tier.
@@ -133,30 +179,52 @@ impl Relocated {
         let lap = (first < self.next).then_some(self.lap_slot);
         let last_lap = (self.next < self.originals).then_some(self.last_lap_slot);
         let slots = [lap, last_lap, self.originals_slot].into_iter().flatten();
-        slots.min()
+        slots.chain(self.interrupted.iter().map(|(_, slot)| *slot)).min()
     }
 
-    /// The three ranges of the module's diagram, in position order. An empty range is `None`.
-    pub(super) fn all(&self, first: Position, tail: Position) -> [Option<KeptRun>; 3] {
-        let run = |first, end, slot, is_original| {
+    /// The runs that are not empty, in position order.
+    pub(super) fn all(&self, mut first: Position, tail: Position) -> impl Iterator<Item = KeptRun> {
+        let ends = [(self.next, self.lap_slot)].into_iter().chain(self.interrupted.iter().copied());
+        let ends = ends.chain([(self.originals, self.last_lap_slot)]);
+        ends.chain(self.originals_slot.map(|slot| (tail, slot))).filter_map(move |(end, slot)| {
+            let (first, is_original) = (std::mem::replace(&mut first, end), end > self.originals);
             (first < end).then_some(KeptRun { first, end, slot, is_original })
-        };
-        [
-            run(first, self.next, self.lap_slot, false),
-            run(self.next, self.originals, self.last_lap_slot, false),
-            self.originals_slot.and_then(|slot| run(self.originals, tail, slot, true)),
-        ]
+        })
     }
 
     /// The run that the current lap copies next; `None` if the lap has reached the `tail`.
     pub(super) fn rest_of_lap(&self, tail: Position) -> Option<KeptRun> {
-        let is_original = self.next == self.originals;
-        let (end, slot) = if is_original {
-            (tail, self.originals_slot?)
+        self.all(self.next, tail).next()
+    }
+
+    pub(super) fn is_interrupted(&self) -> bool {
+        !self.interrupted.is_empty()
+    }
+
+    pub(super) fn can_restart(&self) -> bool {
+        self.interrupted.len() < INTERRUPTED_MAX
+    }
+
+    /// Begins a new lap.
+    pub(super) fn restart(&mut self, first: Position) {
+        if first < self.next && self.next < self.originals {
+            self.interrupted.insert(0, (self.next, self.lap_slot));
+        } else if first < self.next {
+            self.last_lap_slot = self.lap_slot;
+        }
+        self.next = first;
+    }
+
+    /// Notes that the record at `next` is in slot `rest_from` or later.
+    fn raise_rest(&mut self, rest_from: Slot, tail: Position) {
+        if let Some((_, slot)) = self.interrupted.first_mut() {
+            *slot = rest_from.max(*slot);
+        } else if self.next < self.originals {
+            self.last_lap_slot = self.last_lap_slot.max(rest_from);
         } else {
-            (self.originals, self.last_lap_slot)
-        };
-        Some(KeptRun { first: self.next, end, slot, is_original })
+            let rest = self.originals_slot.filter(|_| self.next < tail);
+            self.originals_slot = rest.map(|known| known.max(rest_from));
+        }
     }
 
     /// The records to copy next in order to free the lowest slot. They either continue the current
@@ -178,22 +246,20 @@ impl Relocated {
         self.originals_slot.get_or_insert(slot);
     }
 
-    /// Applies a trim up to `first` that leaves some records.
-    pub(super) fn trim(&mut self, first: Position) {
+    /// Continues the lap at `first` or later, because the earlier records are copied or gone.
+    pub(super) fn skip_to(&mut self, first: Position) {
         (self.next, self.originals) = (self.next.max(first), self.originals.max(first));
+        self.interrupted.retain(|(end, _)| *end > first);
     }
 
     /// Notes that the records below `first` have moved to the tier, and that the record at `first`
     /// is in slot `rest_from` or later.
     pub(super) fn evict(&mut self, (first, tail): (Position, Position), rest_from: Slot) {
-        self.trim(first);
+        self.skip_to(first);
         if first < self.next {
             self.lap_slot = self.lap_slot.max(rest_from);
-        } else if first < self.originals {
-            self.last_lap_slot = self.last_lap_slot.max(rest_from);
         } else {
-            let rest = self.originals_slot.filter(|_| first < tail);
-            self.originals_slot = rest.map(|known| known.max(rest_from));
+            self.raise_rest(rest_from, tail);
         }
     }
 
@@ -205,14 +271,14 @@ impl Relocated {
         relocation: &Relocation<'_>,
         (first, tail): (Position, Position),
     ) -> bool {
-        let end = relocation.first.plus(relocation.timestamps.records());
+        let end = relocation.end();
         // Ignore the records that were trimmed after the command was built.
         let from = relocation.first.max(first);
         if end < from || end > tail || relocation.rest_from > slot {
             return false;
         }
-        if from == first && first < self.next && self.next == self.originals {
-            (self.next, self.last_lap_slot) = (first, self.lap_slot);
+        if from == first && self.next == self.originals {
+            self.restart(first);
         }
         if from != self.next {
             return false;
@@ -220,14 +286,8 @@ impl Relocated {
         if from == first {
             self.lap_slot = slot;
         }
-        self.next = end;
-        if end < self.originals {
-            self.last_lap_slot = self.last_lap_slot.max(relocation.rest_from);
-        } else {
-            self.originals = end;
-            let rest = self.originals_slot.filter(|_| end < tail);
-            self.originals_slot = rest.map(|known| known.max(relocation.rest_from));
-        }
+        self.skip_to(end);
+        self.raise_rest(relocation.rest_from, tail);
         true
     }
 
@@ -237,6 +297,13 @@ impl Relocated {
         out.put_u64(self.lap_slot.0);
         out.put_u64(self.last_lap_slot.0);
         out.put_u64(self.originals_slot.unwrap_or_default().0);
+        if self.is_interrupted() {
+            out.put_u8(self.interrupted.len() as u8);
+        }
+        for (end, slot) in &self.interrupted {
+            out.put_u64(end.0);
+            out.put_u64(slot.0);
+        }
     }
 
     /// Decodes the output of [`Relocated::encode`]. `applied` is the state's last applied slot.
@@ -244,18 +311,27 @@ impl Relocated {
         from: &mut Decoder<'_>,
         (first, tail): (Position, Position),
         applied: Slot,
+        is_interrupted: bool,
     ) -> Result<Relocated, DecodeError> {
         let (next, originals) = (Position(from.u64()?), Position(from.u64()?));
         let slots = [from.u64()?, from.u64()?, from.u64()?].map(Slot);
         let [lap_slot, last_lap_slot, originals_slot] = slots;
         let originals_slot = (originals_slot > Slot::NONE).then_some(originals_slot);
-        let is_possible = [first, next, originals, tail].is_sorted()
+        let count = if is_interrupted { from.u8()? } else { 0 };
+        let laps = (0..count).map(|_| Ok((Position(from.u64()?), Slot(from.u64()?))));
+        let interrupted: Vec<_> = laps.collect::<Result<_, DecodeError>>()?;
+        let is_possible = interrupted.len() <= INTERRUPTED_MAX
+            && interrupted.is_sorted()
+            && interrupted
+                .iter()
+                .all(|&(end, slot)| next < end && end < originals && slot <= applied)
+            && [first, next, originals, tail].is_sorted()
             && originals_slot.is_some() == (originals < tail)
             && slots.iter().all(|slot| *slot <= applied);
         if !is_possible {
             return Err(DecodeError::Wrong("the relocated records of a log are out of order"));
         }
-        Ok(Relocated { next, originals, lap_slot, last_lap_slot, originals_slot })
+        Ok(Relocated { next, originals, interrupted, lap_slot, last_lap_slot, originals_slot })
     }
 }
 
@@ -271,7 +347,7 @@ mod tests {
         let mut runs = Vec::new();
         push_timestamp(&mut runs, (end - from) as u32, 1);
         let (first, rest_from, timestamps) = (Position(from), Slot(rest), Timestamps::new(&runs));
-        let relocation = Relocation { first, rest_from, timestamps, records: &[] };
+        let relocation = Relocation { first, rest_from, timestamps, ..Relocation::default() };
         of.apply(Slot(slot), &relocation, kept.map(Position).into())
     }
 
@@ -314,7 +390,7 @@ mod tests {
                     relocated.note_append(Slot(slot));
                 } else if rng.below(10) == 0 {
                     first += rng.below(tail - first);
-                    relocated.trim(Position(first));
+                    relocated.skip_to(Position(first));
                 } else if apply(&mut relocated, slot, command, [first, tail]) {
                     newest[command[0] as usize..command[1] as usize].fill(slot);
                     laps += u64::from(command[0] == first);

@@ -10,6 +10,7 @@ use std::ops::Range;
 use loggos_base::records::{CompressedBlock, Compression, Records, push_compressed};
 use loggos_base::{LogId, Position, SlotLayout, Span};
 use loggos_protocol::kafka::StoredBatch;
+use loggos_protocol::sparse::{SparseBlock, Survivors};
 
 use super::batch::BatchView;
 
@@ -37,7 +38,12 @@ impl<'a> StoredRecords<'a> {
             .then(|| CompressedBlock::parse(self.block).expect(VALIDATED))
     }
 
-    /// The record block, decompressed if necessary.
+    /// The records that are left, if the block has gaps.
+    pub fn survivors(&self) -> Option<Survivors> {
+        Some(SparseBlock::parse(self.block)?.decode().expect(VALIDATED))
+    }
+
+    /// The record block, decompressed if necessary. It must have no gaps.
     pub fn plain(&self) -> Cow<'a, [u8]> {
         let Some(compressed) = self.compressed() else { return Cow::Borrowed(self.block) };
         let mut plain = Vec::new();
@@ -52,8 +58,13 @@ impl<'a> StoredRecords<'a> {
             out.extend_from_slice(self.block);
             return self.compressed().map_or(self.block.len(), |block| block.retained_bytes());
         }
+        let index = |position: Position| (position.0 - self.first.0) as u32;
+        if let Some(sparse) = SparseBlock::parse(self.block) {
+            return sparse
+                .push_slice(index(positions.start)..index(positions.end), out)
+                .expect(VALIDATED);
+        }
         if let Some(batch) = StoredBatch::parse(self.block) {
-            let index = |position: Position| (position.0 - self.first.0) as u32;
             batch.push_slice(index(positions.start)..index(positions.end), out);
             return batch.block.retained_bytes();
         }

@@ -20,7 +20,8 @@
 //!                bytes since the last point, u64 x 3 retention, u64 first, u8 points of its index,
 //!                each u64 slot, u64 position, u64 timestamp, u64 bytes before; if bit 6 of their
 //!                count is set, u64 x 3 for the first local record; if bit 7 is set,
-//!                u64 x 5 for relocated records; u16 name size, name
+//!                u64 x 5 for relocated records; if bit 5 is set, u8 interrupted laps, each u64 end,
+//!                u64 slot; u16 name size; if its bit 15 is set, the state of `cleaning.rs`; name
 //!      sessions: u64 last number, u32 how many, by number:
 //!                u64 number, u32 timeout in ms, u32 window, u64 owner if bit 31 of that is set,
 //!                u128 nonce, u64 log time of its last command, u64 its last sequence, u32
@@ -38,7 +39,7 @@ use loggos_base::{Checksum, Configuration, RunningChecksum};
 use loggos_protocol::kv::Reader;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
-const VERSION: u16 = Parts::SpanningRuns as u16;
+const VERSION: u16 = Parts::Cleaning as u16;
 /// The oldest readable format version. It only lacks support for relocated records.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
@@ -67,6 +68,8 @@ pub(super) enum Parts {
     Lineage = 10,
     /// Adds the results of appends to several logs. Always used from feature level 7 on.
     SpanningRuns = 11,
+    /// Adds compaction by key, and more settings of the tier. Always used from feature level 8 on.
+    Cleaning = 12,
 }
 
 impl Parts {
@@ -208,7 +211,8 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Checksum);
         }
         match version {
-            VERSION => head.parts = Parts::SpanningRuns,
+            VERSION => head.parts = Parts::Cleaning,
+            version if version == Parts::SpanningRuns as u16 => head.parts = Parts::SpanningRuns,
             version if version == Parts::Lineage as u16 => head.parts = Parts::Lineage,
             version if version == Parts::Tier as u16 => head.parts = Parts::Tier,
             version if version == Parts::Producers as u16 => head.parts = Parts::Producers,

@@ -13,9 +13,13 @@ use loggos_base::{
     Retention, SessionConfig, SessionId, Slot, SlotLayout, TokenId,
 };
 use loggos_protocol::kv::EXTENDED_FEATURE_LEVEL;
-use loggos_protocol::{FenceGuard, ProducerBatch, ProducerRejection, has_block_header, spanning};
+use loggos_protocol::sparse::SparseBlock;
+use loggos_protocol::{
+    FenceGuard, ProducerBatch, ProducerRejection, compaction, has_block_header, spanning,
+};
 
 use super::batch::{BatchError, BatchView, Command, CommandKind, configuration_of};
+use super::cleaning_change::CleaningChange;
 use super::hash::{SlotStateHash, StateHash};
 use super::kv::{KeySpaces, Tick};
 use super::logs::{Logs, plain_bytes};
@@ -209,6 +213,9 @@ impl StateMachine {
     /// The lowest format version that can hold this state.
     pub(super) fn parts(&self) -> Parts {
         let level = self.feature_level();
+        if level >= compaction::FEATURE_LEVEL || self.logs.cleanings().count() > 0 {
+            return Parts::Cleaning;
+        }
         if level >= spanning::FEATURE_LEVEL {
             return Parts::SpanningRuns;
         }
@@ -269,7 +276,7 @@ impl StateMachine {
             .map(|tier| tier.ok_or(DecodeError::Wrong("its tier is cut off")))
             .transpose()?;
         let (has_keys, mut producers) = match from.parts() {
-            Parts::Producers | Parts::Tier | Parts::Lineage | Parts::SpanningRuns => {
+            parts if parts >= Parts::Producers => {
                 (from.flag()?, Producers::decode(&mut from, time_ms)?)
             }
             parts => (parts == Parts::Keys, Producers::default()),
@@ -487,12 +494,16 @@ impl StateMachine {
             CommandKind::Relocate => {
                 let relocation = command.relocation().expect("parsed");
                 let is_taken = self.logs.relocate(self.applied, command.log, &relocation);
+                self.logs.advance_sweep(command.log, self.time_ms);
                 CommandOutcome::Relocated { is_taken }
             }
             CommandKind::SetRetention => {
                 if let Some(change) = TierChange::of(command) {
                     let place = (self.applied, command.log);
                     return Tier::apply(&mut self.tier, &mut self.logs, place, change);
+                }
+                if let Some(change) = CleaningChange::decode(command.block) {
+                    return self.logs.change_cleaning(command.log, change, self.time_ms);
                 }
                 let retention = Retention::decode(command.block.try_into().expect("parsed"));
                 match self.logs.set_retention(command.log, retention) {
@@ -503,7 +514,9 @@ impl StateMachine {
             CommandKind::Trim => {
                 let before =
                     Position(u64::from_le_bytes(command.block.try_into().expect("parsed")));
-                match self.logs.trim(command.log, command.conditions.fence, before) {
+                let trimmed = self.logs.trim(command.log, command.conditions.fence, before);
+                self.logs.advance_sweep(command.log, self.time_ms);
+                match trimmed {
                     Ok(first) => CommandOutcome::Trimmed { first },
                     Err(rejection) => CommandOutcome::Rejected(rejection),
                 }
@@ -568,6 +581,9 @@ impl StateMachine {
                 None => append(),
             }
         });
+        if SparseBlock::parse(block.0).is_some() {
+            self.logs.note_gap(log);
+        }
         (outcome, is_new)
     }
 }

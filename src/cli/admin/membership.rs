@@ -10,13 +10,16 @@ use std::time::{Duration, Instant};
 use loggos_base::{Epoch, GroupId, Member, MemberChange, NodeId};
 use loggos_client::blocking::Client;
 use loggos_client::{ChangeOptions, ClientError, ClientOptions, ClusterStatus, GroupStatus};
+use loggos_kafka::operator::Operator;
 use loggos_log::{Identity, SUMMARY_FEATURE_LEVEL};
 use loggos_node::wire::status::{MemberRole, MemberStatus};
+use loggos_protocol::compaction;
 use serde::Serialize;
 use tracing::{error, info, warn};
 
 use super::members::Member as NamedMember;
 use crate::cli::args::{ChangeArgs, ClusterCommand, MemberCommand};
+use crate::cli::client::confirm;
 use crate::cli::client::targets::connect;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::options::JoinOptions;
@@ -83,13 +86,55 @@ pub(crate) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
             Ok(())
         }
         ClusterCommand::Upgrade { finalize: false, change: args } => {
-            list(&connect(&args.target)?, Output::stdout(), args.json)
+            let client = connect(&args.target)?;
+            announce_compaction(&client);
+            list(&client, Output::stdout(), args.json)
         }
-        ClusterCommand::Upgrade { finalize: true, change: args } => change(args, |client| {
-            let level = Listing::ask(client)?.feature_level_max();
-            Ok(vec![MemberChange::RaiseFeatureLevel(level)])
-        }),
+        ClusterCommand::Upgrade { finalize: true, change: args } => finalize(args),
     }
+}
+
+/// Raises the feature level, and starts the compaction of the topics that were announced before.
+fn finalize(args: &ChangeArgs) -> Result<(), CliError> {
+    let mut topics = Vec::new();
+    change(args, |client| {
+        let level = Listing::ask(client)?.feature_level_max();
+        if level >= compaction::FEATURE_LEVEL {
+            topics = announce_compaction(client);
+        }
+        if !topics.is_empty() && confirm::is_interactive() {
+            confirm::ask("Finalize the upgrade?")?;
+        }
+        Ok(vec![MemberChange::RaiseFeatureLevel(level)])
+    })?;
+    if topics.is_empty() {
+        return Ok(());
+    }
+    let permitted = connect(&args.target)?
+        .block_on(async |client| Operator::new(client, None).await?.permit_cleaning(&topics).await);
+    permitted.map_err(|error| {
+        CliError::unknown(format!("{error}; repeat the command to compact the remaining topics"))
+    })
+}
+
+/// Names and returns the Kafka topics that `--finalize` begins to compact.
+fn announce_compaction(client: &Client) -> Vec<String> {
+    let found =
+        client.block_on(async |client| Operator::new(client, None).await?.uncleaned_topics().await);
+    let topics = found.unwrap_or_else(|error| {
+        warning!(
+            "cannot read Kafka's topics, so older compacted ones will keep all records: {error}"
+        );
+        Vec::new()
+    });
+    if !topics.is_empty() {
+        note!(
+            "These Kafka topics have cleanup.policy=compact. After --finalize, they keep only the \
+             latest record of each key: {}",
+            topics.join(", ")
+        );
+    }
+    topics
 }
 
 fn identify(client: &Client, named: &NamedMember, role: MemberRole) -> Result<Member, CliError> {

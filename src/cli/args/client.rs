@@ -125,6 +125,9 @@ pub(crate) struct AppendArgs {
     /// the record's key
     #[arg(long, value_name = "K")]
     pub key: Option<String>,
+    /// Append one record without a body, which deletes --key from a compacted log
+    #[arg(long, requires = "key", conflicts_with_all = ["file", "text"])]
+    pub tombstone: bool,
     /// Give each record this header; may be repeated
     #[arg(long = "header", value_name = "K=V", value_parser = header)]
     pub headers: Vec<(String, String)>,
@@ -300,8 +303,11 @@ pub(crate) enum LogCommand {
         /// How much of it is kept.
         #[command(flatten)]
         retention: RetentionArgs,
+        /// Whether it is compacted by key.
+        #[command(flatten)]
+        compaction: super::CompactionArgs,
     },
-    /// Changes a log's retention and prints the log; omitted settings stay unchanged
+    /// Changes a log's settings and prints the log; omitted settings stay unchanged
     Set {
         /// The name of the log
         name: String,
@@ -317,6 +323,12 @@ pub(crate) enum LogCommand {
         /// Let the cluster's local retention apply to the log again
         #[arg(long, conflicts_with_all = ["local_retention_age", "local_retention_bytes"])]
         inherit_local_retention: bool,
+        /// Whether it is compacted by key.
+        #[command(flatten)]
+        compaction: super::CompactionArgs,
+        /// Stop compacting the log. Its gaps stay
+        #[arg(long, conflicts_with = "CompactionArgs")]
+        no_compact: bool,
         /// Do not ask for confirmation at a terminal
         #[arg(long)]
         yes: bool,

@@ -13,6 +13,7 @@ use loggos_base::{FenceToken, LogId, Position};
 use loggos_client::blocking::Client;
 use loggos_client::{
     AppendError, AppendOptions, Appended, AsRecord, ClientError, NewRecord, ReadLevel,
+    TOMBSTONE_HEADER,
 };
 use loggos_protocol::HUGE_RECORD_BYTES_MAX;
 use loggos_protocol::internal_logs::require_ordinary;
@@ -69,6 +70,12 @@ fn append(args: &AppendArgs, client: &Client) -> Result<(), CliError> {
             let appended = client.append_if(conditions, &[record]);
             let appended = appended.map_err(|error| after(0, describe(&error)))?;
             printer.print(appended, "the record was appended".to_owned())
+        }
+        None if args.tombstone => {
+            let appended =
+                client.append_if(conditions, &[template.with_header(TOMBSTONE_HEADER, [])]);
+            let appended = appended.map_err(|error| after(0, describe(&error)))?;
+            printer.print(appended, "the tombstone was appended".to_owned())
         }
         None => append_lines(client, &mut conditions, &template, args.text, &mut printer),
     }

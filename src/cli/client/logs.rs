@@ -12,7 +12,7 @@ use time::UtcDateTime;
 
 use super::append::describe;
 use super::targets::{connect, connect_pinned, find_log, select_log};
-use super::{confirm, retention};
+use super::{compaction, confirm, retention};
 use crate::cli::admin::tier::set_local_retention;
 use crate::cli::args::{FenceArgs, LogArgs, LogCommand, RetentionArgs, TrimArgs};
 use crate::cli::error::CliError;
@@ -76,14 +76,24 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             let logs = client.list_logs(ReadLevel::ReadIndex).map_err(CliError::failed)?;
             print(&mut output, &logs, *json)?;
         }
-        LogCommand::Create { name, target, record_bytes_max, strict, retention } => {
+        LogCommand::Create { name, target, record_bytes_max, strict, retention, compaction } => {
+            compaction.apply(None)?;
             let mut config = LogConfig::named(name);
             config.record_bytes_max = record_bytes_max.unwrap_or(config.record_bytes_max);
             config.retention = retention.apply(config.retention);
             config.validate().map_err(CliError::usage)?;
             let client = connect(target)?;
             let log = client.create_log(&config).map_err(|error| CliError::operation(&error))?;
-            match check_settings(&client, name, *record_bytes_max, retention) {
+            let mut checked = check_settings(&client, name, *record_bytes_max, retention);
+            if checked.is_ok()
+                && !compaction.is_empty()
+                && !compaction::set_if_new(&client, &find_log(&client, name)?, compaction)?
+            {
+                checked = Err(CliError::failed(format!(
+                    "the log {name:?} already exists, so only `loggos log set` changes its compaction"
+                )));
+            }
+            match checked {
                 Err(error) if !strict => warning!("{error}"),
                 Ok(()) if config.retention != Retention::default() => {
                     let limits = retention::describe(config.retention);
@@ -94,9 +104,19 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             output.set_effect(format!("the log {:?} was created", config.name));
             output.line(&log.to_string())?;
         }
-        LogCommand::Set { name, target, retention, local, inherit_local_retention, yes, json } => {
+        LogCommand::Set {
+            name,
+            target,
+            retention,
+            local,
+            inherit_local_retention,
+            compaction,
+            no_compact,
+            yes,
+            json,
+        } => {
             let sets_local = *inherit_local_retention || !local.is_empty();
-            if retention.is_empty() && !sets_local {
+            if retention.is_empty() && !sets_local && compaction.is_empty() && !no_compact {
                 warning!("no setting was given, so the log stays as it is");
             }
             let client = connect(target)?;
@@ -105,6 +125,11 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             if is_given && retention != Retention::default() {
                 require_ordinary(name, "given a retention").map_err(CliError::failed)?;
                 retention::announce(&client.of_log(LogId(found.log)), &found, retention, *yes)?;
+            }
+            if *no_compact {
+                compaction::set(&client, &found, None)?;
+            } else if !compaction.is_empty() {
+                compaction::change(&client, &found, compaction, *yes)?;
             }
             if sets_local {
                 set_local_retention(&client, LogId(found.log), local)?;
@@ -124,11 +149,19 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             let client = connect_pinned(target)?;
             let found = find_log(&client, name)?;
             let ages = Ages::of(&client, &found)?;
+            let compacted = compaction::find(&client, &found)?;
             if *json {
-                output.json(&ages.add_to(to_json(&found)?))?;
+                let mut log = ages.add_to(to_json(&found)?);
+                if let Some(compacted) = compacted {
+                    log["compaction"] = json!(compacted);
+                }
+                output.json(&log)?;
             } else {
                 print(&mut output, std::slice::from_ref(&found), false)?;
                 output.write(details(&found, &ages).as_bytes())?;
+                if let Some(compacted) = compacted {
+                    output.write(compaction::describe(&compacted, utc).as_bytes())?;
+                }
             }
         }
         LogCommand::Fence(args) => fence(&mut output, args)?,

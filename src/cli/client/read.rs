@@ -6,6 +6,7 @@ use std::time::Duration;
 use loggos_base::Position;
 use loggos_base::limits::{APPEND_RECORDS_MAX, MIB};
 use loggos_client::blocking::Client;
+use loggos_client::compaction::ScanCheck;
 use loggos_client::{
     AsRecord, ClientError, ErrorCode, LogStatus, ReadOptions, Record, RecordBatch, RecordParts,
 };
@@ -56,6 +57,7 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
         follows: args.follow,
         skips_trimmed: args.skip_trimmed,
         begins_at_oldest: args.from.is_none(),
+        check: ScanCheck::new(),
     };
     // The next batch is fetched while this one is printed. The thread is not joined when the output
     // fails, because it may be waiting for a node.
@@ -65,8 +67,9 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let mut output = Output::bulk();
     let mut left = args.count.unwrap_or(u64::MAX);
     for batch in batches {
-        let in_range = to.map_or(u64::MAX, |to| to.0.saturating_sub(batch.first().0));
-        let count = in_range.min(left).min(batch.count() as u64);
+        let in_range =
+            to.map_or(batch.count(), |to| batch.positions().take_while(|at| *at < to).count());
+        let count = left.min(in_range as u64);
         print(&mut output, &batch, count as usize, args.json)?;
         output.flush()?;
         left -= count;
@@ -86,6 +89,7 @@ struct Scan {
     skips_trimmed: bool,
     /// Nothing was read yet, and the user has named no position.
     begins_at_oldest: bool,
+    check: ScanCheck,
 }
 
 impl Scan {
@@ -113,6 +117,9 @@ impl Scan {
                 }
                 result => result?,
             };
+            if !self.skips_trimmed {
+                self.check.check(&batch)?;
+            }
             self.begins_at_oldest = false;
             self.next = batch.next().max(self.next);
             let is_last = !self.follows && (batch.is_empty() || self.next >= batch.tail());
@@ -142,6 +149,7 @@ impl Scan {
         let mut subscriber = client.follow(self.next).with_window(STREAM_WINDOW_BYTES);
         while self.next < end {
             let batch = subscriber.fetch().await.ok()?;
+            self.check.check(&batch).ok()?;
             self.next = batch.next();
             batches.send(batch).ok()?;
         }

@@ -14,7 +14,7 @@ pub(crate) fn counted(count: u64, unit: &str) -> String {
     format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
 }
 
-fn age(seconds: u64) -> String {
+pub(super) fn age(seconds: u64) -> String {
     let mut units = [(86_400, "day"), (3600, "hour"), (60, "minute")].into_iter();
     let (size, unit) =
         units.find(|(size, _)| seconds.is_multiple_of(*size)).unwrap_or((1, "second"));

@@ -46,6 +46,7 @@ use loggos_log::Damage;
 use loggos_log::inspect::{
     GroupReport, InspectReport, InspectedSlot, NotRead, SegmentReport, inspect,
 };
+use loggos_protocol::sparse::{SparseBlock, Survivors};
 use loggos_state::{BatchView, StateMachine};
 use loggos_sys::shared::{DirectStorage, lock_data_dir_to_read};
 use serde::Serialize;
@@ -212,17 +213,28 @@ impl RecordCount {
 }
 
 /// The uncompressed records of a command. The caller reports invalid bytes at its end.
-fn plain_records(mut block: &[u8]) -> Result<Vec<u8>, CliError> {
-    let mut plain = Vec::new();
+fn plain_records(mut block: &[u8]) -> Result<Survivors, CliError> {
+    let (mut all, mut next) = (Survivors::default(), 0_u32);
     for piece in Piece::all(block) {
-        match piece {
-            Piece::Record(framed) => plain.extend_from_slice(framed),
-            Piece::Compressed(block) => block.decompress(&mut plain).map_err(CliError::failed)?,
-        }
+        let start = next;
+        next = start.saturating_add(piece.records());
         block = &block[piece.framed().len()..];
+        if let Some(survivors) = SparseBlock::parse(piece.framed()).and_then(|of| of.decode()) {
+            survivors
+                .iter()
+                .for_each(|(offset, record)| all.push(start.saturating_add(offset), record));
+            continue;
+        }
+        match piece {
+            Piece::Record(framed) => all.plain.extend_from_slice(framed),
+            Piece::Compressed(block) => {
+                block.decompress(&mut all.plain).map_err(CliError::failed)?
+            }
+        }
+        all.offsets.extend(start..next);
     }
-    plain.extend_from_slice(block);
-    Ok(plain)
+    all.push(next, block);
+    Ok(all)
 }
 
 fn print_records(
@@ -241,17 +253,16 @@ fn print_records(
         }
         let relocation = command.relocation();
         let refused = layout.is_some_and(|layout| layout.is_refused(index));
-        let plain =
-            plain_records(relocation.map_or(command.record_block(), |copies| copies.records))?;
-        for record in Records::new(&plain) {
+        let Survivors { offsets, plain } = plain_records(
+            relocation.as_ref().map_or(command.record_block(), |copies| copies.records),
+        )?;
+        let next = next.get_mut(&command.log).filter(|_| !refused);
+        let first = next.map(|next| std::mem::replace(next, next.plus(command.records.into())));
+        for (record, offset) in Records::new(&plain).zip(offsets) {
             let record = record.map_err(CliError::failed)?;
             let RecordParts { headers, client_timestamp_ms, body } =
                 record.parts().map_err(CliError::failed)?;
-            let position = next.get_mut(&command.log).filter(|_| !refused).map(|next| {
-                let position = *next;
-                *next = next.plus(1);
-                position
-            });
+            let position = first.map(|first| first.plus(offset.into()));
             let line = PrintedRecord {
                 group: slot.group.0,
                 slot: slot.slot.0,

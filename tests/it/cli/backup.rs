@@ -2,6 +2,7 @@
 //!
 //! `LOGGOS_TEST_STORE=s3://BUCKET/NEW-PREFIX` puts the first test's set there.
 
+mod compacted;
 mod from_tier;
 mod gateways;
 mod histories;

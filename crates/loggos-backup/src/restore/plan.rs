@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_base::limits::RECORD_BYTES_MAX;
 use loggos_base::records::Records;
+use loggos_client::compaction::CompactionSettings;
 use loggos_client::{LogConfig, LogStatus, Retention};
 use loggos_protocol::internal_logs::{
     KAFKA_BROKERS_PREFIX, RESTORE_MARKER, fence_max, is_internal,
@@ -48,6 +49,8 @@ pub struct Contents {
     pub access_tokens: usize,
     /// How many records are dated in the future.
     pub misdated_records: u64,
+    /// How many positions are gaps in compacted logs.
+    removed_records: u64,
 }
 
 /// A key space as it will be restored.
@@ -61,7 +64,7 @@ pub struct SpaceContents {
 
 impl Contents {
     pub fn records(&self) -> u64 {
-        self.logs.iter().map(|log| log.tail - log.first).sum()
+        self.logs.iter().map(|log| log.tail - log.first).sum::<u64>() - self.removed_records
     }
 
     pub fn keys(&self) -> usize {
@@ -87,8 +90,13 @@ pub struct RestorePlan<'a> {
     pub(super) drops_retention: bool,
     /// The catalogs to which `until_ms` does not apply, by source id.
     pub(super) whole: BTreeSet<u32>,
-    /// The partitions with records that an earlier version has saved uncompressed, by source id.
+    /// The logs that may be larger than in the source, by source id: partitions that an earlier
+    /// version has saved uncompressed, and compacted logs, of which a set keeps more history.
     pub(super) expanded: BTreeSet<u32>,
+    /// The settings of the compacted logs, by source id.
+    pub(super) compactions: BTreeMap<u32, CompactionSettings>,
+    /// Whether the plan needs the feature level of compaction by key.
+    pub(super) has_gaps: bool,
     /// The logs' local retentions, by source id.
     pub(super) local_retentions: BTreeMap<u32, LocalRetention>,
 }
@@ -114,6 +122,8 @@ impl<'a> RestorePlan<'a> {
             drops_retention: false,
             whole: BTreeSet::new(),
             expanded: BTreeSet::new(),
+            compactions: BTreeMap::new(),
+            has_gaps: false,
         }
     }
 
@@ -149,19 +159,28 @@ impl<'a> RestorePlan<'a> {
 
     /// Reads every object, and checks that no record is missing.
     pub fn verify(&self, on_read: impl FnMut(u64)) -> Result<Contents, BackupError> {
-        let (logs, misdated_records) = self.verify_logs(on_read)?;
+        let (logs, [misdated_records, removed_records]) = self.verify_logs(on_read)?;
         let key_spaces = self.key_spaces.iter().map(|(space, store)| {
             let (name, keys) = (space.name.clone(), space.read_keys(store)?.len());
             Ok(SpaceContents { name, revision: space.revision, keys, leases: space.leases.len() })
         });
         let key_spaces = key_spaces.collect::<Result<_, BackupError>>()?;
-        Ok(Contents { logs, key_spaces, access_tokens: self.access_tokens.len(), misdated_records })
+        Ok(Contents {
+            logs,
+            key_spaces,
+            access_tokens: self.access_tokens.len(),
+            misdated_records,
+            removed_records,
+        })
     }
 
     /// Returns the logs as they will be restored, and how many of their records are dated in the
-    /// future.
-    fn verify_logs(&self, on_read: impl FnMut(u64)) -> Result<(Vec<LogStatus>, u64), BackupError> {
-        let mut misdated = 0;
+    /// future, or were removed by compaction.
+    fn verify_logs(
+        &self,
+        on_read: impl FnMut(u64),
+    ) -> Result<(Vec<LogStatus>, [u64; 2]), BackupError> {
+        let (mut misdated, mut removed) = (0, 0);
         let mut tails = self.logs.values().map(|log| (log.log, log.first)).collect();
         // A lost record's placeholder may exceed its log's size limit. The limit is then raised.
         let mut limits: BTreeMap<_, _> =
@@ -169,6 +188,7 @@ impl<'a> RestorePlan<'a> {
         self.for_each_run(&mut tails, on_read, |run| {
             misdated +=
                 if is_misdated(run.timestamp_ms, self.now_ms) { u64::from(run.records) } else { 0 };
+            removed += if run.is_gap() { u64::from(run.records) } else { 0 };
             let limit = limits.entry(run.log).or_default();
             let records = Records::new(&run.block).map_while(Result::ok);
             // The default limit also admits oversize records.
@@ -186,7 +206,7 @@ impl<'a> RestorePlan<'a> {
             record_bytes_max: limits[&log.log],
             ..log.clone()
         });
-        Ok((logs.collect(), misdated))
+        Ok((logs.collect(), [misdated, removed]))
     }
 
     /// Calls `take` with the runs from each log's entry in `tails` onwards, and advances `tails`.

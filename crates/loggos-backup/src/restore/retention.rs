@@ -12,9 +12,9 @@ pub(super) fn most_generous(one: Retention, other: Retention) -> Retention {
     }
 }
 
-/// Raises a size limit for a partition that an earlier version has saved uncompressed.
+/// Raises a size limit for a log that was saved uncompressed, or before it was cleaned.
 ///
-/// Such a partition can be many times larger after a restore, so its limit grows by the difference.
+/// Such a log can be many times larger after a restore, so its limit grows by the difference.
 /// Between two points, `saved_bytes` is only a lower bound, and the limit errs on the high side.
 pub(super) fn with_growth(source: Retention, saved_bytes: u64, restored_bytes: u64) -> Retention {
     let growth @ 1.. = restored_bytes.saturating_sub(saved_bytes) else { return source };

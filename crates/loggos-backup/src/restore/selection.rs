@@ -12,7 +12,7 @@ use super::retention::most_generous;
 use crate::error::BackupError;
 use crate::keys::SavedSpace;
 use crate::point::Point;
-use crate::reader::GroupReader;
+use crate::reader::{GroupReader, ValidPlaces};
 use crate::runs::RunSource;
 use crate::store::Store;
 use crate::tokens::SavedToken;
@@ -32,6 +32,7 @@ pub struct Selection<'a> {
     base: Option<&'a Point>,
     /// The logs that may lack records which they had at `until_ms`.
     incomplete: BTreeSet<&'a str>,
+    valid: ValidPlaces,
 }
 
 impl<'a> Selection<'a> {
@@ -58,8 +59,18 @@ impl<'a> Selection<'a> {
         let mut names: BTreeSet<&str> = earlier.clone().map(|log| log.name.as_str()).collect();
         let mut logs: BTreeMap<_, _> = earlier.map(|log| (log.log, log.clone())).collect();
         let mut incomplete = BTreeSet::new();
-        for later in points[passed..].iter().flat_map(|point| &point.logs) {
+        // A compacted log ends before the first point that lacks some of its history.
+        let mut ends = BTreeMap::new();
+        let all_later = points[passed..]
+            .iter()
+            .flat_map(|point| point.logs.iter().map(move |log| (point, log)));
+        for (point, later) in all_later {
+            let lacks_history = point.compacted.lacks_history(later.log);
             let has_gap = match logs.get_mut(&later.log) {
+                Some(_) if lacks_history || ends.contains_key(&later.log) => {
+                    ends.entry(later.log).or_insert(point.number);
+                    true
+                }
                 Some(log) => {
                     // Either point's retention may have applied at the target time.
                     log.retention = most_generous(log.retention, later.retention);
@@ -71,7 +82,7 @@ impl<'a> Selection<'a> {
                 None if names.insert(&later.name) => {
                     // It may still have been empty at the target time.
                     logs.insert(later.log, LogStatus { bytes: 0, ..later.clone() });
-                    later.first > 0
+                    later.first > 0 || lacks_history
                 }
                 // The log was deleted and created again, and only the old one is restored.
                 None => !is_internal(&later.name),
@@ -104,6 +115,7 @@ impl<'a> Selection<'a> {
             until_ms,
             base,
             incomplete,
+            valid: valid_places(points, &ends),
         })
     }
 
@@ -117,6 +129,8 @@ impl<'a> Selection<'a> {
             until_ms: self.until_ms,
             whole: self.trimmed_new_catalogs(),
             expanded: self.expanded_logs(),
+            compactions: self.last_point().compacted.settings.clone(),
+            has_gaps: self.points.iter().any(|point| !point.compacted.is_empty()),
             ..plan
         }
     }
@@ -136,7 +150,11 @@ impl<'a> Selection<'a> {
         let is_restored = |log: &&LogStatus| {
             self.logs.get(&log.log).is_some_and(|planned| planned.first < log.tail)
         };
-        partitions.filter(is_restored).map(|log| log.log).collect()
+        let compacted = self
+            .points
+            .iter()
+            .flat_map(|point| point.compacted.settings.keys().chain(&point.compacted.gaps));
+        partitions.filter(is_restored).map(|log| log.log).chain(compacted.copied()).collect()
     }
 
     /// The last point that the plan uses.
@@ -161,8 +179,9 @@ impl<'a> Selection<'a> {
                 more => format!(" and {more} more"),
             };
             lines.push(format!(
-                "these logs may lack records of the target time, because they were trimmed or \
-                 deleted between two points: {names}{more}; --point {} has any later records",
+                "these logs may lack records of the target time, because they were trimmed, \
+                 compacted or deleted between two points: {names}{more}; --point {} has any \
+                 later records",
                 self.last_point().number
             ));
         }
@@ -191,6 +210,21 @@ impl<'a> Selection<'a> {
     }
 }
 
+/// Each compacted log is restored from its last restart on, and up to its point in `ends`.
+fn valid_places(points: &[Point], ends: &BTreeMap<u32, usize>) -> ValidPlaces {
+    let mut valid =
+        ValidPlaces::from_iter(ends.iter().map(|(log, end)| (*log, (0, None)..(*end, None))));
+    for point in points {
+        for (log, object) in &point.compacted.restarts {
+            let places = valid.entry(*log).or_insert((0, None)..(usize::MAX, None));
+            if point.number < places.end.0 {
+                places.start = (point.number, Some(*object));
+            }
+        }
+    }
+    valid
+}
+
 impl Source for Selection<'_> {
     fn cluster_id(&self) -> &str {
         &self.points[0].cluster_id
@@ -199,7 +233,8 @@ impl Source for Selection<'_> {
     fn readers(&self) -> Vec<Box<dyn RunSource + '_>> {
         let objects = self.points.iter().flat_map(Point::record_objects);
         let groups: BTreeSet<u16> = objects.map(|object| object.group).collect();
-        let reader = |group| Box::new(GroupReader::new(self.store, self.points, group)) as _;
+        let reader =
+            |group| Box::new(GroupReader::new(self.store, self.points, &self.valid, group)) as _;
         groups.into_iter().map(reader).collect()
     }
 }

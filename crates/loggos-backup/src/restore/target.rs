@@ -15,7 +15,7 @@ use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
 use loggos_kafka::groups::rewind_offsets;
 use loggos_protocol::internal_logs::{RESTORE_MARKER, S2_CATALOG, is_internal};
-use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX};
+use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX, compaction};
 use loggos_state::{Command, CommandKind};
 
 use super::catalogs::Catalogs;
@@ -138,6 +138,10 @@ impl RestoreTarget {
         if logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX) {
             self.permit_batches()?;
         }
+        if plan.has_gaps {
+            self.raise_feature_level(compaction::FEATURE_LEVEL)?;
+            self.permit_batches()?;
+        }
         self.prepare_existing_logs(logs)?;
         let made = match self.create_logs(logs) {
             Err(BackupError::NoRoom(_)) => {
@@ -153,6 +157,7 @@ impl RestoreTarget {
         for log in logs.iter().filter(|log| log.first > 0) {
             self.push_plain(CommandKind::StartAt, id_of(log.log), &log.first.to_le_bytes())?;
         }
+        self.set_compactions(plan, &made, false)?;
         if !plan.local_retentions.is_empty() && self.groups[0].tiered_bytes()?.is_some() {
             for (log, local) in
                 plan.local_retentions.iter().filter(|(log, _)| made.contains_key(log))
@@ -182,6 +187,7 @@ impl RestoreTarget {
         self.apply_retentions(plan, logs, &written, catalogs)?;
         // The flush waits for any trims that the leader has already proposed.
         check_untrimmed(logs, &self.flush_and_find(logs, BackupError::Differs)?)?;
+        self.set_compactions(plan, &made, !plan.drops_retention)?;
         if unreadable.is_none() && logs.iter().any(|log| log.name == KAFKA_CATALOG) {
             let rewind = || self.client.block_on(async |to| rewind_offsets(to).await);
             let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
@@ -223,6 +229,26 @@ impl RestoreTarget {
             }
         }
         self.client.block_on(async |_| catalogs.raise(&to_keep).await)
+    }
+
+    /// Turns compaction on. Unless it `cleans`, an endless lag keeps every record. That also keeps
+    /// the logs out of the tier, where they would never be cleaned.
+    fn set_compactions(
+        &self,
+        plan: &RestorePlan<'_>,
+        made: &BTreeMap<u32, LogStatus>,
+        cleans: bool,
+    ) -> Result<(), BackupError> {
+        for (log, mut settings) in
+            plan.compactions.iter().filter_map(|(log, of)| Some((made.get(log)?, *of)))
+        {
+            if !cleans {
+                (settings.lag_ms_min, settings.lag_ms_max) = (i64::MAX as u64, None);
+            }
+            let log = self.client.of_log(LogId(log.log));
+            log.block_on(async |log| log.set_compaction(Some(settings)).await)?;
+        }
+        Ok(())
     }
 
     /// Succeeds if an earlier run has restored the plan.
@@ -409,14 +435,12 @@ impl RestoreTarget {
         if (log.first..log.tail).contains(&run.first) {
             let client = self.client.of_log(LogId(log.log));
             let (read, mut block) = (client.read(Position(run.first), Default::default())?, vec![]);
-            read.iter()
-                .take(1)
-                .for_each(|record| push_record_parts(&mut block, &record.as_record()));
+            let found = read.iter().next().filter(|record| record.position.0 == run.first);
+            found.iter().for_each(|record| push_record_parts(&mut block, &record.as_record()));
             if !expanded(run).starts_with(&block) {
                 return Err(BackupError::Differs(log.name.clone()));
             }
-            let is_redated =
-                read.iter().take(1).any(|record| record.timestamp_ms != run.timestamp_ms);
+            let is_redated = found.is_some_and(|record| record.timestamp_ms != run.timestamp_ms);
             if is_redated && !has_misdated {
                 // In an internal log, the target's own gateway may have written an identical
                 // record. A different timestamp then means different data, not a lost timestamp.

@@ -11,6 +11,7 @@ use loggos_base::limits::{APPEND_BYTES_MAX, RESTORE_VALUES_MAX};
 use loggos_base::{AppendConditions, BlockPool, LogId, Position};
 use loggos_client::blocking::Client;
 use loggos_client::{ClientError, ErrorCode, ReadOptions};
+use loggos_protocol::sparse::BATCH_POSITIONS_MAX;
 use loggos_protocol::tier;
 use loggos_state::{BATCH_HEADER_SIZE, BatchBuilder, Command, command_size_max};
 
@@ -86,7 +87,10 @@ impl GroupWriter {
     }
 
     fn make_room(&mut self, timestamp_ms: u64, block_bytes: usize) -> Result<(), BackupError> {
-        if timestamp_ms != self.timestamp_ms || !self.batch.fits(block_bytes) {
+        if timestamp_ms != self.timestamp_ms
+            || !self.batch.fits(block_bytes)
+            || self.batch.records() >= BATCH_POSITIONS_MAX
+        {
             self.seal();
         }
         let overhead = size_of::<u32>() + BATCH_HEADER_SIZE + command_size_max(0);
@@ -150,7 +154,8 @@ impl GroupWriter {
         let Some((log, first, timestamp_ms)) = self.last_run else { return Ok(()) };
         let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
         let read = self.client.of_log(log).read(first, options)?;
-        if read.iter().any(|record| record.timestamp_ms != timestamp_ms) {
+        if read.iter().any(|record| record.position == first && record.timestamp_ms != timestamp_ms)
+        {
             return Err(BackupError::TimestampsLost);
         }
         Ok(())

@@ -10,6 +10,10 @@
 //!
 //! Each attempt lists all groups again, so that their slots stay close in time. Its records are
 //! newer than those of earlier attempts, so each group's objects stay in timestamp order.
+//!
+//! Compaction by key overtakes a copy in the same way. If it has even removed a tombstone that was
+//! not copied, that log starts over, out of timestamp order: its earlier copies would bring the
+//! deleted key back.
 
 mod reader;
 mod runs;
@@ -19,6 +23,7 @@ pub use runs::{Heads, Run};
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::reader::LogReader;
+use crate::reading::gaps::ScanCheck;
 use crate::{Client, ClientError, GroupId, LogStatus};
 
 /// The read-ahead budget that all logs of a group share, followed by the size bounds of one read. A
@@ -56,6 +61,9 @@ pub enum CopyError {
 pub enum Copied {
     /// Records of a log in this group. Each group's runs come in the order of their timestamps.
     Run(GroupId, Run),
+    /// The earlier runs of this log, also those of earlier points, must not be restored with the
+    /// runs that follow.
+    Restart(u32),
     /// The copy is complete: every record that these logs retain has been yielded, by this copy or
     /// an earlier one.
     Point(Vec<LogStatus>),
@@ -67,7 +75,9 @@ pub struct LogCopier {
     client: Client,
     attempts_left: u32,
     /// For each log, the position below which nothing is left to copy.
-    copied: BTreeMap<u32, u64>,
+    copied: BTreeMap<u32, (u64, ScanCheck)>,
+    /// The logs for which [`Copied::Restart`] is due.
+    restarts: Vec<u32>,
     /// The logs that have made an attempt fail.
     overtaken: BTreeSet<u32>,
     attempt: Option<Attempt>,
@@ -106,7 +116,8 @@ impl LogCopier {
         LogCopier {
             client: client.clone(),
             attempts_left: attempts,
-            copied: before.iter().map(|log| (log.log, log.tail)).collect(),
+            copied: before.iter().map(|log| (log.log, (log.tail, ScanCheck::resuming()))).collect(),
+            restarts: Vec::new(),
             overtaken: BTreeSet::new(),
             attempt: None,
         }
@@ -118,14 +129,20 @@ impl LogCopier {
     /// [`CopyError`]. The copier cannot continue after an error.
     pub async fn step(&mut self) -> Result<Copied, CopyError> {
         loop {
+            if let Some(log) = self.restarts.pop() {
+                return Ok(Copied::Restart(log));
+            }
             let overtaken = match &mut self.attempt {
                 None => self.begin_attempt().await?,
                 Some(attempt) => {
                     if let Some((group, run)) = attempt.next_run().await? {
                         return Ok(Copied::Run(group, run));
                     }
+                    let is_first = self.overtaken.is_empty();
                     match self.end_attempt() {
                         (logs, None) => return Ok(Copied::Point(logs)),
+                        // Tombstones may have expired since the last point, through no fault of this copy.
+                        _ if is_first && !self.restarts.is_empty() => None,
                         (_, overtaken) => overtaken,
                     }
                 }
@@ -157,8 +174,12 @@ impl LogCopier {
     fn end_attempt(&mut self) -> (Vec<LogStatus>, Option<String>) {
         let (mut logs, mut overtaken) = (Vec::new(), None);
         let groups = self.attempt.take().into_iter().flat_map(|attempt| attempt.groups);
-        for LogReader { log, is_overtaken, .. } in groups.flatten() {
-            self.copied.insert(log.log, log.tail);
+        for LogReader { log, is_overtaken, scan, must_restart, .. } in groups.flatten() {
+            self.copied.insert(
+                log.log,
+                if must_restart { (0, ScanCheck::new()) } else { (log.tail, scan) },
+            );
+            self.restarts.extend(must_restart.then_some(log.log));
             if is_overtaken {
                 self.overtaken.insert(log.log);
                 overtaken = Some(log.name.clone());
@@ -213,7 +234,7 @@ impl LogCopier {
         let bytes_max =
             (READ_AHEAD_BYTES / logs.len().max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         let reader = |log: LogStatus| {
-            let next = self.copied.get(&log.log).copied().unwrap_or(0);
+            let next = self.copied.get(&log.log).copied().unwrap_or_default();
             LogReader::new(&self.client, log, next, bytes_max)
         };
         logs.into_iter().map(reader).collect()

@@ -12,8 +12,6 @@ use std::fmt;
 
 use bytes::Bytes;
 use loggos_protocol::kafka::{READ_FOR_COPY, StoredBatch};
-#[cfg(feature = "tokio")]
-use loggos_protocol::tier::TierRequest;
 use loggos_protocol::{
     AccessRequest, AppendConditions, AppendHead, ClusterDigest, Codecs, Compression, Epoch,
     FenceToken, Frame, FrameDecoder, FrameEncoder, FrameKind, GroupId, HUGE_PAYLOAD_SIZE_MAX,
@@ -744,16 +742,17 @@ impl<T> ClientConnection<T> {
         self.submit(tag, expected, |request| Request::Access { request, asked })
     }
 
-    /// Submits a request about the tier. [`loggos_protocol::tier`] describes the replies.
+    /// Submits a request that consists of a kind and JSON, such as those of the tier.
     #[cfg(feature = "tokio")]
-    pub(crate) fn tier(
+    pub(crate) fn json_request(
         &mut self,
         tag: T,
-        asked: &TierRequest,
+        kind: u8,
+        asked: &impl serde::Serialize,
     ) -> Result<RequestId, (T, SubmitError)> {
-        let mut encoded = vec![TierRequest::KIND];
+        let mut encoded = vec![kind];
         serde_json::to_writer(&mut encoded, asked).expect("it has only numbers and strings");
-        self.submit(tag, Expected::Tier, |request| Request::Access { request, asked: &encoded })
+        self.submit(tag, Expected::Json, |request| Request::Access { request, asked: &encoded })
     }
 
     /// Submits an encoded key space query if `level` is given, and an encoded change otherwise. The
@@ -1019,7 +1018,7 @@ fn answer<'a, T>(
         | (Response::LeadershipTransferred { .. }, Expected::Lead)
         | (Response::Founded { .. }, Expected::Init) => {}
         #[cfg(feature = "tokio")]
-        (Response::StatusReply { .. } | Response::Done { .. }, Expected::Tier) => {}
+        (Response::StatusReply { .. } | Response::Done { .. }, Expected::Json) => {}
         (Response::Appended { records, .. }, Expected::Append { records: asked }) => {
             // If the original append was already applied, its void (`asked == 0`) gets the original
             // record count.

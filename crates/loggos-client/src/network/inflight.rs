@@ -22,7 +22,7 @@ pub(crate) enum Expected {
     Tokens,
     Keys,
     #[cfg(feature = "tokio")]
-    Tier,
+    Json,
     Done,
     /// Any number of pushed batches, followed by a reply that ends the subscription.
     Follow,

@@ -14,6 +14,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_protocol::compaction::{CompactedLogs, CompactionRequest};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -68,6 +69,7 @@ pub(crate) enum Operation {
     ConfirmClock,
     Access(AccessRequest),
     Tier(Box<TierRequest>),
+    Compaction(CompactionRequest),
     Restore(Bytes),
     /// An encoded key space query if a read level is given, and an encoded change otherwise.
     Keys(Option<ReadLevel>, Bytes),
@@ -133,6 +135,7 @@ impl Operation {
         matches!(
             self,
             Operation::CreateLog(_)
+                | Operation::Compaction(CompactionRequest::Set { .. })
                 | Operation::DeleteLog(_)
                 | Operation::SetRetention { .. }
                 | Operation::Trim { .. }
@@ -164,6 +167,7 @@ pub(crate) enum Reply {
     Tail(Position),
     Status(Box<NodeStatus>),
     Tier(TierReply),
+    Compacted(CompactedLogs),
     SessionOpened(SessionId),
     LogCreated(LogId),
     Trimmed(Position),
@@ -685,7 +689,10 @@ impl Task {
             }
             Operation::Restore(values) => connection.restore(reply, &values),
             Operation::Keys(level, block) => connection.keys(reply, level, &block),
-            Operation::Tier(asked) => connection.tier(reply, &asked),
+            Operation::Tier(asked) => connection.json_request(reply, TierRequest::KIND, &asked),
+            Operation::Compaction(asked) => {
+                connection.json_request(reply, CompactionRequest::KIND, &asked)
+            }
             Operation::Access(asked) => connection.access(reply, &asked),
             Operation::Abandon(slot) => connection.abandon(reply, slot),
             Operation::ConfirmClock => connection.confirm_clock(reply),
@@ -770,6 +777,12 @@ fn answer_of(response: &Response<'_>, delivery: Delivery<'_>) -> Reply {
             match serde_json::from_slice(json) {
                 Ok(TierEnvelope { tier }) => Reply::Tier(tier),
                 Err(error) => Reply::Bad(format!("the reply about the tier: {error}")),
+            }
+        }
+        Response::StatusReply { json, .. } if json.starts_with(CompactedLogs::PREFIX) => {
+            match serde_json::from_slice(json) {
+                Ok(logs) => Reply::Compacted(logs),
+                Err(error) => Reply::Bad(format!("the list of compacted logs: {error}")),
             }
         }
         Response::StatusReply { json, .. } => match serde_json::from_slice(json) {

@@ -25,11 +25,9 @@ where
         match read(middle).await {
             Err(ClientError::Trimmed { first }) => low = first.max(middle.plus(1)),
             Err(error) => return Err(error),
-            Ok(batch) => match batch.iter().next() {
-                Some(record) if record.timestamp_ms < timestamp_ms => low = middle.plus(1),
-                // At read level `local`, the batch can be empty if a lagging node replied.
-                _ => high = middle,
-            },
+            // At read level `local`, the batch can be empty if a lagging node replied.
+            Ok(batch) if batch.is_empty() || batch.arrivals_ms().0 >= timestamp_ms => high = middle,
+            Ok(_) => low = middle.plus(1),
         }
     }
     Ok(low)

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use loggos_protocol::{ErrorCode, LogId, Position, ReadLevel, Welcome};
 
+use super::gaps::ScanCheck;
 use crate::error::ClientError;
 use crate::network::connection::ReadRequest;
 use crate::network::link::{Backoff, Link};
@@ -52,6 +53,7 @@ pub struct Follower {
     stream: Option<Stream>,
     backoff: Backoff,
     skips_trimmed: bool,
+    scan: ScanCheck,
     window_bytes: u32,
     /// The current limit on `Stream::withheld`. It is reset when the subscriber has caught up.
     withheld_limit: u32,
@@ -102,6 +104,7 @@ impl Follower {
             backoff,
             skips_trimmed,
             window_bytes: CREDIT_BYTES,
+            scan: ScanCheck::new(),
             withheld_limit,
         }
     }
@@ -135,7 +138,8 @@ impl Follower {
     /// [skips](Follower::skip_trimmed) trimmed records). Another call resumes at the same position.
     ///
     /// [`ClientError::Server`] names the object of a tiered record that is missing or damaged, or
-    /// has been unavailable for `operation_timeout`.
+    /// has been unavailable for `operation_timeout`. With [`ErrorCode::Trimmed`], it says that the
+    /// subscriber has missed tombstones of a compacted log; see [`ScanCheck`].
     pub async fn next(&mut self) -> Result<Record, ClientError> {
         loop {
             if let Some(record) = self.fetched.as_mut().and_then(Walker::next) {
@@ -177,9 +181,7 @@ impl Follower {
                     if batch.next() >= batch.tail() {
                         self.withheld_limit = WITHHELD_LIMIT_MIN;
                     }
-                    self.fetch_from = batch.next();
-                    self.backoff.reset();
-                    return Ok(batch);
+                    return self.accept(batch);
                 }
                 Ok(Some(Reply::Failed { code: ErrorCode::NoSuchLog, text, .. })) => {
                     let session = stream.session.clone();
@@ -217,9 +219,7 @@ impl Follower {
                     let session = stream.session.clone();
                     self.stream = None;
                     if let Some(batch) = self.read_elsewhere(&session.welcome, failed).await {
-                        self.fetch_from = batch.next();
-                        self.backoff.reset();
-                        return Ok(batch);
+                        return self.accept(batch);
                     }
                     let retry_at = Instant::now() + self.backoff.next();
                     if code == ErrorCode::Corrupted
@@ -243,6 +243,15 @@ impl Follower {
                 },
             }
         }
+    }
+
+    fn accept(&mut self, batch: RecordBatch) -> Result<RecordBatch, ClientError> {
+        if !self.skips_trimmed {
+            self.scan.check(&batch).inspect_err(|_| self.stream = None)?;
+        }
+        self.fetch_from = batch.next();
+        self.backoff.reset();
+        Ok(batch)
     }
 
     /// Reads the next records from another member, after the object store has failed on the node

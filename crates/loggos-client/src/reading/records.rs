@@ -1,9 +1,15 @@
 //! The result of a read: records and their positions. The records share one buffer.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use loggos_protocol::sparse::Marks;
 
-use loggos_protocol::{Position, RecordParts, RecordsError, Timestamps, split_record};
+use loggos_protocol::{
+    CompressedBlock, Position, RecordParts, RecordsError, Timestamps, split_record,
+};
 
+use super::gaps::Gaps;
 use crate::headers::Headers;
 use crate::new_record::AsRecord;
 
@@ -23,6 +29,13 @@ pub struct Record {
     pub client_timestamp_ms: Option<u64>,
 }
 
+impl Record {
+    /// Whether the record deletes its key. See [`NewRecord::tombstone`](crate::NewRecord::tombstone).
+    pub fn is_tombstone(&self) -> bool {
+        self.as_record().is_tombstone()
+    }
+}
+
 impl AsRecord for Record {
     fn as_record(&self) -> RecordParts<'_> {
         let (headers, client_timestamp_ms) = (self.headers.list(), self.client_timestamp_ms);
@@ -30,7 +43,8 @@ impl AsRecord for Record {
     }
 }
 
-/// Consecutive records of a log.
+/// The records in a range of positions. Only a [compacted](crate::compaction) log has gaps between
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordBatch {
     first: Position,
@@ -39,6 +53,7 @@ pub struct RecordBatch {
     block: Bytes,
     /// The run-length encoded arrival times. See [`Timestamps`].
     timestamps: Bytes,
+    gaps: Option<Arc<Gaps>>,
 }
 
 impl RecordBatch {
@@ -54,6 +69,20 @@ impl RecordBatch {
         let mut found = 0;
         let mut rest = &block[..];
         while !rest.is_empty() {
+            if CompressedBlock::begins(rest) {
+                let split = Gaps::split(&block, Timestamps::new(&timestamps));
+                let (gaps, plain, arrivals) = split
+                    .filter(|(gaps, ..)| gaps.positions == count)
+                    .ok_or(RecordsError::Truncated)?;
+                let batch = RecordBatch::new(
+                    first,
+                    tail,
+                    gaps.offsets.len() as u32,
+                    plain.into(),
+                    arrivals.into(),
+                )?;
+                return Ok(RecordBatch { gaps: Some(Arc::new(gaps)), ..batch });
+            }
             let (record, behind) = split_record(rest)?;
             record.parts()?;
             rest = behind;
@@ -61,20 +90,20 @@ impl RecordBatch {
         }
         let stamped = Timestamps::new(&timestamps).records();
         if found == count && (timestamps.is_empty() || stamped == u64::from(count)) {
-            Ok(RecordBatch { first, tail, count, block, timestamps })
+            Ok(RecordBatch { first, tail, count, block, timestamps, gaps: None })
         } else {
             Err(RecordsError::CountMismatch { stated: count, found })
         }
     }
 
-    /// The position of the first record, or the start of the read if the batch is empty.
+    /// The start of the read. The first record is there, unless compaction has removed it.
     pub fn first(&self) -> Position {
         self.first
     }
 
-    /// The position after the last record, where the next read should start.
+    /// The position after the batch, where the next read should start.
     pub fn next(&self) -> Position {
-        self.first.plus(u64::from(self.count))
+        self.first.plus(self.gaps.as_ref().map_or(self.count, |gaps| gaps.positions).into())
     }
 
     /// The log's tail (the next position to be assigned), as applied on the replying node.
@@ -92,9 +121,28 @@ impl RecordBatch {
         self.block.len()
     }
 
-    /// Whether the batch has no records.
+    /// Whether the read has found nothing at its position. A batch that covers only a gap of a
+    /// compacted log is not empty, although its [count](RecordBatch::count) is 0.
     pub fn is_empty(&self) -> bool {
-        self.count == 0
+        self.next() == self.first
+    }
+
+    /// The position of each record, in order.
+    #[inline]
+    pub fn positions(&self) -> impl Iterator<Item = Position> {
+        (0..self.count()).map(|index| position_of(self.first, self.gaps.as_deref(), index))
+    }
+
+    #[doc(hidden)]
+    pub fn marks(&self) -> Marks {
+        self.gaps.as_ref().map(|gaps| gaps.marks).unwrap_or_default()
+    }
+
+    /// The timestamps of the first and the last position. Those of gaps do not decrease either.
+    pub(crate) fn arrivals_ms(&self) -> (u64, u64) {
+        let all = || Timestamps::new(&self.timestamps).runs().map(|(_, ms)| ms);
+        let of_records = || all().next().zip(all().last()).unwrap_or_default();
+        self.gaps.as_ref().map_or_else(of_records, |gaps| gaps.arrivals_ms)
     }
 
     /// The records, in order; they share the batch's memory.
@@ -125,13 +173,20 @@ impl RecordBatch {
     }
 }
 
+#[inline]
+fn position_of(first: Position, gaps: Option<&Gaps>, index: usize) -> Position {
+    first.plus(gaps.map_or(index as u64, |gaps| gaps.offsets[index].into()))
+}
+
 /// The `expect` message for parsing a block that `RecordBatch::new` has validated.
 const CHECKED: &str = "the block was checked when it came in";
 
 /// An owning cursor over the records of a batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Walker {
-    next: Position,
+    first: Position,
+    gaps: Option<Arc<Gaps>>,
+    index: usize,
     block: Bytes,
     /// The encoded timestamp runs that follow the current one.
     timestamps: Bytes,
@@ -141,8 +196,8 @@ pub(crate) struct Walker {
 
 impl Walker {
     pub(crate) fn new(batch: RecordBatch) -> Walker {
-        let RecordBatch { first, block, timestamps, .. } = batch;
-        Walker { next: first, block, timestamps, run: (0, 0) }
+        let RecordBatch { first, block, timestamps, gaps, .. } = batch;
+        Walker { first, gaps, index: 0, block, timestamps, run: (0, 0) }
     }
 
     pub(crate) fn next(&mut self) -> Option<Record> {
@@ -155,8 +210,8 @@ impl Walker {
         let bytes = self.block.slice_ref(body);
         let headers = Headers::from_encoded(self.block.slice_ref(headers.bytes()));
         self.block = self.block.slice_ref(rest);
-        let position = self.next;
-        self.next = position.plus(1);
+        let position = position_of(self.first, self.gaps.as_deref(), self.index);
+        self.index += 1;
         let timestamp_ms = self.next_timestamp();
         Some(Record { position, bytes, timestamp_ms, headers, client_timestamp_ms })
     }

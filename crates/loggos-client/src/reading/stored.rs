@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use loggos_protocol::kafka::StoredBatch;
+use loggos_protocol::sparse::Marks;
 use loggos_protocol::{
     Compression, Piece, Position, Timestamps, decompress_records, push_timestamp,
 };
@@ -21,6 +22,7 @@ pub struct StoredRead {
     /// The size of the reply.
     pub bytes: usize,
     pub parts: Vec<Part>,
+    pub marks: Marks,
 }
 
 #[derive(Clone, Debug)]
@@ -59,8 +61,14 @@ impl StoredRead {
         mut block: Bytes,
         timestamps: Timestamps<'_>,
     ) -> Option<StoredRead> {
-        let mut read =
-            StoredRead { first, next: first, tail, bytes: block.len(), parts: Vec::new() };
+        let mut read = StoredRead {
+            first,
+            next: first,
+            tail,
+            bytes: block.len(),
+            parts: Vec::new(),
+            marks: Marks::default(),
+        };
         let (mut runs, mut left_in_run, mut arrival_ms) = (timestamps.runs(), 0, 0);
         // All records of a piece share one arrival time.
         let mut take_arrival = |records: u32| {
@@ -92,9 +100,9 @@ impl StoredRead {
             let stored = block.split_to(size);
             decompress_records(&stored, &mut plain).ok()?;
             let plain = if plain.is_empty() { stored } else { plain.into() };
-            read.parts.push(Part::Records(
-                RecordBatch::new(first, tail, records, plain, arrivals.into()).ok()?,
-            ));
+            let batch = RecordBatch::new(first, tail, records, plain, arrivals.into()).ok()?;
+            read.marks = batch.marks();
+            read.parts.extend((records > 0).then_some(Part::Records(batch)));
             read.next = first.plus(records.into());
         }
         (read.next == first.plus(count.into())).then_some(read)
@@ -108,6 +116,7 @@ impl From<RecordBatch> for StoredRead {
             next: batch.next(),
             tail: batch.tail(),
             bytes: batch.block_bytes(),
+            marks: batch.marks(),
             parts: Vec::from_iter((!batch.is_empty()).then_some(Part::Records(batch))),
         }
     }

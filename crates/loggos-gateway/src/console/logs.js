@@ -2,7 +2,7 @@
 
 import { request } from "./api.js";
 import { field, heading, hint, select } from "./dom.js";
-import { MISSING, bytes, duration, integer } from "./format.js";
+import { MISSING, bytes, dateTime, duration, integer } from "./format.js";
 import { PAGE_ROWS, pagedList, searchInput } from "./list.js";
 import { recordBrowser } from "./records.js";
 import { link, remember } from "./route.js";
@@ -20,6 +20,10 @@ const columnsOf = hasTier => ({
 const tierSizes = ({ tier }) => ({
   Local: tier ? bytes(tier.local_bytes) : MISSING,
   Tiered: tier ? bytes(tier.tiered_bytes) : MISSING,
+});
+const cleaning = ({ uncleaned_share, last_cleaning_ms }) => ({
+  Uncleaned: `${Math.round(uncleaned_share * 100)}%`,
+  "Last cleaning": last_cleaning_ms ? dateTime(last_cleaning_ms) : MISSING,
 });
 /** The value of the parameter `tier`, which is left out if the cluster has none. */
 const tierParameter = async signal => (await currentTier(signal)) && true;
@@ -83,9 +87,10 @@ export function logSource(name) {
     async describe(signal) {
       const log = await request(path, { query: { tier: await tierParameter(signal) }, signal });
       const facts = {
-        Records: recordCount(log), "First position": integer(log.first),
-        "Next position": integer(log.tail),
+        [log.compaction ? "Positions" : "Records"]: recordCount(log),
+        "First position": integer(log.first), "Next position": integer(log.tail),
         ...(log.tier ? tierSizes(log) : { Size: bytes(log.bytes) }), Retention: retention(log),
+        ...(log.compaction && cleaning(log.compaction)),
       };
       return { first: BigInt(log.first), tail: BigInt(log.tail), timeline: log.timeline, facts };
     },

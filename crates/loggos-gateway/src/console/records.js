@@ -111,8 +111,14 @@ export function recordBrowser(source, initialPosition, viewSignal) {
     const bounds = await describe(signal);
     const wanted = locate ? await locate(bounds, signal) : bounds.tail - PAGE_RECORDS;
     const from = max(bounds.first, min(wanted, bounds.tail));
-    const to = min(from + PAGE_RECORDS, bounds.tail);
-    records.replace(await readRange(source, from, to, signal));
+    let to = min(from + PAGE_RECORDS, bounds.tail);
+    let page = await readRange(source, from, to, signal);
+    if (page.length < to - from) {
+      // The log has gaps, so a full page covers more positions.
+      page = (await source.read({ from, limit: PAGE_RECORDS }, signal)).reverse();
+      to = page.length ? page[0].position + 1n : to;
+    }
+    records.replace(page);
     message.textContent = from < to
       ? `Positions ${from} to ${to - 1n}, newest first.`
       : `There are no records from position ${from} on.`;

@@ -239,6 +239,7 @@ fn is_final(error: &ClientError) -> bool {
                     | ErrorCode::Denied
                     | ErrorCode::Unauthenticated
                     | ErrorCode::Corrupted
+                    | ErrorCode::Trimmed
             )
         }
         ClientError::Refused { reason, .. } => {

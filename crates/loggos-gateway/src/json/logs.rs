@@ -1,5 +1,6 @@
 //! The logs of the cluster: list, create, show, change, delete, trim, fence.
 
+mod compaction;
 mod search;
 mod tier_sizes;
 
@@ -11,6 +12,7 @@ use loggos_client::{
 use loggos_protocol::internal_logs::require_ordinary;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use self::compaction::{Compaction, CompactionChange};
 use crate::common::body::{JsonReply, SortedJson};
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::{LOGS_DEFAULT, LOGS_MAX};
@@ -46,6 +48,10 @@ pub(crate) struct Log {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(nullable = false))]
     tier: Option<TierSizes>,
+    /// Present if the log is compacted by key, except in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    compaction: Option<Compaction>,
 }
 
 impl From<LogStatus> for Log {
@@ -53,7 +59,18 @@ impl From<LogStatus> for Log {
         let LogStatus { log, name, first, tail, fence, record_bytes_max, bytes, retention, .. } =
             status;
         let fence = (fence > 0).then_some(fence);
-        Log { log, name, first, tail, fence, record_bytes_max, bytes, retention, tier: None }
+        Log {
+            log,
+            name,
+            first,
+            tail,
+            fence,
+            record_bytes_max,
+            bytes,
+            retention,
+            tier: None,
+            compaction: None,
+        }
     }
 }
 
@@ -126,6 +143,7 @@ pub(crate) struct CreateBody {
     record_bytes_max: Option<u32>,
     #[serde(default)]
     retention: RetentionChange,
+    compaction: Option<CompactionChange>,
 }
 
 /// Creates a log. An existing log with this name is left unchanged.
@@ -146,10 +164,13 @@ pub(crate) async fn create(
     // This route destroys nothing, so it tolerates other parameters, but not a misplaced setting.
     let is_setting = |name: &str| {
         name.starts_with("retention")
+            || name.starts_with("compact")
             || ["name", "record_bytes_max", "age_s", "bytes", "records"].contains(&name)
     };
     refuse_parameters(&uri, is_setting)?;
-    let CreateBody { name, record_bytes_max, retention } = read_json(&headers, body).await?;
+    let CreateBody { name, record_bytes_max, retention, compaction } =
+        read_json(&headers, body).await?;
+    let compaction = compaction.map(|change| change.apply(None)).transpose()?;
     let named = LogConfig::named(&name);
     let config = LogConfig {
         record_bytes_max: record_bytes_max.unwrap_or(named.record_bytes_max),
@@ -158,13 +179,29 @@ pub(crate) async fn create(
     };
     config.validate().map_err(ApiError::bad_request)?;
     let client = caller.client().await?;
-    if let Some(found) = client.find_log(&name, ReadLevel::ReadIndex).await? {
-        return Ok((StatusCode::OK, SortedJson(found.into())));
+    let (status, found) = match client.find_log(&name, ReadLevel::ReadIndex).await? {
+        Some(found) => (StatusCode::OK, found),
+        None => {
+            client.create_log(&config).await?;
+            let created = caller.find_log(&name, ReadLevel::ReadIndex).await;
+            (StatusCode::CREATED, created.map_err(after_effect)?)
+        }
+    };
+    let (log, mut found) = (client.of_log(LogId(found.log)), Log::from(found));
+    if compaction.is_some() || status == StatusCode::OK {
+        found.compaction = Compaction::of(&log, ReadLevel::ReadIndex).await?;
     }
-    client.create_log(&config).await?;
-    let created = caller.find_log(&name, ReadLevel::ReadIndex).await;
-    let created = created.map_err(|error| ApiError::outcome_unknown(&error.message))?;
-    Ok((StatusCode::CREATED, SortedJson(created.into())))
+    // A retry must finish a creation that has stopped here, so any unused log counts as new.
+    if compaction.is_some() && found.compaction.is_none() && found.tail == 0 {
+        log.set_compaction(compaction).await?;
+        found.compaction =
+            Compaction::of(&log, ReadLevel::ReadIndex).await.map_err(after_effect)?;
+    }
+    Ok((status, SortedJson(found)))
+}
+
+fn after_effect(error: impl Into<ApiError>) -> ApiError {
+    ApiError::outcome_unknown(&error.into().message)
 }
 
 #[derive(Deserialize)]
@@ -207,11 +244,14 @@ pub(crate) async fn show(
     if query.tier {
         tier_sizes::add(&log, std::slice::from_mut(&mut found)).await?;
     }
+    found.compaction = Compaction::of(&log, query.level.into()).await?;
     Ok((Timeline::of_log(&log)?, SortedJson(found)))
 }
 
 /// Deserializes a limit so that an explicit `null`, which removes it, differs from an absent field.
-fn named<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<u64>>, D::Error> {
+fn named<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<Option<Option<T>>, D::Error> {
     Option::deserialize(from).map(Some)
 }
 
@@ -246,7 +286,12 @@ impl RetentionChange {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ChangeBody {
-    retention: RetentionChange,
+    #[cfg_attr(test, schema(nullable = false))]
+    retention: Option<RetentionChange>,
+    /// Null turns compaction off.
+    #[serde(default, deserialize_with = "named")]
+    #[cfg_attr(test, schema(value_type = Option<CompactionChange>))]
+    compaction: Option<Option<CompactionChange>>,
 }
 
 /// Changes how much of a log is kept. Omitted limits stay unchanged, and null removes a limit.
@@ -263,11 +308,29 @@ pub(crate) async fn change(
     headers: HeaderMap,
     body: Body,
 ) -> JsonReply<Log> {
-    let ChangeBody { retention } = read_json(&headers, body).await?;
-    let found = caller.find_log(&name, ReadLevel::ReadIndex).await?;
-    let retention = retention.apply(found.retention);
-    caller.with_log(&name, |log| async move { log.set_retention(retention).await }).await?;
-    Ok(SortedJson(Log { retention, ..found.into() }))
+    let ChangeBody { retention, compaction } = read_json(&headers, body).await?;
+    if retention.is_none() && compaction.is_none() {
+        return Err(ApiError::bad_request("give `retention`, `compaction` or both"));
+    }
+    let mut found = Log::from(caller.find_log(&name, ReadLevel::ReadIndex).await?);
+    let log = caller.client().await?.of_log(LogId(found.log));
+    found.retention = retention.unwrap_or_default().apply(found.retention);
+    found.retention.validate().map_err(ApiError::bad_request)?;
+    found.compaction = Compaction::of(&log, ReadLevel::ReadIndex).await?;
+    if let Some(change) = compaction {
+        log.set_compaction(
+            change.map(|change| change.apply(found.compaction.as_ref())).transpose()?,
+        )
+        .await?;
+        found.compaction =
+            Compaction::of(&log, ReadLevel::ReadIndex).await.map_err(after_effect)?;
+    }
+    if retention.is_some() {
+        let failed =
+            |error| if compaction.is_some() { after_effect(error) } else { ApiError::from(error) };
+        log.set_retention(found.retention).await.map_err(failed)?;
+    }
+    Ok(SortedJson(found))
 }
 
 /// Deletes a log with all of its records.

@@ -15,7 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use loggos_client::{
     AppendOptions, Client, ClientError, FenceToken, Headers, NewRecord, Position, ReadOptions,
-    Record, RecordBatch,
+    Record, RecordBatch, TOMBSTONE_HEADER,
 };
 use loggos_protocol::internal_logs::require_ordinary;
 use serde::{Deserialize, Serialize};
@@ -154,6 +154,10 @@ struct JsonNewRecord {
     /// The headers, in the writer's order. The header `key` is the record's key.
     #[serde(default)]
     headers: Vec<JsonNewHeader>,
+    /// Deletes the record's key from a compacted log. A tombstone has no value, and is read with
+    /// the header `loggos-null`.
+    #[serde(default)]
+    tombstone: bool,
     value: Option<String>,
     value_base64: Option<String>,
 }
@@ -188,7 +192,7 @@ fn decode(
 
 impl JsonNewRecord {
     fn into_record(self, index: usize) -> Result<NewRecord, ApiError> {
-        let JsonNewRecord { client_timestamp_ms, headers, value, value_base64 } = self;
+        let JsonNewRecord { client_timestamp_ms, headers, tombstone, value, value_base64 } = self;
         let header = |(at, header): (usize, JsonNewHeader)| {
             let JsonNewHeader { name, value, value_base64 } = header;
             let place = || format!("records[{index}].headers[{at}]");
@@ -196,6 +200,16 @@ impl JsonNewRecord {
         };
         let headers: Result<Headers, ApiError> =
             headers.into_iter().enumerate().map(header).collect();
+        if tombstone {
+            let record = NewRecord { bytes: Bytes::new(), headers: headers?, client_timestamp_ms };
+            if record.headers.key().is_none() || value.or(value_base64).is_some() {
+                let why = format!(
+                    "records[{index}] is a tombstone, so it needs the header key and no value"
+                );
+                return Err(ApiError::bad_request(why));
+            }
+            return Ok(record.with_header(TOMBSTONE_HEADER, []));
+        }
         let bytes = decode(value, value_base64, || format!("records[{index}]"))?;
         Ok(NewRecord { bytes, headers: headers?, client_timestamp_ms })
     }
@@ -454,7 +468,7 @@ fn render(
             start.truncate(start.len() - PAGE_END.len());
             ("application/json", start, ",", PAGE_END)
         }
-        Format::Ndjson => (NDJSON, Vec::new(), "\n", if batch.is_empty() { "" } else { "\n" }),
+        Format::Ndjson => (NDJSON, Vec::new(), "\n", if batch.count() == 0 { "" } else { "\n" }),
     };
     // The records share the batch's memory, so their data is not copied.
     let mut records = batch.iter().collect::<Vec<Record>>().into_iter();
@@ -510,10 +524,15 @@ pub(crate) async fn show(
     let read = |log: Client| async move { log.try_read(position, options).await };
     let read = || async { Ok(((), caller.with_log(&name, read).await?)) };
     let ((), batch, admission) = caller.app.huge_responses.admit(read).await?;
-    let record = batch.iter().next().ok_or_else(|| {
-        let why = format!("there is no record at position {position} yet");
-        ApiError::new(StatusCode::NOT_FOUND, ApiCode::NoSuchRecord, why)
-    })?;
+    let record =
+        batch.iter().next().filter(|record| record.position == position).ok_or_else(|| {
+            let why = if batch.is_empty() {
+                format!("there is no record at position {position} yet")
+            } else {
+                format!("compaction has removed the record at position {position}")
+            };
+            ApiError::new(StatusCode::NOT_FOUND, ApiCode::NoSuchRecord, why)
+        })?;
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
         (TIMESTAMP_HEADER, HeaderValue::from(record.timestamp_ms)),
@@ -595,7 +614,9 @@ pub(crate) async fn entries(
     let in_range = |record: &Record| end_index.is_none_or(|end| record.position.0 <= end);
     let entries: Vec<Entry> =
         batch.iter().take_while(in_range).map(|record| entry(&record, term)).collect();
-    let next_index = batch.first().0 + entries.len() as u64;
+    let next_index = end_index
+        .map_or(u64::MAX, |end| end.saturating_add(1))
+        .clamp(batch.first().0, batch.next().0);
     let page = serde_json::json!(EntryPage { entries, next_index }).to_string();
     Ok((timeline, [(header::CONTENT_TYPE, "application/json")], admission.hold(page.into()))
         .into_response())

@@ -3,6 +3,7 @@
 //! An embedded gateway reports only its own node, so that a scrape of every node counts nothing
 //! twice; a standalone gateway reports all members.
 
+mod compaction;
 mod dangers;
 mod kafka_groups;
 mod nodes;
@@ -16,7 +17,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dangers::Dangers;
 use loggos_client::tier::TierStatus;
-use loggos_client::{GroupId, NodeStatus};
+use loggos_client::{GroupId, NodeStatus, ReadLevel};
 use nodes::Nodes;
 use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -24,6 +25,7 @@ use prometheus_client::registry::Registry;
 use tier::TierReports;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use self::compaction::CompactedLogs;
 use crate::common::app::App;
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::request_caller::Caller;
@@ -45,9 +47,16 @@ pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
     let mut registry = Registry::with_prefix("loggos");
     let nodes = statuses(app).await;
     let tier = tier_reports(app, &nodes).await.unwrap_or_default();
-    // Consumer groups belong to the whole cluster, so only one node reports them.
+    // Consumer groups and logs belong to the whole cluster, so only one node reports them.
     let leads = |status: &NodeStatus| status.group == 0 && status.leader == Some(status.node);
-    if nodes.iter().any(|(_, status)| status.as_ref().is_some_and(leads))
+    let reports_cluster = nodes.iter().any(|(_, status)| status.as_ref().is_some_and(leads));
+    let compacted =
+        async { app.observer().await.ok()?.compacted_logs(ReadLevel::Local).await.ok() };
+    if reports_cluster && let Ok(Some(mut logs)) = timeout(OWN_NODE_TIME_MAX, compacted).await {
+        logs.retain(|log| caller.token().is_none_or(|token| token.sees(&log.name)));
+        registry.register_collector(Box::new(CompactedLogs::new(logs)));
+    }
+    if reports_cluster
         && let Ok(Ok(groups)) = timeout(KAFKA_GROUPS_TIME_MAX, app.kafka_groups()).await
     {
         let visible = groups.iter().filter_map(|group| group.visible_to(caller.token()));

@@ -98,6 +98,7 @@ impl<'a> Changes<'a> {
             let row = rows.get(name).filter(|row| row.value.phase != Phase::Deleting);
             let mut topic = Topic::clone(&row.ok_or_else(unknown_topic)?.value);
             topic.phase = Phase::Changing;
+            topic.may_clean |= !topic.is_compacted();
             edit(&mut topic)?;
             if self.commit(action, &rows, topic).await? {
                 return Ok(());

@@ -45,7 +45,8 @@ impl Fetched {
                 }
                 Part::Records(records) if records.first().0 == fetched.next => {
                     let (bytes, next) = encode_fetched(records, uses_append_time, room);
-                    (fetched.next, bytes.into(), next)
+                    let Some(base) = bytes.first_chunk() else { break };
+                    (u64::from_be_bytes(*base), bytes.into(), next)
                 }
                 // The previous part was cut short by the size limit, so this one would leave a gap.
                 _ => break,

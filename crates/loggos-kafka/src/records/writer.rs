@@ -1,9 +1,11 @@
 //! Builds uncompressed record batches.
 
-use loggos_client::{ProducerBatch, RecordBatch};
+use loggos_client::{Position, ProducerBatch, RecordBatch};
 
 use super::KafkaRecord;
-use super::fields::{APPEND_TIME_FLAG, MAGIC, at, bytes_size, put_bytes, put_varint, varint_size};
+use super::fields::{
+    APPEND_TIME_FLAG, MAGIC, TRANSACTION_FLAGS, at, bytes_size, put_bytes, put_varint, varint_size,
+};
 
 /// The estimated extra bytes that a plain native record needs in a Kafka batch. Used to size
 /// buffers.
@@ -53,7 +55,7 @@ impl BatchWriter {
 
     /// Adds a record at the next offset.
     pub fn push(&mut self, record: &KafkaRecord<'_>) {
-        self.push_within(record, usize::MAX);
+        self.push_within(0, record, usize::MAX);
     }
 
     /// Adds records that are already encoded, and perhaps compressed.
@@ -63,12 +65,14 @@ impl BatchWriter {
         self.offsets += i32::from(records);
     }
 
-    /// Adds a record. Returns false without adding it if the buffer would exceed `bytes_max`.
+    /// Adds a record after `gap` unused offsets. Returns false without adding it if the buffer
+    /// would exceed `bytes_max`.
     #[inline]
-    fn push_within(&mut self, record: &KafkaRecord<'_>, bytes_max: usize) -> bool {
+    fn push_within(&mut self, gap: i32, record: &KafkaRecord<'_>, bytes_max: usize) -> bool {
         let KafkaRecord { timestamp_ms, key, value, ref headers } = *record;
         let (base_ms, highest_ms) = self.timestamps_ms.unwrap_or((timestamp_ms, timestamp_ms));
-        let (delta_ms, offset_delta) = (timestamp_ms.wrapping_sub(base_ms), self.offsets.into());
+        let (delta_ms, offset_delta) =
+            (timestamp_ms.wrapping_sub(base_ms), (self.offsets + gap).into());
         let mut size = 1 + varint_size(delta_ms) + varint_size(offset_delta);
         size += bytes_size(key) + bytes_size(value) + varint_size(headers.len() as i64);
         for (name, value) in headers {
@@ -91,7 +95,7 @@ impl BatchWriter {
         }
         self.timestamps_ms = Some((base_ms, highest_ms.max(timestamp_ms)));
         self.records += 1;
-        self.offsets += 1;
+        self.offsets += gap + 1;
         true
     }
 
@@ -127,26 +131,37 @@ pub(crate) fn encode_fetched(
         batch
     };
     let capacity = at::RECORDS + stored.block_bytes() + stored.count() * GROWTH_BYTES;
-    let (mut next, mut limit) = (stored.first().0, usize::MAX);
+    let (mut next, mut end, mut limit) = (stored.first().0, stored.next().0, usize::MAX);
     let mut batch = begin(Vec::with_capacity(capacity), next);
     let mut record = KafkaRecord::default();
-    for (parts, arrival_ms) in stored.parts() {
-        if record.load(&parts, arrival_ms) {
-            // With `LogAppendTime`, clients apply one timestamp to the whole batch, so each new
-            // timestamp needs a new batch.
-            if uses_append_time && batch.timestamps_ms.is_some_and(|of| of.0 != record.timestamp_ms)
-            {
-                batch = begin(batch.finish(), next);
-            }
-            if !batch.push_within(&record, limit) {
-                break;
-            }
-            limit = bytes_max;
-        } else {
-            // A lost record leaves a gap in the offsets, as compaction does in Kafka.
-            batch.offsets += 1;
+    for (Position(offset), (parts, arrival_ms)) in stored.positions().zip(stored.parts()) {
+        // A lost record leaves a gap in the offsets, like a removed one.
+        if !record.load(&parts, arrival_ms) {
+            continue;
         }
-        next += 1;
+        // With `LogAppendTime`, clients apply one timestamp to the whole batch, so each new
+        // timestamp needs a new batch.
+        if uses_append_time && batch.timestamps_ms.is_some_and(|of| of.0 != record.timestamp_ms) {
+            batch = begin(batch.finish(), next);
+        }
+        if !batch.push_within((offset - next) as i32, &record, limit) {
+            end = next;
+            break;
+        }
+        (next, limit) = (offset + 1, bytes_max);
     }
-    (batch.finish(), next)
+    let out = batch.finish();
+    (if next < end { push_commit_marker(out, end - 1) } else { out }, end)
+}
+
+/// Marks the end of a gap. Every client advances past a transaction's commit marker, whereas after
+/// an empty batch, kafkajs fetches the same offset for ever.
+fn push_commit_marker(out: Vec<u8>, offset: u64) -> Vec<u8> {
+    let mut batch = BatchWriter::new(out, offset);
+    batch.set_attributes(TRANSACTION_FLAGS);
+    batch.set_producer(ProducerBatch { producer: 0, epoch: 0, first_sequence: u32::MAX });
+    // Both begin with version 0. The key has the type "commit", and the value an epoch of 0.
+    let (key, value) = (Some(&[0, 0, 0, 1][..]), Some(&[0; 6][..]));
+    batch.push(&KafkaRecord { timestamp_ms: -1, key, value, headers: Vec::new() });
+    batch.finish()
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use loggos_client::{Client, ClientError, LogConfig, LogId, ReadLevel, Retention};
 use loggos_gateway_common::kafka::table::{ATTEMPTS_MAX, Row, Table, contended};
-use loggos_protocol::tier;
+use loggos_protocol::{compaction, tier};
 use tokio::time::sleep;
 
 use super::{Phase, Topic};
@@ -40,6 +40,14 @@ pub(super) async fn find_logs(
     Ok(logs)
 }
 
+async fn set_compaction(
+    log: &Client,
+    wanted: Option<compaction::CompactionSettings>,
+) -> Result<(), ClientError> {
+    let present = log.compaction(ReadLevel::ReadIndex).await?.map(|found| found.settings);
+    if present == wanted { Ok(()) } else { log.set_compaction(wanted).await }
+}
+
 impl Reconciler<'_> {
     fn is_settled(self, topic: &Topic) -> bool {
         topic.phase == Phase::Ready
@@ -55,6 +63,15 @@ impl Reconciler<'_> {
     pub(super) async fn has_tier(self) -> Result<bool, ClientError> {
         Ok(self.client.status().await?.feature_level >= tier::FEATURE_LEVEL
             && self.client.tier().status().await?.settings.is_some())
+    }
+
+    /// Whether the feature level permits compaction by key. If it `is_needed`, a new cluster gets
+    /// its level now. In an upgraded cluster, only an operator raises it.
+    async fn has_compaction(self, is_needed: bool) -> Result<bool, ClientError> {
+        if is_needed {
+            self.client.raise_to_founders_level().await?;
+        }
+        Ok(self.client.status().await?.feature_level >= compaction::FEATURE_LEVEL)
     }
 
     /// Finishes the topic's pending change, if any. Returns once the topic is ready or deleted.
@@ -87,11 +104,13 @@ impl Reconciler<'_> {
         let inherited = self.defaults();
         if topic.inherited != inherited {
             let mut changing = Topic { inherited, ..topic.clone() };
+            if !topic.is_compacted() {
+                // The defaults of a new cluster must not remove restored records.
+                changing.may_clean = topic.cluster.is_none() || topic.is_bound_to(self.client);
+            }
             // Update the logs only if the new defaults affect retention. Otherwise a retention that
             // was set on the logs directly would be overwritten.
-            if (changing.retention(), changing.local_retention())
-                != (wanted, topic.local_retention())
-            {
+            if !changing.has_log_settings_of(topic) {
                 changing.phase = Phase::Changing;
             }
             return self.catalog.swap(&topic.name, Some(row), Some(changing)).await.map(drop);
@@ -101,6 +120,9 @@ impl Reconciler<'_> {
         let (local, tier) = (topic.local_retention(), self.client.tier());
         let manages_local = topic.manages_local || local.is_some();
         let sets_local = manages_local && self.has_tier().await?;
+        let compaction = topic.compaction();
+        let sets_compaction =
+            topic.phase == Phase::Changing && self.has_compaction(compaction.is_some()).await?;
         let mut logs = Vec::new();
         for names in Vec::from_iter(topic.log_names()).chunks(LOGS_AT_ONCE) {
             let mut opened = try_join_all(names.iter().map(|name| self.open_log(name))).await?;
@@ -118,6 +140,14 @@ impl Reconciler<'_> {
                 self.correct_late_retention(topic).await?;
                 set?;
             }
+            if sets_compaction {
+                let may_differ =
+                    opened.iter().filter(|(_, old)| old.is_some() || compaction.is_some());
+                let set =
+                    try_join_all(may_differ.map(|(log, _)| set_compaction(log, compaction))).await;
+                self.correct_late_retention(topic).await?;
+                set?;
+            }
             // Set the retention on new logs, and on outdated logs of a changing topic. The logs of
             // a restored topic keep their retention.
             let is_changing = topic.phase == Phase::Changing;
@@ -132,7 +162,10 @@ impl Reconciler<'_> {
         }
         let cluster = self.client.cluster_id().map(|id| id.0);
         let applied_local = local.filter(|_| sets_local);
+        let applied_compaction =
+            if sets_compaction { compaction } else { topic.applied_compaction };
         let ready = Topic {
+            applied_compaction,
             logs,
             cluster,
             applied_local,
@@ -160,8 +193,7 @@ impl Reconciler<'_> {
             let rows = self.catalog.read().await?;
             let Some(row) = rows.get(&applied.name) else { return Ok(()) };
             if row.value.phase == Phase::Deleting
-                || (row.value.retention() == applied.retention()
-                    && row.value.local_retention() == applied.local_retention())
+                || row.value.has_log_settings_of(applied)
                 || self.reopen(row).await?
             {
                 return Ok(());
@@ -190,29 +222,35 @@ impl Reconciler<'_> {
         self.catalog.swap(&row.value.name, Some(row), None).await.map(drop)
     }
 
-    /// Once the cluster has a tier, applies the local retention of topics that were configured
-    /// before it had one.
-    async fn adopt_tier(self) -> Result<(), ClientError> {
+    /// Applies the settings that topics got before the cluster had a tier, or the feature level
+    /// for compaction.
+    async fn adopt_features(self) -> Result<(), ClientError> {
         let rows = self.catalog.cached();
-        let waits = |topic: &Topic| {
-            topic.phase == Phase::Ready && topic.applied_local != topic.local_retention()
+        let waiting = |waits: fn(&Topic) -> bool| {
+            Vec::from_iter(
+                rows.values().filter(|row| row.value.phase == Phase::Ready && waits(&row.value)),
+            )
         };
-        let waiting = Vec::from_iter(rows.values().filter(|row| waits(&row.value)));
-        if !waiting.is_empty() && self.has_tier().await? {
-            for row in waiting {
-                self.reopen(row).await?;
-                self.settle(&row.value.name).await?;
-            }
+        let mut due = waiting(|topic| topic.applied_local != topic.local_retention());
+        if !due.is_empty() && !self.has_tier().await? {
+            due.clear();
+        }
+        let uncompacted = waiting(|topic| topic.applied_compaction != topic.compaction());
+        if !uncompacted.is_empty() && self.has_compaction(false).await? {
+            due.extend(uncompacted);
+        }
+        for row in due {
+            self.reopen(row).await?;
+            self.settle(&row.value.name).await?;
         }
         Ok(())
     }
 
-    /// Periodically finishes abandoned topic changes and applies pending local retention. Never
-    /// returns.
+    /// Periodically finishes abandoned topic changes and applies pending settings. Never returns.
     pub(super) async fn keep_sweeping(self) {
         loop {
-            if let Err(error) = self.adopt_tier().await {
-                tracing::debug!(%error, "cannot set the local retention of Kafka topics");
+            if let Err(error) = self.adopt_features().await {
+                tracing::debug!(%error, "cannot apply the pending settings of Kafka topics");
             }
             let before = self.catalog.cached();
             sleep(SWEEP_INTERVAL).await;

@@ -485,19 +485,22 @@ impl Index {
         Lookup::Missing
     }
 
-    /// Finds the entry with the record at `position` of `log`; otherwise as [`Index::find_slot`].
+    /// Finds the entry with the record at `position` of `log` in slot `floor` or later; otherwise
+    /// as [`Index::find_slot`].
     pub(crate) fn find_position(
         &self,
         log: LogId,
         position: Position,
+        floor: Slot,
         mut upto: u64,
         durable: u64,
         footers: &FooterCache,
     ) -> Lookup {
-        if let Some(found) = self.relocated_at(log, position, durable) {
+        if let Some(found) = self.relocated_at(log, position, floor, durable) {
             return found;
         }
-        if let Some(found) = self.dense_at(log, position) {
+        if let Some(found) = self.dense_at(log, position).filter(|found| found.entry.slot >= floor)
+        {
             return self.if_durable(found, durable);
         }
         loop {
@@ -508,7 +511,9 @@ impl Index {
                     Err(page) => return Lookup::NeedsPage(page),
                 };
             let Some(footer) = footers.peek(segment) else { return Lookup::NeedsFooter(segment) };
-            if let Some(entry) = footer.by_position(log, position) {
+            if let Some(entry) =
+                footer.by_position(log, position).filter(|entry| entry.slot >= floor)
+            {
                 return Lookup::Found(LocatedEntry { segment, entry: entry.clone() });
             }
             upto = segment - 1;
@@ -517,9 +522,15 @@ impl Index {
 
     /// The newest relocated copy of a record in the segments in memory. While it is not durable, an
     /// older copy serves.
-    fn relocated_at(&self, log: LogId, position: Position, durable: u64) -> Option<Lookup> {
+    fn relocated_at(
+        &self,
+        log: LogId,
+        position: Position,
+        floor: Slot,
+        durable: u64,
+    ) -> Option<Lookup> {
         let holds = |layout: &SlotLayout| layout.span(log).is_some_and(|s| s.holds(log, position));
-        let slots = self.relocated.iter().rev().filter(|(_, layout)| holds(layout));
+        let slots = self.relocated.range(floor..).rev().filter(|(_, layout)| holds(layout));
         let copies = slots.filter_map(|(slot, _)| self.dense(*slot));
         copies.map(|copy| self.if_durable(copy, durable)).find(|found| *found != Lookup::NotDurable)
     }
@@ -540,7 +551,7 @@ impl Index {
         position: Position,
         footers: &FooterCache,
     ) -> PositionLookup {
-        match self.find_position(log, position, u64::MAX, u64::MAX, footers) {
+        match self.find_position(log, position, Slot::NONE, u64::MAX, u64::MAX, footers) {
             Lookup::Found(found) => {
                 let span = found.entry.span(log).expect("the position was found in it");
                 PositionLookup::Slot { slot: found.entry.slot, first: span.first }

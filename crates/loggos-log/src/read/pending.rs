@@ -15,8 +15,8 @@ pub(crate) enum ReadTarget {
     Slot(Slot),
     Position(LogId, Position),
     /// As many of these records as one row of a record index lists. Without such a row, the whole
-    /// slot that holds the first record is read.
-    Records(Span),
+    /// slot that holds the first record is read. Copies below the given slot are ignored.
+    Records(Span, Slot),
 }
 
 pub(super) struct PendingRead {
@@ -52,7 +52,8 @@ impl PendingRead {
         let index = &shared.index;
         let has_footer = index.segment(segment).is_some_and(Segment::is_found_by_footer);
         match self.target {
-            ReadTarget::Records(wanted) if has_footer => {
+            // A record index does not say which slot a piece is from.
+            ReadTarget::Records(wanted, Slot::NONE) if has_footer => {
                 find_pieces(&index.summaries, segment, wanted)
                     .map_err(|key| MissingPage { key, upto: segment })
             }

@@ -268,8 +268,11 @@ impl Reader {
         let (index, durable, footers) = (&shared.index, shared.durable, &self.footers);
         match target {
             ReadTarget::Slot(slot) => index.find_slot(slot, upto, durable, footers),
-            ReadTarget::Position(log, at) | ReadTarget::Records(Span { log, first: at, .. }) => {
-                index.find_position(log, at, upto, durable, footers)
+            ReadTarget::Position(log, at) => {
+                index.find_position(log, at, Slot::NONE, upto, durable, footers)
+            }
+            ReadTarget::Records(Span { log, first, .. }, floor) => {
+                index.find_position(log, first, floor, upto, durable, footers)
             }
         }
     }
@@ -357,7 +360,7 @@ impl Reader {
                 let offset = u64::from(found.entry.offset);
                 let place = (number, found.entry.offset);
                 read.entry = Some(found);
-                if let ReadTarget::Records(_) = target {
+                if let ReadTarget::Records(..) = target {
                     let readers = self.shared_entries.entry(place).or_default();
                     readers.push(handle);
                     if readers.len() > 1 {
@@ -573,7 +576,7 @@ impl Reader {
         let read = self.reads.remove(&handle).expect("the read is in flight");
         let found = read.entry.expect("it was located");
         let readers = match read.target {
-            ReadTarget::Records(_) => {
+            ReadTarget::Records(..) => {
                 self.shared_entries.remove(&(found.segment, found.entry.offset))
             }
             _ => None,
@@ -682,7 +685,7 @@ fn verify(
     let LocatedEntry { segment, entry } = read.entry.as_ref().expect("its entry was located");
     let location = shared.location(*segment);
     // A batch read for a client is never written to a log again, so only its value must be intact.
-    let check = if let ReadTarget::Records(_) = read.target {
+    let check = if let ReadTarget::Records(..) = read.target {
         EntryHeader::has_value
     } else {
         EntryHeader::is_as_written

@@ -22,6 +22,8 @@ pub struct NodeLimits {
     /// The chunk size for sending a snapshot's state. Checkpoints are also encoded in chunks of
     /// this size, one per turn.
     pub snapshot_chunk_bytes: usize,
+    /// The most keys that compaction by key maps at once, in all groups. Each takes 30 bytes.
+    pub cleaner_keys_max: usize,
 }
 
 impl Default for NodeLimits {
@@ -33,6 +35,7 @@ impl Default for NodeLimits {
             peer_reads_max: 32,
             peer_read_bytes_max: 4 * MIB,
             snapshot_chunk_bytes: 64 * KIB,
+            cleaner_keys_max: 2 * MIB,
         }
     }
 }

@@ -15,7 +15,7 @@ use super::commit::append_batcher::AppendBatcher;
 use super::commit::window::CommitWindow;
 use super::peers::member_clocks::MemberClocks;
 use super::tiering::{Tiering, commit_bytes_max};
-use super::upkeep::compaction::Compaction;
+use super::upkeep::compaction::{Clocks, Compaction};
 use super::upkeep::log_time::LogTime;
 use super::upkeep::retention::RetentionSchedule;
 use super::upkeep::ticker::Ticker;
@@ -97,6 +97,11 @@ impl Proposer {
     pub(super) fn add_due_commands(&mut self, now: Instant, context: &BatchContext<'_>) {
         if self.retention.is_due(now) && context.log.has_reserve() {
             self.trim_expired(now, context);
+        }
+        if context.machine.logs().cleanings().count() > 0 {
+            let clocks = (context.clocks, context.identity.clock_quorum());
+            let day_ms = self.time_of_day.ageing_ms(now, clocks);
+            self.compaction.clocks = Clocks { log_ms: self.log_time.ms(), day_ms };
         }
         self.tick(now, context);
         self.commit_upload(now, context.log);

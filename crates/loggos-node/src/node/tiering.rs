@@ -46,7 +46,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_base::limits::{KIB, MIB};
-use loggos_base::{ClusterId, Instant, Slot};
+use loggos_base::{ClusterId, Instant, LogId, Slot};
 use loggos_io::Io;
 use loggos_io::tier::{
     Lineage, ManifestChange, NewHead, TierOutput, TierResult, TierTask, TierView, Upload,
@@ -186,7 +186,8 @@ enum Step {
 
 /// The kind of command that the leader waits for.
 enum Proposed {
-    Commit,
+    /// An upload with records of these logs.
+    Commit(Vec<LogId>),
     Lineage,
     /// Records an upload in the log before it starts. The draft assumes that this is applied.
     Announcement(Box<Draft>),
@@ -197,8 +198,9 @@ type Next = (Step, Option<Instant>);
 
 impl Step {
     fn commit(commit: TierCommit) -> Step {
+        let logs = commit.evictions.iter().map(|eviction| eviction.log).collect();
         let (base_version, block) = (commit.base_version, TierChange::Commit(commit).encode());
-        Step::Committing { base_version, block: Some(block), command: Proposed::Commit }
+        Step::Committing { base_version, block: Some(block), command: Proposed::Commit(logs) }
     }
 
     fn record(base_version: u64, version: u64, lineage: &Lineage, command: Proposed) -> Step {
@@ -363,12 +365,19 @@ impl Tiering {
                 match command {
                     Proposed::Announcement(draft) => self.upload(now, *draft, at),
                     Proposed::Lineage => (Step::Idle, Some(now)),
-                    Proposed::Commit => {
+                    Proposed::Commit(_) => {
                         self.upkeep.custody.on_committed();
                         self.note_success();
                         (Step::Idle, Some(now))
                     }
                 }
+            }
+            // One of the logs was cleaned during the upload, so the state ignores the commit.
+            Step::Committing { command: Proposed::Commit(logs), .. }
+                if logs.iter().any(|log| at.machine.logs().has_gaps(*log)) =>
+            {
+                self.drains_as_of = None;
+                (Step::Idle, Some(now))
             }
             // The disk has filled up, and this command no longer fits. Retry with a smaller round.
             Step::Committing { block: Some(block), .. }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use loggos_base::{Action, LogId, Quota, Secret, Token};
 use loggos_io::Channel;
+use loggos_protocol::compaction::CompactionRequest;
 use loggos_protocol::tier::TierRequest;
 use loggos_state::{Logs, SecretHash, Tokens};
 use ring::digest::{SHA256, digest};
@@ -131,8 +132,10 @@ pub(super) fn check_request(
         }
         // Checked in `keys.rs`, which decodes the name of the key space.
         Request::ChangeKeys { .. } | Request::QueryKeys { .. } => return Ok(()),
-        // Checked in `service/tier.rs` after decoding.
-        Request::Access { asked: [TierRequest::KIND, ..], .. } => return Ok(()),
+        // Their handlers check these after decoding.
+        Request::Access { asked: [TierRequest::KIND | CompactionRequest::KIND, ..], .. } => {
+            return Ok(());
+        }
         Request::Tail { .. }
         | Request::ListLogs { .. }
         | Request::Status { .. }

@@ -8,6 +8,7 @@ use loggos_base::limits::{RESTORE_AHEAD_MS_MAX, RESTORE_VALUES_MAX};
 use loggos_base::{GroupId, LogConfig, LogId, SessionId, Token, TokenId};
 use loggos_io::ConnId;
 use loggos_protocol::RECORD_BYTES_MAX;
+use loggos_protocol::sparse::is_gap;
 use loggos_state::{BatchView, Command, CommandKind, StoredToken};
 
 use super::append_checks::{check_append, is_indivisible};
@@ -58,6 +59,8 @@ pub(super) struct RestoreLimits {
     pub backdating_feature_level: u16,
     /// Whether the feature level permits Kafka batches and huge records.
     pub has_batches: bool,
+    /// Whether the feature level permits the gaps of compacted logs.
+    pub has_gaps: bool,
 }
 
 impl RestoreLimits {
@@ -104,7 +107,8 @@ impl RestoreLimits {
                     && command.conditions.session == SessionId::NONE
                     && command.conditions.if_tail.is_some()
                     && (check_append(command, self.bytes_max).is_ok()
-                        || (self.has_batches && is_indivisible(command)))
+                        || (self.has_batches && is_indivisible(command))
+                        || (self.has_gaps && is_gap(command.block, command.records)))
             }
             CommandKind::CreateLog => LogConfig::decode(command.block).is_some_and(|log| {
                 log.validate().is_ok()
@@ -140,6 +144,7 @@ mod tests {
         feature_level: 0,
         backdating_feature_level: Command::BACKDATE_FEATURE_LEVEL,
         has_batches: true,
+        has_gaps: false,
     };
 
     fn request(command: Command<'_>, timestamp_ms: u64) -> Vec<u8> {

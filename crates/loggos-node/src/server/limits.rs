@@ -37,6 +37,8 @@ pub struct ServerLimits {
     pub backdating_feature_level: u16,
     /// The feature level required for stored Kafka batches and huge records.
     pub batches_feature_level: u16,
+    /// The feature level required for compaction by key.
+    pub compaction_feature_level: u16,
 }
 
 impl Default for ServerLimits {
@@ -55,6 +57,7 @@ impl Default for ServerLimits {
             spanning_feature_level: loggos_protocol::spanning::FEATURE_LEVEL,
             backdating_feature_level: loggos_state::Command::BACKDATE_FEATURE_LEVEL,
             batches_feature_level: loggos_protocol::HUGE_FEATURE_LEVEL,
+            compaction_feature_level: loggos_protocol::compaction::FEATURE_LEVEL,
         }
     }
 }

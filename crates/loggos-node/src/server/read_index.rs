@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use loggos_base::{AccessRequest, Epoch, LogId, MemberChange};
 use loggos_io::ConnId;
+use loggos_protocol::compaction::CompactionRequest;
 use loggos_protocol::kv::QueryRequest;
 use loggos_protocol::tier::TierRequest;
 
@@ -29,6 +30,8 @@ pub(super) enum AwaitingReadIndex {
     Tokens { conn: ConnId, request: RequestId, asked: AccessRequest },
     /// A request about the tier.
     Tier { conn: ConnId, request: RequestId, asked: Box<TierRequest> },
+    /// A request about compaction by key.
+    Compaction { conn: ConnId, request: RequestId, asked: CompactionRequest },
     /// A query of a key space.
     Keys { conn: ConnId, request: RequestId, query: Box<QueryRequest> },
     /// A membership change, which must be based on the newest configuration.
@@ -47,6 +50,7 @@ impl AwaitingReadIndex {
             | AwaitingReadIndex::FindLog { conn, request, .. }
             | AwaitingReadIndex::Tokens { conn, request, .. }
             | AwaitingReadIndex::Tier { conn, request, .. }
+            | AwaitingReadIndex::Compaction { conn, request, .. }
             | AwaitingReadIndex::Keys { conn, request, .. }
             | AwaitingReadIndex::ListLogs { conn, request, .. } => (*conn, *request),
         }

@@ -13,6 +13,7 @@ mod tiered;
 use std::time::Duration;
 
 use loggos_protocol::PAYLOAD_SIZE_MAX;
+use loggos_protocol::sparse::Marks;
 use tracing::warn;
 
 use self::cache::ReadCache;
@@ -24,7 +25,7 @@ use super::record_read::{Obstacle, ReadPurpose, RecordRead};
 use super::{Gauges, ServerCounters, ServerLimits};
 use crate::node::{Node, RequestHandle};
 use crate::wire::ErrorCode;
-use loggos_base::{FairQueue, IdMap, Instant, LogId, Position};
+use loggos_base::{FairQueue, IdMap, Instant, LogId, Position, Slot};
 use loggos_io::tier::RecordBlock;
 use loggos_io::{ConnId, Io};
 use loggos_log::{ReadEntry, ReadError};
@@ -54,6 +55,15 @@ impl<I> Backend<'_, I> {
     /// The next position of a log, as far as this node has applied. `None` if there is no such log.
     pub(super) fn tail(&self, log: LogId) -> Option<Position> {
         self.node.machine().logs().tail(log)
+    }
+
+    /// How far a log has been cleaned, if it was ever compacted.
+    fn marks(&self, log: LogId) -> Option<Marks> {
+        let logs = self.node.machine().logs();
+        let cleaning = logs.cleanings().get(log)?;
+        let is_tiered = logs.first(log) < logs.first_local(log);
+        let cleaned = if is_tiered { Position(0) } else { cleaning.cleaned() };
+        Some(Marks { cleaned, purged: cleaning.purged, horizon: cleaning.horizon })
     }
 
     /// The error for a read from `position` on, if the record there was trimmed.
@@ -180,16 +190,25 @@ impl ReadService {
     fn collect_cached<I: Io>(&mut self, at: &mut Backend<'_, I>, read: &mut RecordRead) -> bool {
         let kept_from = at.node.machine().logs().first(read.log).unwrap_or(read.from);
         read.set_bounds(kept_from, self.limits.read_bytes_max);
+        read.cleaned.get_or_insert(at.marks(read.log).unwrap_or_default().cleaned);
         read.reuse_memory(at.clients.buffers());
         loop {
             let next = read.next();
+            let floor = at.node.machine().logs().floor(read.log, next);
             let mut recent = at.node.cache().starting_at(read.log, next).peekable();
-            if recent.peek().is_some() {
+            if recent.peek().is_some_and(|(_, applied)| applied.slot >= floor) {
                 _ = recent.all(|(_, applied)| read.collect(&applied.layout, applied.batch.value()));
                 return true;
             }
-            let Some(cached) = self.cache.find(at.io.now(), read.log, next) else { break };
-            if !read.collect(&cached.layout, cached.batch.value()) || is_at_tail(at, read) {
+            let (layout, batch) = match self.cache.find(at.io.now(), read.log, next) {
+                Some(cached) if cached.slot >= floor => (&cached.layout, &cached.batch),
+                _ if floor == Slot::NONE => break,
+                _ => match at.node.cache().copy_of(read.log, next, floor) {
+                    Some(copy) => (&copy.layout, &copy.batch),
+                    None => break,
+                },
+            };
+            if !read.collect(layout, batch.value()) || is_at_tail(at, read) {
                 return true;
             }
             assert!(read.next() > next, "the slot that was found has the position");
@@ -369,7 +388,7 @@ impl ReadService {
 
     /// Sends the collected records. Fails if they were trimmed in the meantime, or if the log was
     /// deleted and so has no tail to report.
-    pub(super) fn reply<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
+    pub(super) fn reply<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
         if let Some(error) = at.check_trimmed(read.log, read.from) {
             return at.clients.fail(read.conn, read.request, error);
         }
@@ -378,6 +397,7 @@ impl ReadService {
             return self.fail(at, &read, RequestError::new(ErrorCode::Overloaded, text));
         }
         self.counters.reads += 1;
+        at.marks(read.log).into_iter().for_each(|marks| read.end_with(marks));
         match at.tail(read.log) {
             Some(tail) => at.clients.respond_records(read, tail),
             None => at.clients.fail_no_log(read.conn, read.request, read.log),

@@ -3,11 +3,14 @@
 //! Driven by [`super::reads`]. A read collects records until it reaches one of its limits or the
 //! tail. It may take the first slots from the log's files and the rest from the cache.
 
+mod gaps;
+
 use loggos_base::records::{Codecs, Records};
 use loggos_base::{Instant, LogId, Position, SlotLayout, Span};
 use loggos_io::ConnId;
 use loggos_io::tier::{Arrival, RecordBlock};
 use loggos_protocol::kafka::{READ_FOR_COPY, StoredBatch};
+use loggos_protocol::sparse::{BATCH_POSITIONS_MAX, SparseBlock};
 use loggos_protocol::{
     CompressedBlock, FrameEncoder, GroupId, RECORD_BYTES_MAX, RecordsHead, is_huge_record,
 };
@@ -67,7 +70,11 @@ pub(super) struct RecordRead {
     pub(super) obstacle: Option<Obstacle>,
     /// The timestamps of the collected records; see [`Timestamps`].
     timestamps: Vec<u8>,
+    /// The positions that the reply covers. `skipped` of them are gaps, which the client skips.
     records: u32,
+    skipped: u32,
+    /// How far the log was cleaned when the read began.
+    pub(super) cleaned: Option<Position>,
     records_max: u32,
     bytes_max: usize,
     /// When the read first went to the disk.
@@ -98,6 +105,8 @@ impl RecordRead {
             codecs: Codecs::default(),
             timestamps: Vec::new(),
             records: 0,
+            skipped: 0,
+            cleaned: None,
             records_max: if records_max == 0 { u32::MAX } else { records_max },
             bytes_max,
             on_disk_since: None,
@@ -139,7 +148,7 @@ impl RecordRead {
     /// The range of records before `tail` that the read may still collect.
     pub(super) fn wanted(&self, tail: Position) -> Span {
         let stored = u32::try_from(tail.0.saturating_sub(self.next().0)).unwrap_or(u32::MAX);
-        let records = stored.min(self.records_max - self.records);
+        let records = stored.min(self.records_left());
         Span { log: self.log, first: self.next(), records }
     }
 
@@ -154,7 +163,8 @@ impl RecordRead {
 
     /// Whether a limit has been reached.
     pub(super) fn is_full(&self) -> bool {
-        self.records >= self.records_max
+        self.records_left() == 0
+            || self.records >= BATCH_POSITIONS_MAX
             || self.bytes >= self.bytes_max
             || self.block().len() >= self.reply_bytes_max
             || self.timestamps.len() >= TIMESTAMPS_BYTES_MAX
@@ -219,9 +229,14 @@ impl RecordRead {
             return true;
         }
         let (before, compressed) = (self.records, stored.compressed());
-        let had_room = match compressed.as_ref().and_then(StoredBatch::of) {
-            Some(batch) => self.collect_batch(&stored, &batch),
-            None => {
+        let sparse = compressed.as_ref().and_then(SparseBlock::of);
+        let had_room = match (compressed.as_ref().and_then(StoredBatch::of), sparse) {
+            (Some(batch), _) => self.collect_batch(&stored, &batch),
+            (_, Some(sparse)) if self.codecs.has_gaps() => {
+                self.collect_sparse(&stored, sparse.survivors)
+            }
+            (_, Some(_)) => self.collect_with_placeholders(&stored),
+            (None, None) => {
                 self.collect_whole(&stored, compressed)
                     || self.collect_some(stored.first, &stored.plain())
             }
@@ -242,8 +257,17 @@ impl RecordRead {
         &mut self.frame
     }
 
+    fn records_left(&self) -> u32 {
+        self.records_max - (self.records - self.skipped)
+    }
+
+    /// Whether one more record fits. The first one always does, also after a gap.
+    fn fits_record(&self, bytes: usize) -> bool {
+        self.records == self.skipped || self.fits(1, bytes)
+    }
+
     fn fits(&self, records: u32, bytes: usize) -> bool {
-        records <= self.records_max - self.records
+        records <= self.records_left()
             && self.bytes + bytes <= self.bytes_max
             && self.block().len() + bytes <= self.reply_bytes_max
     }
@@ -289,13 +313,13 @@ impl RecordRead {
             return true;
         }
         // Stop before this batch, because the next read may be able to take it whole.
-        if !self.is_empty() && !self.fits(0, plain_bytes) {
+        if self.records > self.skipped && !self.fits(0, plain_bytes) {
             return false;
         }
         if plain_bytes <= self.reply_bytes_max {
             return self.collect_some(first, &stored.plain());
         }
-        if self.is_empty() {
+        if self.records == self.skipped {
             let batch = LargeBatch { first, timestamp_ms, block: block.to_vec() };
             self.obstacle = Some(Obstacle::LargeBatch(Box::new(batch)));
         }
@@ -308,8 +332,8 @@ impl RecordRead {
         for record in Records::new(block).map_while(Result::ok) {
             if position == self.next() {
                 let size = record.framed().len();
-                let fits = self.is_empty() || self.fits(1, size);
-                if self.records >= self.records_max || !fits {
+                let fits = self.fits_record(size);
+                if self.records_left() == 0 || !fits {
                     return false;
                 }
                 if record.size() > RECORD_BYTES_MAX

@@ -4,6 +4,7 @@
 //! One turn waits for events, handles them, and submits everything that follows from them together.
 //! Client input is decoded in [`input`], and requests are served in [`requests`].
 
+mod compaction;
 mod input;
 mod requests;
 mod spanning_runs;

@@ -3,6 +3,7 @@
 //! `docs/kafka.md` lists them.
 
 use super::fields::{take_bytes, take_varint, take_varlong};
+use crate::envelope::TOMBSTONE_HEADER;
 use crate::{
     HUGE_RECORD_BYTES_MAX, HeaderList, KEY_HEADER, LOST_HEADER, OVERSIZE_HEADER, RECORD_BYTES_MAX,
     RecordParts, push_header,
@@ -12,7 +13,6 @@ use crate::{
 /// name.
 const INVALID_NAME: &str = "\u{fffd}";
 const RESERVED_PREFIX: &str = "loggos-";
-const NULL_VALUE_HEADER: &str = "loggos-null";
 const TIMESTAMP_HEADER: &str = "loggos-timestamp";
 /// Precedes the name of a header whose value is null.
 const NULL_PREFIX: &str = "loggos-null:";
@@ -85,7 +85,7 @@ impl<'a> KafkaRecord<'a> {
             }
         }
         if self.value.is_none() {
-            push_header(scratch, NULL_VALUE_HEADER, &[]);
+            push_header(scratch, TOMBSTONE_HEADER, &[]);
         }
         let client_timestamp_ms = u64::try_from(self.timestamp_ms).ok();
         if client_timestamp_ms.is_none() {
@@ -112,7 +112,7 @@ impl<'a> KafkaRecord<'a> {
             match name {
                 KEY_HEADER if self.key.is_none() => self.key = Some(value),
                 LOST_HEADER if stored.body.is_empty() => return false,
-                NULL_VALUE_HEADER if stored.body.is_empty() => self.value = None,
+                TOMBSTONE_HEADER if stored.body.is_empty() => self.value = None,
                 OVERSIZE_HEADER | TIMESTAMP_HEADER => {}
                 _ => self.headers.push(match name.strip_prefix(NULL_PREFIX) {
                     Some(name) if value.is_empty() => (name, None),

@@ -72,6 +72,8 @@ pub fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         // A leader proposes a relocation only after applying the previous one. A gap therefore
         // needs a value that outlives its leader and is chosen after a full lap by the next leader.
         Mutant::RelocatedBehindGap => Some("-p loggos-state relocation::tests"),
+        // Likewise, it needs copies that outlive their leader and a whole sweep.
+        Mutant::StaleGenerationCopied => Some("-p loggos-state cleaning::tests"),
         // The leadership ends with the epoch. So the later slot must have its quorum first, and a
         // leader of the next epoch must have chosen another value for it meanwhile.
         Mutant::ProposesBehindConfiguration => Some("-p loggos-paxos tests::replication"),
@@ -124,6 +126,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         Mutant::CutForgottenEarly => Some(Focus::LostVotes),
         Mutant::StopWithoutTransfer => Some(Focus::Stops),
         Mutant::ReleaseOfLaterLeases => Some(Focus::Transfers),
+        _ if mutant.family() == 15 => Some(Focus::Changelogs),
         _ if mutant.family() == 14 => Some(Focus::Tiering),
         _ => None,
     }

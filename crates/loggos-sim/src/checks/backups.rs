@@ -10,6 +10,7 @@ use loggos_base::{LogId, Position};
 
 use super::Violation;
 use crate::model::Model;
+use crate::parts::changelog;
 use crate::parts::coverage::{Check, Coverage};
 use crate::parts::history::BackupPoint;
 use crate::parts::record::Record;
@@ -80,8 +81,12 @@ impl Backups {
             if applied_at.get(slot).is_some_and(|at| at < invoked) {
                 return bad(format!("is of slot {slot}, though later ones had been applied"));
             }
-            let mut kept =
-                listed.flat_map(|(log, [first, tail, _])| (first..tail).map(move |at| (log, at)));
+            // The backup's own task has replayed the compacted logs.
+            let plain =
+                listed.zip(logs).filter(|(_, log)| !log.name.starts_with(changelog::PREFIX));
+            let mut kept = plain
+                .map(|(listed, _)| listed)
+                .flat_map(|(log, [first, tail, _])| (first..tail).map(move |at| (log, at)));
             if let Some((log, position)) = kept.find(|record| !held.contains(record)) {
                 return bad(format!("lacks record {position} of log {log}"));
             }

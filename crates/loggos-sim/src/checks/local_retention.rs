@@ -19,7 +19,7 @@ pub(super) fn check(
     now_ms: u64,
 ) -> Result<(), String> {
     let Some(tier) = model.tier() else { return Ok(()) };
-    for log in values.logs() {
+    for log in values.logs().filter(|log| !model.stays_local(*log)) {
         let Some(tiered) = model.tiered(log) else { continue };
         let Some(oldest_ms) = model.timestamp(log, tiered.end) else { continue };
         let own = tier.own_retentions.get(&log);

@@ -49,7 +49,8 @@ impl Replies {
                 | Command::Backdate
                 | Command::EndRestore
                 | Command::Relocate(_)
-                | Command::Tier(_) => continue,
+                | Command::Tier(_)
+                | Command::Cleaning(..) => continue,
                 // These replies are checked in `keys`.
                 Command::ChangeKeys(_) | Command::Tick(..) => continue,
             };

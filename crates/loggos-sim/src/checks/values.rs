@@ -8,7 +8,7 @@
 //! order of their invocation. A command may be a run of several whole appends, which one client has
 //! made in a session, with the command's fence and without `if_tail`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_base::records::{RecordParts, Records};
 use loggos_base::{LogId, Position, SessionId, Slot};
@@ -17,7 +17,9 @@ use loggos_protocol::kafka::StoredBatch;
 
 use super::Violation;
 use crate::model::batch::{Append, Command};
+use crate::model::cleaning::is_removed;
 use crate::model::{Decision, Step, check_layout};
+use crate::parts::changelog;
 use crate::parts::coverage::{Check, Coverage};
 use crate::parts::history::{History, Kind, Outcome};
 use crate::parts::record::{OPAQUE_LOG, Record, ValueId};
@@ -33,8 +35,8 @@ pub(super) struct Values {
     /// Maps each append's first value to its index in the history. Filled as the history grows.
     sent: BTreeMap<ValueId, usize>,
     operations_known: usize,
-    /// The id of [`OPAQUE_LOG`], whose contents `consumer_groups` checks indirectly.
-    opaque_log: Option<LogId>,
+    /// [`OPAQUE_LOG`] and the compacted logs, whose readers check their contents.
+    opaque_logs: BTreeSet<LogId>,
     positions: BTreeMap<ValueId, (LogId, Position)>,
     /// For the records of Kafka batches: the batch's size for its first record, and 0 for the rest.
     batch_bytes: BTreeMap<ValueId, u64>,
@@ -100,15 +102,16 @@ impl Values {
             if let Command::Append(Append { parts: 1.., .. }) = step.command {
                 coverage.hit(Check::SpanningRunChecked);
             }
-            if let (Command::CreateLog { name: OPAQUE_LOG, .. }, Decision::LogCreated { log, .. }) =
+            if let (Command::CreateLog { name, .. }, Decision::LogCreated { log, .. }) =
                 (&step.command, step.decided)
+                && (*name == OPAQUE_LOG || name.starts_with(changelog::PREFIX))
             {
-                self.opaque_log = Some(log);
+                self.opaque_logs.insert(log);
             }
         }
         for step in steps.iter().filter(|step| step.adds) {
             if let Command::Append(append) = &step.command {
-                if self.opaque_log == Some(append.log) {
+                if self.opaque_logs.contains(&append.log) {
                     let records = append.records.iter().map(Record::identify);
                     self.logs.entry(append.log).or_default().extend(records);
                     continue;
@@ -126,7 +129,9 @@ impl Values {
             }
             if let Command::Relocate(copies) = &step.command {
                 let originals = self.log(copies.log)[copies.first.0 as usize..].iter();
-                let mut pairs = originals.zip(&copies.records);
+                // The model checks the gaps.
+                let mut pairs = originals.zip(&copies.records).filter(|(_, to)| !is_removed(&to.1));
+                coverage.add(Check::SweepChecked, copies.is_swept.into());
                 if let Some((sent, _)) = pairs.find(|(sent, to)| Record::identify(&to.1) != **sent)
                 {
                     return Err(bad(format!("the copy of {} is not what was sent", sent.value)));

@@ -30,6 +30,7 @@ use crate::checks::{Checker, Violation};
 use crate::machines::cluster::{Cluster, Phase};
 use crate::machines::lone_node::{LoneNode, ReadRecord};
 use crate::machines::node::{SimNode, new_pool, open_unaudited};
+use crate::parts::changelog;
 use crate::parts::coverage::Check;
 use crate::parts::fault_class::Fault;
 use crate::parts::time::Time;
@@ -229,11 +230,16 @@ impl Survivor {
         let read = read.ok().filter(|records| !records.is_empty());
         let read = read.ok_or_else(|| format!("record {from} of log {log} cannot be read"))?;
         let missing = self.missing();
+        // This client gets the same placeholders for gaps.
+        let horizon =
+            self.lone.node().machine().logs().cleanings().get(log).map_or(0, |of| of.horizon.0);
+        let may_be_removed =
+            |at| at < horizon && (changelog::change(at).1 || changelog::is_replaced(at, horizon));
         for (position, found) in (from.0..self.tails[&log].0).zip(read) {
             let is_lost = missing.iter().any(|(of, gap)| *of == log && gap.contains(&position));
             let chosen = checker.record(log, Position(position));
             let is_right = match found {
-                ReadRecord { is_lost: true, .. } => is_lost,
+                ReadRecord { is_lost: true, .. } => is_lost || may_be_removed(position),
                 ReadRecord { content, timestamp_ms, .. } => {
                     !is_lost && content.map(|content| (content, timestamp_ms)) == chosen
                 }

@@ -8,6 +8,7 @@
 mod backups;
 mod batches;
 mod brokers;
+mod changelogs;
 mod consumer_groups;
 mod keys;
 mod many_logs;
@@ -70,6 +71,7 @@ struct ClientSetup {
     takes_backups: bool,
     /// Whether the client also restores a log. Disabled if the limit on logs is low.
     restores: bool,
+    has_changelog: bool,
     /// Whether the client also runs an idempotent producer. Ignored if its log is fenced.
     produces: bool,
     /// The maximum size of the records in one Kafka batch.
@@ -189,6 +191,9 @@ impl LibraryClients {
                 if setup.takes_backups {
                     tokio::spawn(backups::run(client.clone(), setup.clone(), reports.clone()));
                 }
+                if setup.has_changelog {
+                    tokio::spawn(changelogs::run(client.clone(), setup.clone(), reports.clone()));
+                }
                 if setup.restores {
                     tokio::spawn(restores::run(client.clone(), setup.clone(), reports.clone()));
                 }
@@ -248,6 +253,7 @@ impl LibraryClients {
                 }
                 Report::Keys(call) => history.key_calls.push(*call),
                 Report::Backup(point) => history.backups.push(point),
+                Report::Replayed => coverage.hit(Check::ChangelogReplayed),
                 Report::Restored => coverage.hit(Check::RestoreChecked),
                 Report::Trimmed { log, first } => history.told_trims.push((log, first)),
                 Report::Complaint(text) => {
@@ -326,6 +332,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
             && Rng::new(seed.rotate_left(7)).below(2) == 0,
         produces: Rng::new(Stream::Library.seed(plan.seed, 13)).below(3) > 0,
         batch_bytes_max: plan.log.batch_bytes_max(),
+        has_changelog: plan.environment.has_changelogs,
         began: None,
         burst_logs: (1..=workload.logs)
             .map(|log| log_name(log, group, plan.groups as u16))

@@ -18,6 +18,7 @@ pub(super) const PART: u8 = 0x81;
 const MAGIC: &[u8] = b"LGB1";
 /// Takes the place of a retention in a command that changes the tier.
 const TIER_MARKER: &[u8] = &[0xff; 24];
+const CLEANING_MARKER: &[u8] = &[0xfe; 24];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command<'a> {
@@ -62,6 +63,15 @@ pub(crate) enum Command<'a> {
     /// A tick of the key lease clock: the number of earlier ticks, and the elapsed milliseconds.
     Tick(u64, u64),
     Tier(TierCommand<'a>),
+    Cleaning(LogId, CleaningCommand),
+}
+
+/// A command of compaction by key. The plain numbers are generations.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum CleaningCommand {
+    Set(Option<Vec<u64>>),
+    Begin(u64, Position),
+    Cancel(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,6 +103,8 @@ pub(crate) struct Relocate<'a> {
     pub rest_from: Slot,
     /// The copied records, each with its timestamp.
     pub records: Vec<(u64, RecordParts<'a>)>,
+    pub generation: u64,
+    pub is_swept: bool,
 }
 
 impl Command<'_> {
@@ -145,6 +157,10 @@ impl<'a> Bytes<'a> {
         let size = self.0.iter().take_while(|byte| **byte >= 0x80).count() + 1;
         let bytes = self.take(size)?.iter().rev();
         Ok(bytes.fold(0, |number, byte| number << 7 | u64::from(byte & 0x7f)))
+    }
+
+    pub(super) fn varints(&mut self, count: u64) -> Result<Vec<u64>, String> {
+        (0..count).map(|_| self.varint()).collect()
     }
 
     /// Bytes that follow their size, which is a varint.
@@ -244,7 +260,7 @@ pub(super) fn read_record<'a>(block: &mut Bytes<'a>) -> Result<RecordParts<'a>, 
 /// records and u64 ms each), and the records.
 fn read_relocate<'a>(log: LogId, block: &mut Bytes<'a>) -> Result<Relocate<'a>, String> {
     let (first, rest_from) = (Position(block.number(8)?), Slot(block.number(8)?));
-    let size = block.number(4)? as usize;
+    let (size, generation, is_swept) = read_relocate_head(block)?;
     let (mut timestamps, mut records) = (Bytes(block.take(size)?), Vec::new());
     while !timestamps.0.is_empty() {
         let (count, timestamp_ms) = (timestamps.number(4)?, timestamps.number(8)?);
@@ -252,7 +268,40 @@ fn read_relocate<'a>(log: LogId, block: &mut Bytes<'a>) -> Result<Relocate<'a>, 
             records.push((timestamp_ms, read_record(block)?));
         }
     }
-    Ok(Relocate { log, first, rest_from, records })
+    Ok(Relocate { log, first, rest_from, records, generation, is_swept })
+}
+
+/// Reads the size of the timestamps. If its bit 31 is set, varints follow: the generation, a flag
+/// for a sweep, and with that flag an offset and a list of pairs.
+pub(super) fn read_relocate_head(block: &mut Bytes<'_>) -> Result<(usize, u64, bool), String> {
+    let size = block.number(4)? as usize;
+    let (generation, is_swept) =
+        if size >> 31 == 1 { (block.varint()?, block.varint()? == 1) } else { (0, false) };
+    if is_swept {
+        let pairs = block.varints(2)?[1];
+        block.varints(2 * pairs)?;
+    }
+    Ok((size % (1 << 31), generation, is_swept))
+}
+
+/// A flag, and if it is set, two times, an optional time and a percentage.
+pub(super) fn read_compaction(bytes: &mut Bytes<'_>) -> Result<Option<Vec<u64>>, String> {
+    if bytes.varint()? == 0 {
+        return Ok(None);
+    }
+    let mut settings = bytes.varints(3)?;
+    settings.extend(bytes.varints(1 + settings[2])?);
+    Ok(Some(settings))
+}
+
+fn read_cleaning_command(block: &mut Bytes<'_>) -> Result<CleaningCommand, String> {
+    block.take(CLEANING_MARKER.len())?;
+    Ok(match block.varint()? {
+        0 => CleaningCommand::Set(read_compaction(block)?),
+        1 => CleaningCommand::Begin(block.varint()?, Position(block.varints(4)?[0])),
+        2 => CleaningCommand::Cancel(block.varint()?),
+        other => return Err(format!("change {other} of a compaction")),
+    })
 }
 
 /// The age and the size, each as a flag and then, if that is set, a varint.
@@ -350,6 +399,9 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
         }
         8 if size > TIER_MARKER.len() && block.0.starts_with(TIER_MARKER) => {
             Command::Tier(read_tier_command(log, &mut block)?)
+        }
+        8 if size > CLEANING_MARKER.len() => {
+            Command::Cleaning(log, read_cleaning_command(&mut block)?)
         }
         8 => Command::SetRetention { log, retention: read_retention(&mut block)? },
         7 => Command::Trim { log, fence, before: Position(block.number(8)?) },

@@ -3,8 +3,12 @@
 
 use loggos_base::records::CompressedBlock;
 use loggos_protocol::kafka::StoredBatch;
+use loggos_protocol::push_lost_record;
+use loggos_protocol::sparse::SparseBlock;
 
-use super::batch::{Bytes, PART, read_guard, read_part, read_part_count, read_producer};
+use super::batch::{
+    Bytes, PART, read_guard, read_part, read_part_count, read_producer, read_relocate_head,
+};
 
 const APPEND: u8 = 1;
 const RELOCATE: u8 = 9;
@@ -38,7 +42,10 @@ pub(crate) fn decompress(
                 read_producer(&mut records)?;
                 size - records.0.len()
             }
-            RELOCATE => 20 + Bytes(block.0.get(16..).unwrap_or_default()).number(4)? as usize,
+            RELOCATE => {
+                let mut rest = Bytes(block.0.get(16..).unwrap_or_default());
+                read_relocate_head(&mut rest)?.0 + size - rest.0.len()
+            }
             _ => size,
         };
         plain.extend_from_slice(block.take(records_at)?);
@@ -53,7 +60,8 @@ pub(crate) fn decompress(
     Ok(has_changed.then_some(plain))
 }
 
-/// Appends the records of `block` to `plain`. Returns whether any were compressed.
+/// Appends the records of `block` to `plain`, with a placeholder at each position of a gap. Returns
+/// whether any were compressed.
 pub(super) fn decompress_records(
     mut block: Bytes<'_>,
     plain: &mut Vec<u8>,
@@ -62,7 +70,17 @@ pub(super) fn decompress_records(
     while !block.0.is_empty() {
         let length = Bytes(block.0).number(4)?;
         let piece = block.take(4 + (length & 0x3fff_ffff) as usize)?;
-        if length >> 30 == 1 {
+        if let Some(sparse) = SparseBlock::parse(piece) {
+            let survivors = sparse.decode().ok_or("a block with gaps is malformed")?;
+            let mut survivors = survivors.iter().peekable();
+            for offset in 0..sparse.positions {
+                match survivors.next_if(|(at, _)| *at == offset) {
+                    Some((_, record)) => plain.extend_from_slice(record),
+                    None => push_lost_record(plain),
+                }
+            }
+            has_compressed = true;
+        } else if length >> 30 == 1 {
             let result = CompressedBlock::parse(piece).and_then(|of| of.decompress(plain));
             result.map_err(|error| error.to_string())?;
             has_compressed = true;

@@ -56,6 +56,11 @@ impl Copies {
         Ok(counts)
     }
 
+    /// A sweep begins again at the first record, wherever the previous relocation has ended.
+    pub(super) fn restart(&mut self) {
+        self.last_end = Position(0);
+    }
+
     pub(super) fn was_relocated(&self, position: Position) -> bool {
         position < self.end_max
     }

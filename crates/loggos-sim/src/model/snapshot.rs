@@ -15,7 +15,7 @@ use std::ops::Range;
 use loggos_base::{Configuration, FenceToken, LogId, Position, Sequence, SessionId, Slot};
 use loggos_node::wire::ErrorCode;
 
-use super::batch::{Bytes, read_retention};
+use super::batch::{Bytes, read_compaction, read_retention};
 use super::tier::Tier;
 use super::{Decision, Log, Session, digest, digest_log, digest_session, refused};
 
@@ -49,7 +49,7 @@ pub(super) struct FoundLog {
 pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     let bytes = &mut Bytes(state);
     let version = match (bytes.take(4)?, bytes.number(2)?) {
-        (b"LgM1", version @ (4 | 6..=11)) => version,
+        (b"LgM1", version @ (4 | 6..=12)) => version,
         _ => return Err("it does not start as a state does".to_owned()),
     };
     let size = bytes.number(2)?;
@@ -122,7 +122,7 @@ fn read_log(bytes: &mut Bytes<'_>) -> Result<FoundLog, String> {
     let first = Position(bytes.number(8)?);
     let mut slots = Vec::new();
     let count = bytes.number(1)?;
-    for _ in 0..count % 64 {
+    for _ in 0..count % 32 {
         slots.push((Slot(bytes.number(8)?), Position(bytes.number(8)?)));
         bytes.take(16)?;
     }
@@ -139,11 +139,24 @@ fn read_log(bytes: &mut Bytes<'_>) -> Result<FoundLog, String> {
             runs.push((part[0]..part[1], Slot(bytes.number(8)?)));
         }
     }
-    let size = bytes.number(2)? as usize;
+    // Each interrupted lap takes the front of the last lap's part.
+    for _ in 0..if count & 32 != 0 { bytes.number(1)? } else { 0 } {
+        let (end, slot) = (Position(bytes.number(8)?), Slot(bytes.number(8)?));
+        let start = std::mem::replace(&mut runs[1].0.start, end);
+        runs.push((start..end, slot));
+    }
+    let (mut size, mut generation) = (bytes.number(2)? as usize, 0);
+    if size >> 15 == 1 {
+        read_compaction(bytes)?;
+        // The last of these says whether the four numbers of a running sweep follow.
+        let numbers = bytes.varints(8)?;
+        bytes.varints(4 * numbers[7] + 3)?;
+        (size, generation) = (size % (1 << 15), numbers[0]);
+    }
     let name = String::from_utf8_lossy(bytes.take(size)?).into_owned();
     Ok(FoundLog {
         id,
-        log: Log { name, record_bytes_max, retention, first, first_local, tail, fence },
+        log: Log { name, record_bytes_max, retention, first, first_local, tail, fence, generation },
         slots,
         runs,
     })

@@ -286,6 +286,8 @@ named! {
         TierAtRest = "tier found caught up and without orphans",
         HeadChecked = "upload found restorable from the store alone",
         RestoreChecked = "restored records checked with their old timestamps",
+        SweepChecked = "copies of a sweep checked for their gaps",
+        ChangelogReplayed = "scan of a compacted log replayed",
         TakeoverDrilled = "lagging survivor found to take its tier over",
         MovedCopyDrilled = "copy at a new address found to leave the tier alone",
         MoveDrilled = "tier found intact after a move to a copy of its store",

@@ -90,6 +90,8 @@ const REPLACEMENT_ONE_IN: u64 = 16;
 const CONSUMER_GROUPS_ONE_IN: u64 = 20;
 /// A remaining plan has paused gateways with a chance of one in this number.
 const PAUSED_GATEWAYS_ONE_IN: u64 = 25;
+/// A remaining plan has compacted logs with a chance of one in this number.
+const CHANGELOGS_ONE_IN: u64 = 10;
 
 const MANY_LOGS: usize = 40;
 /// With light traffic, the longest pause between appends, in resend timeouts.
@@ -117,6 +119,8 @@ pub struct Environment {
     pub replaces_founders: bool,
     /// The library clients also run a consumer group and its coordinators.
     pub has_consumer_group: bool,
+    /// Whether each library client writes a compacted log.
+    pub has_changelogs: bool,
 }
 
 /// The limits of each node: the defaults, or some of them tiny. Those of the core are in
@@ -141,6 +145,7 @@ impl Default for Environment {
                 spanning_feature_level: 0,
                 backdating_feature_level: 0,
                 batches_feature_level: 0,
+                compaction_feature_level: 0,
                 ..ServerLimits::default()
             },
             // A state of some KiB is sent in many chunks, any of which may be lost.
@@ -158,6 +163,7 @@ impl Default for Environment {
             corruptible_min: 0,
             replaces_founders: false,
             has_consumer_group: false,
+            has_changelogs: false,
         }
     }
 }
@@ -228,7 +234,9 @@ pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
     let replaces = (members.below(REPLACEMENT_ONE_IN) == 0).then_some(Focus::Replacement);
     let consumes = (members.below(CONSUMER_GROUPS_ONE_IN) == 0).then_some(Focus::ConsumerGroups);
     let pauses = (members.below(PAUSED_GATEWAYS_ONE_IN) == 0).then_some(Focus::PausedGateways);
-    let given = limits.focus.or(changes).or(replaces).or(consumes).or(pauses);
+    let cleans = (Stream::Members.seed(plan.seed, 1).is_multiple_of(CHANGELOGS_ONE_IN))
+        .then_some(Focus::Changelogs);
+    let given = limits.focus.or(changes).or(replaces).or(consumes).or(pauses).or(cleans);
     if rng.below(2) > 0 && given.is_none() {
         return add_classes(plan, draw_classes(rng), limits);
     }

@@ -29,6 +29,7 @@ named! {
         Replacement = "replacement",
         ConsumerGroups = "consumer-groups",
         PausedGateways = "paused-gateways",
+        Changelogs = "changelogs",
         // Never drawn, because a plan with any focus may have a tier.
         Tiering = "tiering",
         WrongDisks = "wrong-disks",
@@ -60,7 +61,7 @@ impl Focus {
         use Focus::*;
         let twice = [Transfers, ReadErrors];
         let thrice = [RuinedDisks, LyingDisks, Recoveries, Stops, WrongDisks, Scans];
-        pick(rng, &[&Focus::ALL[5..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
+        pick(rng, &[&Focus::ALL[6..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
     }
 
     /// Draws one of the focuses with the rarest events, or none.
@@ -81,6 +82,7 @@ impl Focus {
             Focus::Replacement => &[MembersChanged, LogTrimmed],
             Focus::ConsumerGroups => &[Kill, PowerCutAll, Pause, PartitionIsolate, ConnectionReset],
             Focus::PausedGateways => &[GatewayPaused, Kill, Pause, PartitionIsolate],
+            Focus::Changelogs => &[Kill, LogTrimmed],
             Focus::Tiering => &[TieringStruck, LogTrimmed, LogsManaged, Kill, PartitionIsolate],
             Focus::OldCopies => &[DiskOldCopy],
             Focus::LostVotes => &[PowerCutAllBitRot],
@@ -114,7 +116,7 @@ impl Focus {
         classes.iter().copied().fold(FaultSet::NONE, FaultSet::with)
     }
 
-    /// Draws additional fault classes to accompany membership changes.
+    /// Draws additional fault classes to accompany membership changes or compaction by key.
     pub(super) fn draw_further(self, rng: &mut Rng) -> FaultSet {
         use Fault::*;
         let of_network =
@@ -123,8 +125,12 @@ impl Focus {
         let aimed =
             [Succession, LeftBehind, AwayForLong, AwayForLong, SnapshotStruck, CrashInStart];
         let all = of_network.into_iter().chain(of_hosts).chain(aimed).chain([DamageSealed]);
-        all.filter(|_| self == Focus::Members && rng.below(3) == 0)
-            .fold(FaultSet::NONE, FaultSet::with)
+        all.filter(|_| match self {
+            Focus::Members => rng.below(3) == 0,
+            Focus::Changelogs => rng.below(6) == 0,
+            _ => false,
+        })
+        .fold(FaultSet::NONE, FaultSet::with)
     }
 
     /// Adjusts the plan so that the focus's faults have an effect.
@@ -148,6 +154,14 @@ impl Focus {
                 shape_gateways(plan, limits);
                 // The order of each client's records is checked only in plans with sessions.
                 plan.workload.session_timeout.get_or_insert(SAFETY);
+            }
+            Focus::Changelogs => {
+                shape_compaction(plan);
+                shape_gateways(plan, limits);
+                plan.library_clients = plan.library_clients.min(2);
+                plan.log.compaction_round_bytes = pick(rng, &[KIB, 16 * KIB]);
+                plan.environment.limits.node.cleaner_keys_max = pick(rng, &[5, 20, 1000]);
+                plan.environment.has_changelogs = true;
             }
             Focus::Tiering => shape_tiering(plan, rng),
             Focus::OldCopies => plan.nodes = 5,

@@ -18,7 +18,7 @@ pub(super) const ENCODED_SIZE: usize = 24;
 
 /// A position in a log, with the byte offset and the timestamp at that position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Boundary {
+pub(crate) struct Boundary {
     pub position: Position,
     /// The cumulative bytes before this position, comparable with [`IndexPoint::bytes`].
     pub bytes: u64,
@@ -51,7 +51,7 @@ impl Boundary {
 
     /// Clamps the byte count between the neighbouring index points, so that estimation errors do
     /// not persist.
-    pub(super) fn within(self, points: &[IndexPoint], end: Boundary) -> Boundary {
+    pub(crate) fn within(self, points: &[IndexPoint], end: Boundary) -> Boundary {
         let [before, after] = Boundary::around(self.position, points, end);
         Boundary { bytes: self.bytes.clamp(before.bytes, after.bytes), ..self }
     }

@@ -1,11 +1,13 @@
-//! Reads one log for a copy, and notices when a trim or a deletion overtakes it.
+//! Reads one log for a copy, and notices when a trim, a deletion or a sweep overtakes it.
 
 use std::collections::VecDeque;
 
 use loggos_protocol::kafka::READ_FOR_COPY;
+use loggos_protocol::sparse::{BLOCK_POSITIONS_MAX, gap};
 use loggos_protocol::{APPEND_RECORDS_MAX, push_record_parts};
 
 use super::{CopyError, Run};
+use crate::reading::gaps::ScanCheck;
 use crate::reading::stored::Part;
 use crate::{
     AsRecord, Client, ClientError, ErrorCode, LogId, LogStatus, Position, ReadOptions, Record,
@@ -21,13 +23,30 @@ pub(super) struct LogReader {
     runs: VecDeque<Run>,
     /// Some of the listed records were gone before they were read.
     pub is_overtaken: bool,
+    pub scan: ScanCheck,
+    /// Tombstones were removed before they were read, so the log's earlier copies are useless.
+    pub must_restart: bool,
 }
 
 impl LogReader {
     /// A reader of the records from `next` on, which fetches up to `bytes_max` at a time.
-    pub(super) fn new(client: &Client, log: LogStatus, next: u64, bytes_max: usize) -> LogReader {
+    pub(super) fn new(
+        client: &Client,
+        log: LogStatus,
+        (next, scan): (u64, ScanCheck),
+        bytes_max: usize,
+    ) -> LogReader {
         let (client, next) = (client.of_log(LogId(log.log)), next.max(log.first));
-        LogReader { client, log, next, bytes_max, runs: VecDeque::new(), is_overtaken: false }
+        LogReader {
+            client,
+            log,
+            next,
+            bytes_max,
+            runs: VecDeque::new(),
+            is_overtaken: false,
+            scan,
+            must_restart: false,
+        }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -53,10 +72,15 @@ impl LogReader {
             Ok(read) if read.parts.is_empty() => {
                 return Err(CopyError::MissingRecord(self.log.name.clone(), self.next));
             }
+            Ok(read) if !self.scan.admits(read.first, read.marks) => {
+                (self.next, self.is_overtaken, self.must_restart) = (self.log.tail, true, true);
+            }
             Ok(read) => {
                 let runs = read.parts.iter().flat_map(|part| runs_of(self.log.log, part));
                 for mut run in runs.take_while(|run| run.first < self.log.tail) {
                     run.truncate(self.log.tail);
+                    // The records that replace those of the gap may be beyond the listed tail.
+                    self.is_overtaken |= read.marks.horizon.0 > self.log.tail && run.is_gap();
                     (self.next, bytes) = (run.end(), bytes + size_of::<Run>() + run.block.len());
                     self.runs.push_back(run);
                 }
@@ -87,15 +111,29 @@ fn runs_of(log: u32, part: &Part) -> Vec<Run> {
             records: part.batch().block.records,
             block: part.block.clone(),
         }],
-        Part::Records(records) => {
-            let records = Vec::from_iter(records.iter());
-            let arrivals = records.chunk_by(|a, b| a.timestamp_ms == b.timestamp_ms);
-            arrivals
-                .flat_map(|records| records.chunks(APPEND_RECORDS_MAX))
-                .map(|records| run_of(log, records))
-                .collect()
+        Part::Records(batch) => {
+            let (records, mut runs, mut next) =
+                (Vec::from_iter(batch.iter()), Vec::new(), batch.first().0);
+            let arrivals = records.chunk_by(|a, b| {
+                (a.timestamp_ms, a.position.plus(1)) == (b.timestamp_ms, b.position)
+            });
+            for records in arrivals.flat_map(|records| records.chunks(APPEND_RECORDS_MAX)) {
+                let run = run_of(log, records);
+                runs.extend(gap_runs(log, next, run.first, run.timestamp_ms));
+                next = run.end();
+                runs.push(run);
+            }
+            runs.extend(gap_runs(log, next, batch.next().0, batch.arrivals_ms().1));
+            runs
         }
     }
+}
+
+fn gap_runs(log: u32, start: u64, end: u64, timestamp_ms: u64) -> impl Iterator<Item = Run> {
+    (start..end).step_by(BLOCK_POSITIONS_MAX as usize).map(move |first| {
+        let records = (end - first).min(BLOCK_POSITIONS_MAX.into()) as u32;
+        Run { timestamp_ms, log, first, records, block: gap(records).into() }
+    })
 }
 
 fn run_of(log: u32, records: &[Record]) -> Run {

@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
 use loggos_protocol::kafka::StoredBatch;
+use loggos_protocol::sparse::{gap, is_gap};
 use loggos_protocol::{Records, check_record_block, is_huge_record};
 
 use crate::network::connection::is_indivisible;
@@ -59,6 +60,7 @@ impl Run {
             None => {
                 check_record_block(block, records).is_ok()
                     || (records == 1 && is_huge_record(block))
+                    || is_gap(block, records)
             }
         };
         is_valid.then(|| Run { timestamp_ms, log, first, records, block: bytes.split_to(size) })
@@ -67,6 +69,11 @@ impl Run {
     /// Whether it is a Kafka batch or a huge record, which earlier versions cannot restore.
     pub fn is_indivisible(&self) -> bool {
         is_indivisible(&self.block)
+    }
+
+    /// Whether the run stands for records that compaction has removed.
+    pub fn is_gap(&self) -> bool {
+        is_gap(&self.block, self.records)
     }
 
     /// Drops the records from `end` on.
@@ -88,6 +95,7 @@ impl Run {
         self.block = match StoredBatch::parse(&self.block) {
             _ if kept == (0..self.records) => return,
             _ if kept.is_empty() => Bytes::new(),
+            _ if self.is_gap() => gap(kept.end - kept.start).into(),
             Some(batch) => {
                 let mut block = Vec::new();
                 batch.push_slice(kept.clone(), &mut block);

@@ -21,6 +21,11 @@ pub const REMOTE_COPY_DISABLE: Setting = setting("remote.log.copy.disable", Bool
 pub const REMOTE_STORAGE: Setting = setting("remote.storage.enable", Boolean, "false");
 pub const CLEANUP_POLICY: Setting =
     setting("cleanup.policy", Choices(&["compact", "delete"]), "delete");
+pub const DELETE_RETENTION_MS: Setting = setting("delete.retention.ms", Long(0), "86400000");
+pub const COMPACTION_LAG_MAX_MS: Setting = setting("max.compaction.lag.ms", Long(1), NEVER);
+pub const DIRTY_RATIO: Setting = setting("min.cleanable.dirty.ratio", Ratio, "0.5");
+pub const COMPACTION_LAG_MIN_MS: Setting = setting("min.compaction.lag.ms", Long(0), "0");
+pub const SEGMENT_MS: Setting = setting("segment.ms", Long(1), "604800000");
 pub const MAX_MESSAGE_BYTES: Setting = setting("max.message.bytes", Int(0), "1048588");
 pub const RETENTION_BYTES: Setting = setting("retention.bytes", Long(i64::MIN), "-1");
 pub const RETENTION_MS: Setting = setting("retention.ms", Long(-1), "-1");
@@ -52,25 +57,25 @@ pub const OF_TOPICS: &[Setting] = &[
     ZSTD_LEVEL,
     COMPRESSION_TYPE,
     GZIP_LEVEL,
+    SEGMENT_MS,
+    COMPACTION_LAG_MIN_MS,
+    DIRTY_RATIO,
+    COMPACTION_LAG_MAX_MS,
+    DELETE_RETENTION_MS,
     setting("compression.lz4.level", Int(1), "9"),
-    setting("delete.retention.ms", Long(0), "86400000"),
     setting("file.delete.delay.ms", Long(0), "60000"),
     setting("flush.messages", Long(1), "1"),
     setting("flush.ms", Long(0), "0"),
     setting("follower.replication.throttled.replicas", List, ""),
     setting("index.interval.bytes", Int(0), "4096"),
     setting("leader.replication.throttled.replicas", List, ""),
-    setting("max.compaction.lag.ms", Long(1), NEVER),
     setting("message.downconversion.enable", Boolean, "false"),
     setting("message.format.version", Kind::Text, "3.0-IV1"),
-    setting("min.cleanable.dirty.ratio", Ratio, "0.5"),
-    setting("min.compaction.lag.ms", Long(0), "0"),
     setting("preallocate", Boolean, "false"),
     setting("remote.log.delete.on.disable", Kind::False, "false"),
     setting("segment.bytes", Int(14), "1073741824"),
     setting("segment.index.bytes", Int(4), "10485760"),
     setting("segment.jitter.ms", Long(0), "0"),
-    setting("segment.ms", Long(1), "604800000"),
     setting("unclean.leader.election.enable", Boolean, "false"),
 ];
 

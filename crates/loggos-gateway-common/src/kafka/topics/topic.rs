@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use loggos_client::compaction::CompactionSettings;
 use loggos_client::{Client, LogId, Retention};
 use loggos_protocol::tier::LocalRetention;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -48,6 +49,13 @@ pub struct Topic {
     /// setting, and the reconciler must update or clear it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub manages_local: bool,
+    /// Whether the policy `compact` may remove records. Earlier versions accepted it and removed
+    /// nothing, so their compacted topics wait for `loggos cluster upgrade --finalize`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_clean: bool,
+    /// The compaction that has been applied to the topic's logs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied_compaction: Option<CompactionSettings>,
     /// Manual replica assignments by partition. They affect only the order in which replicas are
     /// reported.
     pub assignments: BTreeMap<i32, Vec<i32>>,
@@ -152,6 +160,29 @@ impl Topic {
     /// Whether the cleanup policy includes `compact`.
     pub fn is_compacted(&self) -> bool {
         self.setting(&settings::CLEANUP_POLICY).contains("compact")
+    }
+
+    /// Returns the compaction for each partition's log.
+    pub fn compaction(&self) -> Option<CompactionSettings> {
+        let mut wanted =
+            (self.may_clean && self.is_compacted()).then(CompactionSettings::default)?;
+        let ms = |setting| self.setting(setting).parse().unwrap_or(u64::MAX);
+        let lag_ms_max = ms(&settings::COMPACTION_LAG_MAX_MS);
+        // Kafka never cleans its active segment, so consumers that keep up see every record.
+        let active_ms = wanted.lag_ms_min.min(ms(&settings::SEGMENT_MS)).min(lag_ms_max);
+        wanted.lag_ms_min = active_ms.max(ms(&settings::COMPACTION_LAG_MIN_MS));
+        wanted.lag_ms_max =
+            (lag_ms_max < i64::MAX as u64).then_some(lag_ms_max.max(wanted.lag_ms_min));
+        wanted.tombstone_retention_ms = ms(&settings::DELETE_RETENTION_MS);
+        let ratio: f64 = self.setting(&settings::DIRTY_RATIO).parse().ok()?;
+        wanted.uncleaned_percent = (ratio * 100.0) as u8;
+        Some(wanted)
+    }
+
+    /// Whether both entries require the same settings of the topic's logs.
+    pub fn has_log_settings_of(&self, other: &Topic) -> bool {
+        let of = |topic: &Topic| (topic.retention(), topic.local_retention(), topic.compaction());
+        of(self) == of(other)
     }
 
     /// Whether the cleanup policy permits dropping the oldest records.

@@ -151,9 +151,9 @@ impl<'a> Search<'a> {
             None if self.is_long(stretch) => {
                 while low < high {
                     let middle = low.midpoint(high);
-                    match self.scan(middle..middle + 1, time_ms, Goal::First).await? {
-                        Some(_) => high = middle,
-                        None => low = middle + 1,
+                    match self.scan(middle..high, i64::MIN, Goal::First).await? {
+                        Some(found) if found.timestamp_ms < time_ms => low = found.offset + 1,
+                        _ => high = middle,
                     }
                 }
                 start = start.max(high.saturating_sub(self.window));
@@ -181,9 +181,8 @@ impl<'a> Search<'a> {
     ) -> Result<Option<Found>, ClientError> {
         let mut best = None;
         while !range.is_empty() {
-            let read = self
-                .read(range.start, if range.end - range.start == 1 { 1 } else { READ_BYTES })
-                .await?;
+            let needs_one = range.end - range.start == 1 || least_ms == i64::MIN;
+            let read = self.read(range.start, if needs_one { 1 } else { READ_BYTES }).await?;
             for part in &read.parts {
                 for found in candidates(part, least_ms).take_while(|found| found.offset < range.end)
                 {
@@ -243,7 +242,7 @@ fn candidates(part: &Part, least_ms: i64) -> Box<dyn Iterator<Item = Found> + '_
         Part::Records(records) => {
             let timestamps =
                 records.parts().map(|(parts, arrival_ms)| timestamp_of(&parts, arrival_ms));
-            Box::new((records.first().0..).zip(timestamps).map(found))
+            Box::new(records.positions().map(|position| position.0).zip(timestamps).map(found))
         }
     }
 }

@@ -102,6 +102,20 @@ impl SlotCache {
         self.slots.get(usize::try_from(index).ok()?)
     }
 
+    /// The newest slot from `floor` on with a relocated copy of this record. The log cannot serve
+    /// such a slot until it is durable here.
+    pub(crate) fn copy_of(
+        &self,
+        log: LogId,
+        position: Position,
+        floor: Slot,
+    ) -> Option<&AppliedSlot> {
+        let recent = self.slots.iter().rev().take_while(|applied| applied.slot >= floor);
+        let mut copies = recent.filter(|applied| applied.layout.is_relocated());
+        copies
+            .find(|applied| applied.layout.span(log).is_some_and(|span| span.holds(log, position)))
+    }
+
     /// The slots with records of `log`, from the one that holds the record at `position` on, each
     /// with the position of its first record in that log. Empty if that record is not cached.
     pub(crate) fn starting_at(

@@ -294,7 +294,8 @@ impl Node {
     ) -> Result<(), Rejection> {
         self.upkeep.request();
         let read = self.log_reader.begin_client_read(handle);
-        self.log.read_records(io, read, wanted).map_err(|error| {
+        let floor = self.machine().logs().floor(wanted.log, wanted.first);
+        self.log.read_records_since(io, read, wanted, floor).map_err(|error| {
             self.log_reader.abort(read);
             Rejection::NotStored(error.to_string())
         })

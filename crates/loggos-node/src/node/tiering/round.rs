@@ -8,6 +8,7 @@
 use loggos_base::records::CompressedBlock;
 use loggos_base::{IdMap, LogId, Position, Slot, SlotLayout};
 use loggos_io::tier::{Arrival, RecordBlock};
+use loggos_protocol::sparse::SparseBlock;
 use loggos_state::{BatchView, Eviction, StateMachine, StoredRecords, visit_all_records};
 
 use super::TieringOptions;
@@ -200,6 +201,8 @@ impl Round {
         let is_due = self.cursor <= through_slot
             || timestamp_ms < before_ms
             || log.eviction.bytes < excess_bytes;
+        // The log may have been cleaned since the survey, and objects cannot hold gaps.
+        let is_due = is_due && SparseBlock::parse(stored.block).is_none();
         (log.eviction.rest_from, log.eviction.rest_ms) = (self.cursor, timestamp_ms);
         if is_due {
             self.bytes += log.push(stored);

@@ -95,6 +95,7 @@ impl Survey {
     fn due(&self, log: LogId, placed: TierSplit, at: &TieringContext<'_>) -> Option<DueLog> {
         let logs = at.machine.logs();
         let (local, horizon) = match at.tier.own_retention(log) {
+            _ if logs.stays_local(log) => return None,
             Some(own) => (own, Slot::NONE),
             None if is_catalog(logs.name(log)?) => return None,
             None => (LocalRetention { bytes: None, ..at.tier.settings().local }, self.horizon),

@@ -20,10 +20,14 @@
 //! goes past that slot, and puts a marked record without a body at each lost position. Slots that
 //! no member has fetched after a snapshot are abandoned together ([`Gaps`]).
 //!
+//! Compaction by key ([`cleaner`]) uses the same rounds. Its jobs alternate with the passes.
+//!
 //! Guarantee: one read or one proposal is under way at a time, at [`BYTES_PER_S`] unless the log
 //! nears twice its records' size. Except for a new leader's first two passes, a pass copies each
 //! record once, after at least a sixteenth of the retained bytes was appended or trimmed.
 
+mod cleaner;
+mod copies;
 mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +35,8 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
+pub(crate) use self::cleaner::Clocks;
+use self::cleaner::{Cleaner, JobStep};
 use crate::node::catch_up::gaps::Gaps;
 use crate::node::catch_up::log_reader::LogReader;
 use crate::node::limits::CompactionCounters;
@@ -45,6 +51,9 @@ use round::{Horizons, MovingLog, Round, ScanStep, first_unscanned};
 
 /// The rate limit for reads plus proposals. It is lifted when space is short.
 const BYTES_PER_S: u64 = 64 * MIB as u64;
+/// For each appended byte, compaction by key may read or propose this many beyond the rate limit.
+/// It reads each new record twice, and copies about as many old ones.
+const CLEANING_BYTES_PER_BYTE: u64 = 4;
 /// The usual size of a batch of copied records. It is small because appends queue behind the batch,
 /// and reading one record loads the whole batch.
 const BATCH_BYTES: usize = 128 * KIB;
@@ -77,6 +86,8 @@ enum CompactionStep {
     Scanning(Round),
     /// Waits for the slot at the round's cursor.
     Reading(Round),
+    /// Maps or removes the records of a round, for compaction by key.
+    Sifting(Round),
     Proposing(Round),
 }
 
@@ -107,6 +118,11 @@ pub(crate) struct Compaction {
     builder: BatchBuilder,
     step: CompactionStep,
     pass: Option<Pass>,
+    cleaner: Cleaner,
+    /// The time for the cleaner's next step. It is set only if a log is compacted by key.
+    pub(crate) clocks: Clocks,
+    /// The bytes that the cleaner may still use beyond the rate limit.
+    credit_bytes: u64,
     /// The current pass, or the last one, has dealt with the logs that begin below this slot.
     scanned: Slot,
     /// The next step waits until `resume_at`, and until the `proposed` slot is applied.
@@ -145,6 +161,9 @@ impl Compaction {
             builder: BatchBuilder::new(options.pool.clone()),
             step: CompactionStep::Idle,
             pass: None,
+            cleaner: Cleaner::new(options),
+            clocks: Clocks::default(),
+            credit_bytes: 0,
             scanned: Slot::NONE,
             resume_at: Instant::default(),
             proposed: Slot::NONE,
@@ -174,6 +193,8 @@ impl Compaction {
         (self.step, self.proposed) = (CompactionStep::Idle, Slot::NONE);
         (self.has_finished_a_pass, self.scanned) = (false, Slot::NONE);
         self.abandoned.clear();
+        self.cleaner.stop();
+        self.clocks = Clocks::default();
     }
 
     /// Allows the slot's records to be replaced with lost-record markers, if the slot is still
@@ -192,7 +213,7 @@ impl Compaction {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        matches!(self.step, CompactionStep::Idle)
+        matches!(self.step, CompactionStep::Idle) && !self.cleaner.has_job()
     }
 
     /// Takes one step if one is due. Call this only while the replica may propose, and propose any
@@ -213,8 +234,34 @@ impl Compaction {
         if now < self.resume_at || machine.applied() < self.proposed {
             return None;
         }
+        if self.is_idle() && machine.logs().cleanings().count() > 0 {
+            self.begin_cleaning(now, machine, log);
+        }
+        let of_clients = log.appended_bytes().saturating_sub(self.appended_bytes);
+        let credit_bytes = self.credit_bytes + CLEANING_BYTES_PER_BYTE * of_clients;
+        self.credit_bytes = if self.cleaner.has_job() { credit_bytes.min(BYTES_PER_S) } else { 0 };
         let mut value = None;
         self.step = match std::mem::take(&mut self.step) {
+            CompactionStep::Idle if self.cleaner.has_job() && !log.has_room_for_copies() => {
+                self.pause(now)
+            }
+            CompactionStep::Idle if self.cleaner.has_job() => {
+                match self.cleaner.step(machine.logs(), log.refuses_appends(), &mut self.builder) {
+                    JobStep::Continue => {
+                        value = self.seal(now, next_slot, machine);
+                        CompactionStep::Idle
+                    }
+                    JobStep::Scan(round) => CompactionStep::Scanning(round),
+                    JobStep::Done => self.begin_measuring(now, machine, log),
+                }
+            }
+            CompactionStep::Sifting(mut round) => {
+                if self.cleaner.sift(&mut round, machine) {
+                    CompactionStep::Proposing(round)
+                } else {
+                    CompactionStep::Sifting(round)
+                }
+            }
             CompactionStep::Idle if self.measure_at <= now => {
                 self.begin_measuring(now, machine, log)
             }
@@ -233,9 +280,8 @@ impl Compaction {
             CompactionStep::Reading(round) => self.take_read(now, round, reader),
             CompactionStep::Proposing(_) if !log.has_room_for_copies() => self.pause(now),
             CompactionStep::Proposing(mut round) => {
-                let hurries = self.is_urgent && !log.is_space_short();
+                let hurries = (self.is_urgent || self.cleaner.has_job()) && !log.is_space_short();
                 let bytes_max = if hurries { URGENT_BATCH_BYTES_MAX } else { BATCH_BYTES };
-                let of_clients = log.appended_bytes().saturating_sub(self.appended_bytes);
                 let batch_bytes = (of_clients as usize).clamp(BATCH_BYTES, bytes_max);
                 round.fill(&mut self.builder, batch_bytes, self.value_bytes_max);
                 if log.has_room_for_copy(self.builder.size()) {
@@ -275,8 +321,28 @@ impl Compaction {
     /// Delays the next step according to the bytes just read or proposed, unless compaction is
     /// urgent.
     fn throttle(&mut self, now: Instant, bytes: usize) {
+        let paid = self.credit_bytes.min(bytes as u64);
+        self.credit_bytes -= paid;
         if !self.is_urgent {
-            self.resume_at = now + Duration::from_nanos(bytes as u64 * 1_000_000_000 / BYTES_PER_S);
+            self.resume_at =
+                now + Duration::from_nanos((bytes as u64 - paid) * 1_000_000_000 / BYTES_PER_S);
+        }
+    }
+
+    /// Starts a job of the cleaner if one is due. A running sweep ends the pass, whose copies of
+    /// that log would be ignored.
+    fn begin_cleaning(&mut self, now: Instant, machine: &StateMachine, log: &Log) {
+        self.cleaner.resume(machine.logs());
+        if !self.cleaner.has_job()
+            && self.pass.is_none()
+            && let Some((log, end)) = self.cleaner.survey(machine.logs(), self.clocks)
+        {
+            let (last, moving) = (machine.applied(), [(log, MovingLog::up_to(end))].into());
+            self.pass = Some(Pass { last, moving, live_bytes: self.live_bytes, written_bytes: 0 });
+            self.measure_at = now;
+        }
+        if self.cleaner.has_job() {
+            (self.pass, self.is_urgent) = (None, log.is_space_short());
         }
     }
 
@@ -344,7 +410,7 @@ impl Compaction {
             if log.is_space_short() { self.short_round_bytes } else { self.round_bytes };
         match round.scan(machine, log, bytes_max) {
             ScanStep::Continue => CompactionStep::Scanning(round),
-            ScanStep::Done => self.end_scan(round),
+            ScanStep::Done => self.end_scan(round, false),
             ScanStep::Read(slot) => match reader.read_own(io, log, slot) {
                 Ok(()) => CompactionStep::Reading(round),
                 Err(NotStored::Busy | NotStored::NotDurable) => {
@@ -357,12 +423,14 @@ impl Compaction {
             },
             ScanStep::Missing => {
                 let (slot, logs) = (round.cursor(), machine.logs());
-                let (lost, may_replace) =
-                    (log.unavailable().get(&slot), self.abandoned.contains(&slot));
+                // Only a pass replaces lost records. A slot that returned during a job would have
+                // keys that the cleaner has not mapped.
+                let is_abandoned = |slot| self.pass.is_some() && self.abandoned.contains(&slot);
+                let (lost, may_replace) = (log.unavailable().get(&slot), is_abandoned(slot));
                 if lost.is_some_and(|layout| round.pass_lost(layout, may_replace, logs)) {
                     CompactionStep::Scanning(round)
                 } else if let Some(gaps) = gaps
-                    && self.abandoned.contains(&gaps.last_slot())
+                    && is_abandoned(gaps.last_slot())
                     && log.never_held(slot)
                 {
                     round.pass_gap(gaps, logs);
@@ -401,10 +469,15 @@ impl Compaction {
         debug!(slot = %round.cursor(), why, "the compaction waits");
         self.counters.waits += 1;
         self.resume_at = now + self.interval;
-        self.end_scan(round)
+        self.end_scan(round, true)
     }
 
-    fn end_scan(&mut self, mut round: Round) -> CompactionStep {
+    fn end_scan(&mut self, mut round: Round, has_failed: bool) -> CompactionStep {
+        if self.cleaner.has_job() {
+            self.cleaner.note_scan(has_failed);
+            round.end_scan();
+            return CompactionStep::Sifting(round);
+        }
         self.scanned = round.scanned();
         self.pass.as_mut().expect("a round belongs to a pass").moving = round.end_scan();
         CompactionStep::Proposing(round)
@@ -415,12 +488,11 @@ impl Compaction {
             return None;
         }
         self.counters.records += u64::from(self.builder.records());
-        let value = self.builder.seal(machine.time_ms());
+        let value = self.builder.seal(machine.time_ms().max(self.clocks.log_ms));
         let bytes = value.entry_size();
         // An oversized entry may waste the end of a segment. Count that as unavoidable overhead.
         let waste = if value.value_size() > self.value_bytes_max { bytes / 2 } else { 0 };
-        self.pass.as_mut().expect("a round belongs to a pass").written_bytes +=
-            (bytes + waste) as u64;
+        self.pass.iter_mut().for_each(|pass| pass.written_bytes += (bytes + waste) as u64);
         self.counters.bytes += bytes as u64;
         self.proposed = slot;
         self.throttle(now, bytes);

@@ -18,7 +18,7 @@ const SPAN_COST: usize = 96;
 
 #[derive(Debug)]
 pub(super) struct CachedSlot {
-    slot: Slot,
+    pub(super) slot: Slot,
     pub(super) layout: Rc<SlotLayout>,
     pub(super) batch: Batch,
 }

@@ -8,6 +8,7 @@ use loggos_base::{
     Slot, Token, TokenId,
 };
 use loggos_io::{ConnId, Io};
+use loggos_protocol::compaction::CompactionRequest;
 use loggos_protocol::tier::TierRequest;
 use loggos_protocol::{ClockStatus, LimitStatus, RECORD_BYTES_MAX, has_block_header, spanning};
 use loggos_state::{Command, CommandKind, CommandOutcome, LogState};
@@ -131,6 +132,9 @@ impl Server {
             }
             Request::Access { asked: [TierRequest::KIND, json @ ..], .. } => {
                 self.on_tier_request(io, caller.handle, json)
+            }
+            Request::Access { asked: [CompactionRequest::KIND, json @ ..], .. } => {
+                self.on_compaction_request(io, caller.handle, json)
             }
             Request::Access { asked, .. } => {
                 self.on_access(io, caller, AccessRequest::decode(asked)?)
@@ -393,6 +397,7 @@ impl Server {
                     feature_level: self.node.feature_level(),
                     backdating_feature_level: self.limits.backdating_feature_level,
                     has_batches: self.node.feature_level() >= self.limits.batches_feature_level,
+                    has_gaps: self.node.feature_level() >= self.limits.compaction_feature_level,
                 };
                 let values = limits.check(values)?;
                 values
@@ -479,6 +484,16 @@ impl Server {
                     self.clients.fail(conn, request, error);
                 }
             }
+            AwaitingReadIndex::Compaction { asked, .. } => {
+                let caller = Caller {
+                    handle: RequestHandle { conn, request: request.0 },
+                    principal,
+                    now: io.now(),
+                };
+                if let Err(error) = self.serve_compaction_request(caller, asked) {
+                    self.clients.fail(conn, request, error);
+                }
+            }
             AwaitingReadIndex::Keys { query, .. } => {
                 let (keys, mut at) = self.keys();
                 keys.serve(&mut at, io.now(), (conn, request), *query);
@@ -558,6 +573,7 @@ impl Server {
             0 => Ok(logs().take(LOGS_LISTED_MAX).collect()),
             u32::MAX => {
                 if after.is_empty() {
+                    self.check_backup_client(conn)?;
                     let slot = Some(self.node.watermarks().applied.0);
                     let all = Vec::from_iter(logs().map(|log| LogStatus { slot, ..log }));
                     self.listing.begin(conn, all);

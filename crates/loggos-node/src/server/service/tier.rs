@@ -228,7 +228,7 @@ impl Server {
     }
 
     /// Resolves a client's log number to the log's number within this group, and its name.
-    fn existing_log(&self, number: u32) -> Result<(LogId, &str), RequestError> {
+    pub(super) fn existing_log(&self, number: u32) -> Result<(LogId, &str), RequestError> {
         let log = self.numbers.for_append(LogId(number));
         let name = self.node.machine().logs().name(log);
         Ok((log, name.ok_or_else(|| RequestError::no_such_log(LogId(number)))?))
@@ -259,7 +259,11 @@ impl Server {
         Ok(self.node.submit(caller.now, caller.handle, &command)?)
     }
 
-    fn audit_tier(&mut self, caller: Caller, entry: &AuditEntry) -> Result<(), RequestError> {
+    pub(super) fn audit_tier(
+        &mut self,
+        caller: Caller,
+        entry: &AuditEntry,
+    ) -> Result<(), RequestError> {
         // This may run after `Node::end_turn`, so another turn must propose the audit record.
         self.needs_turn = true;
         let from = self.clients.address(caller.handle.conn);

@@ -9,6 +9,7 @@
 //! - the slots that are needed take at most twice the retained records, plus the compaction's
 //!   slack;
 //! - the records beyond their local retention are in the tier, and the store has no orphans;
+//! - compacted logs are cleaned up to their tails;
 //! - each group has one leader, which all of them follow, for [`STABLE_TIMEOUTS`] election
 //!   timeouts;
 //! - with several groups that leader is the preferred one, unless its disk was damaged.
@@ -54,6 +55,7 @@ pub(super) struct Settling {
     compacted: Vec<(Slot, Slot)>,
     /// The fewest records that have been on the disks so far, in a plan with a tier.
     local_records_min: u64,
+    uncleaned_records_min: u64,
     /// The leader of each group, and the time since which none has changed.
     leaders: Option<(Vec<NodeId>, Time)>,
     /// The condition that was not met at the last check.
@@ -110,6 +112,7 @@ impl Settling {
             behind_min,
             compacted,
             local_records_min: u64::MAX,
+            uncleaned_records_min: u64::MAX,
             leaders: None,
             missing: String::new(),
         }
@@ -144,7 +147,7 @@ impl Settling {
         }
         let stable = cluster.plan().core.election_timeout * STABLE_TIMEOUTS;
         if self.leaders.as_ref().is_some_and(|(_, since)| now.since(*since) >= stable) {
-            match [check_equal, check_segments, check_space, check_tier]
+            match [check_equal, check_segments, check_space, check_tier, check_cleaned]
                 .iter()
                 .try_for_each(|check| check(cluster))
             {
@@ -183,6 +186,10 @@ impl Settling {
     /// tiny cache each slot may cost dozens of footer reads. Only slots from before this phase
     /// count, so the extension is bounded.
     fn note_compaction(&mut self, cluster: &Cluster) {
+        let uncleaned = cluster.checkers().iter().map(Checker::uncleaned_records).sum();
+        if (1..self.uncleaned_records_min).contains(&uncleaned) {
+            (self.uncleaned_records_min, self.since) = (uncleaned, cluster.now());
+        }
         for (_, process) in undamaged_running(cluster) {
             for (group, (last, reached)) in process.groups().iter().zip(&mut self.compacted) {
                 let read =
@@ -291,6 +298,13 @@ fn check_space(cluster: &Cluster) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+fn check_cleaned(cluster: &Cluster) -> Result<(), String> {
+    match cluster.checkers().iter().map(Checker::uncleaned_records).sum() {
+        0_u64 => Ok(()),
+        records => Err(format!("{records} records of compacted logs are not cleaned")),
+    }
 }
 
 /// Whether the leaders have moved the due records to the tier, and deleted its garbage.

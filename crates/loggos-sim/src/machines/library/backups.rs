@@ -1,6 +1,7 @@
 //! The task of a library client that takes backups continuously, with the code of `loggos backup`.
 //! Its copy of its own group is checked at the end (`checks/backups.rs`).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use tokio::time::sleep;
 
 use super::ClientSetup;
 use super::workload::{Report, Reports};
+use crate::parts::changelog;
 use crate::parts::history::{BackupPoint, CopiedRecord};
 use crate::parts::record::Record;
 
@@ -26,16 +28,22 @@ const THROTTLE_MAX: Duration = Duration::from_millis(3);
 pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports>) {
     let rng = &mut Rng::new(setup.seed ^ 1 << 50);
     let mut before: Vec<LogStatus> = Vec::new();
+    // The positions that a restore would write to each log.
+    let mut saved = BTreeMap::<u32, Vec<u64>>::new();
     loop {
         sleep(rng.between(Duration::ZERO, PAUSE_MAX)).await;
         let (invoked, mut records) = (setup.now(), Vec::new());
+        let mut positions = saved.clone();
         let mut copier = LogCopier::new(&client, &before, ATTEMPTS);
         loop {
             if reports.has_checklist() {
                 return;
             }
             match copier.step().await {
+                Ok(Copied::Restart(log)) => _ = positions.remove(&log),
+                Ok(Copied::Run(_, run)) if run.is_gap() => {}
                 Ok(Copied::Run(group, mut run)) => {
+                    positions.entry(run.log).or_default().extend(run.first..run.end());
                     if let Some(batch) = StoredBatch::parse(&run.block) {
                         let mut plain = Vec::new();
                         batch.expand(&mut plain);
@@ -45,6 +53,15 @@ pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports
                     sleep(rng.between(Duration::ZERO, THROTTLE_MAX)).await;
                 }
                 Ok(Copied::Point(logs)) => {
+                    for log in logs.iter().filter(|log| log.name.starts_with(changelog::PREFIX)) {
+                        if let Err(why) = changelog::check_replay(
+                            positions.entry(log.log).or_default(),
+                            log.first..log.tail,
+                        ) {
+                            return reports.push(Report::Complaint(format!("a backup of {why}")));
+                        }
+                    }
+                    saved = positions;
                     let own = logs.iter().filter(|log| LogId(log.log).group() == setup.group);
                     let point = BackupPoint { invoked, logs: own.cloned().collect(), records };
                     reports.push(Report::Backup(point));

@@ -56,6 +56,8 @@ pub(super) enum Report {
     Backup(BackupPoint),
     /// A request of a restore has succeeded.
     Restored,
+    /// A scan of a compacted log has given the right keys.
+    Replayed,
     /// A description of incorrect behaviour that a task has observed.
     Complaint(String),
 }

@@ -7,17 +7,18 @@
 //! slot of each run, skips no slot, and slots rise with the positions of a run. So a record that it
 //! has not found has its newest copy at or after the cursor.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use loggos_base::records::{Piece, Timestamps, push_timestamp};
 use loggos_base::{LogId, Position, Slot, SlotLayout, Span};
 use loggos_log::{LayoutLookup, Log};
 use loggos_protocol::push_lost_record;
+use loggos_protocol::sparse::{BATCH_POSITIONS_MAX, BLOCK_POSITIONS_MAX, gap};
 use loggos_state::{
-    BatchBuilder, Command, CommandKind, KeptRun, Logs, Relocation, StateMachine, StoredRecords,
+    BatchBuilder, Command, CommandKind, KeptRun, Logs, StateMachine, StoredRecords,
     command_size_max, visit_records,
 };
 
+use super::copies::Copies;
 use crate::node::catch_up::gaps::Gaps;
 
 /// The maximum number of lost records that are replaced with markers in one turn.
@@ -46,86 +47,9 @@ pub(super) struct MovingLog {
     timestamp_ms: u64,
 }
 
-/// The records of one log in a round.
-#[derive(Debug)]
-struct Copies {
-    /// The records to relocate. `run.first` advances as commands are built.
-    run: KeptRun,
-    /// Whether the log is relocated only as far as necessary; see [`is_trimmed`].
-    is_trimmed: bool,
-    /// The record that is wanted next.
-    next: Position,
-    /// The timestamp of the last record that this round or an earlier one has found.
-    last_ms: Option<u64>,
-    /// The first slot that may hold the log's remaining records. `None` while still collecting.
-    rest_from: Option<Slot>,
-    block: Vec<u8>,
-    /// The bytes of `block` that have already been put into commands.
-    taken_bytes: usize,
-    /// The record counts and timestamps for the rest of the block.
-    arrivals: VecDeque<(u32, u64)>,
-}
-
-impl Copies {
-    fn new(logs: &Logs, log: LogId, run: KeptRun, last_ms: Option<u64>) -> Copies {
-        let is_trimmed = is_trimmed(logs, log, run);
-        let (next, block, arrivals) = (run.first, Vec::new(), VecDeque::new());
-        Copies { run, is_trimmed, next, last_ms, rest_from: None, block, taken_bytes: 0, arrivals }
-    }
-
-    fn wants(&self, span: &Span) -> bool {
-        self.rest_from.is_none() && span.holds(span.log, self.next)
-    }
-
-    /// Adds the records that are still needed, and returns their size. Compressed records stay
-    /// compressed.
-    fn add(&mut self, stored: StoredRecords<'_>) -> usize {
-        let end = self.run.end.min(stored.first.plus(stored.records.into()));
-        if !(stored.first..end).contains(&self.next) {
-            return 0;
-        }
-        let (before, count) = (self.block.len(), (end.0 - self.next.0) as u32);
-        stored.copy_to(self.next..end, &mut self.block);
-        (self.next, self.last_ms) = (end, Some(stored.timestamp_ms));
-        match self.arrivals.back_mut() {
-            Some((records, at)) if *at == stored.timestamp_ms => *records += count,
-            _ => self.arrivals.push_back((count, stored.timestamp_ms)),
-        }
-        self.block.len() - before
-    }
-
-    /// Whether a relocation command would copy records, or advance the log's first needed slot.
-    fn has_effect(&self) -> bool {
-        !self.arrivals.is_empty() || self.rest_from > Some(self.run.slot)
-    }
-
-    /// Builds the next command's block, and returns it with its record count. Pieces are added
-    /// while `fits(block_bytes, pieces)` holds. Returns `None` if not even one fits.
-    fn take(&mut self, fits: impl Fn(usize, u32) -> bool) -> Option<(u32, Vec<u8>)> {
-        let rest = &self.block[self.taken_bytes..];
-        let (mut count, mut bytes, mut runs) = (0, 0, Vec::new());
-        for (pieces, piece) in (1..).zip(Piece::all(rest)) {
-            let with_it = bytes + piece.framed().len();
-            if !fits(Relocation::OVERHEAD_BYTES + runs.len() + with_it, pieces) {
-                break;
-            }
-            let (left, timestamp_ms) = self.arrivals.front_mut().expect("each record has one");
-            push_timestamp(&mut runs, piece.records(), *timestamp_ms);
-            *left -= piece.records();
-            if *left == 0 {
-                self.arrivals.pop_front();
-            }
-            (count, bytes) = (count + piece.records(), with_it);
-        }
-        if count == 0 && !(rest.is_empty() && fits(Relocation::OVERHEAD_BYTES, 0)) {
-            return None;
-        }
-        let rest_from = self.rest_from.filter(|_| bytes == rest.len()).unwrap_or_default();
-        let (first, timestamps) = (self.run.first, Timestamps::new(&runs));
-        let block = Relocation { first, rest_from, timestamps, records: &rest[..bytes] }.encode();
-        self.run.first = first.plus(count.into());
-        self.taken_bytes += bytes;
-        Some((count, block))
+impl MovingLog {
+    pub(super) fn up_to(end: Position) -> MovingLog {
+        MovingLog { end, timestamp_ms: 0 }
     }
 }
 
@@ -144,6 +68,11 @@ pub(super) struct Horizons {
 /// written.
 fn is_trimmed(logs: &Logs, log: LogId, run: KeptRun) -> bool {
     run.is_original && logs.first_local(log) > Some(Position(0))
+}
+
+fn copies_of(logs: &Logs, log: LogId, run: KeptRun, last_ms: Option<u64>) -> Copies {
+    let copies = Copies::new(run, logs.cleanings().generation(log));
+    Copies { is_trimmed: is_trimmed(logs, log, run), last_ms, ..copies }
 }
 
 fn begins_trimmed_log(logs: &Logs, slot: Slot) -> bool {
@@ -187,7 +116,7 @@ impl Round {
         let resume = |(log, MovingLog { end, timestamp_ms }): (&LogId, &MovingLog)| {
             let run = machine.logs().rest_of_lap(*log).filter(|run| run.first < *end)?;
             let run = KeptRun { end: run.end.min(*end), ..run };
-            Some((*log, Copies::new(machine.logs(), *log, run, Some(*timestamp_ms))))
+            Some((*log, copies_of(machine.logs(), *log, run, Some(*timestamp_ms))))
         };
         let logs: BTreeMap<LogId, Copies> = moving.iter().filter_map(resume).collect();
         let first = machine.first_needed_slot();
@@ -197,6 +126,26 @@ impl Round {
         let cursor = logs.values().map(|copies| copies.run.slot).chain(oldest).min()?;
         let (horizon_trimmed, open) = (trimmed, logs.len());
         Some(Round { cursor, horizon, horizon_trimmed, copy_trimmed, open, logs, bytes: 0 })
+    }
+
+    /// Begins a round for exactly these logs. Returns `None` if there are none.
+    pub(super) fn of(logs: BTreeMap<LogId, Copies>) -> Option<Round> {
+        let cursor = logs.values().map(|copies| copies.run.slot).min()?;
+        let [horizon, horizon_trimmed, copy_trimmed] = [Slot::NONE; 3];
+        Some(Round {
+            cursor,
+            horizon,
+            horizon_trimmed,
+            copy_trimmed,
+            open: logs.len(),
+            logs,
+            bytes: 0,
+        })
+    }
+
+    /// The records that [`Round::fill`] will turn into commands.
+    pub(super) fn collected(&mut self) -> &mut BTreeMap<LogId, Copies> {
+        &mut self.logs
     }
 
     /// Every log that begins below this slot has joined this round, or an earlier one.
@@ -246,12 +195,13 @@ impl Round {
         }
         for (log, run) in logs.beginning_in(self.cursor) {
             self.open += usize::from(!self.logs.contains_key(&log));
-            self.logs.entry(log).or_insert_with(|| Copies::new(logs, log, run, None));
+            self.logs.entry(log).or_insert_with(|| copies_of(logs, log, run, None));
         }
     }
 
     fn wanted<'a>(&'a self, layout: &'a SlotLayout) -> impl Iterator<Item = &'a Span> {
-        let is_wanted = |span: &&Span| self.logs.get(&span.log).is_some_and(|of| of.wants(span));
+        let is_wanted =
+            |span: &&Span| self.logs.get(&span.log).is_some_and(|of| of.wants(self.cursor, span));
         layout.spans.iter().filter(is_wanted)
     }
 
@@ -288,7 +238,11 @@ impl Round {
         let open = self.logs.iter().filter(|(_, copies)| copies.rest_from.is_none());
         let mut in_gap = open.filter_map(|(log, copies)| {
             let end = gaps.end_of(*log, copies.next)?.min(copies.run.end);
-            let records = (end.0 - copies.next.0).min(REPLACED_PER_TURN_MAX) as u32;
+            let horizon = logs.cleanings().get(*log).map_or(0, |cleaning| cleaning.horizon.0);
+            let limit = horizon
+                .saturating_sub(copies.next.0)
+                .clamp(REPLACED_PER_TURN_MAX, BLOCK_POSITIONS_MAX.into());
+            let records = (end.0 - copies.next.0).min(limit) as u32;
             Some(Span { log: *log, first: copies.next, records })
         });
         match in_gap.next() {
@@ -297,12 +251,26 @@ impl Round {
         }
     }
 
-    /// Adds a lost-record marker for each position of the span.
-    fn add_lost(&mut self, Span { log, first, records }: Span, logs: &Logs) {
+    /// Adds a lost-record marker for each position of the span. The cleaned part of a log may have
+    /// billions of positions, so it gets a gap and a single marker.
+    fn add_lost(&mut self, Span { log, mut first, mut records }: Span, logs: &Logs) {
         let mut record = Vec::new();
         push_lost_record(&mut record);
         let before_ms = self.logs[&log].last_ms.unwrap_or_default();
         let timestamp_ms = before_ms.max(logs.timestamp_ms_min(log, first));
+        let horizon = logs.cleanings().get(log).map_or(0, |cleaning| cleaning.horizon.0);
+        while records > 1 && first.0 + 1 < horizon {
+            let skipped =
+                u64::from(BLOCK_POSITIONS_MAX.min(records - 1)).min(horizon - first.0 - 1) as u32;
+            self.add(StoredRecords {
+                log,
+                first,
+                records: skipped,
+                timestamp_ms,
+                block: &gap(skipped),
+            });
+            (first, records) = (first.plus(skipped.into()), records - skipped);
+        }
         let block = &record.repeat(records as usize);
         self.add(StoredRecords { log, first, records, timestamp_ms, block });
     }
@@ -359,10 +327,13 @@ impl Round {
         value_bytes_max: usize,
     ) {
         while let Some(mut next) = self.logs.first_entry() {
-            let fits = |bytes: usize, pieces: u32| {
+            let fits = |bytes: usize, pieces: u32, positions: u32| {
                 let size = builder.size() + command_size_max(bytes);
                 let is_alone = builder.is_empty() && pieces <= 1;
-                is_alone || (builder.fits(bytes) && size <= value_bytes_max.min(batch_bytes))
+                is_alone
+                    || (builder.fits(bytes)
+                        && builder.records() + positions <= BATCH_POSITIONS_MAX
+                        && size <= value_bytes_max.min(batch_bytes))
             };
             let Some((records, block)) = next.get_mut().take(fits) else { return };
             let append = Command::append(*next.key(), records, &block);

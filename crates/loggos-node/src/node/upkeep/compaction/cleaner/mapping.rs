@@ -1,0 +1,179 @@
+//! Decides which logs are due for a sweep, and maps the keys of their uncleaned records.
+
+use std::collections::BTreeMap;
+
+use loggos_base::limits::MIB;
+use loggos_base::{LogId, Position, Slot};
+use loggos_state::{Backlog, Cleaning, KeptRun, Logs, SweepPlan};
+
+use super::chunks::Chunk;
+use super::key_table::KeyTable;
+use super::{Clocks, parts_of};
+
+/// Logs that are cleaned together share the reads of their slots, but also the table. So only this
+/// much cleaned data is copied for a table that the logs may fill before they are done.
+const SHARED_BYTES_MAX: u64 = 256 * MIB as u64;
+/// A new leader must map the same records again, so only this many bytes are mapped at once, or
+/// twice the cleaned data if that is more.
+const MAPPED_BYTES_MIN: u64 = 512 * MIB as u64;
+
+/// The mapping of one log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MappedLog {
+    pub generation: u64,
+    /// `plan.end` is the next position to map.
+    pub plan: SweepPlan,
+    /// The position at which the mapping stops.
+    pub limit: Position,
+    /// The record at `plan.end` is in this slot or a later one.
+    pub slot: Slot,
+    /// The mapping also stops at a record that arrived after this time.
+    until_ms: u64,
+    /// Whether a sweep would achieve anything.
+    pub is_useful: bool,
+}
+
+impl MappedLog {
+    /// The mapping for a new sweep, if one is due.
+    pub(super) fn if_due(
+        logs: &Logs,
+        log: LogId,
+        cleaning: &Cleaning,
+        clocks: Clocks,
+    ) -> Option<MappedLog> {
+        let (settings, tail) = (cleaning.settings?, logs.tail(log)?);
+        let backlog @ Backlog { first, cleaned_bytes, oldest_ms, .. } = logs.backlog(log)?;
+        let until_ms = match settings.lag_ms_min {
+            0 => u64::MAX,
+            lag_ms => clocks.day_ms?.checked_sub(lag_ms)?,
+        };
+        let (bytes, percent) =
+            (bytes_until(backlog, until_ms), u128::from(settings.uncleaned_percent));
+        let deadline_ms = settings.lag_ms_max.map(|lag_ms| oldest_ms.saturating_add(lag_ms));
+        let is_dirty = first < tail
+            && oldest_ms <= until_ms
+            && (bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes))
+                || deadline_ms.is_some_and(|ms| Some(ms) <= clocks.day_ms));
+        let purges = cleaning.purgeable(tail, clocks.log_ms) > cleaning.purged
+            && Some(first) > logs.first_local(log);
+        let began_ms = clocks.day_ms.unwrap_or(backlog.newest_ms);
+        (is_dirty || purges).then_some(MappedLog {
+            generation: cleaning.generation,
+            plan: SweepPlan { end: first, bytes: 0, rest_ms: oldest_ms, began_ms },
+            limit: tail,
+            slot: Slot::NONE,
+            until_ms,
+            is_useful: purges,
+        })
+    }
+
+    /// The mapping for the rest of a running sweep.
+    pub(super) fn resumed(logs: &Logs, log: LogId) -> Option<MappedLog> {
+        let cleaning = logs.cleanings().get(log)?;
+        let end = cleaning.cleaned().max(logs.rest_of_lap(log)?.first);
+        Some(MappedLog {
+            generation: cleaning.generation,
+            plan: SweepPlan { end, ..SweepPlan::default() },
+            limit: cleaning.sweep_end()?,
+            slot: Slot::NONE,
+            until_ms: u64::MAX,
+            is_useful: true,
+        })
+    }
+
+    /// The records to map next.
+    pub(super) fn next_run(&mut self, logs: &Logs, log: LogId) -> Option<KeptRun> {
+        let first_local = logs.first_local(log)?.min(self.limit);
+        if first_local > self.plan.end {
+            (self.plan.end, self.slot) = (first_local, Slot::NONE);
+        }
+        let first = self.plan.end;
+        let run = logs.runs(log).find(|run| first < run.end.min(self.limit))?;
+        Some(KeptRun { first, end: run.end.min(self.limit), slot: run.slot.max(self.slot), ..run })
+    }
+}
+
+/// Estimates the uncleaned bytes that had arrived by this time, assuming a steady rate.
+fn bytes_until(Backlog { bytes, oldest_ms, newest_ms, .. }: Backlog, until_ms: u64) -> u128 {
+    if newest_ms <= until_ms {
+        return bytes.into();
+    }
+    u128::from(bytes) * u128::from(until_ms.saturating_sub(oldest_ms))
+        / u128::from((newest_ms - oldest_ms).max(1))
+}
+
+/// The logs that are cleaned together.
+#[derive(Debug, Default)]
+pub(super) struct Mapping {
+    pub logs: BTreeMap<LogId, MappedLog>,
+    /// The sweeps are already running, so they need all of their keys.
+    pub is_resumed: bool,
+    /// An upper bound on the number of keys.
+    pub positions: u64,
+    cleaned_bytes: u64,
+    mapped_bytes: u64,
+    /// The size of one record for each mapped key, and of those without a key.
+    distinct_bytes: u64,
+}
+
+impl Mapping {
+    /// Adds a log, unless it should wait for a table of its own.
+    pub(super) fn add(
+        &mut self,
+        logs: &Logs,
+        log: LogId,
+        mapped: MappedLog,
+        keys_max: usize,
+    ) -> bool {
+        let positions = self.positions.saturating_add(mapped.limit.0 - mapped.plan.end.0);
+        let cleaned_bytes = self.cleaned_bytes + logs.backlog(log).map_or(0, |of| of.cleaned_bytes);
+        let fits = self.logs.is_empty()
+            || self.is_resumed
+            || cleaned_bytes <= SHARED_BYTES_MAX
+            || positions <= keys_max as u64;
+        if fits {
+            (self.positions, self.cleaned_bytes) = (positions, cleaned_bytes);
+            self.logs.insert(log, mapped);
+        }
+        fits
+    }
+
+    /// Estimates how much the sweeps will write.
+    pub(super) fn surviving_bytes(&self) -> u64 {
+        self.cleaned_bytes + self.distinct_bytes
+    }
+
+    /// Maps the keys of a chunk, and returns whether its log's mapping goes on. Timestamps after
+    /// `newest_ms` stem from before a reset of the clocks, and count as old.
+    pub(super) fn map(&mut self, chunk: &Chunk<'_>, table: &mut KeyTable, newest_ms: u64) -> bool {
+        let block = chunk.block;
+        let mapped = self.logs.get_mut(&block.log).expect("the round has only these logs");
+        mapped.plan.rest_ms = if block.timestamp_ms > newest_ms { 0 } else { block.timestamp_ms };
+        // Stop between blocks if possible, because each part of a Kafka batch stores all of it.
+        let keys =
+            if chunk.ends_block { chunk.records.offsets.len() } else { block.records as usize };
+        let has_enough = self.mapped_bytes >= MAPPED_BYTES_MIN.max(2 * self.cleaned_bytes)
+            || (self.mapped_bytes > 0 && table.room() < keys);
+        let is_young = mapped.plan.rest_ms > mapped.until_ms;
+        if chunk.begins_block && (is_young || has_enough) && !self.is_resumed {
+            mapped.limit = mapped.plan.end;
+            return false;
+        }
+        mapped.is_useful = true;
+        for (offset, framed) in chunk.records.iter() {
+            let (position, key) = (block.first.plus(offset.into()), parts_of(framed).key());
+            let Some(is_new) = key.map_or(Some(true), |key| table.insert(block.log, key, position))
+            else {
+                (mapped.plan.end, mapped.limit) = (position, position);
+                return false;
+            };
+            self.distinct_bytes += if is_new { framed.len() as u64 } else { 0 };
+        }
+        if chunk.ends_block {
+            mapped.plan.end = chunk.block_end();
+            mapped.plan.bytes += chunk.retained_bytes() as u64;
+            self.mapped_bytes += chunk.retained_bytes() as u64;
+        }
+        true
+    }
+}

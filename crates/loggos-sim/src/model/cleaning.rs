@@ -1,0 +1,144 @@
+//! The model's view of compaction by key: which records are gone, and since when.
+//!
+//! Properties:
+//! - Only a sweep removes a record, and none ever returns.
+//! - It removes a record if and only if a later one before the sweep's end has the same key. It may
+//!   also remove a tombstone whose key has had no earlier record for the tombstone retention.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use loggos_base::records::{LOST_HEADER, RecordParts};
+use loggos_base::{LogId, Position};
+use loggos_protocol::ErrorCode;
+
+use super::batch::{CleaningCommand, Relocate};
+use super::{Decision, Log, Model, refused};
+use crate::parts::changelog::{change, is_replaced, versions};
+
+/// Whether this is the placeholder that the model sees in a gap.
+pub(crate) fn is_removed(record: &RecordParts<'_>) -> bool {
+    record.headers.iter().any(|(name, _)| name == LOST_HEADER)
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Cleaning {
+    /// The first setting is the tombstone retention.
+    settings: Option<Vec<u64>>,
+    /// The positions that the running sweep has yet to copy.
+    sweep: Option<Range<Position>>,
+    horizon: Position,
+    cleaned: Position,
+    /// The log time at which each record was removed.
+    removed_ms: BTreeMap<u64, u64>,
+}
+
+impl Cleaning {
+    fn check_copy(
+        &mut self,
+        (position, is_gap): (u64, bool),
+        first: u64,
+        now_ms: u64,
+    ) -> Result<(), String> {
+        let end = self.sweep.as_ref().map(|sweep| sweep.end.0);
+        let must_go = self.removed_ms.contains_key(&position)
+            || end.is_some_and(|end| is_replaced(position, end));
+        let retention_ms = self.settings.as_ref().map_or(0, |settings| settings[0]);
+        let is_long_gone =
+            |earlier| self.removed_ms.get(&earlier).is_some_and(|ms| ms + retention_ms <= now_ms);
+        let has_expired = || {
+            end.is_some()
+                && change(position).1
+                && versions(position, first..position).all(is_long_gone)
+        };
+        if is_gap != must_go && !(is_gap && has_expired()) {
+            return Err(format!(
+                "record {position} is wrongly {}",
+                if is_gap { "removed" } else { "kept" }
+            ));
+        }
+        if is_gap {
+            self.removed_ms.entry(position).or_insert(now_ms);
+        }
+        Ok(())
+    }
+}
+
+impl Model {
+    pub(super) fn change_cleaning(&mut self, id: LogId, command: &CleaningCommand) -> Decision {
+        let Some(log) = self.logs.get(&id) else { return refused(ErrorCode::NoSuchLog, 0) };
+        let cleaning = self.cleanings.entry(id).or_default();
+        match *command {
+            CleaningCommand::Set(ref settings) if *settings != cleaning.settings => {
+                (cleaning.settings, cleaning.sweep) = (settings.clone(), None);
+            }
+            CleaningCommand::Cancel(generation) if generation == log.generation => {
+                cleaning.sweep = None
+            }
+            CleaningCommand::Begin(generation, end)
+                if generation == log.generation && log.first_local < end =>
+            {
+                (cleaning.sweep, cleaning.horizon) =
+                    (Some(log.first_local..end), cleaning.horizon.max(end));
+                self.copies.entry(id).or_default().restart();
+            }
+            _ => return Decision::Done,
+        }
+        self.raise_generation(id);
+        Decision::Done
+    }
+
+    fn raise_generation(&mut self, id: LogId) {
+        let log = self.logs[&id].clone();
+        self.put_log(id, Log { generation: log.generation + 1, ..log });
+    }
+
+    /// Whether copies fit the generation and the sweep of their log, which exists.
+    pub(super) fn is_current(&self, copies: &Relocate<'_>) -> bool {
+        let log = &self.logs[&copies.log];
+        let next = self.cleanings.get(&copies.log).and_then(|of| Some(of.sweep.as_ref()?.start));
+        copies.generation == log.generation
+            && next == copies.is_swept.then_some(copies.first.max(log.first_local))
+    }
+
+    /// Checks the gaps in copies that take effect.
+    pub(super) fn check_gaps(&mut self, copies: &Relocate<'_>) -> Result<(), String> {
+        let (log, cleaning) =
+            (&self.logs[&copies.log], self.cleanings.entry(copies.log).or_default());
+        let all =
+            (copies.first.0..).zip(copies.records.iter().map(|(_, record)| is_removed(record)));
+        for copy in all.filter(|(position, _)| *position >= log.first_local.0) {
+            cleaning.check_copy(copy, log.first.0, self.time_ms)?;
+        }
+        self.advance_sweep(copies.log, copies.first.plus(copies.records.len() as u64));
+        Ok(())
+    }
+
+    /// Notes that the records below `next` were copied or trimmed.
+    pub(super) fn advance_sweep(&mut self, id: LogId, next: Position) {
+        let Some(cleaning) = self.cleanings.get_mut(&id) else { return };
+        cleaning.sweep.iter_mut().for_each(|sweep| sweep.start = sweep.start.max(next));
+        if let Some(sweep) = cleaning.sweep.take_if(|sweep| sweep.is_empty()) {
+            cleaning.cleaned = sweep.end;
+            self.raise_generation(id);
+        }
+    }
+
+    pub(super) fn has_gaps(&self, id: LogId) -> bool {
+        self.logs
+            .get(&id)
+            .zip(self.cleanings.get(&id))
+            .is_some_and(|(log, of)| log.first_local < of.horizon)
+    }
+
+    pub(crate) fn stays_local(&self, id: LogId) -> bool {
+        self.has_gaps(id) || self.cleanings.get(&id).is_some_and(|of| of.settings.is_some())
+    }
+
+    /// How many local records of compacted logs no sweep has completed yet.
+    pub(crate) fn uncleaned_records(&self) -> u64 {
+        let compacted = self.cleanings.iter().filter(|(_, of)| of.settings.is_some());
+        let logs = compacted.filter_map(|(id, of)| Some((self.logs.get(id)?, of.cleaned)));
+        logs.map(|(log, cleaned)| log.tail.0 - log.first_local.max(cleaned).0).sum()
+    }
+}

@@ -1,0 +1,146 @@
+//! Applies compaction by key to the logs, and keeps their laps and sizes in step with it.
+
+use loggos_base::{LogId, Position, Slot};
+
+use super::Logs;
+use crate::cleaning::{Backlog, Cleanings};
+use crate::cleaning_change::{CleaningChange, SweepPlan, Swept};
+use crate::kept_records::{Boundary, LogEnd};
+use crate::outcome::{AppendRejection, CommandOutcome};
+use crate::relocation::Relocation;
+
+impl Logs {
+    #[inline]
+    pub fn cleanings(&self) -> &Cleanings {
+        &self.cleanings
+    }
+
+    /// The lowest slot from which this record may be read. Earlier copies may be uncleaned.
+    #[inline]
+    pub fn floor(&self, log: LogId, position: Position) -> Slot {
+        if self.cleanings.get(log).is_none_or(|cleaning| cleaning.horizon <= position) {
+            return Slot::NONE;
+        }
+        let run = self.runs(log).find(|run| (run.first..run.end).contains(&position));
+        run.map_or(Slot::NONE, |run| run.slot)
+    }
+
+    /// Whether the log's local records may have gaps. The tier must not take such records.
+    pub fn has_gaps(&self, log: LogId) -> bool {
+        self.cleanings.get(log).is_some_and(|of| Some(of.horizon) > self.first_local(log))
+    }
+
+    /// Whether compaction keeps the log's records out of the tier.
+    pub fn stays_local(&self, log: LogId) -> bool {
+        self.has_gaps(log) || self.cleanings.get(log).is_some_and(|of| of.settings.is_some())
+    }
+
+    /// Whether the log has few enough unfinished laps for a sweep to begin.
+    pub fn can_sweep(&self, log: LogId) -> bool {
+        self.kept.can_restart_lap(log)
+    }
+
+    /// The positions at which the state knows the log's cumulative size, in order.
+    pub fn size_boundaries(&self, log: LogId) -> Vec<Position> {
+        let points = self.kept.points(log).iter().map(|point| point.first);
+        let mut all = Vec::from_iter(points.chain(self.cleanings.get(log).map(|of| of.cleaned())));
+        all.sort_unstable();
+        all
+    }
+
+    /// `None` unless the log is compacted and retains records.
+    pub fn backlog(&self, log: LogId) -> Option<Backlog> {
+        let [local, uncleaned, end] = self.cleaning_boundaries(log)?;
+        let newest_ms = self.tails.get(log)?.timestamp_ms;
+        let oldest_ms = uncleaned.timestamp_ms.max(self.timestamp_ms_min(log, uncleaned.position));
+        Some(Backlog {
+            first: uncleaned.position,
+            cleaned_bytes: uncleaned.bytes.saturating_sub(local.bytes),
+            bytes: end.bytes - uncleaned.bytes,
+            oldest_ms: oldest_ms.min(newest_ms),
+            newest_ms,
+        })
+    }
+
+    /// The boundaries at the first local record, the first uncleaned one, and the end.
+    fn cleaning_boundaries(&self, log: LogId) -> Option<[Boundary; 3]> {
+        let state = self.tails.get(log)?;
+        let [_, local, end] =
+            self.kept.boundaries(log, LogEnd { tail: state.tail, bytes: state.bytes })?;
+        let uncleaned = self.cleanings.get(log)?.uncleaned(local);
+        Some([local, uncleaned.within(self.kept.points(log), end), end])
+    }
+
+    pub(crate) fn change_cleaning(
+        &mut self,
+        log: LogId,
+        change: CleaningChange,
+        time_ms: u64,
+    ) -> CommandOutcome {
+        let Some(tail) = self.tail(log) else {
+            return CommandOutcome::Rejected(AppendRejection::NoSuchLog(log));
+        };
+        let mut cleaning = self.cleanings.get(log).copied().unwrap_or_default();
+        match change {
+            CleaningChange::Set(settings) if settings != cleaning.settings => {
+                cleaning.settings = settings;
+                cleaning.cancel();
+            }
+            CleaningChange::Cancel(generation) if generation == cleaning.generation => {
+                cleaning.cancel()
+            }
+            CleaningChange::Begin(generation, plan) if generation == cleaning.generation => {
+                if let Some([local, uncleaned, _]) = self.cleaning_boundaries(log)
+                    && (uncleaned.position.max(local.position.plus(1))..=tail).contains(&plan.end)
+                    && self.can_sweep(log)
+                {
+                    let bytes = uncleaned.bytes.saturating_add(plan.bytes);
+                    cleaning.begin(SweepPlan { bytes, ..plan }, tail, time_ms);
+                    self.kept.restart_lap(log);
+                }
+            }
+            _ => return CommandOutcome::RetentionSet,
+        }
+        self.cleanings.update(log, |stored| *stored = cleaning);
+        CommandOutcome::RetentionSet
+    }
+
+    /// Whether the relocation was built in the log's present generation. During a sweep, only the
+    /// sweep's own next copies count.
+    pub(super) fn is_current(&self, log: LogId, relocation: &Relocation<'_>) -> bool {
+        let sweep_end = self.cleanings.get(log).and_then(|cleaning| cleaning.sweep_end());
+        let continues_sweep = |end| {
+            let next = self.rest_of_lap(log).map(|run| run.first);
+            relocation.end() <= end && self.first_local(log).max(Some(relocation.first)) == next
+        };
+        relocation.generation == self.cleanings.generation(log)
+            && relocation.swept.is_some() == sweep_end.is_some()
+            && sweep_end.is_none_or(continues_sweep)
+    }
+
+    pub(super) fn note_swept(&mut self, log: LogId, first: Position, swept: &Swept) {
+        let state = self.tails.get_mut(log).expect("its copies were accepted");
+        for (offset, bytes) in &swept.freed {
+            self.kept.shrink(log, first.plus((*offset).into()), *bytes, &mut state.bytes);
+        }
+        self.cleanings.update(log, |cleaning| cleaning.note_swept(first, swept));
+    }
+
+    /// Completes the log's sweep if a relocation or a trim has left nothing for it.
+    pub(crate) fn advance_sweep(&mut self, log: LogId, time_ms: u64) {
+        if self.cleanings.sweeping().contains(&log)
+            && let Some(next) = self.rest_of_lap(log).map(|run| run.first).or(self.tail(log))
+        {
+            let is_tiered = self.first(log) < self.first_local(log);
+            self.cleanings.update(log, |cleaning| cleaning.advance(next, is_tiered, time_ms));
+        }
+    }
+
+    /// Called after a restore has appended a gap.
+    #[cold]
+    pub(crate) fn note_gap(&mut self, log: LogId) {
+        if let Some(tail) = self.tail(log) {
+            self.cleanings.update(log, |cleaning| cleaning.horizon = tail);
+        }
+    }
+}

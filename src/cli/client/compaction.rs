@@ -1,0 +1,88 @@
+//! Compaction by key in `loggos log`: turns it on and off, and describes it.
+
+use loggos_client::blocking::Client;
+use loggos_client::compaction::{CompactedLog, CompactionSettings};
+use loggos_client::{LogId, LogStatus, ReadLevel};
+
+use super::confirm;
+use super::retention::age;
+use crate::cli::args::CompactionArgs;
+use crate::cli::error::CliError;
+
+pub(super) fn find(client: &Client, log: &LogStatus) -> Result<Option<CompactedLog>, CliError> {
+    let client = client.of_log(LogId(log.log));
+    client
+        .block_on(async |log| log.compaction(ReadLevel::ReadIndex).await)
+        .map_err(CliError::failed)
+}
+
+pub(super) fn set(
+    client: &Client,
+    log: &LogStatus,
+    settings: Option<CompactionSettings>,
+) -> Result<(), CliError> {
+    let set =
+        client.of_log(LogId(log.log)).block_on(async |log| log.set_compaction(settings).await);
+    set.map_err(|error| CliError::operation(&error))
+}
+
+/// Applies the flags of `log create`. A log that has had records is left unchanged, and the result
+/// says whether it has these settings.
+pub(super) fn set_if_new(
+    client: &Client,
+    log: &LogStatus,
+    flags: &CompactionArgs,
+) -> Result<bool, CliError> {
+    let present = find(client, log)?.map(|found| found.settings);
+    let wanted = flags.apply(present)?;
+    if log.tail > 0 || present.is_some() {
+        return Ok(wanted == present);
+    }
+    let failed =
+        |error| CliError::unknown(format!("the log exists, but may not be compacted: {error}"));
+    set(client, log, wanted).map(|()| true).map_err(failed)
+}
+
+/// Applies the flags of `log set`. At a terminal, asks before a log with records is first compacted.
+pub(super) fn change(
+    client: &Client,
+    log: &LogStatus,
+    flags: &CompactionArgs,
+    is_confirmed: bool,
+) -> Result<(), CliError> {
+    let present = find(client, log)?.map(|found| found.settings);
+    let wanted = flags.apply(present)?;
+    if present.is_none() && log.first < log.tail {
+        let effect =
+            format!("compaction deletes all but the latest record of each key in {:?}", log.name);
+        if !is_confirmed && confirm::is_interactive() {
+            confirm::ask(&format!("{effect}. Turn it on?"))?;
+        } else {
+            note!("loggos: {effect}");
+        }
+    }
+    set(client, log, wanted)
+}
+
+/// The lines that `log show` adds for a compacted log. `time` formats a time of day.
+pub(super) fn describe(log: &CompactedLog, time: fn(u64) -> String) -> String {
+    let span = |ms: u64| {
+        if ms > 0 && ms.is_multiple_of(1000) { age(ms / 1000) } else { format!("{ms} ms") }
+    };
+    let CompactionSettings {
+        tombstone_retention_ms,
+        lag_ms_min,
+        lag_ms_max,
+        uncleaned_percent,
+        ..
+    } = log.settings;
+    format!(
+        "compaction     at {uncleaned_percent}% uncleaned{}, for records older than {}\n\
+         tombstones     kept for {}\nuncleaned      {:.0}%\nlast cleaning  {}\n",
+        lag_ms_max.map(|ms| format!(" or after {}", span(ms))).unwrap_or_default(),
+        span(lag_ms_min),
+        span(tombstone_retention_ms),
+        log.uncleaned_share() * 100.0,
+        log.last_cleaning_ms.map_or("-".to_owned(), time),
+    )
+}
