@@ -147,6 +147,16 @@ class Cluster(Brokers):
         return run(self.program, *args, "--target", ",".join(self.native.values()), "--timeout=60",
                    *tls * self.secure, **how).stdout
 
+    def wait_until_compacted(self, topic):
+        """Has all records of a compacted topic cleaned, however few are new."""
+        self.run("kafka", "topics", "set", topic, "max.compaction.lag.ms=1")
+        logs = map(json.loads, self.run("log", "list", "--json").splitlines())
+        for name in [log["name"] for log in logs if log["name"].startswith(f"kafka/{topic}/") and log["tail"]]:
+            wait_for(lambda name=name: (log := self.show(name))["compaction"]["cleaned"] == log["tail"], 600)
+
+    def show(self, log):
+        return json.loads(self.run("log", "show", log, "--json"))
+
     def leader(self):
         return wait_for(lambda: json.loads(self.run("status", "--json"))["leader"])
 

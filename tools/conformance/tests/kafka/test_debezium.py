@@ -93,6 +93,8 @@ def test_no_change_is_lost():
         # A new worker finds the connector and its position in Loggos, and takes no second snapshot.
         worker.process.terminate()
         worker.process.wait(120)
+        for kind in ("config", "offset", "status"):
+            cluster.wait_until_compacted(f"connect-{kind}")
         change_rows()
         Worker(cluster)
         found = streamed()
