@@ -25,7 +25,7 @@ use tracing::warn;
 
 use self::chunks::{CHUNK_BYTES, Chunks};
 use self::key_table::KeyTable;
-use self::mapping::{MappedLog, Mapping};
+use self::mapping::{MappedLog, Mapping, SeenTails};
 use self::sieve::Sieve;
 use super::copies::Copies;
 use super::round::Round;
@@ -95,6 +95,7 @@ pub(super) struct Cleaner {
     /// How much a job may write while appends are refused. Segment compaction needs the rest.
     reserve_bytes: u64,
     next_log: LogId,
+    seen: SeenTails,
     surveys_to_skip: u32,
     job: Option<Box<Job>>,
 }
@@ -109,6 +110,7 @@ impl Cleaner {
             output_bytes_max: 2 * options.compaction_round_bytes,
             reserve_bytes: options.log.segment_bytes / 4,
             next_log: LogId(0),
+            seen: SeenTails::new(),
             surveys_to_skip: 0,
             job: None,
         }
@@ -119,6 +121,7 @@ impl Cleaner {
     }
 
     pub(super) fn stop(&mut self) {
+        self.seen.clear();
         self.job = None;
     }
 
@@ -142,8 +145,11 @@ impl Cleaner {
             return None;
         }
         let (mut mapping, first) = (Mapping::default(), std::mem::take(&mut self.next_log));
+        if first == LogId(0) {
+            self.seen.retain(|log, _| logs.tail(*log).is_some());
+        }
         for (count, (log, cleaning)) in logs.cleanings().starting_at(first).enumerate() {
-            let due = MappedLog::if_due(logs, log, cleaning, clocks);
+            let due = MappedLog::if_due(logs, log, cleaning, clocks, &mut self.seen);
             if due.is_some() && !logs.can_sweep(log) {
                 return Some((log, logs.rest_of_lap(log)?.end));
             }

@@ -17,6 +17,13 @@ const SHARED_BYTES_MAX: u64 = 256 * MIB as u64;
 /// twice the cleaned data if that is more.
 const MAPPED_BYTES_MIN: u64 = 512 * MIB as u64;
 
+/// Timestamps that are further ahead of the clocks say nothing about a record's age.
+const AHEAD_MS_MAX: u64 = 1000;
+
+/// A tail that each misdated log has had, and the log time at which this leader saw it. That proves
+/// the age of the earlier records, so that a wrong clock does not stop cleaning.
+pub(super) type SeenTails = BTreeMap<LogId, (Position, u64)>;
+
 /// The mapping of one log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MappedLog {
@@ -40,27 +47,37 @@ impl MappedLog {
         log: LogId,
         cleaning: &Cleaning,
         clocks: Clocks,
+        seen: &mut SeenTails,
     ) -> Option<MappedLog> {
         let (settings, tail) = (cleaning.settings?, logs.tail(log)?);
         let backlog @ Backlog { first, cleaned_bytes, oldest_ms, .. } = logs.backlog(log)?;
-        let until_ms = match settings.lag_ms_min {
-            0 => u64::MAX,
-            lag_ms => clocks.day_ms?.checked_sub(lag_ms)?,
+        let day_ms = clocks.day_ms.filter(|day_ms| backlog.newest_ms <= day_ms + AHEAD_MS_MAX);
+        if day_ms.is_some() || seen.get(&log).is_some_and(|(tail, _)| *tail <= first) {
+            seen.remove(&log);
+        }
+        let (limit, until_ms, age_ms) = match day_ms {
+            Some(day_ms) => {
+                (tail, day_ms.saturating_sub(settings.lag_ms_min), day_ms.saturating_sub(oldest_ms))
+            }
+            None => {
+                let (tail, seen_ms) = *seen.entry(log).or_insert((tail, clocks.log_ms));
+                let age_ms = clocks.log_ms.saturating_sub(seen_ms);
+                (if age_ms >= settings.lag_ms_min { tail } else { first }, u64::MAX, age_ms)
+            }
         };
         let (bytes, percent) =
             (bytes_until(backlog, until_ms), u128::from(settings.uncleaned_percent));
-        let deadline_ms = settings.lag_ms_max.map(|lag_ms| oldest_ms.saturating_add(lag_ms));
-        let is_dirty = first < tail
+        let is_dirty = first < limit
             && oldest_ms <= until_ms
             && (bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes))
-                || deadline_ms.is_some_and(|ms| Some(ms) <= clocks.day_ms));
+                || settings.lag_ms_max.is_some_and(|lag_ms| lag_ms <= age_ms));
         let purges = cleaning.purgeable(tail, clocks.log_ms) > cleaning.purged
             && Some(first) > logs.first_local(log);
         let began_ms = clocks.day_ms.unwrap_or(backlog.newest_ms);
         (is_dirty || purges).then_some(MappedLog {
             generation: cleaning.generation,
             plan: SweepPlan { end: first, bytes: 0, rest_ms: oldest_ms, began_ms },
-            limit: tail,
+            limit,
             slot: Slot::NONE,
             until_ms,
             is_useful: purges,
