@@ -14,12 +14,12 @@ use super::store::Store;
 use super::tiered::TieredRuns;
 
 /// The number of a point, and the index of one of its objects. Tiered objects have no index.
-pub(crate) type Place = (usize, Option<usize>);
+pub(crate) type ObjectNumber = (usize, Option<usize>);
 /// The objects from which compacted logs are restored, by log id. Other logs use all objects.
-pub(crate) type ValidPlaces = BTreeMap<u32, Range<Place>>;
+pub(crate) type ValidObjects = BTreeMap<u32, Range<ObjectNumber>>;
 
-fn is_valid(valid: &ValidPlaces, run: &Run, place: Place) -> bool {
-    valid.get(&run.log).is_none_or(|places| places.contains(&place))
+fn is_valid(valid: &ValidObjects, run: &Run, number: ObjectNumber) -> bool {
+    valid.get(&run.log).is_none_or(|objects| objects.contains(&number))
 }
 
 pub(crate) struct GroupReader<'a> {
@@ -29,7 +29,7 @@ pub(crate) struct GroupReader<'a> {
     /// The current point's sources. The tiered runs come first, so they win timestamp ties.
     sources: Vec<Box<dyn RunSource + 'a>>,
     heads: Heads,
-    valid: &'a ValidPlaces,
+    valid: &'a ValidObjects,
     point: usize,
 }
 
@@ -37,7 +37,7 @@ impl<'a> GroupReader<'a> {
     pub(crate) fn new(
         store: &'a Store,
         points: &'a [Point],
-        valid: &'a ValidPlaces,
+        valid: &'a ValidObjects,
         group: u16,
     ) -> GroupReader<'a> {
         let (points, sources, heads) = (points.iter(), Vec::new(), Heads::default());
@@ -56,7 +56,7 @@ impl<'a> GroupReader<'a> {
             name: "",
             rest: Bytes::new(),
             valid: self.valid,
-            place: (point.number, None),
+            number: (point.number, None),
         };
         self.sources = vec![Box::new(TieredRuns::new(store, &tiered)), Box::new(plain)];
         for (index, source) in self.sources.iter_mut().enumerate() {
@@ -86,8 +86,8 @@ impl RunSource for GroupReader<'_> {
 struct ObjectReader<'a> {
     store: &'a Store,
     objects: std::vec::IntoIter<(usize, &'a Object)>,
-    valid: &'a ValidPlaces,
-    place: Place,
+    valid: &'a ValidObjects,
+    number: ObjectNumber,
     name: &'a str,
     rest: Bytes,
 }
@@ -97,12 +97,12 @@ impl RunSource for ObjectReader<'_> {
         loop {
             if self.rest.is_empty() {
                 let Some((index, object)) = self.objects.next() else { return Ok(None) };
-                (self.name, self.rest, self.place.1) =
+                (self.name, self.rest, self.number.1) =
                     (&object.name, object.read(self.store)?, Some(index));
             }
             let run = Run::read(&mut self.rest)
                 .ok_or_else(|| BackupError::damaged(self.name, "contains no records"))?;
-            if is_valid(self.valid, &run, self.place) {
+            if is_valid(self.valid, &run, self.number) {
                 return Ok(Some(run));
             }
         }

@@ -99,7 +99,7 @@ impl Inner {
 /// | members | [`init_at`](Self::init_at), [`change_members`](Self::change_members) |
 /// | access tokens | [`create_token`](Self::create_token), [`revoke_token`](Self::revoke_token) |
 /// | tiering | [`tier`](Self::tier) |
-/// | compaction by key | [`set_compaction`](Self::set_compaction), [`compaction`](Self::compaction) |
+/// | compaction | [`set_compaction`](Self::set_compaction), [`compaction`](Self::compaction) |
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,

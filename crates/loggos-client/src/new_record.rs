@@ -46,7 +46,8 @@ impl NewRecord {
         NewRecord { bytes: bytes.into(), ..NewRecord::default() }
     }
 
-    /// Creates a record that deletes this key from a compacted log. Kafka's clients see a null value.
+    /// Creates a record that deletes this key from a compacted log. Kafka's clients see a null
+    /// value.
     pub fn tombstone(key: impl AsRef<[u8]>) -> NewRecord {
         NewRecord::default().with_key(key).with_header(TOMBSTONE_HEADER, [])
     }

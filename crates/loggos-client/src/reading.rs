@@ -5,5 +5,6 @@ pub(crate) mod find_time;
 pub(crate) mod follower;
 pub(crate) mod gaps;
 pub(crate) mod records;
+pub(crate) mod scan_check;
 #[doc(hidden)]
 pub mod stored;

@@ -124,7 +124,7 @@ impl CompactedLogs {
 pub struct CompactedLog {
     /// The log's client-facing id.
     pub log: u32,
-    /// The log's name.
+    /// The name under which the log was created.
     pub name: String,
     /// When the log is cleaned.
     pub settings: CompactionSettings,

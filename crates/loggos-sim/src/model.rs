@@ -468,7 +468,8 @@ impl Model {
 
     /// Applies a tier command, and returns whether it is a commit that takes effect.
     fn change_tier(&mut self, command: &TierCommand<'_>) -> Result<bool, String> {
-        if matches!(command, TierCommand::Commit { evictions, .. } if evictions.iter().any(|of| self.has_gaps(of.log)))
+        if let TierCommand::Commit { evictions, .. } = command
+            && evictions.iter().any(|of| self.has_gaps(of.log))
         {
             return Ok(false);
         }

@@ -41,7 +41,8 @@ pub struct Cleaning {
     pub horizon: Position,
     /// Sweeps remove the tombstones below this position.
     pub purged: Position,
-    /// The last completed sweep, and the running one. Here, `bytes` is the cumulative size at `end`.
+    /// The last completed sweep, and the running one. Here, `bytes` is the cumulative size at
+    /// `end`.
     completed: SweepPlan,
     running: Option<SweepPlan>,
     /// No tombstone that a sweep has kept is at this position or later.

@@ -134,7 +134,10 @@ impl Tier {
     fn commit(&mut self, slot: Slot, commit: TierCommit, logs: &mut Logs) -> TierOutcome {
         // An upload from before a sweep would bring back the records that the sweep has removed.
         let is_cleaned = commit.evictions.iter().any(|eviction| logs.has_gaps(eviction.log));
-        if commit.base_version != self.version || is_cleaned {
+        if is_cleaned {
+            return TierOutcome::Stale;
+        }
+        if commit.base_version != self.version {
             return TierOutcome::Stale;
         }
         (self.version, self.root) = (self.version + 1, commit.root);

@@ -43,7 +43,8 @@ pub(super) fn set_if_new(
     set(client, log, wanted).map(|()| true).map_err(failed)
 }
 
-/// Applies the flags of `log set`. At a terminal, asks before a log with records is first compacted.
+/// Applies the flags of `log set`. At a terminal, asks before a log with records is first
+/// compacted.
 pub(super) fn change(
     client: &Client,
     log: &LogStatus,

@@ -90,7 +90,7 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
                 && !compaction::set_if_new(&client, &find_log(&client, name)?, compaction)?
             {
                 checked = Err(CliError::failed(format!(
-                    "the log {name:?} already exists, so only `loggos log set` changes its compaction"
+                    "the log {name:?} already exists; `loggos log set` changes its compaction"
                 )));
             }
             match checked {

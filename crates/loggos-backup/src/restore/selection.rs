@@ -12,7 +12,7 @@ use super::retention::most_generous;
 use crate::error::BackupError;
 use crate::keys::SavedSpace;
 use crate::point::Point;
-use crate::reader::{GroupReader, ValidPlaces};
+use crate::reader::{GroupReader, ValidObjects};
 use crate::runs::RunSource;
 use crate::store::Store;
 use crate::tokens::SavedToken;
@@ -32,7 +32,7 @@ pub struct Selection<'a> {
     base: Option<&'a Point>,
     /// The logs that may lack records which they had at `until_ms`.
     incomplete: BTreeSet<&'a str>,
-    valid: ValidPlaces,
+    valid: ValidObjects,
 }
 
 impl<'a> Selection<'a> {
@@ -115,7 +115,7 @@ impl<'a> Selection<'a> {
             until_ms,
             base,
             incomplete,
-            valid: valid_places(points, &ends),
+            valid: valid_objects(points, &ends),
         })
     }
 
@@ -211,14 +211,14 @@ impl<'a> Selection<'a> {
 }
 
 /// Each compacted log is restored from its last restart on, and up to its point in `ends`.
-fn valid_places(points: &[Point], ends: &BTreeMap<u32, usize>) -> ValidPlaces {
+fn valid_objects(points: &[Point], ends: &BTreeMap<u32, usize>) -> ValidObjects {
     let mut valid =
-        ValidPlaces::from_iter(ends.iter().map(|(log, end)| (*log, (0, None)..(*end, None))));
+        ValidObjects::from_iter(ends.iter().map(|(log, end)| (*log, (0, None)..(*end, None))));
     for point in points {
         for (log, object) in &point.compacted.restarts {
-            let places = valid.entry(*log).or_insert((0, None)..(usize::MAX, None));
-            if point.number < places.end.0 {
-                places.start = (point.number, Some(*object));
+            let objects = valid.entry(*log).or_insert((0, None)..(usize::MAX, None));
+            if point.number < objects.end.0 {
+                objects.start = (point.number, Some(*object));
             }
         }
     }

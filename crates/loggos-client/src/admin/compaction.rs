@@ -18,7 +18,7 @@ use loggos_protocol::{ErrorCode, GroupId, LogId, ReadLevel};
 use crate::client::{Client, bad_answer};
 use crate::error::ClientError;
 use crate::network::session::{Operation, Reply};
-pub use crate::reading::gaps::ScanCheck;
+pub use crate::reading::scan_check::ScanCheck;
 
 /// # Compaction by key
 impl Client {

@@ -23,7 +23,7 @@ pub use runs::{Heads, Run};
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::reader::LogReader;
-use crate::reading::gaps::ScanCheck;
+use crate::reading::scan_check::ScanCheck;
 use crate::{Client, ClientError, GroupId, LogStatus};
 
 /// The read-ahead budget that all logs of a group share, followed by the size bounds of one read. A
@@ -141,7 +141,8 @@ impl LogCopier {
                     let is_first = self.overtaken.is_empty();
                     match self.end_attempt() {
                         (logs, None) => return Ok(Copied::Point(logs)),
-                        // Tombstones may have expired since the last point, through no fault of this copy.
+                        // Tombstones may have expired since the last point, through no fault of
+                        // this copy.
                         _ if is_first && !self.restarts.is_empty() => None,
                         (_, overtaken) => overtaken,
                     }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use loggos_protocol::{ErrorCode, LogId, Position, ReadLevel, Welcome};
 
-use super::gaps::ScanCheck;
+use super::scan_check::ScanCheck;
 use crate::error::ClientError;
 use crate::network::connection::ReadRequest;
 use crate::network::link::{Backoff, Link};

@@ -30,7 +30,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// Whether the record deletes its key. See [`NewRecord::tombstone`](crate::NewRecord::tombstone).
+    /// Whether the record deletes its key. See
+    /// [`NewRecord::tombstone`](crate::NewRecord::tombstone).
     pub fn is_tombstone(&self) -> bool {
         self.as_record().is_tombstone()
     }

@@ -219,11 +219,13 @@ mod tests {
             (start, end, compresses) in (0..200_u32, 200..=400_u32, any::<bool>()),
         ) {
             let (mut block, mut slice) = (Vec::new(), Vec::new());
-            survivors(offsets.iter().copied(), 0).encode(400, 7 * offsets.len(), compresses, &mut block);
+            let all = survivors(offsets.iter().copied(), 0);
+            all.encode(400, 7 * offsets.len(), compresses, &mut block);
             SparseBlock::parse(&block).unwrap().push_slice(start..end, &mut slice).unwrap();
             let slice = SparseBlock::parse(&slice).unwrap();
             let expected = survivors(offsets.range(start..end).copied(), start);
-            assert_eq!((slice.positions, slice.retained_bytes), (end - start, 7 * expected.offsets.len()));
+            assert_eq!(slice.positions, end - start);
+            assert_eq!(slice.retained_bytes, 7 * expected.offsets.len());
             assert_eq!(slice.decode(), Some(expected));
         }
 

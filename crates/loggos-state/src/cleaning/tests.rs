@@ -124,8 +124,8 @@ fn interrupted_laps_keep_their_slots_and_are_limited() {
         slots.insert(0, log.machine.applied());
         log.change(CleaningChange::Cancel(log.state().generation));
     }
-    let floors: [Slot; 5] = [0, 2, 4, 6, 8].map(|at| log.machine.logs().floor(LOG, Position(at)));
-    assert_eq!(floors[..], slots);
+    let lowest: [Slot; 5] = [0, 2, 4, 6, 8].map(|at| log.machine.logs().floor(LOG, Position(at)));
+    assert_eq!(lowest[..], slots);
     log.begin(10);
     assert_eq!(log.state().sweep_end(), None);
 }

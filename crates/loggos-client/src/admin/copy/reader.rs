@@ -7,7 +7,7 @@ use loggos_protocol::sparse::{BLOCK_POSITIONS_MAX, gap};
 use loggos_protocol::{APPEND_RECORDS_MAX, push_record_parts};
 
 use super::{CopyError, Run};
-use crate::reading::gaps::ScanCheck;
+use crate::reading::scan_check::ScanCheck;
 use crate::reading::stored::Part;
 use crate::{
     AsRecord, Client, ClientError, ErrorCode, LogId, LogStatus, Position, ReadOptions, Record,

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::named;
 use crate::common::error::ApiError;
 
-/// Keeps only the latest record of each key. An omitted setting stays unchanged, or has its default.
+/// Keeps only the latest record of each key. An omitted setting stays unchanged, or has its
+/// default.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = CompactionSettings))]

@@ -61,7 +61,7 @@ impl Server {
                 check_level(&self.node, "compaction by key", self.limits.compaction_feature_level)?;
                 let entry =
                     AuditEntry::new("set-compaction", name, json!({"compaction": settings}));
-                self.audit_tier(caller, &entry)?;
+                self.audit_change(caller, &entry)?;
                 let (block, token) =
                     (CleaningChange::Set(settings).encode(), caller.principal.token());
                 let command =

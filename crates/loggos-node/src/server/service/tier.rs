@@ -161,7 +161,7 @@ impl Server {
             _ => None,
         };
         if let Some(action) = action {
-            self.audit_tier(caller, &AuditEntry::new(action, &url, json!(null)))?;
+            self.audit_change(caller, &AuditEntry::new(action, &url, json!(null)))?;
         }
         self.node.maintain_tier(caller.now, id, task)?.map_err(refusal)
     }
@@ -177,7 +177,7 @@ impl Server {
         check_level(&self.node, "moving a tier that holds records", MOVE_FEATURE_LEVEL)?;
         let from = self.tier_url()?;
         if self.node.tier().into_leading()?.upkeep.maintenance.would_start(Some(id)) {
-            self.audit_tier(caller, &AuditEntry::new("move-tier", url, json!({"from": from})))?;
+            self.audit_change(caller, &AuditEntry::new("move-tier", url, json!({"from": from})))?;
         }
         let report = self.node.move_tier(caller.now, id, url, switches)?.map_err(refusal)?;
         self.respond_tier(caller.handle, TierReply::Maintenance(report));
@@ -209,7 +209,7 @@ impl Server {
         let objects: Option<Vec<_>> = names.iter().map(|name| ObjectId::parse(name)).collect();
         let objects = objects.ok_or_else(|| invalid_argument("an object's name is invalid"))?;
         let details = json!({"objects": names.len(), "first": names.first()});
-        self.audit_tier(caller, &AuditEntry::new("clean-tier", &self.tier_url()?, details))?;
+        self.audit_change(caller, &AuditEntry::new("clean-tier", &self.tier_url()?, details))?;
         self.node.tier().into_leading()?.upkeep.discard(caller.now, &objects).map_err(refusal)?;
         self.on_tier_result(caller.handle, Ok(TierOutput::Done));
         Ok(())
@@ -253,13 +253,13 @@ impl Server {
         entry: &AuditEntry,
     ) -> Result<(), RequestError> {
         check_level(&self.node, "tiering", FEATURE_LEVEL)?;
-        self.audit_tier(caller, entry)?;
+        self.audit_change(caller, entry)?;
         let (block, token) = (change.encode(), caller.principal.token());
         let command = Command { token, ..Command::new(TierChange::KIND, log, &block) };
         Ok(self.node.submit(caller.now, caller.handle, &command)?)
     }
 
-    pub(super) fn audit_tier(
+    pub(super) fn audit_change(
         &mut self,
         caller: Caller,
         entry: &AuditEntry,

@@ -120,7 +120,7 @@ pub(super) struct Removals {
     pub tombstones_end: Position,
     /// The bytes that each block has lost, with the block's last position.
     pub freed: VecDeque<(Position, u64)>,
-    /// The log's [`loggos_state::Logs::size_boundaries`].
+    /// Freed bytes are added up between these [`loggos_state::Logs::size_boundaries`].
     pub boundaries: Vec<Position>,
 }
 
