@@ -41,17 +41,21 @@ pub(super) struct Chunks {
     /// An unfinished Kafka batch, and the index of its next record.
     batch: Option<(Expansion<'static>, u32)>,
     records: Survivors,
+    /// No block of plain records spans one of these, so its freed bytes count on the right side.
+    boundaries: Vec<Position>,
 }
 
 impl Chunks {
-    pub(super) fn new(log: LogId, copies: Copies) -> Chunks {
-        Chunks { log, copies, batch: None, records: Survivors::default() }
+    pub(super) fn new(log: LogId, copies: Copies, boundaries: Vec<Position>) -> Chunks {
+        Chunks { log, copies, batch: None, records: Survivors::default(), boundaries }
     }
 
     pub(super) fn next(&mut self) -> Option<Chunk<'_>> {
         let Copies { run, block, taken_bytes, arrivals, .. } = &mut self.copies;
         let (left, timestamp_ms) = arrivals.front_mut()?;
-        let (records, block) = first_block(&block[*taken_bytes..], *left);
+        let boundary = self.boundaries.iter().find(|boundary| **boundary > run.first);
+        let records_max = boundary.map_or(u64::MAX, |at| at.0 - run.first.0).min((*left).into());
+        let (records, block) = first_block(&block[*taken_bytes..], records_max as u32);
         let stored = StoredRecords {
             log: self.log,
             first: run.first,
@@ -107,4 +111,23 @@ fn first_block(pieces: &[u8], records_max: u32) -> (u32, &[u8]) {
         }
     }
     (count, &pieces[..bytes])
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::Slot;
+    use loggos_state::KeptRun;
+
+    use super::*;
+
+    #[test]
+    fn records_of_one_millisecond_are_split_where_the_state_counts_sizes() {
+        let (log, first) = (LogId(0), Position(0));
+        let mut copies =
+            Copies::new(KeptRun { first, end: Position(5), slot: Slot(1), is_original: true }, 1);
+        copies.add(StoredRecords { log, first, records: 5, timestamp_ms: 0, block: &[0; 20] });
+        let mut chunks = Chunks::new(log, copies, vec![first, Position(2)]);
+        let ends = std::iter::from_fn(|| chunks.next().map(|chunk| chunk.block_end().0));
+        assert_eq!(Vec::from_iter(ends), [2, 5]);
+    }
 }
