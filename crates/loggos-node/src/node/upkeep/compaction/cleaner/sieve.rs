@@ -92,10 +92,14 @@ impl Sieve {
             self.close(chunk);
         }
         if bytes > self.block_bytes_max {
-            // The record may fit a slot only in the form in which it was appended.
+            // A record that is larger than its compressed batch may fit a slot only within that.
             let mut piece = Vec::new();
-            self.draft.retained_bytes +=
-                chunk.block.copy_to(position..position.plus(1), &mut piece);
+            self.draft.retained_bytes += if framed.len() <= chunk.block.block.len() {
+                piece.extend_from_slice(framed);
+                framed.len()
+            } else {
+                chunk.block.copy_to(position..position.plus(1), &mut piece)
+            };
             self.draft.pieces.push((position, 1, piece));
             self.next = position.plus(1);
             return;
