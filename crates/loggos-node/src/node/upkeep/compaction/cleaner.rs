@@ -97,6 +97,8 @@ pub(super) struct Cleaner {
     next_log: LogId,
     seen: SeenTails,
     surveys_to_skip: u32,
+    /// Set from a failed job until each log has had a job of its own, so that none blocks the others.
+    takes_turns: bool,
     job: Option<Box<Job>>,
 }
 
@@ -112,6 +114,7 @@ impl Cleaner {
             next_log: LogId(0),
             seen: SeenTails::new(),
             surveys_to_skip: 0,
+            takes_turns: false,
             job: None,
         }
     }
@@ -154,12 +157,14 @@ impl Cleaner {
                 return Some((log, logs.rest_of_lap(log)?.end));
             }
             if count == LOGS_MAX
+                || (self.takes_turns && !mapping.logs.is_empty())
                 || due.is_some_and(|due| !mapping.add(logs, log, due, self.keys_max))
             {
                 self.next_log = log;
                 break;
             }
         }
+        self.takes_turns &= self.next_log != LogId(0);
         self.start(mapping);
         None
     }
@@ -205,6 +210,11 @@ impl Cleaner {
         if lacks_room || job.failures >= FAILURES_MAX {
             let why = if lacks_room { "the disks are too full" } else { "a slot cannot be read" };
             warn!(why, "compaction by key is postponed");
+            if job.mapping.logs.len() > 1
+                && let Some(first) = job.mapping.logs.keys().next()
+            {
+                (self.takes_turns, self.next_log) = (true, *first);
+            }
             job.cancel_if(logs, |_, _| true);
         } else if let Some(round) = job.next_round(logs) {
             return JobStep::Scan(round);
