@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_client::compaction::CompactionSettings;
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{LogStatus, Retention};
 use loggos_protocol::internal_logs::{S2_CATALOG, is_internal, needs_snapshot};
@@ -129,7 +130,7 @@ impl<'a> Selection<'a> {
             until_ms: self.until_ms,
             whole: self.trimmed_new_catalogs(),
             expanded: self.expanded_logs(),
-            compactions: self.last_point().compacted.settings.clone(),
+            compactions: self.compactions(),
             has_gaps: self.points.iter().any(|point| !point.compacted.is_empty()),
             ..plan
         }
@@ -142,6 +143,28 @@ impl<'a> Selection<'a> {
         let catalogs =
             self.logs.values().filter(|log| needs_snapshot(&log.name) || log.name == S2_CATALOG);
         catalogs.filter(|log| log.first > 0 && is_new(log.log)).map(|log| log.log).collect()
+    }
+
+    /// The logs that were compacted both before and after the target time, with the longer of their
+    /// times. Compaction may be the very mistake that the restore is meant to undo.
+    fn compactions(&self) -> BTreeMap<u32, CompactionSettings> {
+        let Some(base) = self.base else { return BTreeMap::new() };
+        let mut all = base.compacted.settings.clone();
+        for point in &self.points[base.number..] {
+            for LogStatus { log, .. } in &point.logs {
+                if let Some((mut one, other)) =
+                    all.remove(log).zip(point.compacted.settings.get(log))
+                {
+                    one.tombstone_retention_ms =
+                        one.tombstone_retention_ms.max(other.tombstone_retention_ms);
+                    if other.lag_ms_min > one.lag_ms_min {
+                        (one.lag_ms_min, one.lag_ms_max) = (other.lag_ms_min, other.lag_ms_max);
+                    }
+                    all.insert(*log, one);
+                }
+            }
+        }
+        all
     }
 
     fn expanded_logs(&self) -> BTreeSet<u32> {
@@ -196,6 +219,10 @@ impl<'a> Selection<'a> {
             lines.push(format!("{why}; prefer --point"));
         }
         let last = self.last_point();
+        if self.until_ms.is_some() && last.compacted.settings != self.compactions() {
+            let why = "a log is compacted by key only if it was before and after the target time";
+            lines.push(format!("{why}, or if its topic says so; check it with `loggos log show`"));
+        }
         match self.base.map(|base| base.number) {
             _ if last.key_spaces.is_empty() => {}
             Some(base) if base == last.number => {}

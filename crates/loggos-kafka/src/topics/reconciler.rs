@@ -40,12 +40,14 @@ pub(super) async fn find_logs(
     Ok(logs)
 }
 
-async fn set_compaction(
-    log: &Client,
-    wanted: Option<compaction::CompactionSettings>,
-) -> Result<(), ClientError> {
-    let present = log.compaction(ReadLevel::ReadIndex).await?.map(|found| found.settings);
-    if present == wanted { Ok(()) } else { log.set_compaction(wanted).await }
+/// A restored log keeps its own settings, if it agrees with its topic on being compacted.
+async fn set_compaction(log: &Client, topic: &Topic) -> Result<(), ClientError> {
+    let (present, wanted) = (
+        log.compaction(ReadLevel::ReadIndex).await?.map(|found| found.settings),
+        topic.compaction(),
+    );
+    let is_kept = topic.phase == Phase::Ready && present.is_some() == wanted.is_some();
+    if is_kept || present == wanted { Ok(()) } else { log.set_compaction(wanted).await }
 }
 
 impl Reconciler<'_> {
@@ -121,8 +123,7 @@ impl Reconciler<'_> {
         let manages_local = topic.manages_local || local.is_some();
         let sets_local = manages_local && self.has_tier().await?;
         let compaction = topic.compaction();
-        let sets_compaction =
-            topic.phase == Phase::Changing && self.has_compaction(compaction.is_some()).await?;
+        let sets_compaction = self.has_compaction(compaction.is_some()).await?;
         let mut logs = Vec::new();
         for names in Vec::from_iter(topic.log_names()).chunks(LOGS_AT_ONCE) {
             let mut opened = try_join_all(names.iter().map(|name| self.open_log(name))).await?;
@@ -143,8 +144,7 @@ impl Reconciler<'_> {
             if sets_compaction {
                 let may_differ =
                     opened.iter().filter(|(_, old)| old.is_some() || compaction.is_some());
-                let set =
-                    try_join_all(may_differ.map(|(log, _)| set_compaction(log, compaction))).await;
+                let set = try_join_all(may_differ.map(|(log, _)| set_compaction(log, topic))).await;
                 self.correct_late_retention(topic).await?;
                 set?;
             }

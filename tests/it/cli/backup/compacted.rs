@@ -27,3 +27,22 @@ fn key_whose_tombstone_expired_between_two_points_stays_deleted() {
         wait_until_left(&log, &[last + 1, last + 2, last + 3]);
     }
 }
+
+#[test]
+fn restore_to_a_time_undoes_compaction_and_deletion() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    source.command("log create events").unwrap();
+    source.command(&format!("log create prices {EAGER}")).unwrap();
+    let (set, events) = (folder(&source), open(&source, "events"));
+    write(&events, "aaa");
+    backup(&source, &set);
+    let until = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis().to_string();
+    source.command(&format!("log set events {EAGER}")).unwrap();
+    source.command("log delete prices").unwrap();
+    backup(&source, &set);
+
+    assert_eq!(restore(&target, &set, &["--until", &until]), Some(0));
+    write(&open(&target, "prices"), "aaa");
+    wait_until_left(&open(&target, "prices"), &[2]);
+    assert_eq!(positions(&open(&target, "events")), [0, 1, 2]);
+}

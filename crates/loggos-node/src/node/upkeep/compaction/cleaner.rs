@@ -97,7 +97,8 @@ pub(super) struct Cleaner {
     next_log: LogId,
     seen: SeenTails,
     surveys_to_skip: u32,
-    /// Set from a failed job until each log has had a job of its own, so that none blocks the others.
+    /// Set from a failed job until each log has had a job of its own, so that none blocks the
+    /// others.
     takes_turns: bool,
     job: Option<Box<Job>>,
 }
