@@ -30,7 +30,8 @@ fn records_cross_between_kafka_and_the_native_api() {
 
     log.append(&[NewRecord::new("").with_header(LOST_HEADER, "")]).unwrap();
     let (end, gap) = kafka.fetch("t", 3).unwrap();
-    assert_eq!((end, gap.len(), gap[7]), (4, 61, 3), "an empty batch steps over a lost record");
+    assert_eq!((end, gap.len(), gap[7]), (4, 78, 3), "a marker steps over a lost record");
+    assert_ne!(gap[22] & 0x20, 0, "clients hide only control batches from applications");
     log.trim(Position(1), None).unwrap();
     for offset in [-1, 0, 5] {
         assert_eq!(kafka.fetch("t", offset), Err(Code::OffsetOutOfRange.into()));

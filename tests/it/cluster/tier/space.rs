@@ -29,13 +29,15 @@ fn only_logs_with_similar_retentions_share_an_object() {
     for (name, limit) in names.iter().zip(["age 6d", "age 1h", "age none", "age 7d", "bytes 1G"]) {
         let log = client.create_log(&LogConfig::named(name)).unwrap();
         cluster.command(&format!("log set {name} --retention-{limit}")).unwrap();
-        client.of_log(log).append(&[*name]).unwrap();
+        // The audit log of a cluster with tokens contains the names themselves.
+        client.of_log(log).append(&[name.to_uppercase()]).unwrap();
     }
     upload_together(&cluster, store.path(), &names);
     for (index, one) in names.into_iter().enumerate() {
         for other in &names[index + 1..] {
             let expected = usize::from([one, other] == ["six-days", "week"]);
-            assert_eq!(objects_with(store.path(), &[one, other]), expected, "{one}, {other}");
+            let shared = objects_with(store.path(), &[&one.to_uppercase(), &other.to_uppercase()]);
+            assert_eq!(shared, expected, "{one}, {other}");
         }
     }
 }
@@ -62,7 +64,10 @@ fn a_deleted_log_gives_its_space_back_once_the_upgrade_is_finalized() {
     let refusal = cluster.command("cluster set --tier-erasure-period 1d").unwrap_err();
     assert!(refusal.contains("needs feature level 8"), "{refusal}");
     std::thread::sleep(std::time::Duration::from_secs(1));
-    assert_eq!(objects(store.path()).len(), 2, "an older version could not read a rewrite");
+    let sizes = objects(store.path()).into_iter().flat_map(fs::metadata).map(|file| file.len());
+    let with_records: Vec<u64> = sizes.filter(|size| *size > 100_000).collect();
+    let is_untouched = matches!(with_records[..], [size] if size > 1_000_000);
+    assert!(is_untouched, "an older version could not read a rewrite");
 
     cluster.command("cluster upgrade --finalize").unwrap();
     wait_for("the space is free", || progress()?.stored_bytes.filter(|stored| *stored < 150_000));
