@@ -561,7 +561,7 @@ mod tests {
     fn names_and_families_name_every_mutant_once() {
         for (index, mutant) in Mutant::ALL.iter().enumerate() {
             assert_eq!(Mutant::of_name(mutant.name()), Some(*mutant));
-            assert!((1..=14).contains(&mutant.family()));
+            assert!((1..=15).contains(&mutant.family()));
             assert!(!Mutant::ALL[..index].contains(mutant));
         }
         assert_eq!(Mutant::of_name("none"), None);

@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn shrinks_every_dimension() {
-        let seed = (0..100)
+        let seed = (0..1000)
             .find(|seed| {
                 let plan = Plan::draw(*seed, &Limits::default());
                 let drawn = [Fault::Pause, Fault::PowerCut].iter().all(|hit| plan.faults.has(*hit));
