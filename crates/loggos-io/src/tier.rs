@@ -91,6 +91,11 @@ pub enum TierTask {
     Delete(Vec<ObjectId>, WriterId),
     /// Verifies that the job's store is a copy of the tier. Ends in [`TierOutput::CopyChecked`].
     CheckCopy(Box<CopyCheck>),
+    /// Checks that the job's store is durable and holds this number, which it may write first.
+    Probe {
+        id: u64,
+        writes: bool,
+    },
 }
 
 impl TierTask {

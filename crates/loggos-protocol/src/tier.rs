@@ -190,6 +190,16 @@ pub enum TierRequest {
         /// Whether the group switches to the copy once it is verified.
         switches: bool,
     },
+    /// Checks that this node finds a number in a copy of the store, which proves that it shares the
+    /// copy with the node that has written the number.
+    Probe {
+        /// A random number.
+        id: u64,
+        /// The bucket and prefix, or the shared directory, of the copy.
+        url: String,
+        /// Whether the node writes the number first.
+        writes: bool,
+    },
 }
 
 /// A task for the leader of one group.

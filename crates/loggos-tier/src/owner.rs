@@ -13,6 +13,7 @@ use crate::objects::Objects;
 use crate::store::PutMode;
 
 pub(crate) const NAME: &str = "owner";
+const PROBE: &str = "probe";
 const MISSING: &str = "is missing: every node must reach the same store under this URL";
 /// How much of another cluster's owner marker is quoted in an error.
 const QUOTED_BYTES_MAX: usize = 64;
@@ -25,6 +26,30 @@ pub(crate) async fn read(objects: &Objects) -> Result<Option<String>, TierError>
 
 pub(crate) async fn check(objects: &Objects, cluster: ClusterId) -> Result<(), TierError> {
     compare(objects, cluster, read(objects).await?)
+}
+
+/// Checks a copy as [`claim`] and [`check`] do a new store. Every copy has the mark already, so
+/// only a fresh number shows that the nodes reach the same one.
+pub(crate) async fn probe(
+    objects: &Objects,
+    cluster: ClusterId,
+    id: u64,
+    writes: bool,
+) -> Result<(), TierError> {
+    check(objects, cluster).await?;
+    if objects.store.is_in_memory() {
+        let what = "is in memory, so a reboot would lose the tier";
+        return Err(objects.error(TierErrorKind::NotOwned, NAME, what));
+    }
+    let expected = format!("{id}\n");
+    if writes {
+        return objects.put(PROBE, expected.into(), PutMode::Replace).await;
+    }
+    if objects.get_if_present(PROBE).await?.is_some_and(|found| found == expected) {
+        return Ok(());
+    }
+    let what = "is not what the leader wrote: every node must reach the same store under this URL";
+    Err(objects.error(TierErrorKind::NotOwned, PROBE, what))
 }
 
 /// Whether the mark names another cluster. It has no checksum, so it is read twice.

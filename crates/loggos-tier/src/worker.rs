@@ -146,6 +146,9 @@ async fn run(
             in_time(objects, deadline(), result).await
         }
         TierTask::Check => in_time(objects, deadline(), owner::check(objects, cluster)).await,
+        TierTask::Probe { id, writes } => {
+            in_time(objects, deadline(), owner::probe(objects, cluster, id, writes)).await
+        }
         TierTask::Read { range, records_max, bytes_max } => {
             let reader = Reader::new(loader, range, deadline())?;
             let blocks = reader.read((records_max, bytes_max), limits.read_ahead_bytes).await;

@@ -139,14 +139,14 @@ impl Tier {
 
     async fn claim(&self, url: &str) -> Result<(), ClientError> {
         self.ask(TierRequest::Claim { url: url.to_owned(), takes_over: false }).await?;
-        self.check_members(url).await
+        self.check_members(TierRequest::Check(url.to_owned())).await
     }
 
-    /// Checks that every member that keeps records finds this cluster's mark in the store.
-    async fn check_members(&self, url: &str) -> Result<(), ClientError> {
+    /// Has every member that keeps records check a store.
+    async fn check_members(&self, check: TierRequest) -> Result<(), ClientError> {
         for member in self.client.status().await?.members {
             if member.role != MemberRole::Witness {
-                self.ask_member(NodeId(member.id), TierRequest::Check(url.to_owned())).await?;
+                self.ask_member(NodeId(member.id), check.clone()).await?;
             }
         }
         Ok(())

@@ -98,3 +98,17 @@ fn a_full_store_keeps_room_for_heads_and_is_emptied_by_a_trim() {
     (0..2).for_each(|_| _ = tier.collect(tier.view()).unwrap());
     tier.upload(&[1], true).unwrap();
 }
+
+#[test]
+fn a_probe_tells_two_copies_of_a_store_apart() {
+    let tier = &mut with_heads();
+    for id in [1, 2] {
+        let other_copy = tier.store.objects.borrow().clone();
+        tier.run(TierTask::Probe { id, writes: true }).unwrap();
+        let probed = tier.store.objects.replace(other_copy);
+        let refusal = tier.run(TierTask::Probe { id, writes: false }).unwrap_err();
+        assert!(refusal.text.contains("must reach the same store"), "{refusal}");
+        tier.store.objects.replace(probed);
+        tier.run(TierTask::Probe { id, writes: false }).unwrap();
+    }
+}

@@ -75,3 +75,15 @@ fn a_move_is_no_way_around_a_fork() {
     let refusal = set_tier(&tiered.cluster, &alias, "").unwrap_err();
     assert!(refusal.contains("a newer head that this cluster does not know"), "{refusal}");
 }
+
+#[test]
+fn a_copy_must_be_durable_and_outside_the_old_store() {
+    let mut tiered = Tiered::new(Cluster::start(1));
+    let (copy, memory) = (copy_store(&mut tiered), tempfile::tempdir_in("/dev/shm").unwrap());
+    let inside = tiered.store.path().join("v2");
+    for (store, cause) in [(memory.path(), "is in memory"), (&inside, "inside the old store")] {
+        copy_folder(copy.path(), store);
+        let refusal = set_tier(&tiered.cluster, store, "").unwrap_err();
+        assert!(refusal.contains(cause), "{refusal}");
+    }
+}

@@ -9,6 +9,14 @@ use super::{Tier, refused};
 use crate::error::ClientError;
 
 impl Tier {
+    /// Checks that all members reach one and the same copy.
+    async fn check_shared(&self, url: &str) -> Result<(), ClientError> {
+        let id = new_task_id();
+        let probe = |writes| TierRequest::Probe { id, url: url.to_owned(), writes };
+        self.ask(probe(true)).await?;
+        self.check_members(probe(false)).await
+    }
+
     pub(super) async fn move_to_copy(
         &self,
         mut groups: Vec<&Tier>,
@@ -20,7 +28,12 @@ impl Tier {
                 "that needs feature level 8, so run `loggos cluster upgrade --finalize`",
             ));
         }
-        self.check_members(url).await.map_err(|error| match error {
+        let current = groups[0].status().await?.settings;
+        let below = current.and_then(|old| url.strip_prefix(old.url.trim_end_matches('/')));
+        if below.is_some_and(|rest| rest.starts_with('/') && rest != "/") {
+            return Err(in_use("the copy is inside the old store, and would be deleted with it"));
+        }
+        self.check_shared(url).await.map_err(|error| match error {
             ClientError::Server { code: ErrorCode::BadRequest, text } => in_use(&text),
             other => other,
         })?;

@@ -45,6 +45,7 @@ impl Server {
         let level = match *asked {
             TierRequest::Status { is_linearizable: false }
             | TierRequest::Logs(_)
+            | TierRequest::Probe { writes: false, .. }
             | TierRequest::Check(_) => ReadLevel::Local,
             _ => ReadLevel::Lease,
         };
@@ -75,6 +76,10 @@ impl Server {
             TierRequest::Check(url) => {
                 check_url(&url).map_err(invalid_argument)?;
                 self.node.tier().start_job(owner, Some(&url), TierTask::Check)?;
+            }
+            TierRequest::Probe { id, url, writes } => {
+                check_url(&url).map_err(invalid_argument)?;
+                self.node.tier().start_job(owner, Some(&url), TierTask::Probe { id, writes })?;
             }
             TierRequest::Claim { url, takes_over: false } => {
                 check_url(&url).map_err(invalid_argument)?;
