@@ -28,7 +28,7 @@ def produce(cluster, records):
                 producer.produce("table", value, key, 0)
                 break
             except BufferError:
-                time.sleep(0.01)
+                producer.poll(0.01)
     assert producer.flush(120) == 0 and not failures, failures[:3]
 
 
