@@ -193,7 +193,7 @@ pub enum TierRequest {
     /// Checks that this node finds a number in a copy of the store, which proves that it shares the
     /// copy with the node that has written the number.
     Probe {
-        /// A random number.
+        /// A random number that no earlier probe has used.
         id: u64,
         /// The bucket and prefix, or the shared directory, of the copy.
         url: String,
