@@ -95,6 +95,8 @@ pub enum TierTask {
     Probe {
         id: u64,
         writes: bool,
+        /// The cluster that last wrote the tier. After a recovery, the store still names that one.
+        owner: Option<ClusterId>,
     },
 }
 

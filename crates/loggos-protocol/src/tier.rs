@@ -200,6 +200,9 @@ pub enum TierRequest {
         /// Whether the node writes the number first.
         writes: bool,
     },
+    /// Switches the group to the store at this URL without verifying it, as the first step of a
+    /// take-over. It has no effect if an upload commits first, so check the settings afterwards.
+    Redirect(String),
 }
 
 /// A task for the leader of one group.

@@ -5,7 +5,7 @@
 //! that the copy is still running, and a tool that mirrors the original would delete new uploads.
 //!
 //! Guarantee: on success, every object that the view needs has been read intact from the copy.
-//! Nothing is deleted, and the original is only read.
+//! Nothing is deleted. The original only gets the mark [`MOVED`].
 
 use std::collections::BTreeSet;
 
@@ -24,6 +24,10 @@ use crate::writer::Writer;
 
 /// The most objects in memory.
 const READS_MAX: usize = 4;
+/// The mark of a store that the tier has left. Operators delete such stores, so a script that still
+/// sets the old URL must not move the tier back. The mark holds the store's URL, which makes it
+/// harmless in a copy.
+const MOVED: &str = "moved";
 
 /// Runs one pass over the store of `copy`.
 pub(crate) async fn check(
@@ -34,6 +38,10 @@ pub(crate) async fn check(
 ) -> TierResult {
     let (objects, view) = (copy.objects, job.view.clone());
     copy.check(|| owner::check(objects, cluster)).await?;
+    if copy.check(|| objects.get_if_present(MOVED)).await?.is_some_and(|url| url == objects.url) {
+        let what = "shows that the tier has left this store: delete that object to move back";
+        return Err(objects.error(TierErrorKind::NotOwned, MOVED, what));
+    }
     let top = copy.check(|| Heads::read(objects, 0)).await?.top;
     let copied_version = match &top {
         Some(top) if !may_be_own(&top.info, &job) => {
@@ -62,6 +70,12 @@ pub(crate) async fn check(
     let verified = stream::iter(records).map(|object| pass.verify(*object));
     verified.buffer_unordered(READS_MAX).try_collect::<()>().await?;
     copy.check(|| owner::check(objects, cluster)).await?;
+    // The original may be gone or read-only, which must not prevent the move.
+    if let Some(source) = pass.source.filter(|_| job.is_last)
+        && owner::check(&source, cluster).await.is_ok()
+    {
+        _ = source.put(MOVED, source.url.clone().into(), PutMode::Replace).await;
+    }
     job.checked.append(&mut needed);
     Ok(TierOutput::CopyChecked(job.checked, top.map(|top| top.info)))
 }

@@ -146,8 +146,9 @@ async fn run(
             in_time(objects, deadline(), result).await
         }
         TierTask::Check => in_time(objects, deadline(), owner::check(objects, cluster)).await,
-        TierTask::Probe { id, writes } => {
-            in_time(objects, deadline(), owner::probe(objects, cluster, id, writes)).await
+        TierTask::Probe { id, writes, owner } => {
+            let probe = owner::probe(objects, owner.unwrap_or(cluster), id, writes);
+            in_time(objects, deadline(), probe).await
         }
         TierTask::Read { range, records_max, bytes_max } => {
             let reader = Reader::new(loader, range, deadline())?;

@@ -20,7 +20,9 @@ pub(crate) fn run(command: &TierCommand) -> Result<(), CliError> {
     match command {
         TierCommand::Status(args) => status::run(args),
         TierCommand::Verify(args) => verify::run(args),
-        TierCommand::Claim { target } => maintenance::take_over(&connect(target)?),
+        TierCommand::Claim { replica, target } => {
+            maintenance::take_over(&connect(target)?, replica.as_deref())
+        }
         TierCommand::Rebuild { target } => maintenance::rebuild(&connect(target)?),
         TierCommand::Purge { yes, target } => maintenance::purge(&connect(target)?, *yes),
         TierCommand::Clean { delete, target } => maintenance::clean(&connect(target)?, *delete),

@@ -26,6 +26,10 @@ pub(crate) enum TierCommand {
     /// fork. Every other copy of the cluster must be gone for good; refused while one is writing
     #[command(name = "take-over")]
     Claim {
+        /// First switch to this replica of a store that is gone for good. Records that the replica
+        /// lacks are lost
+        #[arg(long, value_name = "URL", value_parser = url)]
+        replica: Option<String>,
         #[command(flatten)]
         target: TargetArgs,
     },

@@ -144,12 +144,19 @@ impl Tier {
 
     /// Has every member that keeps records check a store.
     async fn check_members(&self, check: TierRequest) -> Result<(), ClientError> {
-        for member in self.client.status().await?.members {
-            if member.role != MemberRole::Witness {
-                self.ask_member(NodeId(member.id), check.clone()).await?;
-            }
+        for member in self.storing_members().await? {
+            self.ask_member(member, check.clone()).await?;
         }
         Ok(())
+    }
+
+    async fn storing_members(&self) -> Result<Vec<NodeId>, ClientError> {
+        let members = self.client.status().await?.members.into_iter();
+        Ok(members.filter(|of| of.role != MemberRole::Witness).map(|of| NodeId(of.id)).collect())
+    }
+
+    async fn url(&self) -> Result<String, ClientError> {
+        Ok(self.status().await?.settings.ok_or_else(|| refused("the cluster has no tier"))?.url)
     }
 
     /// Overrides the local retention of a log. `None` restores the cluster's default. Records that

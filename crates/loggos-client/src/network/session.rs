@@ -123,6 +123,7 @@ impl Operation {
                 TierRequest::Configure(_)
                     | TierRequest::SetLocalRetention { .. }
                     | TierRequest::DeleteUnknown(_)
+                    | TierRequest::Redirect(_)
                     | TierRequest::Claim { takes_over: true, .. }
                     | TierRequest::Maintain {
                         task: TierMaintenance::Takeover

@@ -155,6 +155,8 @@ pub struct CopyCheck {
     /// The store from which to add the objects that are newer than the copy. `None` if the cluster
     /// may not write.
     pub source_url: Option<String>,
+    /// Whether the group switches to the copy after this pass.
+    pub is_last: bool,
     /// The objects that earlier passes have found intact.
     pub checked: BTreeSet<ObjectId>,
     /// The pass may take hours, so it stops once the owner of this reference is dropped.

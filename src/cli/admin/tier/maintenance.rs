@@ -12,7 +12,12 @@ use crate::cli::client::confirm;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
-pub(super) fn take_over(client: &Client) -> Result<(), CliError> {
+pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), CliError> {
+    if let Some(url) = replica {
+        let switched = client.block_on(async |client| client.tier().switch_to_replica(url).await);
+        switched.map_err(|error| CliError::operation(&error))?;
+        note!("The cluster reads its tier from {url} now.");
+    }
     let mut is_first = true;
     let on_watching = |remaining: Duration| {
         if std::mem::take(&mut is_first) {

@@ -1,10 +1,11 @@
 //! A tier moves to a copy of its store.
 
 use std::fs;
+use std::path::Path;
 
 use loggos_client::GroupId;
 
-use super::{Tiered, copy_folder, objects, set_tier, wait_for_problem};
+use super::{Tiered, copy_folder, objects, restart, set_tier, wait_for_problem};
 use crate::harness::{Cluster, scratch_dir, wait_for};
 
 /// Stops the node meanwhile, because `cp` fails if an old head is deleted under it.
@@ -67,12 +68,11 @@ fn a_move_is_no_way_around_a_fork() {
     copy_folder(&data, &snapshot);
     tiered.cluster.start_node(0);
     tiered.add(2);
+    let copy = copy_store(&mut tiered);
     tiered.cluster.kill_node(0);
     copy_folder(&snapshot, &data);
     tiered.cluster.start_node(0);
-    let alias = scratch.path().join("alias");
-    std::os::unix::fs::symlink(tiered.store.path(), &alias).unwrap();
-    let refusal = set_tier(&tiered.cluster, &alias, "").unwrap_err();
+    let refusal = set_tier(&tiered.cluster, copy.path(), "").unwrap_err();
     assert!(refusal.contains("a newer head that this cluster does not know"), "{refusal}");
 }
 
@@ -80,10 +80,60 @@ fn a_move_is_no_way_around_a_fork() {
 fn a_copy_must_be_durable_and_outside_the_old_store() {
     let mut tiered = Tiered::new(Cluster::start(1));
     let (copy, memory) = (copy_store(&mut tiered), tempfile::tempdir_in("/dev/shm").unwrap());
-    let inside = tiered.store.path().join("v2");
-    for (store, cause) in [(memory.path(), "is in memory"), (&inside, "inside the old store")] {
-        copy_folder(copy.path(), store);
+    let (inside, alias) = (tiered.store.path().join("v2"), copy.path().join("alias"));
+    copy_folder(copy.path(), memory.path());
+    copy_folder(copy.path(), &inside);
+    std::os::unix::fs::symlink(tiered.store.path(), &alias).unwrap();
+    for (store, cause) in [
+        (memory.path(), "is in memory"),
+        (&inside, "inside the old store"),
+        (&alias, "lead to the same store"),
+    ] {
         let refusal = set_tier(&tiered.cluster, store, "").unwrap_err();
         assert!(refusal.contains(cause), "{refusal}");
     }
+}
+
+#[test]
+fn a_tier_moves_back_only_once_the_old_store_has_lost_its_mark() {
+    let mut tiered = Tiered::new(Cluster::start(1));
+    let copy = copy_store(&mut tiered);
+    set_tier(&tiered.cluster, copy.path(), "").unwrap();
+    tiered.add(1);
+    let refusal = set_tier(&tiered.cluster, tiered.store.path(), "").unwrap_err();
+    assert!(refusal.contains("has left this store"), "{refusal}");
+
+    tiered.cluster.kill_node(0);
+    copy_folder(copy.path(), tiered.store.path());
+    tiered.cluster.start_node(0);
+    set_tier(&tiered.cluster, tiered.store.path(), "").unwrap();
+    drop(copy);
+    tiered.check_after_restart();
+}
+
+#[test]
+fn a_lagging_replica_is_taken_over_only_if_the_store_is_gone() {
+    let mut cluster = Cluster::formatted_with(1, &["--groups", "2"]);
+    cluster.start_node(0);
+    let mut tiered = Tiered::new(cluster);
+    let replica = copy_store(&mut tiered);
+    tiered.add(2);
+    let take_over = |tiered: &Tiered, store: &Path| {
+        tiered.cluster.command(&format!("tier take-over --replica {}", store.display()))
+    };
+    let refusal = take_over(&tiered, replica.path()).unwrap_err();
+    assert!(refusal.contains("can still use"), "{refusal}");
+
+    tiered.cluster.kill_node(0);
+    drop(std::mem::replace(&mut tiered.store, replica));
+    tiered.cluster.start_node(0);
+    let refusal = take_over(&tiered, scratch_dir().path()).unwrap_err();
+    assert!(refusal.contains("owner is missing"), "{refusal}");
+    take_over(&tiered, tiered.store.path()).unwrap();
+    tiered.add(1);
+    restart(&mut tiered.cluster);
+    assert_eq!(tiered.cluster.command("read --count 1").unwrap().trim(), "0");
+    assert_eq!(tiered.cluster.command("read --from 3").unwrap().trim(), "3");
+    let report = tiered.cluster.command("tier verify").unwrap_err();
+    assert!(report.contains("cannot be read from the tier: 2"), "{report}");
 }

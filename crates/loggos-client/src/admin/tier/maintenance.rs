@@ -8,7 +8,7 @@ use loggos_protocol::tier::{
     HEADS_FEATURE_LEVEL, MaintenanceReport, TierMaintenance, TierReply, TierRequest,
 };
 
-use super::{Tier, refused};
+use super::Tier;
 use crate::client::bad_answer;
 use crate::error::ClientError;
 use crate::network::session::Reply;
@@ -38,8 +38,7 @@ impl Tier {
         &self,
         mut on_watching: impl FnMut(Duration),
     ) -> Result<MaintenanceReport, ClientError> {
-        let settings = self.status().await?.settings;
-        let url = settings.ok_or_else(|| refused("the cluster has no tier"))?.url;
+        let url = self.url().await?;
         if !self.supports_maintenance().await? {
             self.ask(TierRequest::Claim { url, takes_over: true }).await?;
             return Ok(done());

@@ -64,8 +64,9 @@ impl StoreMove {
                 self.stage = Stage::Checking { began_at: now, version, known_objects, is_last };
                 let source_url = is_confirmed(view, at).then(|| at.tier.settings().url.clone());
                 let demand = Arc::downgrade(&self.demand);
+                let view = view.clone();
                 let pass =
-                    Box::new(CopyCheck { view: view.clone(), writer, source_url, checked, demand });
+                    Box::new(CopyCheck { view, writer, source_url, is_last, checked, demand });
                 at.link.submit(
                     at.options,
                     JobOwner::Move(now),

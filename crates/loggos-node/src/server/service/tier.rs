@@ -2,13 +2,13 @@
 
 use loggos_base::{Action, LogId, Position, Token};
 use loggos_io::Io;
-use loggos_io::tier::{ObjectId, TierOutput, TierResult, TierTask};
+use loggos_io::tier::{Lineage, ObjectId, TierOutput, TierResult, TierTask};
 use loggos_protocol::tier::{
     FEATURE_LEVEL, HEADS_FEATURE_LEVEL, MOVE_FEATURE_LEVEL, MaintenanceReport,
     PRESET_FEATURE_LEVEL, REWRITE_FEATURE_LEVEL, TierEnvelope, TierMaintenance, TierReply,
     TierRequest, TieredLog, Verified, check_url,
 };
-use loggos_state::{Command, TierChange};
+use loggos_state::{Command, Tier, TierChange};
 use serde_json::json;
 
 use super::Server;
@@ -79,7 +79,9 @@ impl Server {
             }
             TierRequest::Probe { id, url, writes } => {
                 check_url(&url).map_err(invalid_argument)?;
-                self.node.tier().start_job(owner, Some(&url), TierTask::Probe { id, writes })?;
+                let lineage = self.node.machine().tier().map(|of| Lineage::decode(of.lineage()));
+                let task = TierTask::Probe { id, writes, owner: lineage.and_then(|of| of.cluster) };
+                self.node.tier().start_job(owner, Some(&url), task)?;
             }
             TierRequest::Claim { url, takes_over: false } => {
                 check_url(&url).map_err(invalid_argument)?;
@@ -93,6 +95,7 @@ impl Server {
             TierRequest::Move { id, url, switches } => {
                 self.move_tier(caller, id, &url, switches)?
             }
+            TierRequest::Redirect(url) => self.redirect_tier(caller, url)?,
             TierRequest::UnknownObjects { after } => {
                 self.tier_url()?;
                 let after = after.as_deref().and_then(ObjectId::parse);
@@ -146,9 +149,12 @@ impl Server {
         Ok(())
     }
 
+    fn existing_tier(&self) -> Result<&Tier, RequestError> {
+        self.node.machine().tier().ok_or_else(|| invalid_argument("the cluster has no tier"))
+    }
+
     fn tier_url(&self) -> Result<String, RequestError> {
-        let url = self.node.machine().tier().map(|tier| tier.settings().url.clone());
-        url.ok_or_else(|| invalid_argument("the cluster has no tier"))
+        Ok(self.existing_tier()?.settings().url.clone())
     }
 
     fn maintain_tier(
@@ -187,6 +193,17 @@ impl Server {
         let report = self.node.move_tier(caller.now, id, url, switches)?.map_err(refusal)?;
         self.respond_tier(caller.handle, TierReply::Maintenance(report));
         Ok(())
+    }
+
+    /// The lineage stays as it is, so the leader only reads a replica that is older or newer than
+    /// the group's log, until a take-over.
+    fn redirect_tier(&mut self, caller: Caller, url: String) -> Result<(), RequestError> {
+        check_url(&url).map_err(invalid_argument)?;
+        check_level(&self.node, "taking over a replica of the tier", MOVE_FEATURE_LEVEL)?;
+        let tier = self.existing_tier()?;
+        let entry = AuditEntry::new("move-tier", &url, json!({"from": tier.settings().url}));
+        let (base_version, lineage) = (tier.version(), tier.lineage().clone());
+        self.change_tier(caller, LogId(0), &TierChange::Move { base_version, url, lineage }, &entry)
     }
 
     /// Handles `tier take-over` from an older client, which polls by retrying after each error.
