@@ -4,7 +4,7 @@
 //! counts as current only while that poll is pending. Otherwise it is merely a lower bound.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use loggos_client::stored::StoredRead;
@@ -18,6 +18,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::options::KafkaOptions;
+use crate::topics::Topic;
 
 /// The maximum number of concurrent long polls. It leaves a quarter of a node's limit to other
 /// clients.
@@ -30,8 +31,8 @@ const POLLED_BYTES_MAX: usize = 8 << 10;
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(200);
 /// While a consumer catches up, the log start offset in its responses may be this old.
 const FIRST_AGE_MAX: Duration = Duration::from_secs(1);
-/// Unused entries are dropped whenever the table reaches a multiple of this size.
-const ENTRIES_KEPT_MAX: usize = 64 * 1024;
+/// The entries of outdated topics are dropped each time that this many partitions have been added.
+const PARTITIONS_BETWEEN_PURGES: usize = 64 * 1024;
 
 /// A log's first position and tail, as known to the gateway.
 #[derive(Clone, Copy, Debug, Default)]
@@ -89,16 +90,22 @@ impl Tail {
         result.expect("the closure has run")
     }
 
+    /// Returns the log's first position if `offset` is known to be its current tail.
+    #[inline]
+    pub(crate) fn first_if_at(&self, offset: u64) -> Option<u64> {
+        let Shared { first, after_current_tail, is_wanted, .. } = &*self.shared;
+        is_wanted.store(true, Ordering::Relaxed);
+        let is_at_tail = after_current_tail.load(Ordering::Acquire).checked_sub(1) == Some(offset);
+        is_at_tail.then(|| first.load(Ordering::Relaxed))
+    }
+
     /// Returns the cached bounds if `offset` is the current tail, or lies within recently looked-up
     /// bounds.
     pub(crate) fn cached(&self, offset: u64) -> Option<Bounds> {
-        let Shared { entry, first, after_current_tail, is_wanted } = &*self.shared;
-        is_wanted.store(true, Ordering::Relaxed);
-        if after_current_tail.load(Ordering::Acquire).checked_sub(1) == Some(offset) {
-            let first = first.load(Ordering::Relaxed);
+        if let Some(first) = self.first_if_at(offset) {
             return Some(Bounds { first, tail: offset, record_bytes: 0, is_current: true });
         }
-        let Entry { bounds, looked_up_at, .. } = *entry.borrow();
+        let Entry { bounds, looked_up_at, .. } = *self.shared.entry.borrow();
         let is_recent = looked_up_at.is_some_and(|at| at.elapsed() < FIRST_AGE_MAX);
         ((bounds.first..bounds.tail).contains(&offset) && is_recent).then_some(bounds)
     }
@@ -173,11 +180,44 @@ impl Tail {
     }
 }
 
+/// The cached bounds of a topic's partitions, by index.
+#[derive(Debug)]
+pub(crate) struct TopicTails {
+    pub(crate) topic: Arc<Topic>,
+    tails: Box<[OnceLock<Tail>]>,
+}
+
+impl TopicTails {
+    /// Takes over the entries of the logs that an `earlier` version of the topic also had.
+    fn new(topic: Arc<Topic>, earlier: Option<&TopicTails>) -> TopicTails {
+        let kept = |(index, log): (usize, &LogId)| {
+            earlier?.tails.get(index)?.get().filter(|tail| tail.log == *log).cloned()
+        };
+        let tails = topic.logs.iter().enumerate().map(kept);
+        let tails = tails.map(|tail| tail.map_or_else(OnceLock::new, OnceLock::from)).collect();
+        TopicTails { topic, tails }
+    }
+
+    /// Returns `None` if the topic has no such partition.
+    #[inline]
+    pub(crate) fn get(&self, index: i32) -> Option<&Tail> {
+        let index = usize::try_from(index).ok()?;
+        let create = || Tail { log: self.topic.logs[index], shared: Arc::default() };
+        Some(self.tails.get(index)?.get_or_init(create))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Entries {
+    by_topic_id: FxHashMap<u128, Arc<TopicTails>>,
+    added_partitions: usize,
+}
+
 #[derive(Debug)]
 pub(crate) struct Tails {
     /// A dedicated client for long polls, which stay pending for a long time.
     client: Client,
-    entries: Mutex<FxHashMap<LogId, Arc<Shared>>>,
+    entries: Mutex<Entries>,
     polls: Arc<Semaphore>,
 }
 
@@ -193,12 +233,22 @@ impl Tails {
         Ok(Tails { client, entries: Mutex::default(), polls: Arc::new(Semaphore::new(POLLS_MAX)) })
     }
 
-    pub(crate) fn of(&self, log: LogId) -> Tail {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        if entries.len().is_multiple_of(ENTRIES_KEPT_MAX) && !entries.contains_key(&log) {
-            entries.retain(|_, shared| Arc::strong_count(shared) > 1);
+    pub(crate) fn of(&self, topic: Arc<Topic>) -> Arc<TopicTails> {
+        let Entries { by_topic_id, added_partitions } =
+            &mut *self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let earlier = by_topic_id.get(&topic.id);
+        if let Some(tails) = earlier.filter(|tails| Arc::ptr_eq(&tails.topic, &topic)) {
+            return tails.clone();
         }
-        Tail { log, shared: entries.entry(log).or_default().clone() }
+        let tails = Arc::new(TopicTails::new(topic, earlier.map(Arc::as_ref)));
+        *added_partitions += tails.tails.len();
+        if *added_partitions >= PARTITIONS_BETWEEN_PURGES {
+            // The catalog's cache holds another reference to each current topic.
+            by_topic_id.retain(|_, tails| Arc::strong_count(&tails.topic) > 1);
+            *added_partitions = 0;
+        }
+        by_topic_id.insert(tails.topic.id, tails.clone());
+        tails
     }
 
     /// Waits until the log has grown beyond `seen`, or has to be looked up again.

@@ -4,17 +4,18 @@ mod partition;
 mod pauses;
 mod read_ahead;
 mod rotation;
+mod wanted;
 
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use loggos_gateway_common::metrics::METRICS;
-use partition::{Partition, Sources};
+use partition::Partition;
 pub(crate) use rotation::Rotation;
 use tokio::time::{Instant, sleep_until, timeout_at};
+use wanted::WantedTopic;
 
-use super::topic_lookup::TopicKey;
 use crate::accounts::Usage;
 use crate::budget::Reservation;
 use crate::caller::Caller;
@@ -29,10 +30,6 @@ const RESPONSE_BYTES_MIN: usize = 16 << 10;
 /// The maximum number of concurrent lookups of partition bounds per fetch. Concurrent lookups share
 /// a round trip to the quorum.
 const LOOKUPS_MAX: usize = 256;
-/// The usual size of a partition in a request, and the most partitions for which that size is
-/// trusted to reserve memory.
-const PARTITION_BYTES: usize = 28;
-const RESERVED_MAX: usize = 8192;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The initial delay before a fetch reads again after finding some records, but less than
 /// `bytes_min`. The delay doubles each time.
@@ -43,8 +40,8 @@ pub(crate) struct Fetch {
     bytes_min: usize,
     bytes_max: usize,
     is_incremental: bool,
-    /// Each topic, with the number of consecutive entries in `partitions` that belong to it.
-    topics: Vec<(TopicKey, usize)>,
+    topics: Vec<WantedTopic>,
+    /// The partitions that are not known to be idle.
     partitions: Vec<Partition>,
 }
 
@@ -59,17 +56,8 @@ impl Fetch {
         let _isolation = input.i8()?;
         let session = input.since(7, |input| Ok((input.i32()?, input.i32()?)))?;
         let is_incremental = session.is_some_and(|(id, epoch)| id != 0 && epoch > 0);
-        let mut partitions = Vec::with_capacity((input.size() / PARTITION_BYTES).min(RESERVED_MAX));
-        let topics = input.structs(|input| {
-            let key = match input.since(13, Reader::uuid)? {
-                Some(id) => TopicKey::Id(id),
-                None => TopicKey::Name(input.topic_name()?),
-            };
-            let read =
-                input.structs(|input| Partition::decode(input).map(|of| partitions.push(of)));
-            Ok((key, read?.len()))
-        })?;
-        Ok(Fetch { wait, bytes_min, bytes_max, is_incremental, topics, partitions })
+        let topics = input.structs(WantedTopic::decode)?;
+        Ok(Fetch { wait, bytes_min, bytes_max, is_incremental, topics, partitions: Vec::new() })
     }
 
     /// Reads the partitions, waiting for records if necessary, and writes the response. Returns the
@@ -82,35 +70,23 @@ impl Fetch {
     ) -> Reservation {
         if self.is_incremental {
             self.topics.clear();
-            self.write(Code::FetchSessionIdNotFound, &mut rotation.sources, out);
+            self.write(Code::FetchSessionIdNotFound, out);
             return Reservation::default();
         }
-        let now = Instant::now();
-        let deadline = now + self.wait;
-        let mut partitions = self.partitions.iter_mut();
-        for (key, count) in &self.topics {
-            let mut previous = None;
-            for partition in partitions.by_ref().take(*count) {
-                let known = &mut rotation.sources;
-                if previous
-                    .and_then(|previous| partition.resolve_like(caller, previous, known))
-                    .is_none()
-                {
-                    partition.resolve(caller, key).await;
-                }
-                partition.apply_pause(&rotation.pauses, now);
-                previous = Some(&*partition);
-            }
-        }
+        let deadline = Instant::now() + self.wait;
         // Wait for the read quota only until the deadline. Then respond without records, so that a
         // throttled consumer does not time out.
         let paid = timeout_at(deadline, caller.account.charge(Usage::ReadBytes, 0));
         if paid.await.is_err() {
             self.bytes_max = 0;
         }
-        let is_starting = rotation.has_grown_to(self.partitions.len()) && self.bytes_min <= 1;
+        let count = self.topics.iter().map(|topic| topic.partitions.len()).sum();
+        let is_starting = rotation.has_grown_to(count) && self.bytes_min <= 1;
         let mut pause = REREAD_INTERVAL;
         loop {
+            for topic in &mut self.topics {
+                topic.activate(caller, &rotation.pauses, &mut self.partitions).await;
+            }
             self.find_bounds(caller).await;
             let ration = caller.account.budgets.fetches.ration(RESPONSE_BYTES_MAX);
             let bytes_max = self.bytes_max.min(ration.max(RESPONSE_BYTES_MIN));
@@ -127,7 +103,7 @@ impl Fetch {
                     self.partitions.iter().for_each(|partition| partition.watch_if_idle(caller));
                 }
                 METRICS.fetched_bytes.inc_by(bytes as u64);
-                self.write(Code::None, &mut rotation.sources, out);
+                self.write(Code::None, out);
                 return memory;
             }
             drop(memory);
@@ -136,22 +112,22 @@ impl Fetch {
                 sleep_until(deadline.min(Instant::now() + pause)).await;
                 pause *= 2;
             }
-            let changes = self.partitions.iter().map(|partition| partition.changed(caller));
-            if let Ok(None) =
-                timeout_at(deadline, FuturesUnordered::from_iter(changes).next()).await
-            {
+            let mut changes = FuturesUnordered::new();
+            let idle = self.topics.iter().flat_map(WantedTopic::idle);
+            for (tail, seen) in idle.chain(self.partitions.iter().filter_map(Partition::awaited)) {
+                changes.push(caller.app.tails.changed(tail, seen));
+            }
+            if let Ok(None) = timeout_at(deadline, changes.next()).await {
                 sleep_until(deadline).await;
             }
         }
     }
 
     async fn find_bounds(&mut self, caller: &Caller) {
-        let (mut unknown, mut partitions) = (Vec::new(), self.partitions.iter_mut());
-        for (_, count) in &self.topics {
-            let of_topic = partitions
-                .by_ref()
-                .take(*count)
-                .filter_map(|it| (!it.use_cached_bounds()).then_some(it));
+        let mut unknown = Vec::new();
+        for of_topic in Vec::from_iter(self.partitions.chunk_by_mut(Partition::has_topic_of)) {
+            let of_topic =
+                of_topic.iter_mut().filter_map(|it| (!it.use_cached_bounds()).then_some(it));
             let of_topic = Vec::from_iter(of_topic);
             unknown.extend(Partition::look_up_together(caller, of_topic).await);
         }
@@ -172,22 +148,12 @@ impl Fetch {
         lookups.count().await;
     }
 
-    fn write(self, code: Code, known: &mut Sources, out: &mut Writer) {
-        known.clear();
+    fn write(mut self, code: Code, out: &mut Writer) {
         out.throttle_time();
         out.since(7, |out| {
             out.i16(code);
             out.i32(0); // There are no fetch sessions.
         });
-        let mut partitions = self.partitions.into_iter();
-        out.structs(self.topics, |out, (key, count)| {
-            match key {
-                TopicKey::Name(name) => out.string(&name),
-                TopicKey::Id(id) => out.uuid(id),
-            }
-            out.structs(partitions.by_ref().take(count), |out, partition| {
-                partition.write(known, out)
-            });
-        });
+        out.structs(self.topics, |out, topic| topic.write(&mut self.partitions, out));
     }
 }

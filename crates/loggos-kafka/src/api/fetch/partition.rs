@@ -1,15 +1,16 @@
-//! One partition of a fetch, from its request to its response.
+//! One partition of a fetch that may have records or an error to return.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_client::tier::ReadError;
 use loggos_client::{Action, ClientError, LogId, ReadLevel};
-use rustc_hash::FxHashMap;
 use tokio::time::{Instant, timeout};
 
 use super::pauses::Pauses;
 use super::read_ahead::{Chunk, Read, ReadAhead};
+use super::wanted::{Progress, Wanted};
 use crate::api::topic_lookup::TopicKey;
 use crate::caller::{Caller, partition_failure};
 use crate::error::Code;
@@ -17,27 +18,24 @@ use crate::records::Fetched;
 use crate::store_errors;
 use crate::tails::{Bounds, Tail};
 use crate::topics::{Topic, log_name, read_partitions};
-use crate::wire::{Decoded, Reader, Writer};
+use crate::wire::Writer;
 
-/// The maximum number of bytes to request from a node in one read.
-const READ_BYTES_MAX: i32 = 1 << 20;
 /// The fewest partitions that are looked up by listing logs. Below this, single lookups are
 /// cheaper.
 const LISTED_MIN: usize = 64;
+/// A single lookup costs about as much as this many logs in a listing.
+const LISTED_PER_LOOKUP: usize = 8;
 /// How long to wait for a listing. It needs every Paxos group to be available, whereas a single
 /// lookup needs only the group of its log.
 const LISTING_TIME_MAX: Duration = Duration::from_millis(200);
 
-/// The topic and the cached bounds of each partition in a connection's previous fetch. A consumer
-/// names the same partitions every time, and reusing these takes no lock or reference count.
-pub(super) type Sources = FxHashMap<LogId, (Arc<Topic>, Tail)>;
+type Source = Result<(Arc<Topic>, Tail), Code>;
 
 pub(super) struct Partition {
     index: i32,
-    /// The offset to read from. A negative one is mapped to a value beyond every tail.
     offset: u64,
     pub(super) bytes_max: usize,
-    source: Result<(Arc<Topic>, Tail), Code>,
+    source: Source,
     bounds: Bounds,
     was_looked_up: bool,
     /// Whether this fetch has already seen the log's tail at `offset`, with nothing to read.
@@ -53,59 +51,49 @@ pub(super) struct Partition {
 }
 
 impl Partition {
-    pub(super) fn decode(input: &mut Reader) -> Decoded<Partition> {
-        let (index, _leader_epoch) = (input.i32()?, input.since(9, Reader::i32)?);
-        let offset = input.i64()? as u64;
-        let _for_replicas = (input.since(12, Reader::i32)?, input.since(5, Reader::i64)?);
-        Ok(Partition {
+    pub(super) fn new(
+        &Wanted { index, bytes_max, offset, progress }: &Wanted,
+        source: Source,
+        accepts_zstd: bool,
+        pauses: &Pauses,
+    ) -> Partition {
+        let was_idle = matches!(progress, Progress::Idle { .. });
+        Partition {
             index,
             offset,
-            bytes_max: input.i32()?.clamp(1, READ_BYTES_MAX) as usize,
-            source: Err(Code::UnknownTopicOrPartition),
-            bounds: Bounds::default(),
+            bytes_max: bytes_max as usize,
+            is_paused: source
+                .as_ref()
+                .is_ok_and(|(_, tail)| pauses.covers(tail.log, offset, Instant::now())),
+            source,
+            bounds: Bounds { tail: offset, is_current: was_idle, ..Bounds::default() },
             was_looked_up: false,
             was_at_tail: false,
-            accepts_zstd: input.version >= 10,
+            accepts_zstd,
             is_rationed: false,
             records: Fetched::none(offset),
-            is_paused: false,
             store_failure: None,
-        })
+        }
     }
 
-    pub(super) async fn resolve(&mut self, caller: &Caller, key: &TopicKey) {
+    /// Looks a partition up in the current catalog, and checks that the caller may read it.
+    pub(super) async fn find_source(caller: &Caller, key: &TopicKey, index: i32) -> Source {
         let found = match key {
-            TopicKey::Name(name) => caller.partition(Some(Action::Read), name, self.index).await,
-            TopicKey::Id(id) => caller.partition_by_id(Action::Read, *id, self.index).await,
+            TopicKey::Name(name) => caller.partition(Some(Action::Read), name, index).await,
+            TopicKey::Id(id) => caller.partition_by_id(Action::Read, *id, index).await,
         };
-        self.source = match found {
-            Ok((topic, log)) => Ok((topic, caller.app.tails.of(log))),
-            Err(failure) => Err(failure.code),
-        };
+        let (topic, _) = found.map_err(|failure| failure.code)?;
+        let tail = caller.app.tails.of(topic.clone()).get(index).cloned();
+        Ok((topic, tail.ok_or(Code::UnknownTopicOrPartition)?))
     }
 
-    /// Resolves this partition using the topic of `sibling`, which saves a catalog lookup. Returns
-    /// `None` if the caller must fall back to [`Partition::resolve`].
-    pub(super) fn resolve_like(
-        &mut self,
-        caller: &Caller,
-        sibling: &Partition,
-        known: &mut Sources,
-    ) -> Option<()> {
-        let (topic, _) = sibling.source.as_ref().ok()?;
-        caller.authorize(Some(Action::Read), &topic.name, self.index).ok()?;
-        let log = topic.log(self.index)?;
-        let known = known.remove(&log).filter(|(old, _)| Arc::ptr_eq(old, topic));
-        self.source = Ok(known.unwrap_or_else(|| (topic.clone(), caller.app.tails.of(log))));
-        Some(())
+    pub(super) fn has_topic_of(&self, other: &Partition) -> bool {
+        let id = |partition: &Partition| partition.source.as_ref().ok().map(|(topic, _)| topic.id);
+        id(self) == id(other)
     }
 
     pub(super) fn log(&self) -> Option<LogId> {
         self.source.as_ref().ok().map(|(_, tail)| tail.log)
-    }
-
-    pub(super) fn apply_pause(&mut self, pauses: &Pauses, now: Instant) {
-        self.is_paused = self.log().is_some_and(|log| pauses.covers(log, self.offset, now));
     }
 
     pub(super) fn pause_after_failure(&self, pauses: &mut Pauses) {
@@ -144,14 +132,14 @@ impl Partition {
         true
     }
 
-    /// Looks up the bounds of one topic's `partitions` with a single log listing, if they number at
-    /// least [`LISTED_MIN`] and half of the topic. Returns the partitions that still need a lookup.
+    /// Looks up the bounds of one topic's `partitions` with a single log listing, if that is
+    /// cheaper than single lookups. Returns the partitions that still need a lookup.
     pub(super) async fn look_up_together<'a>(
         caller: &Caller,
         mut partitions: Vec<&'a mut Partition>,
     ) -> Vec<&'a mut Partition> {
         if let Some(Partition { source: Ok((topic, _)), .. }) = partitions.first()
-            && partitions.len() >= LISTED_MIN.max(topic.logs.len() / 2)
+            && partitions.len() >= LISTED_MIN.max(topic.logs.len() / LISTED_PER_LOOKUP)
             && let Ok(Ok(logs)) =
                 timeout(LISTING_TIME_MAX, Box::pin(read_partitions(&caller.app.client, topic)))
                     .await
@@ -200,12 +188,10 @@ impl Partition {
         self.source.is_ok() && (self.is_paused || self.records.next == self.bounds.tail)
     }
 
-    pub(super) async fn changed(&self, caller: &Caller) {
-        if self.is_paused {
-            std::future::pending::<()>().await;
-        } else if let Ok((_, tail)) = &self.source {
-            caller.app.tails.changed(tail, self.bounds.tail).await;
-        }
+    /// The cached bounds to watch while the fetch waits, and the tail that it has seen.
+    pub(super) fn awaited(&self) -> Option<(&Tail, u64)> {
+        let (_, tail) = self.source.as_ref().ok().filter(|_| !self.is_paused)?;
+        Some((tail, self.bounds.tail))
     }
 
     /// Starts a long poll for an idle partition, which keeps its cached tail current. A busy
@@ -297,22 +283,22 @@ impl Partition {
         self.records = Fetched::none(self.offset);
     }
 
-    pub(super) fn write(self, known: &mut Sources, out: &mut Writer) {
-        let code = match self.source {
-            Ok((topic, tail)) => {
-                known.insert(tail.log, (topic, tail));
-                Code::None
-            }
-            Err(code) => code.counted(),
-        };
-        let offset = |position: u64| if code == Code::None { position as i64 } else { -1 };
-        out.i32(self.index);
-        out.i16(code);
-        out.i64(offset(self.bounds.tail)); // The high watermark.
-        out.i64(offset(self.bounds.tail)); // The last stable offset.
-        out.since(5, |out| out.i64(offset(self.bounds.first)));
-        out.empty_array(); // Aborted transactions.
-        out.since(11, |out| out.i32(-1)); // There is no preferred replica.
-        self.records.write(out);
+    pub(super) fn write(&mut self, out: &mut Writer) {
+        let code = self.source.as_ref().map_or_else(|code| code.counted(), |_| Code::None);
+        write_bounds(out, self.index, code, self.bounds.first..self.bounds.tail);
+        std::mem::take(&mut self.records).write(out);
     }
+}
+
+/// Writes the fields of a partition's response that precede its records.
+#[inline]
+pub(super) fn write_bounds(out: &mut Writer, index: i32, code: Code, bounds: Range<u64>) {
+    let offset = |position: u64| if code == Code::None { position as i64 } else { -1 };
+    out.i32(index);
+    out.i16(code);
+    out.i64(offset(bounds.end)); // The high watermark.
+    out.i64(offset(bounds.end)); // The last stable offset.
+    out.since(5, |out| out.i64(offset(bounds.start)));
+    out.empty_array(); // Aborted transactions.
+    out.since(11, |out| out.i32(-1)); // There is no preferred replica.
 }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use loggos_client::LogId;
 use loggos_protocol::OVERSIZE_RECORD_BYTES_MAX;
 
-use super::partition::{Partition, Sources};
+use super::partition::Partition;
 use super::pauses::Pauses;
 use super::read_ahead::ReadAhead;
 use crate::budget::{Reservation, SHARE_BYTES};
@@ -37,7 +37,6 @@ pub(crate) struct Rotation {
     /// The largest number of partitions in any fetch so far.
     partitions_max: usize,
     pub(super) pauses: Pauses,
-    pub(super) sources: Sources,
 }
 
 impl Rotation {
