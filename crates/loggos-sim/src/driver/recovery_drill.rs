@@ -12,7 +12,9 @@
 //!   those with copies in slots that it had accepted but did not know to be chosen.
 //! - Once these are abandoned it holds every record, so members can be added again.
 //! - The kept positions can be read. Exactly the missing records are marked as lost, and the others
-//!   that it had applied have their content and their timestamp.
+//!   that it had applied have their content and their timestamp. A record is missing if its newest
+//!   copy is. If the survivor has an older copy, reads may return that until its segment is
+//!   removed, unless compaction by key could have changed it.
 //! - It reads tiered records, and changes nothing in the old cluster's store. Its copy of the store
 //!   keeps deleted objects, as if the recovery took place within the grace period.
 
@@ -21,7 +23,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use loggos_base::rng::Rng;
-use loggos_base::{Abandonment, ClusterId, Founding, GroupId, LogId, Position};
+use loggos_base::{Abandonment, ClusterId, Founding, GroupId, LogId, Position, Span};
 use loggos_log::DataDir;
 use loggos_node::node::{Gaps, Node, NodeFailure};
 use loggos_state::KeptRun;
@@ -116,6 +118,8 @@ pub(super) struct Survivor {
     gaps: Gaps,
     pub tails: BTreeMap<LogId, Position>,
     runs: BTreeMap<LogId, Vec<KeptRun>>,
+    /// All copies of records that were on its disk.
+    stored: Vec<Span>,
 }
 
 impl Survivor {
@@ -138,6 +142,7 @@ impl Survivor {
             return Ok(None);
         }
         let gaps = stopped.find_gaps(&mut io).map_err(|error| error.to_string())?;
+        let stored = stopped.stored_spans(&mut io).map_err(|error| error.to_string())?;
         let logs = stopped.machine().logs();
         let tails = logs.by_name_after("").map(|(id, log)| (id, log.tail)).collect();
         let runs = logs.ids().into_iter().map(|id| (id, logs.runs(id).collect())).collect();
@@ -147,7 +152,7 @@ impl Survivor {
 
         io.disk.kill(&mut Rng::new(plan.seed));
         let lone = LoneNode::start(io.disk, io.port, plan, |_| {})?;
-        Ok(Some(Survivor { lone, gaps, tails, runs }))
+        Ok(Some(Survivor { lone, gaps, tails, runs, stored }))
     }
 
     /// The records that were reported as missing and have not been trimmed.
@@ -235,13 +240,16 @@ impl Survivor {
             self.lone.node().machine().logs().cleanings().get(log).map_or(0, |of| of.horizon.0);
         let may_be_removed =
             |at| at < horizon && (changelog::change(at).1 || changelog::is_replaced(at, horizon));
+        let has_older_copy =
+            |at| at >= horizon && self.stored.iter().any(|span| span.holds(log, Position(at)));
         for (position, found) in (from.0..self.tails[&log].0).zip(read) {
             let is_lost = missing.iter().any(|(of, gap)| *of == log && gap.contains(&position));
             let chosen = checker.record(log, Position(position));
             let is_right = match found {
                 ReadRecord { is_lost: true, .. } => is_lost || may_be_removed(position),
                 ReadRecord { content, timestamp_ms, .. } => {
-                    !is_lost && content.map(|content| (content, timestamp_ms)) == chosen
+                    (!is_lost || has_older_copy(position))
+                        && content.map(|content| (content, timestamp_ms)) == chosen
                 }
             };
             if !is_right {

@@ -104,6 +104,13 @@ fn damaged_slot_holds_no_snapshot_up() {
     assert!(coverage.get(Branch::SnapshotSent) > 0, "{coverage:?}");
 }
 
+/// The survivor lacked a record's newest copy, but had fetched a slot with an older one.
+#[test]
+fn survivor_may_serve_an_older_copy_of_an_abandoned_record() {
+    let report = clean(run(2033, &Limits { focus: Some(Focus::Tiering), ..Limits::default() }));
+    assert!(report.coverage.get(Check::RecoveryHadGaps) > 0, "{:?}", report.coverage);
+}
+
 #[test]
 fn consumer_groups_hold_and_replay() {
     let limits = Limits { focus: Some(Focus::ConsumerGroups), ..Limits::default() };

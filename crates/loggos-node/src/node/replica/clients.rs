@@ -231,6 +231,16 @@ impl Node {
         Gaps::find(io, &mut self.log, self.applier.machine().logs())
     }
 
+    /// The records in this replica's slots, including copies that newer ones have superseded.
+    ///
+    /// # Errors
+    /// As [`Node::find_gaps`].
+    pub fn stored_spans<I: Io>(&mut self, io: &mut I) -> Result<Vec<Span>, LogError> {
+        let mut spans = Vec::new();
+        self.log.visit_layouts(io, &mut |_, layout| spans.extend(layout.spans.iter().copied()))?;
+        Ok(spans)
+    }
+
     /// Accepts the members' clocks as correct, at an operator's request. Returns whether the
     /// group's newest timestamp is ahead of the clocks, and so must be reset.
     ///
