@@ -234,8 +234,11 @@ impl Compaction {
         if now < self.resume_at || machine.applied() < self.proposed {
             return None;
         }
-        if self.is_idle() && machine.logs().cleanings().count() > 0 {
-            self.begin_cleaning(now, machine, log);
+        if machine.logs().cleanings().count() > 0 {
+            self.cleaner.set_disk_full(log.refuses_appends());
+            if self.is_idle() {
+                self.begin_cleaning(now, machine, log);
+            }
         }
         let of_clients = log.appended_bytes().saturating_sub(self.appended_bytes);
         let credit_bytes = self.credit_bytes + CLEANING_BYTES_PER_BYTE * of_clients;
@@ -246,7 +249,7 @@ impl Compaction {
                 self.pause(now)
             }
             CompactionStep::Idle if self.cleaner.has_job() => {
-                match self.cleaner.step(machine.logs(), log.refuses_appends(), &mut self.builder) {
+                match self.cleaner.step(machine.logs(), &mut self.builder) {
                     JobStep::Continue => {
                         value = self.seal(now, next_slot, machine);
                         CompactionStep::Idle
@@ -494,6 +497,7 @@ impl Compaction {
         let waste = if value.value_size() > self.value_bytes_max { bytes / 2 } else { 0 };
         self.pass.iter_mut().for_each(|pass| pass.written_bytes += (bytes + waste) as u64);
         self.counters.bytes += bytes as u64;
+        self.cleaner.note_written(bytes);
         self.proposed = slot;
         self.throttle(now, bytes);
         Some(value)

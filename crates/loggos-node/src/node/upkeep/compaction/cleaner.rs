@@ -94,6 +94,9 @@ pub(super) struct Cleaner {
     output_bytes_max: usize,
     /// How much a job may write while appends are refused. Segment compaction needs the rest.
     reserve_bytes: u64,
+    /// The bytes that all jobs have written since appends were first refused. `None` if they are
+    /// accepted.
+    bytes_on_full_disk: Option<u64>,
     next_log: LogId,
     seen: SeenTails,
     surveys_to_skip: u32,
@@ -112,6 +115,7 @@ impl Cleaner {
             append_bytes_max: options.append_bytes_max,
             output_bytes_max: 2 * options.compaction_round_bytes,
             reserve_bytes: options.log.segment_bytes / 4,
+            bytes_on_full_disk: None,
             next_log: LogId(0),
             seen: SeenTails::new(),
             surveys_to_skip: 0,
@@ -122,6 +126,16 @@ impl Cleaner {
 
     pub(super) fn has_job(&self) -> bool {
         self.job.is_some()
+    }
+
+    pub(super) fn set_disk_full(&mut self, is_full: bool) {
+        self.bytes_on_full_disk = is_full.then(|| self.bytes_on_full_disk.unwrap_or(0));
+    }
+
+    pub(super) fn note_written(&mut self, bytes: usize) {
+        if let (Some(total), Some(_)) = (&mut self.bytes_on_full_disk, &self.job) {
+            *total += bytes as u64;
+        }
     }
 
     pub(super) fn stop(&mut self) {
@@ -187,12 +201,7 @@ impl Cleaner {
     }
 
     /// Continues the job between two rounds. It may add commands to `builder`.
-    pub(super) fn step(
-        &mut self,
-        logs: &Logs,
-        is_disk_full: bool,
-        builder: &mut BatchBuilder,
-    ) -> JobStep {
+    pub(super) fn step(&mut self, logs: &Logs, builder: &mut BatchBuilder) -> JobStep {
         let Some(job) = &mut self.job else { return JobStep::Done };
         let size = command_size_max(CleaningChange::ENCODED_BYTES_MAX);
         let rest = job.commands.len().saturating_sub((self.append_bytes_max / size).max(1));
@@ -207,7 +216,10 @@ impl Cleaner {
             self.job = None;
             return JobStep::Done;
         }
-        let lacks_room = is_disk_full && job.mapping.surviving_bytes() > self.reserve_bytes;
+        // A sweep that cannot finish on a full disk may still begin. The oldest records are the
+        // most likely to be replaced, so its first copies often free whole segments.
+        let lacks_room = job.mapping.surviving_bytes() > self.reserve_bytes
+            && self.bytes_on_full_disk.is_some_and(|bytes| bytes >= self.reserve_bytes / 2);
         if lacks_room || job.failures >= FAILURES_MAX {
             let why = if lacks_room { "the disks are too full" } else { "a slot cannot be read" };
             warn!(why, "compaction by key is postponed");
