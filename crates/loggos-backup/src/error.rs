@@ -30,6 +30,11 @@ pub enum BackupError {
     Unfinished,
     #[error("the unfinished restore drops all retentions: add --resume and --without-retention")]
     BegunWithoutRetention,
+    #[error(
+        "the unfinished restore began at a point that has other records of compacted logs: add \
+         --resume and the --point or the --until time that it printed, or restore to a new cluster"
+    )]
+    BegunAtOtherPoint,
     #[error("the cluster has been used: it is the one that wrote this data; restore to a new one")]
     SameCluster,
     #[error(

@@ -37,7 +37,7 @@ pub(crate) fn check_history(client: &Client, points: &[Point]) -> Result<(), Bac
         for of_group in retained.chunk_by(|one, next| one.0.group() == next.0.group()) {
             let newest = of_group.iter().rev().take(READS_MAX);
             let compared = newest.filter_map(|&(log, (position, saved_ms), name)| {
-                Some((name, read_timestamp(client, log, Position(position))? == saved_ms))
+                Some((name, matches_saved(&client.of_log(log), Position(position), saved_ms)?))
             });
             if let Some((name, _)) = compared.take(COMPARED_MAX).find(|(_, is_same)| !is_same) {
                 return Err(BackupError::OtherHistory(name.clone()));
@@ -47,10 +47,18 @@ pub(crate) fn check_history(client: &Client, points: &[Point]) -> Result<(), Bac
     Ok(())
 }
 
-/// Returns a record's timestamp, or `None` if it was removed or abandoned, or its tier is down.
-/// None of these should stop a backup.
-fn read_timestamp(client: &Client, log: LogId, position: Position) -> Option<u64> {
-    let batch = client.of_log(log).read(position, Default::default()).ok()?;
-    let record = batch.iter().next().filter(|record| record.position == position)?;
-    record.headers.get(LOST_HEADER).is_none().then_some(record.timestamp_ms)
+/// Whether the record at `position` has the saved timestamp. Returns `None` if that cannot be told,
+/// because the record is gone or its tier is down. Neither should stop a backup.
+fn matches_saved(log: &Client, position: Position, saved_ms: u64) -> Option<bool> {
+    let first_from = |from| {
+        let batch = log.read(from, Default::default()).ok()?;
+        let record = batch.iter().next().filter(|record| record.position <= position);
+        Some(record.filter(|of| of.headers.get(LOST_HEADER).is_none()).map(|of| of.timestamp_ms))
+    };
+    if let Some(timestamp_ms) = first_from(position)? {
+        return Some(timestamp_ms == saved_ms);
+    }
+    // Compaction has removed the record, but no record before it can have arrived later.
+    let later = log.find_time(saved_ms + 1, ReadLevel::ReadIndex).ok()?;
+    first_from(later)?.filter(|timestamp_ms| *timestamp_ms > saved_ms).map(|_| false)
 }

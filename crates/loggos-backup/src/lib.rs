@@ -16,6 +16,7 @@
 
 #[cfg(feature = "object-storage")]
 mod bucket;
+mod compacted;
 mod error;
 mod history;
 mod keys;

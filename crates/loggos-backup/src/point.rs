@@ -11,17 +11,17 @@
 //! A point is written after its objects and never replaced. A backup that is interrupted, or loses
 //! a race with another backup, leaves only objects that no point refers to.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use loggos_base::Checksum;
 use loggos_client::LogStatus;
-use loggos_client::compaction::CompactionSettings;
 use loggos_protocol::internal_logs::RESTORE_MARKER;
 use loggos_protocol::tier::LocalRetention;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::compacted::Compacted;
 use super::error::BackupError;
 use super::keys::SavedSpace;
 use super::object::Object;
@@ -79,28 +79,6 @@ pub struct Point {
     /// The state that was not saved. Absent in points from versions that backed up only logs.
     #[serde(default)]
     pub(crate) left_out: Option<LeftOut>,
-}
-
-/// What a point records about compaction by key, by log id.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Compacted {
-    pub settings: BTreeMap<u32, CompactionSettings>,
-    /// The logs for which the point has saved a gap.
-    pub gaps: BTreeSet<u32>,
-    /// The logs that were copied again from their beginning, with the index of the first object
-    /// that is valid for them.
-    pub restarts: BTreeMap<u32, usize>,
-}
-
-impl Compacted {
-    pub(crate) fn is_empty(&self) -> bool {
-        *self == Compacted::default()
-    }
-
-    /// Whether the point lacks versions of the log's keys from the time before it.
-    pub(crate) fn lacks_history(&self, log: u32) -> bool {
-        self.gaps.contains(&log) || self.restarts.contains_key(&log)
-    }
 }
 
 /// Cluster state that the point does not include.

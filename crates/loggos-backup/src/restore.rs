@@ -6,6 +6,7 @@
 //! for each group.
 
 mod catalogs;
+mod marker;
 mod plan;
 mod read_back;
 mod retention;
@@ -22,5 +23,5 @@ pub use target::RestoreTarget;
 
 const KAFKA_CATALOG: &str = "loggos/kafka/topics";
 const KAFKA_GROUPS_PREFIX: &str = "loggos/kafka/groups/";
-/// The fence of the restore's marker once an attempt has run with `--without-retention`.
-const WITHOUT_RETENTION_FENCE: u64 = 1;
+/// The minimum compaction lag with which a log keeps every record.
+const ENDLESS_LAG_MS: u64 = i64::MAX as u64;

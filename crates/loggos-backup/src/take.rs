@@ -11,6 +11,7 @@ use loggos_client::{ClientError, ErrorCode, ReadLevel};
 use loggos_protocol::internal_logs::{KAFKA_TOPICS, S2_CATALOG};
 use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX, tier};
 
+use super::compacted::Compacted;
 use super::error::BackupError;
 use super::history::check_history;
 use super::keys::{list_spaces, save_space};
@@ -43,10 +44,13 @@ pub fn take_point(
     check_history(client, &points)?;
     let last = points.into_iter().next_back();
     let (number, ended_ms) = last.as_ref().map_or((1, 0), |last| (last.number + 1, last.ended_ms));
+    let list_compacted =
+        || client.block_on(async |client| client.compacted_logs(ReadLevel::ReadIndex).await);
+    let (compacted, outgrown) = Compacted::continuing(last.as_ref(), &list_compacted()?);
     let mut point = Point {
         format: FORMAT_OF_LOGS,
         keeps_batches: true,
-        compacted: Default::default(),
+        compacted,
         number,
         cluster_id,
         began_ms: now_ms(),
@@ -67,9 +71,11 @@ pub fn take_point(
         tier_copy.run(client, store, on_copied)?;
     }
     point.last_records.extend(&tier_copy.last_records);
-    let before = &tier_copy.logs();
-    let mut copier = client.block_on(async |client| LogCopier::new(client, before, attempts));
+    let mut before = tier_copy.logs();
+    before.retain(|log| !outgrown.contains(&log.log));
+    let mut copier = client.block_on(async |client| LogCopier::new(client, &before, attempts));
     let mut writer = ObjectWriter::new(store, &mut point);
+    outgrown.into_iter().try_for_each(|log| writer.restart(log))?;
     let logs = loop {
         match client.block_on(async |_| copier.step().await) {
             Ok(Copied::Run(group, run)) => {
@@ -91,9 +97,9 @@ pub fn take_point(
     let numbers = BTreeSet::from_iter(logs.iter().map(|log| log.log));
     point.last_records.retain(|log, _| numbers.contains(log));
     (point.logs, point.tiered) = (logs, tier_copy.objects);
-    let compacted =
-        client.block_on(async |client| client.compacted_logs(ReadLevel::ReadIndex).await)?;
-    point.compacted.settings.extend(compacted.iter().map(|log| (log.log, log.settings)));
+    point.compacted.finish(&numbers);
+    point.compacted.settings.extend(list_compacted()?.iter().map(|log| (log.log, log.settings)));
+    point.compacted.cleaned.extend(client.block_on(async |client| client.cleaned_logs().await)?);
     if point.logs.iter().any(|log| log.name == KAFKA_TOPICS) {
         // A catalog that cannot be read must not prevent the backup of the records.
         match client.block_on(loggos_kafka::local_retentions) {
@@ -175,6 +181,7 @@ impl<'a> ObjectWriter<'a> {
             self.point.format = FORMAT_WITH_BATCHES;
         }
         run.write(&mut self.bytes);
+        self.point.compacted.note_saved(run.log, run.block.len());
         if run.is_gap() {
             self.point.compacted.gaps.insert(run.log);
         } else {
@@ -187,7 +194,7 @@ impl<'a> ObjectWriter<'a> {
 
     fn restart(&mut self, log: u32) -> Result<(), BackupError> {
         self.flush()?;
-        self.point.compacted.restarts.insert(log, self.point.objects.len());
+        self.point.compacted.restart(log, self.point.objects.len());
         Ok(())
     }
 

@@ -94,6 +94,10 @@ pub enum CompactionRequest {
         last: u32,
         /// Whether the reply must reflect every acknowledged change.
         is_linearizable: bool,
+        /// Whether to add the logs that have gaps but are no longer compacted, with default
+        /// settings.
+        #[serde(default)]
+        includes_stopped: bool,
     },
 }
 

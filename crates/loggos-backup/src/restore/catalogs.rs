@@ -3,13 +3,15 @@
 //! A gateway applies the catalog's retention to a log at the topic's next change, or at the
 //! stream's next append. A lower limit in the catalog would then delete restored records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::{
     Client, ClientError, FenceToken, LogId, LogStatus, Position, ReadLevel, Record, Retention,
     snapshot,
 };
-use loggos_gateway_common::kafka::settings::{RETENTION_BYTES, RETENTION_MS, Settings};
+use loggos_gateway_common::kafka::settings::{
+    COMPACTION_LAG_MIN_MS, RETENTION_BYTES, RETENTION_MS, Settings,
+};
 use loggos_gateway_common::kafka::table::Table;
 use loggos_gateway_common::kafka::topics::{Topic, log_prefix};
 use loggos_gateway_common::table_log::{Replay, TableLog, Until};
@@ -17,6 +19,7 @@ use loggos_protocol::internal_logs::{KAFKA_BROKER_SETTINGS, KAFKA_TOPICS, S2_CAT
 use serde_json::{Value, json};
 use tracing::warn;
 
+use super::ENDLESS_LAG_MS;
 use super::retention::most_generous;
 use crate::error::BackupError;
 
@@ -48,6 +51,8 @@ pub(super) struct Catalogs {
     topics: Table<Topic>,
     /// The retention of each partition's topic, by log name.
     partitions: BTreeMap<String, Retention>,
+    /// The names of the topics whose logs a gateway would have cleaned.
+    cleaned_topics: BTreeSet<String>,
     stream_log: Option<TableLog>,
     /// The catalog record of each stream, by its id.
     streams: BTreeMap<u64, Value>,
@@ -75,7 +80,7 @@ impl Catalogs {
             brokers.read().await?;
         }
         let defaults = brokers.cached().get("").map(|row| row.value.for_topics());
-        let mut partitions = BTreeMap::new();
+        let (mut partitions, mut cleaned_topics) = (BTreeMap::new(), BTreeSet::new());
         for row in topics.cached().values() {
             // The defaults may be newer than the topic's copy, which a gateway will then replace.
             let topic = Topic {
@@ -83,6 +88,9 @@ impl Catalogs {
                 ..Topic::clone(&row.value)
             };
             partitions.extend(topic.log_names().map(|name| (name, topic.retention())));
+            if topic.compaction().is_some_and(|of| of.lag_ms_min < ENDLESS_LAG_MS) {
+                cleaned_topics.insert(topic.name);
+            }
         }
 
         let (mut stream_log, mut records) = (None, NewestRecords::default());
@@ -95,7 +103,7 @@ impl Catalogs {
         }
         let by_id = |record: Value| Some((record["entry"]["stream"]["id"].as_u64()?, record));
         let streams = records.0.into_values().filter_map(by_id).collect();
-        Ok(Catalogs { unreadable, topics, partitions, stream_log, streams })
+        Ok(Catalogs { unreadable, topics, partitions, cleaned_topics, stream_log, streams })
     }
 
     /// The retention of the topic or stream that the log belongs to.
@@ -106,13 +114,15 @@ impl Catalogs {
         Some(Retention { age_s, ..Retention::default() })
     }
 
-    /// Raises each topic and stream to the highest limits of its `logs`, and changes no log.
-    /// The restore's marker must still keep the gateways away.
+    /// Raises each topic and stream to the highest limits of its `logs`, and changes no log. With
+    /// `stops_cleaning`, compacted topics get an endless lag. The restore's marker must still keep
+    /// the gateways away.
     pub(super) async fn raise(
         mut self,
         logs: &BTreeMap<&str, Retention>,
+        stops_cleaning: bool,
     ) -> Result<(), BackupError> {
-        self.raise_topics(logs).await?;
+        self.raise_topics(logs, stops_cleaning).await?;
         for (log, new) in logs {
             if (log.starts_with("kafka/") || stream_id(log).is_some())
                 && self.retention_of(log).is_none()
@@ -132,7 +142,11 @@ impl Catalogs {
         Ok(())
     }
 
-    async fn raise_topics(&self, logs: &BTreeMap<&str, Retention>) -> Result<(), BackupError> {
+    async fn raise_topics(
+        &self,
+        logs: &BTreeMap<&str, Retention>,
+        stops_cleaning: bool,
+    ) -> Result<(), BackupError> {
         for (name, row) in self.topics.cached() {
             let mut topic = Topic::clone(&row.value);
             let Some(old) = topic.log_names().find_map(|log| self.retention_of(&log)) else {
@@ -149,12 +163,21 @@ impl Catalogs {
                 (RETENTION_MS.name, ms(old), ms(new)),
                 (RETENTION_BYTES.name, old.bytes, new.bytes),
             ];
-            for (setting, _, limit) in limits.into_iter().filter(|(_, old, new)| old != new) {
+            let mut raised = Vec::from_iter(
+                limits
+                    .into_iter()
+                    .filter(|(_, old, new)| old != new)
+                    .map(|(name, _, new)| (name, new)),
+            );
+            if stops_cleaning && self.cleaned_topics.contains(&name) {
+                raised.push((COMPACTION_LAG_MIN_MS.name, Some(ENDLESS_LAG_MS)));
+            }
+            for &(setting, limit) in &raised {
                 let limit = limit.and_then(|limit| i64::try_from(limit).ok()).unwrap_or(-1);
                 warn!(topic = name, limit, "raising {setting} to keep the restored records");
                 topic.settings.0.insert(setting.to_owned(), limit.to_string());
             }
-            if new != old && !self.topics.swap(&name, Some(&row), Some(topic)).await? {
+            if !raised.is_empty() && !self.topics.swap(&name, Some(&row), Some(topic)).await? {
                 return Err(BackupError::Differs(KAFKA_TOPICS.to_owned()));
             }
         }

@@ -95,6 +95,9 @@ pub struct RestorePlan<'a> {
     pub(super) expanded: BTreeSet<u32>,
     /// The settings of the compacted logs, by source id.
     pub(super) compactions: BTreeMap<u32, CompactionSettings>,
+    /// Identifies the points that have copied compacted logs afresh, or is 0 if there are none.
+    /// Plans that differ in this may have different records at the same position.
+    pub(super) restarts_digest: u64,
     /// Whether the plan needs the feature level of compaction by key.
     pub(super) has_gaps: bool,
     /// The logs' local retentions, by source id.
@@ -123,6 +126,7 @@ impl<'a> RestorePlan<'a> {
             whole: BTreeSet::new(),
             expanded: BTreeSet::new(),
             compactions: BTreeMap::new(),
+            restarts_digest: 0,
             has_gaps: false,
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_base::Checksum;
 use loggos_client::compaction::CompactionSettings;
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{LogStatus, Retention};
@@ -131,6 +132,7 @@ impl<'a> Selection<'a> {
             whole: self.trimmed_new_catalogs(),
             expanded: self.expanded_logs(),
             compactions: self.compactions(),
+            restarts_digest: self.restarts_digest(),
             has_gaps: self.points.iter().any(|point| !point.compacted.is_empty()),
             ..plan
         }
@@ -167,16 +169,21 @@ impl<'a> Selection<'a> {
         all
     }
 
+    fn restarts_digest(&self) -> u64 {
+        let restarted = self.valid.iter().filter(|(_, objects)| objects.start.0 > 0);
+        let text = String::from_iter(restarted.map(|(log, of)| format!("{log}@{},", of.start.0)));
+        if text.is_empty() { 0 } else { u64::from(Checksum::of(text.as_bytes()).0) + 1 }
+    }
+
     fn expanded_logs(&self) -> BTreeSet<u32> {
         let saved = self.points.iter().filter(|point| !point.keeps_batches).flat_map(|of| &of.logs);
         let partitions = saved.filter(|log| log.name.starts_with("kafka/"));
         let is_restored = |log: &&LogStatus| {
             self.logs.get(&log.log).is_some_and(|planned| planned.first < log.tail)
         };
-        let compacted = self
-            .points
-            .iter()
-            .flat_map(|point| point.compacted.settings.keys().chain(&point.compacted.gaps));
+        let compacted = self.points.iter().flat_map(|Point { compacted, .. }| {
+            compacted.settings.keys().chain(&compacted.cleaned).chain(&compacted.gaps)
+        });
         partitions.filter(is_restored).map(|log| log.log).chain(compacted.copied()).collect()
     }
 

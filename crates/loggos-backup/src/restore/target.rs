@@ -11,6 +11,7 @@ use std::time::Duration;
 use loggos_base::records::push_record_parts;
 use loggos_base::{FenceToken, GroupId, LogConfig, LogId, Position, Retention};
 use loggos_client::blocking::Client;
+use loggos_client::compaction::CompactedLog;
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
 use loggos_kafka::groups::rewind_offsets;
@@ -24,7 +25,7 @@ use super::read_back::ExpectedRecords;
 use super::retention::most_generous;
 use super::vacancy::{Task, choose_task};
 use super::writer::GroupWriter;
-use super::{KAFKA_CATALOG, KAFKA_GROUPS_PREFIX, WITHOUT_RETENTION_FENCE};
+use super::{ENDLESS_LAG_MS, KAFKA_CATALOG, KAFKA_GROUPS_PREFIX, marker};
 use crate::error::BackupError;
 use crate::keys::{advance_unused_default, compare_space, restore_space, set_revision_floor};
 use crate::runs::{Run, expanded, is_misdated};
@@ -130,10 +131,10 @@ impl RestoreTarget {
         // The marker keeps gateways away from their internal logs, and permits `--resume`.
         self.push_creation(&LogConfig::named(RESTORE_MARKER))?;
         self.groups.iter_mut().try_for_each(GroupWriter::send)?;
-        if plan.drops_retention
+        if let fence @ 1.. = marker::fence_for(plan)
             && let Some(marker) = self.client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex)?
         {
-            self.client.of_log(LogId(marker.log)).fence(FenceToken(WITHOUT_RETENTION_FENCE))?;
+            self.client.of_log(LogId(marker.log)).fence(FenceToken(fence))?;
         }
         if logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX) {
             self.permit_batches()?;
@@ -157,6 +158,7 @@ impl RestoreTarget {
         for log in logs.iter().filter(|log| log.first > 0) {
             self.push_plain(CommandKind::StartAt, id_of(log.log), &log.first.to_le_bytes())?;
         }
+        self.stop_unplanned_compactions(plan)?;
         self.set_compactions(plan, &made, false)?;
         if !plan.local_retentions.is_empty() && self.groups[0].tiered_bytes()?.is_some() {
             for (log, local) in
@@ -228,7 +230,29 @@ impl RestoreTarget {
                 to_keep.insert(log.name.as_str(), retention);
             }
         }
-        self.client.block_on(async |_| catalogs.raise(&to_keep).await)
+        self.client.block_on(async |_| catalogs.raise(&to_keep, plan.drops_retention).await)
+    }
+
+    /// The compacted logs of the cluster that the plan restores, each with its id in the set.
+    fn compacted_logs(
+        &self,
+        plan: &RestorePlan<'_>,
+    ) -> Result<Vec<(u32, CompactedLog)>, BackupError> {
+        let ids = BTreeMap::from_iter(plan.logs.values().map(|log| (&log.name, log.log)));
+        let found =
+            self.client.block_on(async |to| to.compacted_logs(ReadLevel::ReadIndex).await)?;
+        Ok(found.into_iter().filter_map(|log| Some((*ids.get(&log.name)?, log))).collect())
+    }
+
+    /// A log that was created ahead of the restore must not clean records that the source kept.
+    fn stop_unplanned_compactions(&self, plan: &RestorePlan<'_>) -> Result<(), BackupError> {
+        for (saved, found) in self.compacted_logs(plan)? {
+            if !plan.compactions.contains_key(&saved) {
+                let log = self.client.of_log(LogId(found.log));
+                log.block_on(async |log| log.set_compaction(None).await)?;
+            }
+        }
+        Ok(())
     }
 
     /// Turns compaction on. Unless it `cleans`, an endless lag keeps every record. That also keeps
@@ -243,7 +267,7 @@ impl RestoreTarget {
             plan.compactions.iter().filter_map(|(log, of)| Some((made.get(log)?, *of)))
         {
             if !cleans {
-                (settings.lag_ms_min, settings.lag_ms_max) = (i64::MAX as u64, None);
+                (settings.lag_ms_min, settings.lag_ms_max) = (ENDLESS_LAG_MS, None);
             }
             let log = self.client.of_log(LogId(log.log));
             log.block_on(async |log| log.set_compaction(Some(settings)).await)?;
@@ -275,6 +299,10 @@ impl RestoreTarget {
         }
         if plan.drops_retention {
             check_untrimmed(&contents.logs, &found)?;
+            let mut compacted = self.compacted_logs(plan)?.into_iter().map(|(_, log)| log);
+            if let Some(log) = compacted.find(|log| log.settings.lag_ms_min < ENDLESS_LAG_MS) {
+                return Err(BackupError::RetentionDiffers(log.name));
+            }
         }
         warn_of_trimmed(&contents.logs, &found);
         self.check_tokens(plan.access_tokens, BackupError::TokenMissing)?;

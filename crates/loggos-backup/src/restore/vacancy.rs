@@ -10,7 +10,7 @@ use loggos_client::{Client, ReadLevel};
 use loggos_protocol::internal_logs::RESTORE_MARKER;
 use loggos_protocol::tier::is_catalog;
 
-use super::WITHOUT_RETENTION_FENCE;
+use super::marker::check_fence;
 use super::plan::RestorePlan;
 use crate::error::BackupError;
 use crate::keys::list_spaces;
@@ -32,10 +32,10 @@ pub(super) async fn choose_task(
 ) -> Result<Task, BackupError> {
     let marker = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await?;
     let is_unfinished = marker.is_some();
-    if marker.is_some_and(|marker| marker.fence == WITHOUT_RETENTION_FENCE) && !plan.drops_retention
-    {
-        return Err(BackupError::BegunWithoutRetention);
-    }
+    let check_marker = |has_written| {
+        marker.as_ref().map_or(Ok(()), |marker| check_fence(marker.fence, plan, has_written))
+    };
+    check_marker(false)?;
     let used = match check_vacant(client, plan, false).await {
         Err(used @ BackupError::Used(_)) => used,
         vacant => return vacant.map(|()| Task::Begin),
@@ -43,6 +43,7 @@ pub(super) async fn choose_task(
     if !resumes {
         return Err(if is_unfinished { BackupError::Unfinished } else { used });
     }
+    check_marker(true)?;
     check_vacant(client, plan, true).await?;
     Ok(if is_unfinished { Task::Resume } else { Task::Compare })
 }

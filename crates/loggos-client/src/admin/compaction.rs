@@ -11,6 +11,8 @@
 //! # Ok(()) }
 //! ```
 
+use std::ops::RangeInclusive;
+
 pub use loggos_protocol::compaction::{CompactedLog, CompactionSettings};
 use loggos_protocol::compaction::{CompactedLogs, CompactionRequest, FEATURE_LEVEL};
 use loggos_protocol::{ErrorCode, GroupId, LogId, ReadLevel};
@@ -54,7 +56,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`]
     pub async fn compaction(&self, level: ReadLevel) -> Result<Option<CompactedLog>, ClientError> {
-        Ok(self.compacted_between(self.log().0, self.log().0, level).await?.pop())
+        Ok(self.compacted_between(self.log().0..=self.log().0, level, false).await?.pop())
     }
 
     /// The compacted logs of all groups, in the order of their ids.
@@ -62,24 +64,44 @@ impl Client {
     /// # Errors
     /// [`ClientError`]
     pub async fn compacted_logs(&self, level: ReadLevel) -> Result<Vec<CompactedLog>, ClientError> {
+        self.list_compacted(level, false).await
+    }
+
+    /// The ids of the logs that are compacted or still have gaps, for `loggos backup`.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    #[doc(hidden)]
+    pub async fn cleaned_logs(&self) -> Result<Vec<u32>, ClientError> {
+        let logs = self.list_compacted(ReadLevel::ReadIndex, true).await?;
+        Ok(logs.iter().map(|log| log.log).collect())
+    }
+
+    async fn list_compacted(
+        &self,
+        level: ReadLevel,
+        includes_stopped: bool,
+    ) -> Result<Vec<CompactedLog>, ClientError> {
         let mut all = Vec::new();
         for group in (0..self.group_count().await?).map(GroupId) {
             let first = LogId::of_group(group, LogId(0)).0;
-            let last = first + LogId::WITHIN_GROUP_MAX;
-            all.extend(self.of_group(group).compacted_between(first, last, level).await?);
+            let (client, ids) = (self.of_group(group), first..=first + LogId::WITHIN_GROUP_MAX);
+            all.extend(client.compacted_between(ids, level, includes_stopped).await?);
         }
         Ok(all)
     }
 
     async fn compacted_between(
         &self,
-        mut first: u32,
-        last: u32,
+        ids: RangeInclusive<u32>,
         level: ReadLevel,
+        includes_stopped: bool,
     ) -> Result<Vec<CompactedLog>, ClientError> {
+        let (mut first, last) = ids.into_inner();
         let (mut all, is_linearizable) = (Vec::new(), level != ReadLevel::Local);
         while self.node_knows_compaction().await? {
-            let request = CompactionRequest::List { first, last, is_linearizable };
+            let request =
+                CompactionRequest::List { first, last, is_linearizable, includes_stopped };
             let page = match self.ask(&Operation::Compaction(request)).await? {
                 (Reply::Compacted(page), _) => page.compacted,
                 (other, target) => return Err(bad_answer(target, &other)),

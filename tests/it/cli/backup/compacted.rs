@@ -46,3 +46,93 @@ fn restore_to_a_time_undoes_compaction_and_deletion() {
     wait_until_left(&open(&target, "prices"), &[2]);
     assert_eq!(positions(&open(&target, "events")), [0, 1, 2]);
 }
+
+#[test]
+fn restore_is_not_resumed_across_a_fresh_copy() {
+    let source = Cluster::start(1);
+    source.command(&format!("log create prices {EAGER} --tombstone-retention 0")).unwrap();
+    let (set, log) = (folder(&source), open(&source, "prices"));
+    write(&log, "ab");
+    create(&source.client(), "last").append(&["x"]).unwrap();
+    backup(&source, &set);
+    write(&log, "Ac");
+    wait_until_left(&log, &[1, 3]);
+    backup(&source, &set);
+
+    for (begun, other) in [("1", "2"), ("2", "1")] {
+        // This log rejects its record, which interrupts the restore.
+        let target = Cluster::start(1);
+        let obstacle = create(&target.client(), "last");
+        obstacle.fence(FenceToken(1)).unwrap();
+        create(&target.client(), "loggos/restore-in-progress");
+        let resume =
+            |point| command(&target, &["restore", "--from", &set, "--resume", "--point", point]);
+        messages(&resume(begun), 4);
+        obstacle.delete_log(obstacle.log()).unwrap();
+        assert!(messages(&resume(other), 3).contains("other records of compacted logs"));
+        messages(&resume(begun), 0);
+    }
+}
+
+#[test]
+fn target_cleans_no_record_that_the_source_has_kept() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    write(&create(&source.client(), "events"), "aaa");
+    backup(&source, &folder(&source));
+    target.command(&format!("log create events {EAGER}")).unwrap();
+    assert_eq!(restore(&target, &folder(&source), &[]), Some(0));
+    let log = open(&target, "events");
+    assert_eq!(log.block_on(async |log| log.compaction(ReadLevel::ReadIndex).await).unwrap(), None);
+    assert_eq!(positions(&log), [0, 1, 2]);
+}
+
+#[test]
+fn size_limit_grows_for_a_log_that_was_compacted_only_between_two_points() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    source.command("log create prices --retention-bytes 1M").unwrap();
+    let (set, log) = (folder(&source), open(&source, "prices"));
+    write(&log, "aaa");
+    backup(&source, &set);
+    source.command(&format!("log set prices {EAGER}")).unwrap();
+    wait_until_left(&log, &[2]);
+    source.command("log set prices --no-compact").unwrap();
+    backup(&source, &set);
+    assert_eq!(restore(&target, &set, &[]), Some(0));
+    let limit = |cluster: &Cluster| {
+        cluster.client().find_log("prices", ReadLevel::ReadIndex).unwrap().unwrap().retention.bytes
+    };
+    assert!(limit(&target) > limit(&source));
+}
+
+#[test]
+fn set_restores_a_bounded_number_of_replaced_versions() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    source.command(&format!("log create prices {EAGER}")).unwrap();
+    let (set, log) = (folder(&source), open(&source, "prices"));
+    for position in 0..12 {
+        log.append(&[NewRecord::new(vec![7; 900_000]).with_key("key")]).unwrap();
+        wait_until_left(&log, &[position]);
+        backup(&source, &set);
+    }
+    assert_eq!(restore(&target, &set, &["--without-retention"]), Some(0));
+    let restored = target.client().find_log("prices", ReadLevel::ReadIndex).unwrap().unwrap();
+    assert!(restored.tail == 12 && restored.bytes < 7_000_000, "{restored:?}");
+}
+
+#[test]
+fn restore_without_retention_stops_the_cleaning_of_topics() {
+    let (source, target, plain) = (Cluster::start(1), Cluster::start(1), Cluster::start(1));
+    source.command("kafka topics create t cleanup.policy=compact").unwrap();
+    let set = folder(&source);
+    write(&open(&source, "kafka/t/0"), "a");
+    backup(&source, &set);
+    assert_eq!(restore(&target, &set, &["--without-retention"]), Some(0));
+    // This applies all of the topic's settings to its log.
+    target.command("kafka topics set t delete.retention.ms=5000").unwrap();
+    let log = open(&target, "kafka/t/0");
+    let found = log.block_on(async |log| log.compaction(ReadLevel::ReadIndex).await).unwrap();
+    assert_eq!(found.unwrap().settings.lag_ms_min, i64::MAX as u64);
+
+    assert_eq!(restore(&plain, &set, &[]), Some(0));
+    assert_eq!(restore(&plain, &set, &["--resume", "--without-retention"]), Some(4));
+}

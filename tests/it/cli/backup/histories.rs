@@ -1,17 +1,18 @@
 //! Backups and restores that run again after the cluster has taken another course.
 
 use super::*;
+use crate::apis::compaction::{EAGER, wait_until_left, write};
 use crate::cluster::tier::copy_folder;
 
-/// A cluster and its set, which has a record of this log that a rollback of the disk has undone.
-fn rolled_back(log: &str) -> (Cluster, String) {
+/// A cluster and its set, which has these records of a log that a rollback of the disk has undone.
+fn rolled_back(log: &str, undone: &[&str]) -> (Cluster, String) {
     let mut cluster = Cluster::start(1);
     let (set, snapshot) = (folder(&cluster), cluster.dir.path().join("snapshot"));
     cluster.client().append(&["common"]).unwrap();
     cluster.kill_node(0);
     copy_folder(&cluster.nodes[0].data, &snapshot);
     cluster.start_node(0);
-    create(&cluster.client(), log).append(&["undone"]).unwrap();
+    create(&cluster.client(), log).append(undone).unwrap();
     // The second point copies nothing, and must still know the last record.
     (0..2).for_each(|_| _ = backup(&cluster, &set));
     cluster.kill_node(0);
@@ -22,7 +23,7 @@ fn rolled_back(log: &str) -> (Cluster, String) {
 
 #[test]
 fn a_log_does_not_inherit_the_records_of_one_that_had_its_number() {
-    let (cluster, set) = rolled_back("payroll");
+    let (cluster, set) = rolled_back("payroll", &["undone"]);
     backup(&cluster, &set);
     create(&cluster.client(), "public").append(&["a", "b"]).unwrap();
     let refusal = messages(&command(&cluster, &["backup", "--to", &set]), 3);
@@ -31,13 +32,23 @@ fn a_log_does_not_inherit_the_records_of_one_that_had_its_number() {
 
 #[test]
 fn a_set_is_not_continued_after_a_rollback_of_the_disks() {
-    let (cluster, set) = rolled_back("default");
+    let (cluster, set) = rolled_back("default", &["undone"]);
     // The log is shorter than the saved one, then as long, and then longer.
     for _ in 0..3 {
         let refusal = messages(&command(&cluster, &["backup", "--to", &set]), 3);
         assert!(refusal.contains("does not continue the one in the set"), "{refusal}");
         cluster.client().append(&["new"]).unwrap();
     }
+}
+
+#[test]
+fn a_rollback_is_noticed_although_compaction_has_removed_the_last_saved_position() {
+    let (cluster, set) = rolled_back("default", &["undone", "too"]);
+    cluster.command(&format!("log set default {EAGER}")).unwrap();
+    write(&cluster.client(), "abb");
+    wait_until_left(&cluster.client(), &[0, 1, 3]);
+    let refusal = messages(&command(&cluster, &["backup", "--to", &set]), 3);
+    assert!(refusal.contains("does not continue the one in the set"), "{refusal}");
 }
 
 #[test]

@@ -68,11 +68,14 @@ impl Server {
                     Command { token, ..Command::new(CommandKind::SetRetention, log, &block) };
                 Ok(self.node.submit(caller.now, caller.handle, &command)?)
             }
-            CompactionRequest::List { first, last, .. } => {
+            CompactionRequest::List { first, last, includes_stopped, .. } => {
                 let found = logs
                     .cleanings()
                     .starting_at(LogId(first).within_group())
                     .take_while(|(log, _)| *log <= LogId(last).within_group())
+                    .filter(|(log, cleaning)| {
+                        cleaning.settings.is_some() || (includes_stopped && logs.has_gaps(*log))
+                    })
                     .filter_map(|(log, cleaning)| self.compacted_log(log, cleaning))
                     .filter(|log| token.is_none_or(|token| token.sees(&log.name)));
                 let mut reply = CompactedLogs::default();
@@ -91,7 +94,8 @@ impl Server {
     fn compacted_log(&self, log: LogId, cleaning: &Cleaning) -> Option<CompactedLog> {
         let (logs, mut found) = (self.node.machine().logs(), CompactedLog::default());
         let backlog = logs.backlog(log).unwrap_or_default();
-        (found.settings, found.last_cleaning_ms) = (cleaning.settings?, cleaning.cleaned_ms());
+        found.settings = cleaning.settings.unwrap_or_default();
+        found.last_cleaning_ms = cleaning.cleaned_ms();
         (found.log, found.name) = (self.numbers.for_clients(log).0, logs.name(log)?.to_owned());
         (found.cleaned, found.purged) = (cleaning.cleaned().0, cleaning.purged.0);
         (found.cleaned_bytes, found.uncleaned_bytes) = (backlog.cleaned_bytes, backlog.bytes);
