@@ -1,4 +1,5 @@
-//! The access tokens of connected clients, and the resources that all users of a token share.
+//! What all Kafka connections with the same access token share: a client, quotas and memory budgets.
+//! The token itself is checked by code that the HTTP gateway also uses.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
