@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use crate::format::entry::Location;
 
-/// The memory of a cached chunk besides its content.
+/// The memory overhead of a cached chunk, in addition to its content.
 const OVERHEAD_BYTES: usize = 512;
 
 struct Cached<T> {
     value: T,
     used: u64,
-    /// No read has asked for it yet.
+    /// Whether the chunk was read ahead, and no read has asked for it yet.
     is_unread: bool,
 }
 

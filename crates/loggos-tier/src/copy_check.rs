@@ -22,11 +22,11 @@ use crate::owner;
 use crate::store::PutMode;
 use crate::writer::Writer;
 
-/// The most objects in memory.
+/// The maximum number of objects that are verified, and so held in memory, at once.
 const READS_MAX: usize = 4;
-/// The mark of a store that the tier has left. Operators delete such stores, so a script that still
-/// sets the old URL must not move the tier back. The mark holds the store's URL, which makes it
-/// harmless in a copy.
+/// The name of the marker object in a store that the tier has moved away from. Operators delete
+/// such stores, so a script that still sets the old URL must not move the tier back. The marker
+/// holds its store's URL, so a copy of the marker in another store has no effect.
 const MOVED: &str = "moved";
 
 /// Runs one pass over the store of `copy`.
@@ -80,8 +80,9 @@ pub(crate) async fn check(
     Ok(TierOutput::CopyChecked(job.checked, top.map(|top| top.info)))
 }
 
-/// The log forgets the values of old heads, so any old head passes. If it is in fact the head of a
-/// running clone, that clone marks a fork after this group's first head.
+/// Whether this group may have written `head`. The log forgets the values of old heads, so any old
+/// head passes. If a running clone of the cluster wrote that head, the clone marks a fork after
+/// this group's first head.
 fn may_be_own(head: &HeadInfo, CopyCheck { view, writer, .. }: &CopyCheck) -> bool {
     head.number < view.lineage.head_number
         || view.lineage.has_chosen(head)
@@ -91,7 +92,8 @@ fn may_be_own(head: &HeadInfo, CopyCheck { view, writer, .. }: &CopyCheck) -> bo
 struct Pass<'a> {
     copy: &'a Writer<'a>,
     source: Option<Objects>,
-    /// The copy must have the needed objects up to this version.
+    /// The copy must already have the needed objects up to this version. Newer ones may be fetched
+    /// from `source`.
     copied_version: u64,
     job: &'a CopyCheck,
 }

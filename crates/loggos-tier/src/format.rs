@@ -1,4 +1,4 @@
-//! The bytes of objects. Everything here is pure, and rejects any input that it did not write.
+//! The binary formats of objects. The code here does no I/O, and rejects malformed input.
 
 pub(crate) mod block;
 pub(crate) mod entry;

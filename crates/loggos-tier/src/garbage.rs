@@ -121,7 +121,7 @@ pub(crate) async fn find(
     Ok(found)
 }
 
-/// The record objects in `among` that are of another attempt to upload the version of `object`.
+/// The *twins* of `object` in `among`: record objects from other attempts to upload its version.
 fn twins<T>(object: ObjectId, among: &BTreeMap<ObjectId, T>) -> impl Iterator<Item = ObjectId> {
     let is_upload = |object: &ObjectId| object.part > 0 && object.rewrite_of.is_none();
     let later = among.range(ObjectId::new(object.version, 0, 0)..).map(|(other, _)| *other);
@@ -143,7 +143,8 @@ fn measure(
         let live_bytes = size - dead_bytes;
         found.dead_bytes += dead_bytes;
         found.live_bytes += live_bytes;
-        // A twin is kept for as long as this object is, and nothing tracks its records.
+        // A twin is kept for as long as this object is, and may hold deleted records that nothing
+        // tracks. So list this object for a rewrite even if it has no dead bytes.
         let keeps_twin =
             twins(object, sizes).any(|twin| view.lineage.origin(twin) != Origin::Foreign);
         if dead_bytes > 0 || keeps_twin {
@@ -153,8 +154,9 @@ fn measure(
     found.sparse.sort_by_key(|sparse| Reverse(sparse.dead_bytes * 100 / sparse.live_bytes.max(1)));
 }
 
-/// Fails, as for a lost index, if a rebuild could replace a missing object with a rewrite of it.
-/// A survivor's manifest may be older than that rewrite.
+/// Fails if a referenced object is missing but an intact original or rewrite could replace it. The
+/// error triggers a rebuild, as for a lost index. After a recovery, the surviving node's manifest
+/// may be older than a rewrite.
 async fn check_substitutes(
     objects: &Objects,
     listed: &BTreeSet<ObjectId>,

@@ -307,7 +307,8 @@ impl<'a> Heads<'a> {
         head.put(&mut content);
         let (name, bytes) = (name(objects, object), seal_single(object, &content));
         if let Err(error) = writer.put(&name, &bytes, PutMode::Create).await {
-            // An earlier attempt may have filled the store. Its upload must not be withdrawn.
+            // An earlier attempt may have created the head and filled the store. If the head
+            // exists, do not fail: the caller would delete objects that the head refers to.
             if error.kind != TierErrorKind::Full || objects.get_if_present(&name).await?.is_none() {
                 return Err(error);
             }

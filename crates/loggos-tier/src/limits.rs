@@ -23,7 +23,7 @@ pub struct TierLimits {
     /// How long a client's request waits for the store. Clients close a connection that is silent
     /// for 4 s. The download goes on, so a retry benefits from it.
     pub request_timeout: Duration,
-    /// How often an upload repeats a failed request, and the pause before the first repetition.
+    /// The maximum number of retries of an upload's request, and the pause before the first one.
     pub retries_max: u32,
     pub retry_pause: Duration,
 }

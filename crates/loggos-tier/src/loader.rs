@@ -43,8 +43,8 @@ pub(crate) struct Loader {
     windows: RefCell<Cache<Download<Bytes>>>,
     /// The distance between windows. It is shorter in a small cache, so that several of them fit.
     window_bytes: u32,
-    /// The windows in which only one log has been read lately, with that log. It has as many
-    /// entries as `windows`, so reads that are too scattered for that cache fetch few windows.
+    /// The windows in which only one log has been read lately, with that log. This cache has the
+    /// same capacity as `windows`, so reads that are too scattered to benefit fetch few windows.
     visited: RefCell<Cache<LogId>>,
     /// The blocks that one step of a verification was still waiting for at its deadline.
     unverified: RefCell<Vec<(Entry, Download<Arc<RecordBlock>>)>>,
@@ -181,7 +181,8 @@ impl Loader {
         }
     }
 
-    /// The window that contains this chunk, if the chunk is small enough for their overlap.
+    /// The window that contains this chunk. `None` if the chunk is larger than the overlap between
+    /// windows, and so might not fit into one.
     fn window_of(&self, Location { object, offset, size, .. }: Location) -> Option<Location> {
         let overlap = self.window_bytes / 4;
         let (offset, bytes) = (offset - offset % self.window_bytes, self.window_bytes + overlap);
@@ -192,8 +193,9 @@ impl Loader {
         usable_or_start(&self.windows, at, || self.request(at.object, at.bytes()))
     }
 
-    /// Takes a small block from its window, once a second log is read there. A backup of many logs
-    /// then shares its requests, and the reader of a single log downloads only its own blocks.
+    /// Reads a small block through its window, but only once a second log has been read in that
+    /// window. A backup of many logs then shares its requests, and the reader of a single log
+    /// downloads only its own blocks.
     fn fetch_shared(&self, entry: Entry) -> Option<Download<Arc<RecordBlock>>> {
         let (window, log, mut visited) =
             (self.window_of(entry.at)?, entry.start.0, self.visited.borrow_mut());

@@ -17,7 +17,7 @@ use crate::format::Flaw;
 use crate::format::object::{open_chunk, read_footer};
 use crate::store::{Environment, PutMode, Store};
 
-/// How often a read must fail before its object counts as lost.
+/// How many times a read must fail before its object counts as lost.
 pub(crate) const READ_ATTEMPTS: usize = 4;
 
 fn folder(group: GroupId) -> String {

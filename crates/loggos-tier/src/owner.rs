@@ -28,8 +28,8 @@ pub(crate) async fn check(objects: &Objects, cluster: ClusterId) -> Result<(), T
     compare(objects, cluster, read(objects).await?)
 }
 
-/// Checks a copy as [`claim`] and [`check`] do a new store. Every copy has the mark already, so
-/// only a fresh number shows that the nodes reach the same one.
+/// Checks that all nodes reach the same copy of the store. Every copy already has the owner mark,
+/// so the leader writes a fresh `id` (if `writes` is set), and the other nodes must read it back.
 pub(crate) async fn probe(
     objects: &Objects,
     cluster: ClusterId,

@@ -32,7 +32,8 @@ use crate::objects::{Objects, gap, in_log_order, is_gap};
 use crate::writer::Writer;
 pub(crate) use families::Families;
 
-/// An index is not written before it has this many entries, whatever the limit for merges is.
+/// The minimum number of entries for writing an intermediate index, even if `merged_entries_max` is
+/// lower.
 const INDEX_ENTRIES_MIN: usize = 64;
 
 /// Stores the new indexes as the version after the view's, and returns their root. A manifest that
@@ -114,7 +115,8 @@ impl<'a> Selection<'a> {
         wanted.map_or(0, |wanted| end.0.saturating_sub(wanted.start.max(*start).0))
     }
 
-    /// Adds the footer of the next object. Objects must come by descending original.
+    /// Adds the footer of the next object. Objects must be added newest first, by the id of their
+    /// original upload.
     fn add_object(&mut self, entries: Vec<Entry>) {
         let version = |entries: &[Entry]| entries.first().map(|entry| original(entry).version);
         if !entries.is_empty() && version(&entries) != version(&self.undecided) {

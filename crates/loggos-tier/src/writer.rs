@@ -21,7 +21,7 @@ pub(crate) struct Writer<'a> {
     pub limits: &'a TierLimits,
     /// The objects that [`Writer::store`] has begun to write, with their sizes.
     pub begun: RefCell<Vec<(String, u64)>>,
-    /// The first reason for which a rewrite has left out an object.
+    /// The first error that made a rewrite skip an object.
     pub skipped: OnceCell<TierError>,
 }
 
@@ -40,7 +40,7 @@ impl Writer<'_> {
     }
 
     pub(crate) fn report(&self) -> UploadReport {
-        // The attachments of a head only replace earlier ones.
+        // Do not count a head's attachments, because they only replace earlier ones.
         let (begun, heads) = (self.begun.borrow(), self.objects.heads_folder());
         let added = begun.iter().filter(|(name, _)| !name.starts_with(&heads));
         UploadReport {

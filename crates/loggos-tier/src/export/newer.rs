@@ -71,8 +71,9 @@ impl NewerObjects {
                     continue;
                 };
                 log.tail = log.tail.max(end);
-                // Only a retried upload repeats records. The retry may end before the gap, or have
-                // the same gap.
+                // A block without new records shows that its upload is a retry. A retry may end
+                // before the gap or have the same gap, so it does not count below as a whole upload
+                // that follows a missing object.
                 if end <= log.tiered_end {
                     retries.insert(at.object.original().version);
                     continue;

@@ -21,7 +21,7 @@ pub(crate) struct Location {
     pub object: ObjectId,
     pub offset: u32,
     pub size: u32,
-    /// About how much memory it takes when decoded.
+    /// The approximate memory size of the decoded chunk.
     pub decoded_size: u32,
 }
 
@@ -30,7 +30,7 @@ impl Location {
         self.offset.into()..u64::from(self.offset) + u64::from(self.size)
     }
 
-    /// Whether it holds entries rather than records.
+    /// Whether the chunk holds index entries rather than records.
     pub(crate) fn is_page(&self) -> bool {
         self.object.part == 0
     }

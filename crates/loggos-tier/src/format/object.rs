@@ -121,8 +121,8 @@ impl ObjectWriter {
     }
 }
 
-/// The size of an object that has exactly these chunks. If the stored object has another size, it
-/// has further chunks, which shows without a request for its footer.
+/// The size of an object that has exactly these chunks. Comparing it with the stored size reveals
+/// further chunks without reading the object's footer.
 pub(crate) fn sealed_size(entries: Vec<Entry>) -> u64 {
     let chunks: u64 = entries.iter().map(|entry| u64::from(entry.at.size)).sum();
     let empty = ObjectWriter::new(entries[0].at.object, 0);

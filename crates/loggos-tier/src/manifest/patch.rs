@@ -13,9 +13,9 @@ use crate::writer::Writer;
 /// The part of a manifest that leads to some record objects.
 #[derive(Default)]
 pub(crate) struct Patch {
-    /// Each index follows those that it refers to.
+    /// The indexes to replace. Each comes after the indexes that it refers to.
     indexes: Vec<ObjectId>,
-    /// The retained blocks of those objects.
+    /// The retained blocks of the record objects.
     pub blocks: BTreeMap<Location, Entry>,
 }
 
@@ -28,7 +28,8 @@ impl Patch {
     ) -> Result<Patch, TierError> {
         let (mut patch, mut seen) = (Patch::default(), BTreeSet::new());
         let tops = Root::decode(&view.root)?.needed_indexes(view);
-        // A depth-first walk. An index returns with its summary once the older ones are done.
+        // A post-order walk. Each index is popped twice: first to load its summary, and again, with
+        // that summary, after all indexes that it refers to have been handled.
         let mut stack = Vec::from_iter(tops.into_iter().map(|index| (index, None)));
         while let Some((index, summary)) = stack.pop() {
             let Some(summary) = summary else {

@@ -16,7 +16,7 @@ use crate::format::entry::{Entry, Key};
 use crate::format::object::sealed_size;
 use crate::objects::Objects;
 
-/// The memory of a cached summary besides its lists.
+/// The memory overhead of a cached summary, in addition to its lists.
 const OVERHEAD_BYTES: usize = 256;
 
 /// How much of a record object is in use.
@@ -24,7 +24,7 @@ const OVERHEAD_BYTES: usize = 256;
 pub(crate) struct Usage {
     /// The size of the object without the blocks that have no retained record.
     needed_bytes: u64,
-    /// An estimate of the trimmed records in the other blocks. It is 0 only if there are none.
+    /// The estimated size of the trimmed records in the needed blocks. 0 only if there are none.
     trimmed_bytes: u64,
 }
 
@@ -47,9 +47,9 @@ impl Usage {
 pub(crate) struct Summary {
     /// The first retained record that the index lists for each log.
     firsts: Vec<Key>,
-    /// The other indexes through which it reaches retained records.
+    /// The older indexes that this index refers to for retained records.
     pub indexes: Vec<ObjectId>,
-    /// The objects with the retained blocks that it lists itself.
+    /// The record objects whose retained blocks this index lists directly, with their usage.
     pub records: Vec<(ObjectId, Usage)>,
 }
 
@@ -136,7 +136,8 @@ impl Summaries {
         self.bytes.set(cached.values().map(|summary| summary.memory_bytes()).sum());
     }
 
-    /// Drops the summaries in turn, so that searches still find damage in an unchanged index.
+    /// Drops one summary, a different one each time, so that every index is eventually read again
+    /// and checked for damage.
     pub(crate) fn expire_one(&self) {
         let had_turn = |index: &ObjectId| Some(*index) <= self.expired.get();
         let next = self.cached.borrow().keys().copied().min_by_key(had_turn);

@@ -35,7 +35,7 @@ impl Families {
         }
     }
 
-    /// The members that could replace `object`, if it is not listed itself.
+    /// The other members of `object`'s family, if the store's listing lacks `object` itself.
     pub(crate) fn substitutes(&self, object: ObjectId) -> Option<&BTreeSet<ObjectId>> {
         let family = self.0.get(&object.original())?;
         (!family.members.contains(&object)).then_some(&family.members)

@@ -22,7 +22,8 @@ const READS_MAX: usize = 16;
 /// This much of an object's end holds the footer, unless the object has thousands of blocks.
 const TAIL_BYTES: u64 = 64 * KIB as u64;
 
-/// Writes new members of families as parts of a rebuild's upload.
+/// Copies record objects during a rebuild. Each copy is a new member of its family (an uploaded
+/// object and its rewrites), and a part of the rebuild's upload.
 pub(crate) struct Copier<'a> {
     writer: &'a Writer<'a>,
     nonce: u64,
@@ -85,8 +86,9 @@ pub(super) async fn candidates(
     Ok(Some(families))
 }
 
-/// The entries of one member of each family, from the newest original down. With a `copier`,
-/// requests are retried, and a new manifest may refer to the entries.
+/// Yields the footer entries of one object per family (an uploaded object and its rewrites), newest
+/// upload first. With a `copier`, failed requests are retried, and an object that might be garbage
+/// is copied first, so that a new manifest can safely refer to the entries.
 pub(crate) fn read(
     objects: &Objects,
     view: &TierView,
@@ -108,7 +110,8 @@ async fn read_family(
     if let Some(trusted) = trusted {
         match read(trusted).await {
             Err(error) if error.kind == TierErrorKind::Missing => _ = members.remove(&trusted),
-            // Its blocks may be intact, and another member may have fewer records.
+            // Only the footer is known to be damaged, and another member may have fewer records. So
+            // fall back to this object's entries in the old manifest.
             Err(error) if error.kind == TierErrorKind::Damaged => members.clear(),
             result => return result,
         }

@@ -1,4 +1,5 @@
-//! Cuts the rounds of an upload into objects, and stores them with their index.
+//! Cuts the rounds of an upload (batches of records that the leader has collected) into objects,
+//! and stores them with their index.
 //!
 //! A round is sent while the one before it is still in flight, so the store does not idle between
 //! rounds. Each object is encoded only when its turn comes, which spreads that work out too.
