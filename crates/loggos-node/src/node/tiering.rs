@@ -107,7 +107,7 @@ pub struct TieringOptions {
     /// The feature level from which the leader writes heads, the objects that record which cluster
     /// owns the store. Only the simulator changes it.
     pub heads_feature_level: u16,
-    /// The same for rewriting objects, which also needs heads.
+    /// The feature level from which the leader rewrites objects. Rewriting also needs heads.
     pub rewrite_feature_level: u16,
 }
 
@@ -329,8 +329,8 @@ impl Tiering {
             let kept = FREE_SEGMENTS * at.options.log.segment_bytes
                 + (ROUNDS_MAX * self.options.round_bytes) as u64;
             let spare = (-(kept as i64)).saturating_add_unsigned(room);
-            // The groups share the disk, so each gets a share of any spare space, but a whole
-            // deficit.
+            // The groups share the disk. Each may use only its share of any spare space, but must
+            // react to the whole of any deficit.
             let share = spare.min(spare / i64::from(at.options.identity.group_count));
             self.spare_bytes = (share, now + THROTTLE_INTERVAL);
         }
@@ -372,7 +372,8 @@ impl Tiering {
                     }
                 }
             }
-            // One of the logs was cleaned during the upload, so the state ignores the commit.
+            // Compaction by key cleaned one of the logs during the upload, so the state machine
+            // ignores the commit.
             Step::Committing { command: Proposed::Commit(logs), .. }
                 if logs.iter().any(|log| at.machine.logs().has_gaps(*log)) =>
             {

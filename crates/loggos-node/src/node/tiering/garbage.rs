@@ -37,7 +37,8 @@ const IDLE_OBJECTS_PER_SEARCH: usize = 10_000;
 
 #[derive(Debug)]
 enum Job {
-    /// With the time at which it began, if its findings are for a sweep.
+    /// A search of this view. Has the search's start time if a sweep (a rewrite of all objects with
+    /// deleted records) was due then.
     Search(Arc<TierView>, Option<Instant>),
     Deletion,
     /// A job whose result will be ignored.
@@ -125,7 +126,8 @@ impl GarbageCollector {
         self.needs_rebuild = true;
     }
 
-    /// Whether to rebuild the index now. It waits for any job, which may be deleting objects.
+    /// Whether to rebuild the index now. A rebuild waits for the running job, which may be deleting
+    /// objects.
     pub(super) fn is_rebuild_due(&self) -> bool {
         self.needs_rebuild && self.job.is_none()
     }
@@ -241,7 +243,7 @@ impl GarbageCollector {
                 if let Some(error) = &self.delete_error {
                     warn!(error, "unused objects stay in the tier for now");
                 } else {
-                    // This updates the stored size.
+                    // Search again to update the stored size.
                     self.search_again();
                 }
             }

@@ -32,7 +32,7 @@ impl Lifetime {
     }
 }
 
-/// Keeps the order of the blocks within each class.
+/// Groups the blocks by lifetime, and keeps their order within each class.
 pub(super) fn classify(blocks: Vec<RecordBlock>, machine: &StateMachine) -> Vec<Vec<RecordBlock>> {
     let mut classes = BTreeMap::<Lifetime, Vec<RecordBlock>>::new();
     for block in blocks {

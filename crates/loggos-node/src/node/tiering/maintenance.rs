@@ -14,7 +14,8 @@ use super::take_over::Takeover;
 
 /// A task's client counts as gone once it has not asked for this long.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3);
-/// The client of a move polls all groups in turn, so it may have to wait for another's election.
+/// The same limit for a move. It is longer because the client polls all groups in turn, and may be
+/// held up by an election in another group.
 const MOVE_ABANDONED_AFTER: Duration = Duration::from_secs(30);
 
 pub(super) enum Stage {

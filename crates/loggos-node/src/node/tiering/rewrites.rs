@@ -18,15 +18,17 @@ use loggos_protocol::tier::TierSettings;
 
 /// Between sweeps, one dead byte is tolerated for this many live ones.
 const LIVE_BYTES_PER_DEAD: u64 = 4;
-/// The most objects in a plan (about 5 MiB of memory), and in one upload.
+/// The maximum number of objects in a plan (about 5 MiB of memory), and in one upload.
 const PLANNED_MAX: usize = 64 * KIB;
 const BATCH_OBJECTS_MAX: usize = 256;
-/// While records wait for their upload, a batch is followed by this many times its duration.
+/// While records wait for upload, rewriting pauses after each batch for this many times as long as
+/// the batch took.
 const BUSY_PAUSE_FACTOR: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Rewrites {
-    /// The rest of the plan, with the oldest original last. Neighbours share their indexes.
+    /// The objects still to rewrite, with the oldest upload last. This order puts objects that
+    /// share indexes into the same batch.
     planned: Vec<SparseObject>,
     /// When the search for this plan began, if the plan is a sweep that has left nothing out.
     sweep_at: Option<Instant>,
@@ -40,8 +42,9 @@ pub(super) struct Rewrites {
 }
 
 impl Rewrites {
-    /// A record may just miss a sweep. The other half of the erasure period is then left for the
-    /// next one, and a grace period for the old objects.
+    /// Whether a sweep is due. Sweeps are half an erasure period apart, less a grace period. A
+    /// record that just misses one sweep thus leaves half the period for the next sweep to run, and
+    /// a grace period for the old objects to be deleted.
     pub(super) fn is_sweep_due(&self, now: Instant, settings: &TierSettings) -> bool {
         let interval =
             Duration::from_millis(settings.effective_erasure_ms() / 2 - settings.grace_ms);

@@ -95,8 +95,8 @@ impl Collected {
 pub(super) struct Round {
     options: TieringOptions,
     logs: IdMap<LogId, Collected>,
-    /// The first slot to read for each log, in descending order. The last entry's log is still
-    /// open.
+    /// The first slot to read for each log, with the lowest slot last. Finished logs are popped off
+    /// the end, so the last entry is the lowest start among the logs still being collected.
     starts: Vec<(Slot, LogId)>,
     /// The number of open logs for which `ends_by_itself` holds. The others are done once the
     /// cursor has passed both `through_slot` and `before_ms`.

@@ -17,7 +17,8 @@ use loggos_io::tier::{
 use super::custody::{Action, unrecorded_hold};
 use super::{JobOwner, TieringContext};
 
-/// The last pass follows one that had at most this many new objects, or this many passes.
+/// The next pass is the last one if the previous pass found at most `NEW_OBJECTS_MAX` new objects,
+/// or once `PASSES_MAX` passes have run.
 const NEW_OBJECTS_MAX: usize = 32;
 const PASSES_MAX: u32 = 8;
 
@@ -79,7 +80,8 @@ impl StoreMove {
             Stage::Verified { version, head } => {
                 let (base_version, mut lineage) = (*version, view.lineage.clone());
                 lineage.follow_copy(head.as_ref());
-                // A move that has taken effect is not advanced again.
+                // This error is reported only if the switch fails: after a successful switch,
+                // `advance` is not called again.
                 self.stage = Stage::Failed("the switch was not committed: try again".to_owned());
                 Ok(Some(Action::Move { base_version, url: self.url.clone(), lineage }))
             }

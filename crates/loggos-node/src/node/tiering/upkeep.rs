@@ -136,7 +136,8 @@ impl Upkeep {
                 None
             });
         }
-        // A search follows a head, so its success shows that the new store describes the tier.
+        // A search runs only after a head has been written, so its success shows that the new store
+        // describes the tier.
         *stage = Stage::Starting(TierMaintenance::Search);
         self.garbage.reset();
         self.grace.postpone_shortening();

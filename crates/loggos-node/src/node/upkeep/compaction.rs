@@ -332,8 +332,8 @@ impl Compaction {
         }
     }
 
-    /// Starts a job of the cleaner if one is due. A running sweep ends the pass, whose copies of
-    /// that log would be ignored.
+    /// Starts a job of the cleaner if one is due. A job ends the current pass, because the state
+    /// machine ignores a pass's copies of a log that is being cleaned.
     fn begin_cleaning(&mut self, now: Instant, machine: &StateMachine, log: &Log) {
         self.cleaner.resume(machine.logs());
         if !self.cleaner.has_job()
@@ -426,8 +426,9 @@ impl Compaction {
             },
             ScanStep::Missing => {
                 let (slot, logs) = (round.cursor(), machine.logs());
-                // Only a pass replaces lost records. A slot that returned during a job would have
-                // keys that the cleaner has not mapped.
+                // Only a pass replaces lost records. If a cleaner job did, and the slot were
+                // recovered during the job, the slot would have keys that the cleaner has not
+                // mapped.
                 let is_abandoned = |slot| self.pass.is_some() && self.abandoned.contains(&slot);
                 let (lost, may_replace) = (log.unavailable().get(&slot), is_abandoned(slot));
                 if lost.is_some_and(|layout| round.pass_lost(layout, may_replace, logs)) {

@@ -7,7 +7,8 @@ use loggos_state::StoredRecords;
 use super::RecordRead;
 
 impl RecordRead {
-    /// Tells a client that skips gaps how far the log is cleaned. No record may follow.
+    /// Appends the marks that tell a gap-aware client how far the log is cleaned. Call this after
+    /// the last record.
     pub(in crate::server) fn end_with(&mut self, marks: Marks) {
         if self.codecs.has_gaps() && !self.is_empty() {
             Marks { cleaned: self.cleaned.unwrap_or_default(), ..marks }.encode(&mut self.frame);

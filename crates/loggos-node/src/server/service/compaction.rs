@@ -102,7 +102,8 @@ impl Server {
         Some(found)
     }
 
-    /// Refuses a backup by a client that would not notice when a sweep overtakes its copy.
+    /// Rejects a backup client that is too old to notice when compaction by key removes records
+    /// during the backup.
     pub(super) fn check_backup_client(&self, conn: ConnId) -> Result<(), RequestError> {
         if self.node.machine().logs().cleanings().count() > 0
             && !self.clients.codecs(conn).has_gaps()

@@ -195,8 +195,9 @@ impl Server {
         Ok(())
     }
 
-    /// The lineage stays as it is, so the leader only reads a replica that is older or newer than
-    /// the group's log, until a take-over.
+    /// Points the tier at a replica of its store. The lineage (the record of this group's writes)
+    /// is unchanged, so if the replica is behind or ahead of it, the leader does not write there
+    /// until a take-over.
     fn redirect_tier(&mut self, caller: Caller, url: String) -> Result<(), RequestError> {
         check_url(&url).map_err(invalid_argument)?;
         check_level(&self.node, "taking over a replica of the tier", MOVE_FEATURE_LEVEL)?;

@@ -1,8 +1,9 @@
 //! Compaction by key at the leader. `cleaning.rs` in `loggos-state` has the replicated side.
 //!
-//! A *job* maps the keys of some logs' uncleaned records ([`mapping`]), begins a sweep of each log,
-//! and copies the survivors ([`sieve`]). It does no I/O: [`super::Compaction`] reads and proposes
-//! its rounds, in turns with its own passes. A new leader maps the keys again, and continues.
+//! A *job* maps the keys of some logs' uncleaned records ([`mapping`]), and then begins a *sweep*
+//! of each log, which copies the surviving records to new slots ([`sieve`]). A job does no I/O:
+//! [`super::Compaction`] reads and proposes its rounds (batches of records), alternating with
+//! segment compaction. A new leader maps the keys again, and continues.
 //!
 //! Guarantee: a sweep copies only with a table of all keys up to its end, and of no later record.
 //! With fewer, a replaced value could survive among the cleaned records, and outlast its tombstone.
@@ -31,13 +32,13 @@ use super::copies::Copies;
 use super::round::Round;
 use crate::node::options::NodeOptions;
 
-/// The most logs that one survey examines, and that one job cleans.
+/// The maximum number of logs that one survey examines, and that one job cleans.
 const LOGS_MAX: usize = 1024;
 /// A job ends after this many rounds in a row have met an unreadable slot.
 const FAILURES_MAX: u32 = 5;
 /// How many surveys are skipped after a job that has achieved nothing.
 const SURVEYS_SKIPPED: u32 = 10;
-/// A node's groups divide the table's memory into at most this many parts.
+/// The memory for key tables is divided among a node's groups, into at most this many parts.
 const TABLE_PARTS_MAX: u16 = 8;
 /// Handling a record or a block takes about as long as copying this many bytes.
 const RECORD_COST: usize = 128;
@@ -79,7 +80,7 @@ struct Job {
     /// Commands that have yet to be proposed.
     commands: Vec<(LogId, CleaningChange)>,
     failures: u32,
-    /// The log that is being sifted, and the finished logs of its round with their size.
+    /// The log that is being sifted. `sifted` has the round's finished logs and their total size.
     input: Option<Chunks>,
     sieve: Option<Sieve>,
     sifted: (BTreeMap<LogId, Copies>, usize),
@@ -100,8 +101,8 @@ pub(super) struct Cleaner {
     next_log: LogId,
     seen: SeenTails,
     surveys_to_skip: u32,
-    /// Set from a failed job until each log has had a job of its own, so that none blocks the
-    /// others.
+    /// Whether each job takes only one log. Set after a failed job until every log has had its
+    /// turn, so that one failing log does not block the others.
     takes_turns: bool,
     job: Option<Box<Job>>,
 }
@@ -155,8 +156,9 @@ impl Cleaner {
         self.start(mapping);
     }
 
-    /// Examines the next logs, and starts a job for those that are due. If one has too many
-    /// unfinished laps, returns it instead, with the position up to which it must be relocated.
+    /// Examines the next logs, and starts a job for those that are due. If a log has too many
+    /// unfinished laps (passes that copy it to new slots) for a sweep to begin, returns that log
+    /// instead, with the position up to which it must be relocated first.
     pub(super) fn survey(&mut self, logs: &Logs, clocks: Clocks) -> Option<(LogId, Position)> {
         if self.surveys_to_skip > 0 {
             self.surveys_to_skip -= 1;
@@ -216,8 +218,9 @@ impl Cleaner {
             self.job = None;
             return JobStep::Done;
         }
-        // A sweep that cannot finish on a full disk may still begin. The oldest records are the
-        // most likely to be replaced, so its first copies often free whole segments.
+        // On a full disk, give up only after half of the reserve is spent, even if the survivors
+        // will not all fit. A sweep starts with the oldest records, which are the most likely to be
+        // obsolete, so its first copies often free whole segments.
         let lacks_room = job.mapping.surviving_bytes() > self.reserve_bytes
             && self.bytes_on_full_disk.is_some_and(|bytes| bytes >= self.reserve_bytes / 2);
         if lacks_room || job.failures >= FAILURES_MAX {
@@ -308,7 +311,8 @@ impl Job {
         }
     }
 
-    /// Drops logs from the job, and cancels their sweeps. `must_end` gets the end of the sweep.
+    /// Drops the logs for which `must_end` holds, and cancels their sweeps. `must_end` receives the
+    /// end position of the log's running sweep, if it has one.
     fn cancel_if(&mut self, logs: &Logs, must_end: impl Fn(&MappedLog, Option<Position>) -> bool) {
         self.mapping.logs.retain(|log, mapped| {
             let sweep_end = logs.cleanings().get(*log).and_then(|cleaning| cleaning.sweep_end());

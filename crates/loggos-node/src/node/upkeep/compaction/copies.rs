@@ -46,7 +46,8 @@ impl Copies {
         }
     }
 
-    /// Whether `slot` has the next record. A copy below the run's slot may be an uncleaned one.
+    /// Whether `slot` has the next record. Copies below the run's slot are ignored, because they
+    /// may predate compaction by key.
     pub(super) fn wants(&self, slot: Slot, span: &Span) -> bool {
         self.rest_from.is_none() && slot >= self.run.slot && span.holds(span.log, self.next)
     }

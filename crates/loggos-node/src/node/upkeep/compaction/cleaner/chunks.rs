@@ -41,7 +41,8 @@ pub(super) struct Chunks {
     /// An unfinished Kafka batch, and the index of its next record.
     batch: Option<(Expansion<'static>, u32)>,
     records: Survivors,
-    /// No block of plain records spans one of these, so its freed bytes count on the right side.
+    /// The positions at which the state tracks the log's size. Blocks of plain records are split
+    /// there, so that freed bytes are attributed to the correct interval.
     boundaries: Vec<Position>,
 }
 

@@ -1,4 +1,5 @@
-//! Decides which logs are due for a sweep, and maps the keys of their uncleaned records.
+//! Decides which logs are due for a sweep (a pass of compaction by key), and maps the keys of their
+//! uncleaned records to their latest positions.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +11,9 @@ use super::chunks::Chunk;
 use super::key_table::KeyTable;
 use super::{Clocks, parts_of};
 
-/// Logs that are cleaned together share the reads of their slots, but also the table. So only this
-/// much cleaned data is copied for a table that the logs may fill before they are done.
+/// The limit on the already cleaned data of logs that share a key table which may be too small for
+/// them. Sharing saves slot reads, but if the table fills early, the sweeps copy all that cleaned
+/// data for little gain.
 const SHARED_BYTES_MAX: u64 = 256 * MIB as u64;
 /// A new leader must map the same records again, so only this many bytes are mapped at once, or
 /// twice the cleaned data if that is more.
@@ -20,8 +22,9 @@ const MAPPED_BYTES_MIN: u64 = 512 * MIB as u64;
 /// Timestamps that are further ahead of the clocks say nothing about a record's age.
 const AHEAD_MS_MAX: u64 = 1000;
 
-/// A tail that each misdated log has had, and the log time at which this leader saw it. That proves
-/// the age of the earlier records, so that a wrong clock does not stop cleaning.
+/// For each log whose timestamps cannot be trusted: a past tail, and the log time at which this
+/// leader saw it. The records below that tail are at least that old, so a wrong clock does not stop
+/// cleaning.
 pub(super) type SeenTails = BTreeMap<LogId, (Position, u64)>;
 
 /// The mapping of one log.
@@ -160,13 +163,15 @@ impl Mapping {
         self.cleaned_bytes + self.distinct_bytes
     }
 
-    /// Maps the keys of a chunk, and returns whether its log's mapping goes on. Timestamps after
-    /// `newest_ms` stem from before a reset of the clocks, and count as old.
+    /// Adds the keys of a chunk to `table`. Returns `false` if the mapping of the chunk's log must
+    /// stop here. `newest_ms` is the group's current timestamp: a later one can only have been
+    /// assigned before a clock reset, so such a record counts as old.
     pub(super) fn map(&mut self, chunk: &Chunk<'_>, table: &mut KeyTable, newest_ms: u64) -> bool {
         let block = chunk.block;
         let mapped = self.logs.get_mut(&block.log).expect("the round has only these logs");
         mapped.plan.rest_ms = if block.timestamp_ms > newest_ms { 0 } else { block.timestamp_ms };
-        // Stop between blocks if possible, because each part of a Kafka batch stores all of it.
+        // Stop between blocks if possible: if a Kafka batch is split, each part stores the whole
+        // batch.
         let keys =
             if chunk.ends_block { chunk.records.offsets.len() } else { block.records as usize };
         let has_enough = self.mapped_bytes >= MAPPED_BYTES_MIN.max(2 * self.cleaned_bytes)

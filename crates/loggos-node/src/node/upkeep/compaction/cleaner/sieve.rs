@@ -92,7 +92,8 @@ impl Sieve {
             self.close(chunk);
         }
         if bytes > self.block_bytes_max {
-            // A record that is larger than its compressed batch may fit a slot only within that.
+            // This record is too large for a sparse block. If it is also larger than its compressed
+            // batch, it may fit into a slot only as a slice of that batch.
             let mut piece = Vec::new();
             self.draft.retained_bytes += if framed.len() <= chunk.block.block.len() {
                 piece.extend_from_slice(framed);
