@@ -1,7 +1,8 @@
 //! The replicated state of compaction by key.
 //!
-//! A log is cleaned in *sweeps*. A sweep is a lap of [`crate::relocation`] from the first local
-//! record, whose copies have gaps in place of the records that later ones have replaced.
+//! A log is cleaned in *sweeps*. A sweep copies the log to new slots, starting at its first local
+//! record (one lap of [`crate::relocation`]). The copies have gaps in place of the records that a
+//! later record with the same key has replaced.
 //!
 //! ```text
 //!   first         purged            cleaned               end of the sweep       tail
@@ -29,7 +30,7 @@ use super::cleaning_change::{SweepPlan, Swept};
 use super::kept_records::Boundary;
 use super::snapshot::COUNTER_MAX;
 
-/// The most that compaction adds to a log in a snapshot, including its unfinished laps.
+/// The maximum size that compaction by key adds to a log in a snapshot, including unfinished laps.
 pub(super) const ENCODED_SIZE_MAX: usize = 256;
 
 /// The state of a log that is compacted by key, or once was.
@@ -47,7 +48,8 @@ pub struct Cleaning {
     running: Option<SweepPlan>,
     /// No tombstone that a sweep has kept is at this position or later.
     tombstones_end: Position,
-    /// The tombstones below this position had outlived their keys by the log time `expiring_ms`.
+    /// By the log time `expiring_ms`, sweeps had removed all records that the tombstones below this
+    /// position delete. The retention of those tombstones counts from then.
     expiring: Position,
     expiring_ms: u64,
 }
@@ -119,8 +121,9 @@ impl Cleaning {
         }
     }
 
-    /// Completes the running sweep if nothing is left for it from `next` on. Tombstones do not
-    /// expire while the log has tiered records, among which their keys may live on.
+    /// Completes the running sweep if `next`, the next position to copy, has reached its end.
+    /// Tombstones do not start to expire while the log has tiered records, because those may
+    /// include older values of the deleted keys.
     pub(super) fn advance(&mut self, next: Position, is_tiered: bool, time_ms: u64) {
         let Some(sweep) = self.running.filter(|sweep| sweep.end <= next) else { return };
         self.completed = sweep;

@@ -92,8 +92,8 @@ impl CleaningChange {
 pub struct Swept {
     /// No surviving tombstone is at this offset or later.
     pub tombstones_end: u32,
-    /// The bytes that were removed, each with an offset in the same interval between two of
-    /// [`crate::Logs::size_boundaries`].
+    /// The removed bytes, as (offset, bytes). The offset identifies the interval between two
+    /// [`crate::Logs::size_boundaries`] from which the bytes were removed.
     pub freed: Vec<(u32, u64)>,
 }
 

@@ -36,7 +36,8 @@ pub(super) const ENCODED_SIZE_MAX: usize =
 const RELOCATED_BIT: u8 = 0x80;
 /// A flag in a log's encoded point count: the log has a [`Boundary`].
 const TIERED_BIT: u8 = 0x40;
-/// A flag in a log's encoded point count: sweeps have interrupted some of the log's laps.
+/// A flag in a log's encoded point count: the log has unfinished laps (passes that copy it to new
+/// slots), because compaction by key restarted the copying from its first local record.
 const INTERRUPTED_BIT: u8 = 0x20;
 
 /// An entry of the sparse index: a slot with records of the log.
@@ -222,7 +223,8 @@ impl KeptRecords {
         self.logs.get(&log).and_then(KeptLog::runs).is_some_and(|runs| runs.can_restart())
     }
 
-    /// Begins a new lap at the first local record, even if the current one is unfinished.
+    /// Begins a new lap (a pass that copies the log to new slots) at the first local record, even
+    /// if the current lap is unfinished.
     pub(super) fn restart_lap(&mut self, log: LogId) {
         let kept = self.logs.get_mut(&log).expect("the log exists");
         let first = kept.first_local();

@@ -95,8 +95,9 @@ impl Producers {
 
     /// Calls `append` if the batch has its producer's next sequence number. `log` must exist.
     ///
-    /// If `append` fails, or there are no records, the producer stays at this sequence. It is
-    /// remembered all the same, so that batches which are pipelined behind it cannot overtake it.
+    /// If `append` fails or the batch is empty, the producer's sequence number does not advance. A
+    /// new producer is still recorded, so that its later batches in flight are rejected as out of
+    /// order instead of being appended first.
     pub(super) fn apply_once(
         &mut self,
         (log, batch): (LogId, ProducerBatch),

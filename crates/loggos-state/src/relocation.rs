@@ -34,7 +34,7 @@ use super::snapshot::{DecodeError, Decoder, Encoder};
 const HEAD_SIZE: usize = 20;
 /// A flag in the size of the timestamps: `generation` and `swept` follow the header.
 const CLEANING_BIT: u32 = 1 << 31;
-/// The most interrupted laps of a log.
+/// The maximum number of interrupted laps of a log.
 const INTERRUPTED_MAX: usize = 3;
 /// The size of [`Relocated`] in a snapshot.
 pub(super) const ENCODED_SIZE: usize = 40;

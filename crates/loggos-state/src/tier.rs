@@ -132,7 +132,8 @@ impl Tier {
     }
 
     fn commit(&mut self, slot: Slot, commit: TierCommit, logs: &mut Logs) -> TierOutcome {
-        // An upload from before a sweep would bring back the records that the sweep has removed.
+        // Reject an upload that began before compaction by key cleaned one of its logs. It would
+        // bring back the removed records.
         let is_cleaned = commit.evictions.iter().any(|eviction| logs.has_gaps(eviction.log));
         if is_cleaned {
             return TierOutcome::Stale;
@@ -156,8 +157,9 @@ impl Tier {
         TierOutcome::Done
     }
 
-    /// The copy may lack the objects of any later version. The new version in turn invalidates the
-    /// uploads to the old store that are still in progress.
+    /// Switches to a copy of the store, but only at `base_version`, because the copy may lack the
+    /// objects of later versions. Raising the version invalidates any upload to the old store that
+    /// is still in progress.
     fn move_to(&mut self, base_version: u64, url: String, lineage: Bytes) -> TierOutcome {
         if base_version != self.version {
             return TierOutcome::Stale;

@@ -10,7 +10,8 @@ use loggos_protocol::kv::{Encoded, Reader};
 use loggos_protocol::tier::{LocalRetention, TierSettings};
 
 const MARKER: [u8; Retention::ENCODED_SIZE] = [0xff; Retention::ENCODED_SIZE];
-/// Stands in place of a flush interval, which is never 0, if an erasure period precedes that.
+/// Announces an erasure period in the encoded settings. It appears where the flush interval would
+/// otherwise be, which is never 0.
 const ERASURE_MARKER: u64 = 0;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

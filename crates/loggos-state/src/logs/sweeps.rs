@@ -1,4 +1,5 @@
-//! Applies compaction by key to the logs, and keeps their laps and sizes in step with it.
+//! Applies sweeps (passes of compaction by key; see [`crate::cleaning`]) to the logs, and updates
+//! the logs' sizes and laps (see [`crate::relocation`]) to match.
 
 use loggos_base::{LogId, Position, Slot};
 
@@ -105,8 +106,9 @@ impl Logs {
         CommandOutcome::RetentionSet
     }
 
-    /// Whether the relocation was built in the log's present generation. During a sweep, only the
-    /// sweep's own next copies count.
+    /// Whether the relocation may be applied. It must have been built in the log's current
+    /// generation. While a sweep is running, it must also belong to that sweep, continue where the
+    /// sweep's last copies ended, and stay within the sweep's range.
     pub(super) fn is_current(&self, log: LogId, relocation: &Relocation<'_>) -> bool {
         let sweep_end = self.cleanings.get(log).and_then(|cleaning| cleaning.sweep_end());
         let continues_sweep = |end| {
