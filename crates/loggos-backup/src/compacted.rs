@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::point::Point;
 
-/// A fresh copy must save at least this much, because `--until` cannot reach into its point.
+/// A log is copied afresh only if that shrinks its restored size by at least this much. A fresh
+/// copy has a cost: it lacks older versions of keys, so `--until` cannot restore the log to a time
+/// between the previous backup point and the one with the copy.
 const SAVING_BYTES_MIN: u64 = 4 * MIB as u64;
 
 /// All maps and sets are keyed by log id.

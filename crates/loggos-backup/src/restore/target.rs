@@ -306,7 +306,8 @@ impl RestoreTarget {
         }
         warn_of_trimmed(&contents.logs, &found);
         self.check_tokens(plan.access_tokens, BackupError::TokenMissing)?;
-        // No log lacks a record, so this only checks them.
+        // Every log has reached its expected tail (checked above), so this call appends nothing and
+        // only verifies the records.
         self.write_records(plan, contents, &found, on_read)?;
         plan.key_spaces.iter().try_for_each(|(space, store)| {
             let keys = space.read_keys(store)?;
