@@ -89,8 +89,8 @@ impl LeaseGrantor {
         if lease_ms == 0 || lease > view.config().lease {
             return false;
         }
-        // Keep the newest request, so that a delayed heartbeat cannot let an old release end the
-        // grant.
+        // Never lower `asked`. If a delayed heartbeat lowered it, a release that covers only older
+        // heartbeats would end the grant that a newer heartbeat obtained.
         let (asked, until) = (self.asked.max(asked), view.now() + lease);
         *self = LeaseGrantor { to: Some(peer), asked, until, ..*self };
         true
