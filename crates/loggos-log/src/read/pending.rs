@@ -1,4 +1,5 @@
-//! One read in flight: its target, and how far it has come. Pure; driven by `reads.rs`.
+//! The state of one read in flight: what it looks for, and the progress of its search through the
+//! segments. This module does no I/O; `reads.rs` drives it.
 
 use loggos_base::{LogId, Position, Slot, Span};
 
