@@ -1,7 +1,9 @@
 //! Snapshots that are stored in the log which they cover, for `Replica` and the gateways' tables.
 //!
-//! A snapshot is cut into parts, and other writers may append between them. Each part has a label
-//! in a header: `COVERED EFFECTS PARTS`, followed in later parts by the position of the first one.
+//! A snapshot is appended as one or more records (*parts*), and other writers may append between
+//! them. Each part has a header with space-separated numbers: [`Snapshot::covered`],
+//! [`Snapshot::effects`] and the number of parts. Every part but the first adds the position of the
+//! first part, which identifies the snapshot.
 
 use std::collections::BTreeMap;
 
