@@ -7,7 +7,7 @@
 //! Theory and Practice*, section 5.3.1.
 //!
 //! A log is relocated in laps, each from its first retained record and in the order of positions.
-//! So its retained records form at most three runs, and within each the slots rise with the
+//! So its retained records usually form up to three runs, and within each the slots rise with the
 //! positions:
 //!
 //! ```text

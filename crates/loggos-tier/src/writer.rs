@@ -89,8 +89,8 @@ impl Writer<'_> {
         self.retry_if(is_transient, name, request).await
     }
 
-    /// Retries a check that follows an upload's writes, since a transient failure would waste the
-    /// whole upload.
+    /// Retries a read or a check while the store is unavailable, since a transient failure would
+    /// waste the whole job.
     pub(crate) async fn check<T, F: Future<Output = Result<T, TierError>>>(
         &self,
         check: impl Fn() -> F,

@@ -49,7 +49,7 @@ impl Logs {
         all
     }
 
-    /// `None` unless the log is compacted and retains records.
+    /// `None` unless the log is or was compacted, and retains records.
     pub fn backlog(&self, log: LogId) -> Option<Backlog> {
         let [local, uncleaned, end] = self.cleaning_boundaries(log)?;
         let newest_ms = self.tails.get(log)?.timestamp_ms;
