@@ -1,6 +1,6 @@
 //! Records of up to 16 MiB, wherever records are copied or recovered.
 
-use std::io::Write;
+use std::io::{BufRead, Write};
 use std::time::Duration;
 
 use loggos_client::blocking::Client;
@@ -258,6 +258,29 @@ fn only_a_few_http_responses_hold_one_at_a_time() {
         assert!(!fifth.is_finished());
         drop(unread);
         assert!(fifth.join().unwrap() == record(3, HUGE_RECORD_BYTES_MAX));
+    });
+}
+
+#[test]
+fn only_a_few_http_subscribers_hold_one_at_a_time() {
+    harness::secure::choose(None);
+    let (mut cluster, address) = (Cluster::formatted_with(1, &LARGE_SEGMENTS), free_address());
+    cluster.start_node_with(0, &["--http", &address]);
+    fill(&cluster);
+    let follow_up_to_the_huge_record = || {
+        let request = "GET /api/v1/logs/huge/follow?from=2";
+        let mut lines = http::open(&address, request, &[], b"").unwrap().body.lines();
+        let ids = lines.by_ref().map(Result::unwrap).filter(|line| line.starts_with("id: "));
+        assert_eq!(Vec::from_iter(ids.take(2)), ["id: 2", "id: 3"]);
+        lines
+    };
+    let unread = [(); 4].map(|()| follow_up_to_the_huge_record());
+    std::thread::scope(|scope| {
+        let fifth = scope.spawn(|| follow_up_to_the_huge_record().next().unwrap().unwrap());
+        std::thread::sleep(Duration::from_secs(2));
+        assert!(!fifth.is_finished());
+        drop(unread);
+        assert!(fifth.join().unwrap().len() > HUGE_RECORD_BYTES_MAX);
     });
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct App {
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) accounts: Accounts,
     pub(crate) huge_responses: HugeResponses,
+    /// The same limit for subscribers, whose long queue would otherwise make requests time out.
+    pub(crate) huge_events: HugeResponses,
     /// The clients that use the gateway's own access token.
     clients: Clients,
     /// A client for status requests, which also connects to nodes that still wait for `init`.
@@ -75,6 +77,7 @@ impl App {
         App {
             accounts: Accounts::new(options.quota),
             huge_responses: HugeResponses::new(),
+            huge_events: HugeResponses::new(),
             clients: Clients::new(&options.targets, options.client.clone(), codec),
             observer: Connecting::start(options.targets.clone(), observer, Compression::None),
             codec,

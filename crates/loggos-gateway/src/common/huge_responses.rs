@@ -10,12 +10,24 @@ use tokio::time::timeout;
 use crate::common::error::ApiError;
 use crate::common::limits::{HUGE_RESPONSES_MAX, OPERATION_TIME_MAX, READ_BYTES_MAX};
 
-#[derive(Debug)]
+pub(crate) fn is_huge(bytes: usize) -> bool {
+    bytes > 2 * READ_BYTES_MAX as usize
+}
+
+#[derive(Clone, Debug)]
 pub(crate) struct HugeResponses(Arc<Semaphore>);
 
 impl HugeResponses {
     pub(crate) fn new() -> HugeResponses {
         HugeResponses(Arc::new(Semaphore::new(HUGE_RESPONSES_MAX)))
+    }
+
+    pub(crate) fn try_acquire(&self) -> Option<Admission> {
+        Some(Admission(Some(Arc::new(self.0.clone().try_acquire_owned().ok()?))))
+    }
+
+    pub(crate) async fn acquire(self) -> Admission {
+        Admission(self.0.acquire_owned().await.ok().map(Arc::new))
     }
 
     /// Calls `read`. If that returns a huge record while no permit is free, the record is dropped,
@@ -27,25 +39,26 @@ impl HugeResponses {
     where
         F: Future<Output = Result<(T, RecordBatch), ApiError>>,
     {
-        let mut permit = None;
+        let mut admission = None;
         loop {
             let (context, batch) = read().await?;
-            if batch.block_bytes() <= 2 * READ_BYTES_MAX as usize {
-                return Ok((context, batch, Admission(None)));
+            if !is_huge(batch.block_bytes()) {
+                return Ok((context, batch, Admission::default()));
             }
-            if let Some(permit) = permit.or_else(|| self.0.clone().try_acquire_owned().ok()) {
-                return Ok((context, batch, Admission(Some(Arc::new(permit)))));
+            if let Some(admission) = admission.or_else(|| self.try_acquire()) {
+                return Ok((context, batch, admission));
             }
             drop(batch);
-            let waited = timeout(OPERATION_TIME_MAX, self.0.clone().acquire_owned()).await;
-            permit = waited
-                .map_err(|_| ApiError::overloaded("too many huge records are being sent"))?
-                .ok();
+            let waited = timeout(OPERATION_TIME_MAX, self.clone().acquire()).await;
+            admission = Some(
+                waited.map_err(|_| ApiError::overloaded("too many huge records are being sent"))?,
+            );
         }
     }
 }
 
 /// The permit of a response. One with ordinary records needs none.
+#[derive(Default)]
 pub(crate) struct Admission(Option<Arc<OwnedSemaphorePermit>>);
 
 impl Admission {

@@ -4,6 +4,7 @@
 //! Each event's id is the position of its record, so that a browser that reconnects resumes after
 //! the last one it has seen. Guarantee: a client that reads slowly holds one batch pushed by the
 //! node and a few chunks of text, and its connection is closed if it stops reading for too long.
+//! Only a few subscribers at a time render a huge record. The others read it again in their turn.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -13,7 +14,7 @@ use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use loggos_client::{
-    Client, ClientError, ErrorCode, Follower, LogId, Position, Record, RefuseReason,
+    AsRecord, Client, ClientError, ErrorCode, Follower, LogId, Position, Record, RefuseReason,
 };
 use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::common::app::stopped;
 use crate::common::body::{EVENT_STREAM, session_response};
 use crate::common::error::ApiError;
+use crate::common::huge_responses::{Admission, HugeResponses, is_huge};
 use crate::common::limits::{CHUNK_BYTES, HEARTBEAT_INTERVAL};
 use crate::common::request::{InPath, InQuery};
 use crate::common::request_caller::Caller;
@@ -119,11 +121,18 @@ pub(crate) async fn follow(
     };
     let (log, start) = locate(find).await?;
     let log = caller.followers().await?.of_log(log);
-    let follower = log.follow(Position(start.next));
-    let follower = if query.skip_trimmed { follower.skip_trimmed() } else { follower };
     let (pieces, response) = session_response(EVENT_STREAM, permit);
-    let (encoding, stop) = (query.encoding, caller.app.stop.clone());
-    tokio::spawn(Feed { pieces, log, start, encoding, stop }.run(follower));
+    let feed = Feed {
+        pieces,
+        log,
+        start,
+        skips_trimmed: query.skip_trimmed,
+        encoding: query.encoding,
+        stop: caller.app.stop.clone(),
+        huge_events: caller.app.huge_events.clone(),
+        admission: None,
+    };
+    tokio::spawn(feed.run());
     Ok((start.timeline, response).into_response())
 }
 
@@ -133,21 +142,46 @@ struct Feed {
     /// The client that the subscriber reads with.
     log: Client,
     start: Start,
+    skips_trimmed: bool,
     encoding: Encoding,
     stop: watch::Receiver<bool>,
+    huge_events: HugeResponses,
+    /// The permit for the huge record that comes next.
+    admission: Option<Admission>,
 }
 
 impl Feed {
     /// Runs until the client disconnects, the gateway stops, or a permanent error occurs. The error
     /// is sent as the last event.
-    async fn run(mut self, mut follower: Follower) {
+    async fn run(mut self) {
         // Sent at once, so that the client knows that it is connected, and where to resume if it
         // is disconnected before the first record.
         let opening = format!(": following\n\n{}", self.start.cursor(self.start.next));
         if self.pieces.send(opening.into()).await.is_err() {
             return;
         }
-        while let Some(next) = self.next(&mut follower).await {
+        let (mut follower, mut ready) = (self.follow(Position(self.start.next)), None);
+        loop {
+            let next = match ready.take() {
+                Some(record) => Some(Ok(record)),
+                None => self.wait_for(follower.next()).await,
+            };
+            let Some(next) = next else { return };
+            if let Ok(record) = &next
+                && is_huge(record.as_record().size())
+            {
+                self.admission = self.admission.take().or_else(|| self.huge_events.try_acquire());
+                if self.admission.is_none() {
+                    // The old subscription holds the record's memory too.
+                    follower = self.follow(record.position);
+                    drop(next);
+                    let turn = self.wait_for(self.huge_events.clone().acquire()).await;
+                    let Some(admission) = turn else { return };
+                    self.admission = Some(admission);
+                    continue;
+                }
+            }
+            let admission = self.admission.take().unwrap_or_default();
             // Reserve space before rendering, so that a slow client holds one chunk instead of two.
             let Ok(room) = self.pieces.reserve().await else { return };
             match next {
@@ -160,9 +194,13 @@ impl Feed {
                     while piece.len() < CHUNK_BYTES
                         && let Some(record) = at_once(&mut follower)
                     {
+                        if is_huge(record.as_record().size()) {
+                            ready = Some(record);
+                            break;
+                        }
                         self.render(&record, &mut piece);
                     }
-                    room.send(piece.into());
+                    room.send(admission.hold(piece.into()));
                 }
                 Err(error) if is_final(&error) => {
                     return room.send(error_event(&error.into()).into());
@@ -176,18 +214,26 @@ impl Feed {
         }
     }
 
-    /// The next record, with heartbeats while there is none; `None` when the stream is to end.
-    async fn next(&mut self, follower: &mut Follower) -> Option<Result<Record, ClientError>> {
-        // Keep this future across heartbeats, because it times how long the node has been silent.
-        let mut next = pin!(follower.next());
+    fn follow(&self, from: Position) -> Follower {
+        let follower = self.log.follow(from);
+        if self.skips_trimmed { follower.skip_trimmed() } else { follower }
+    }
+
+    /// Sends heartbeats until `next` is ready. Returns `None` when the stream is to end.
+    async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> Option<T> {
+        // Keep this future across heartbeats, because a follower times how long its node has been
+        // silent.
+        let mut next = pin!(next);
         let mut heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
         loop {
             tokio::select! {
                 biased;
-                record = &mut next => return Some(record),
+                result = &mut next => return Some(result),
                 () = self.pieces.closed() => return None,
                 () = stopped(&mut self.stop) => return None,
                 () = sleep_until(heartbeat_at) => {
+                    // The huge record may have been trimmed, so others must not wait for it.
+                    self.admission = None;
                     self.pieces.send(Bytes::from_static(b": heartbeat\n\n")).await.ok()?;
                     heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
                 }
