@@ -22,7 +22,7 @@ use crate::wire::{Malformed, Writer};
 /// The size limit of all requests except Produce. A response can be as large as its request, and
 /// must fit into one token's memory budget.
 const REQUEST_BYTES_MAX: usize = SHARE_BYTES;
-/// A large request is read in parts of this size, each with its own time limit.
+/// A large message is transferred in parts of this size, each with its own time limit.
 const PART_BYTES: usize = 4 << 20;
 /// Requests up to this size need no budget. Larger ones are accepted only after authentication.
 const SMALL_REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -265,21 +265,29 @@ impl FrameWriter {
     }
 
     pub(super) async fn flush(&mut self, held: &Reservation) -> Result<(), Closed> {
-        tokio::select! {
-            biased;
-            written = self.write_chunks() => Ok(written?),
-            closed = stalled(held, TRANSFER_TIME_MAX) => Err(closed),
+        loop {
+            tokio::select! {
+                biased;
+                written = self.write_part() => written?,
+                closed = stalled(held, TRANSFER_TIME_MAX) => return Err(closed),
+            }
+            if self.chunks.is_empty() {
+                return Ok(());
+            }
         }
     }
 
-    async fn write_chunks(&mut self) -> io::Result<()> {
-        while !self.chunks.is_empty() {
+    /// Writes at least [`PART_BYTES`], or all that is buffered.
+    async fn write_part(&mut self) -> io::Result<()> {
+        let mut part_bytes = 0;
+        while !self.chunks.is_empty() && part_bytes < PART_BYTES {
             let slices = self.chunks.iter().take(SLICES_MAX).map(|chunk| IoSlice::new(chunk));
             let slices = Vec::from_iter(slices);
             let mut written = self.output.write_vectored(&slices).await?;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
+            part_bytes += written;
             while let Some(chunk) = self.chunks.front_mut() {
                 if written < chunk.len() {
                     chunk.advance(written);
