@@ -244,7 +244,9 @@ impl Tails {
         *added_partitions += tails.tails.len();
         if *added_partitions >= PARTITIONS_BETWEEN_PURGES {
             // The catalog's cache holds another reference to each current topic.
-            by_topic_id.retain(|_, tails| Arc::strong_count(&tails.topic) > 1);
+            by_topic_id.retain(|_, tails| {
+                Arc::strong_count(&tails.topic) > 1 || Arc::strong_count(tails) > 1
+            });
             *added_partitions = 0;
         }
         by_topic_id.insert(tails.topic.id, tails.clone());
