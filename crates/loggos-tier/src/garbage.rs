@@ -155,8 +155,8 @@ fn measure(
 }
 
 /// Fails if a referenced object is missing but an intact original or rewrite could replace it. The
-/// error triggers a rebuild, as for a lost index. After a recovery, the surviving node's manifest
-/// may be older than a rewrite.
+/// error triggers a rebuild, as for a lost index. This can happen after a recovery: the surviving
+/// node's manifest may still refer to an object that has since been rewritten and deleted.
 async fn check_substitutes(
     objects: &Objects,
     listed: &BTreeSet<ObjectId>,

@@ -43,8 +43,9 @@ pub(crate) struct Loader {
     windows: RefCell<Cache<Download<Bytes>>>,
     /// The distance between windows. It is shorter in a small cache, so that several of them fit.
     window_bytes: u32,
-    /// The windows in which only one log has been read lately, with that log. This cache has the
-    /// same capacity as `windows`, so reads that are too scattered to benefit fetch few windows.
+    /// The windows in which only one log has been read lately, with that log. A window is fetched
+    /// only when a second log is read in it. This cache has the same capacity as `windows`, so if
+    /// reads are too scattered to share a window, its entry is usually evicted before that happens.
     visited: RefCell<Cache<LogId>>,
     /// The blocks that one step of a verification was still waiting for at its deadline.
     unverified: RefCell<Vec<(Entry, Download<Arc<RecordBlock>>)>>,

@@ -71,9 +71,9 @@ impl NewerObjects {
                     continue;
                 };
                 log.tail = log.tail.max(end);
-                // A block without new records shows that its upload is a retry. A retry may end
-                // before the gap or have the same gap, so it does not count below as a whole upload
-                // that follows a missing object.
+                // A block without new records shows that its upload is a retry. The check after
+                // the loop reports damage if a later upload follows a missing object. It ignores
+                // retries, because a retry may also have failed before storing the missing records.
                 if end <= log.tiered_end {
                     retries.insert(at.object.original().version);
                     continue;

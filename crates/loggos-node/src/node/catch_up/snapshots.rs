@@ -265,9 +265,10 @@ impl Snapshots {
         for (to, slot, offset) in std::mem::take(&mut self.requests) {
             let first_needed = applier.machine().first_needed_slot();
             let has_wanted = self.sent.as_ref().is_some_and(|sent| match slot {
-                // A new transfer can reuse the encoded state only if the log still holds all later
-                // slots. The receiver may also ask about the state's records, so they must be in
-                // the log too, unless a newer state would need the same slots.
+                // A new transfer can reuse the encoded state only if the log still holds every
+                // slot after it. The log must also hold the records that the state retains,
+                // because the receiver may ask for them. That second condition is waived if
+                // `first_needed` has not changed, since a newer state would be no better.
                 Slot::NONE => {
                     sent.slot >= log.trimmed()
                         && (sent.first_needed > log.trimmed() || sent.first_needed == first_needed)

@@ -126,7 +126,8 @@ fn bytes_until(Backlog { bytes, oldest_ms, newest_ms, .. }: Backlog, until_ms: u
 #[derive(Debug, Default)]
 pub(super) struct Mapping {
     pub logs: BTreeMap<LogId, MappedLog>,
-    /// The sweeps are already running, so they need all of their keys.
+    /// Whether the keys are mapped for sweeps that are already running. Their ranges are fixed, so
+    /// the mapping does not stop early at young records or once it has mapped enough bytes.
     pub is_resumed: bool,
     /// An upper bound on the number of keys.
     pub positions: u64,
