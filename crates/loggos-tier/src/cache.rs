@@ -56,7 +56,8 @@ impl<T: Clone> Cache<T> {
         Some(value)
     }
 
-    /// The newest chunk stays even if it alone is over the limit.
+    /// Adds a chunk, and evicts the least recently used ones to make room. The new chunk is cached
+    /// even if it alone exceeds the limit.
     pub(crate) fn insert(&mut self, at: Location, value: T, is_unread: bool) {
         self.remove(&at);
         while self.bytes + cost(&at) > self.bytes_max

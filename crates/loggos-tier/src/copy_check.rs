@@ -29,7 +29,8 @@ const READS_MAX: usize = 4;
 /// holds its store's URL, so a copy of the marker in another store has no effect.
 const MOVED: &str = "moved";
 
-/// Runs one pass over the store of `copy`.
+/// Verifies that the store of `copy` has every object that the job's view needs, and fetches recent
+/// ones from the original store. Skips the objects that an earlier pass has verified.
 pub(crate) async fn check(
     copy: &Writer<'_>,
     cluster: ClusterId,
@@ -80,9 +81,9 @@ pub(crate) async fn check(
     Ok(TierOutput::CopyChecked(job.checked, top.map(|top| top.info)))
 }
 
-/// Whether this group may have written `head`. The log forgets the values of old heads, so any old
-/// head passes. If a running clone of the cluster wrote that head, the clone marks a fork after
-/// this group's first head.
+/// Whether this group may have written `head`. The group forgets the random values of old heads, so
+/// any old head passes. If that head is really from a running clone of the cluster, the fork is
+/// still detected: the clone marks it once this group has written its first head to the store.
 fn may_be_own(head: &HeadInfo, CopyCheck { view, writer, .. }: &CopyCheck) -> bool {
     head.number < view.lineage.head_number
         || view.lineage.has_chosen(head)

@@ -52,7 +52,8 @@ pub async fn read_stored_group(
     allows_gaps: bool,
 ) -> Result<StoredGroup, TierError> {
     let objects = Objects { store, url: url.to_owned(), group, counters: Rc::default() };
-    // A running cluster may replace the head meanwhile.
+    // Retry if an object is missing: a running cluster may write a new head and delete the objects
+    // of the old one during the read.
     reread(|| read_group(&objects, allows_gaps)).await
 }
 

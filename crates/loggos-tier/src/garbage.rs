@@ -43,8 +43,9 @@ const PROBES_MAX: usize = 8;
 
 /// The knowledge that a worker keeps from one search to the next.
 pub(crate) struct SearchMemory {
-    /// The versions and nonces of the uploads that a committed manifest has referred to. This is
-    /// the only evidence for objects whose writer the log does not record.
+    /// The versions and nonces of the uploads that a committed manifest has referred to. If the
+    /// lineage does not record an object's writer, this shows that the object is this group's own,
+    /// and may be deleted once it is unused.
     committed: RefCell<BTreeSet<(u64, u64)>>,
     pub summaries: Summaries,
 }
@@ -90,7 +91,8 @@ pub(crate) async fn find(
         next.is_some_and(|object| upload(object) == (version, nonce))
     });
     let is_recorded = |object: &ObjectId| view.lineage.origin(*object) == Origin::Own;
-    // Only an object of a committed manifest is ever rewritten.
+    // A rewrite also proves that its original was committed, because only objects of a committed
+    // manifest are ever rewritten.
     let evidence = referenced.iter().flat_map(|object| [*object, object.original()]);
     committed.extend(evidence.filter(|object| !is_recorded(object)).map(|object| upload(&object)));
 
@@ -143,8 +145,9 @@ fn measure(
         let live_bytes = size - dead_bytes;
         found.dead_bytes += dead_bytes;
         found.live_bytes += live_bytes;
-        // A twin is kept for as long as this object is, and may hold deleted records that nothing
-        // tracks. So list this object for a rewrite even if it has no dead bytes.
+        // A twin (an object from another attempt at the same upload) is kept for as long as this
+        // object is, and may hold deleted records that nothing tracks. Rewriting this object frees
+        // the twin, so list it for a rewrite even if it has no dead bytes.
         let keeps_twin =
             twins(object, sizes).any(|twin| view.lineage.origin(twin) != Origin::Foreign);
         if dead_bytes > 0 || keeps_twin {
@@ -180,7 +183,8 @@ async fn check_substitutes(
     Ok(())
 }
 
-/// A listing may be incomplete, so an object counts as lost only if it cannot be read either.
+/// Returns the error text for the first lost object among the first few of `unlisted`. A listing
+/// may be incomplete, so an object counts as lost only if a direct read does not find it either.
 async fn find_loss(objects: &Objects, unlisted: &[ObjectId]) -> Result<Option<String>, TierError> {
     for object in unlisted.iter().take(PROBES_MAX) {
         let name = objects.name(*object);

@@ -1,9 +1,9 @@
 //! The heads of a group: numbered objects that show which history of the cluster uses the store,
 //! and that describe the tier for a restore.
 //!
-//! Each head carries a random value that the group's log has chosen. Heads are only created, never
-//! replaced, so of two clusters with a common past only one can write the next number. The other
-//! finds a value that it does not know, and leaves the mark of a fork.
+//! Each head carries a random value that the group's replicated log has chosen. Heads are only
+//! created, never replaced, so of two clusters with a common past only one can write the next
+//! number. The other finds a value that it does not know, and writes the fork marker.
 //!
 //! Guarantee: [`Heads::advance`] succeeds only if its head is intact and the highest in the store.
 
@@ -30,8 +30,8 @@ const FORK_MARK: &str = "fork";
 const FORK_TEXT: &[u8] = b"Two copies of one cluster use this tier. See `loggos tier status`.\n";
 /// The number of recent heads to keep, so that a reader can still fetch those it has just listed.
 const KEPT_HEADS: u64 = 4;
-/// An attachment is rewritten after this many heads. Only a restore reads it, so damage would
-/// otherwise go unnoticed.
+/// An attachment (an object that heads share) is rewritten after this many heads, even if it is
+/// unchanged. Only a restore reads it, so damage would otherwise go unnoticed.
 const REUSES_MAX: u64 = 120;
 /// Old heads are deleted in batches, so that most uploads do not wait for that.
 const DELETIONS_MIN: usize = 8;
@@ -67,8 +67,8 @@ fn head_numbers(listed: &[ObjectId]) -> impl DoubleEndedIterator<Item = u64> {
     listed.iter().filter(|object| **object == head_id(object.version)).map(|head| head.version)
 }
 
-/// Returns `None` if the stored head is damaged. One bad read is no proof, so several must return
-/// the same bytes.
+/// Reads a head, or returns `None` if it is damaged. A single read may be wrong, so the head counts
+/// as damaged only if several reads return the same invalid bytes.
 async fn read_head(objects: &Objects, number: u64) -> Result<Option<Head>, TierError> {
     let (name, mut reads) = (name(objects, head_id(number)), Vec::new());
     let unusable = |why| objects.error(TierErrorKind::Unavailable, &name, why);
@@ -99,8 +99,8 @@ async fn read_with_logs(
     Ok((head, logs))
 }
 
-/// The highest head that can be read together with its list of logs. Adds the reason to `damage`
-/// if there is a higher one.
+/// The highest head that can be read together with its list of logs. If a higher head had to be
+/// skipped, adds that head's error to `damage`.
 pub(crate) async fn read_newest_usable(
     objects: &Objects,
     damage: &mut Vec<String>,
@@ -176,8 +176,9 @@ pub(crate) struct Heads<'a> {
 }
 
 impl<'a> Heads<'a> {
-    /// Ignores the heads below the number `from`. The log has forgotten their values, so after an
-    /// incomplete listing they would look like a fork.
+    /// Lists the heads and reads the highest intact one whose number is at least `from`. The group
+    /// no longer remembers the random values of older heads, so if an incomplete listing made one
+    /// of them the highest, it would look like the head of another copy of the cluster.
     pub(crate) async fn read(objects: &'a Objects, from: u64) -> Result<Heads<'a>, TierError> {
         let (listed, lists_mark) = list(objects).await?;
         let mut top = None;
@@ -192,7 +193,8 @@ impl<'a> Heads<'a> {
         Ok(Heads { objects, listed, next_number, top, is_fork_marked })
     }
 
-    /// Fails unless the store belongs to this cluster, and to this history of it.
+    /// Like [`Heads::read`], but fails if the store belongs to another cluster, lacks this group's
+    /// latest heads, or has a highest head from another copy of this cluster.
     pub(crate) async fn read_own(
         objects: &'a Objects,
         cluster: ClusterId,
@@ -230,7 +232,8 @@ impl<'a> Heads<'a> {
         self.objects.error(TierErrorKind::NotOwned, &self.objects.heads_folder(), what)
     }
 
-    /// Stores the attachments of the next head, and returns that head without the tier's state.
+    /// Stores the attachments of the next head, and returns that head. The caller must fill in its
+    /// `root`, `lineage` and `version`.
     pub(crate) async fn prepare(
         &self,
         writer: &Writer<'_>,
@@ -356,7 +359,8 @@ impl<'a> Heads<'a> {
         old.take(DELETIONS_MAX).map(|old| name(self.objects, old)).collect()
     }
 
-    /// Failures are ignored, because the next head tries again.
+    /// Deletes old heads and attachments. Failures are ignored: the objects stay listed, so the
+    /// cleanup after a later head tries again.
     async fn delete_all(&self, names: Vec<String>) {
         join_all(names.iter().map(|name| self.objects.delete(name))).await;
     }

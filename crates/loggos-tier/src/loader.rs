@@ -41,7 +41,8 @@ pub(crate) struct Loader {
     blocks: RefCell<Cache<Download<Arc<RecordBlock>>>>,
     /// Raw windows of objects.
     windows: RefCell<Cache<Download<Bytes>>>,
-    /// The distance between windows. It is shorter in a small cache, so that several of them fit.
+    /// The distance between the starts of two windows (the ranges in which small blocks are fetched
+    /// together). It is shorter in a small cache, so that several windows fit.
     window_bytes: u32,
     /// The windows in which only one log has been read lately, with that log. A window is fetched
     /// only when a second log is read in it. This cache has the same capacity as `windows`, so if

@@ -6,8 +6,9 @@
 //! number of uploads. A single tree would not do, because an upload appends to thousands of logs,
 //! and would rewrite a page for each.
 //!
-//! A small merge copies its inputs' entries, which keeps lookups shallow. A large one has one entry
-//! for each log and input page instead, so its size follows the number of logs and not the data.
+//! A small merge copies its inputs' entries, which keeps lookups shallow. A large merge refers to
+//! its inputs' pages instead, with one entry for each log in each page, so the new index grows with
+//! the number of logs and not with the data.
 //!
 //! Trims change no index. An entry whose records are trimmed is never followed, and the next merge
 //! drops it. Its object may be gone before that.
@@ -29,7 +30,9 @@ use crate::objects::{Objects, reread};
 pub(crate) use patch::Patch;
 pub(crate) use summary::{Summaries, Usage};
 
-/// No merge reaches this level, so such an index stays in the root until its records are trimmed.
+/// The level of an index that must never be merged: a rebuilt index, or an input of a failed merge.
+/// Merges never reach a level this high, so the index stays in the root until its records are
+/// trimmed.
 const UNMERGED_LEVEL: u64 = 100;
 
 /// An index that the root lists.
@@ -68,7 +71,8 @@ impl TopIndex {
                     unread.push(*older);
                 }
             }
-            // A merge may copy some of an object's entries, but one index always has all of them.
+            // Several indexes may list blocks of one object, because a merge may copy only some of
+            // its entries. One index always lists all of them, so keep the largest usage.
             for (object, usage) in &summary.records {
                 let largest = referenced.entry(*object).or_default();
                 *largest = *usage.max(largest);
@@ -210,7 +214,8 @@ pub(crate) async fn extend(
     absorbed.retain(|top| top.may_have_retained(view));
     let inputs = absorbed.iter().map(|top| Index::load(objects, top.footer.at.object));
     let inputs = match try_join_all(inputs).await {
-        // A lost index must not stop uploads. The next garbage search triggers its rebuild.
+        // A lost index must not stop uploads, so skip the merge and keep its inputs in the root.
+        // The next garbage search finds the loss and triggers a rebuild.
         Err(error) if error.kind != TierErrorKind::Unavailable => {
             root.0.extend(absorbed.iter().map(|top| TopIndex { level: UNMERGED_LEVEL, ..*top }));
             level = 0;

@@ -52,7 +52,8 @@ pub(crate) async fn probe(
     Err(objects.error(TierErrorKind::NotOwned, PROBE, what))
 }
 
-/// Whether the mark names another cluster. It has no checksum, so it is read twice.
+/// Whether the owner marker names another cluster. The marker has no checksum, so two reads must
+/// agree.
 pub(crate) async fn is_other(objects: &Objects, cluster: ClusterId) -> Result<bool, TierError> {
     let (own, (first, second)) =
         (cluster.to_string(), try_join(read(objects), read(objects)).await?);
@@ -72,8 +73,8 @@ fn compare(objects: &Objects, cluster: ClusterId, owner: Option<String>) -> Resu
     Err(objects.error(TierErrorKind::NotOwned, NAME, what))
 }
 
-/// Fails if the store has no mark at all. Its objects are then out of this node's reach, as when a
-/// directory is not mounted, and must not be reported as lost.
+/// Fails as unavailable if the store has no owner marker. This node then cannot reach the real
+/// store, as when a directory is not mounted, so missing objects must not be reported as lost.
 pub(crate) async fn check_present(objects: &Objects) -> Result<(), TierError> {
     read(objects)
         .await?

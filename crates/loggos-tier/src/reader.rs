@@ -22,7 +22,7 @@ use crate::store::Pending;
 /// The most blocks that one read, or one step of a verification, waits for.
 const BLOCKS_MAX: usize = 16;
 const BLOCKS_AHEAD_MAX: usize = 64;
-/// About the most bytes in one step of a verification.
+/// One step of a verification takes no more blocks once their decoded size reaches this limit.
 const VERIFIED_BYTES_MAX: usize = 8 * MIB;
 /// Guards against cycles among pages. No valid manifest is nearly this deep.
 const DEPTH_MAX: usize = 64;
@@ -108,7 +108,8 @@ impl Reader {
         Err(self.loader.objects.damaged(at.object, "its pages refer to each other"))
     }
 
-    /// The blocks from the start of the range on: at least one, and no more than the limits need.
+    /// Reads blocks from the start of the range: at least one, and no more than are needed to reach
+    /// `records_max` or `bytes_max`.
     pub(crate) async fn read(
         self,
         (records_max, bytes_max): (u32, usize),
@@ -148,14 +149,16 @@ impl Reader {
             next = more[more.len() - 1].end.1;
             entries.extend(more);
         }
-        // Waiting until half of the window is used up gives few, large requests.
+        // Prefetch only when a block in the first half of the read-ahead range is not cached. This
+        // gives a few large requests instead of a small one after every read.
         let near = prefix(&entries, bytes / 2, BLOCKS_AHEAD_MAX / 2);
         if !near.iter().all(|entry| self.loader.has_block(entry)) {
             self.loader.prefetch(prefix(&entries, bytes, BLOCKS_AHEAD_MAX));
         }
     }
 
-    /// Reads the first blocks of the range from the store. Fails only if the store is unavailable.
+    /// Verifies the first blocks of the range by reading them from the store. Missing or damaged
+    /// blocks are reported in the result. Fails only if the store is unavailable.
     pub(crate) async fn verify(self) -> Result<Verified, TierError> {
         let (from, end) = (self.range.positions.start, self.range.positions.end);
         let problem = |first: Position, end: Position, error: TierError| match error.kind {

@@ -32,8 +32,8 @@ use crate::objects::{Objects, gap, in_log_order, is_gap};
 use crate::writer::Writer;
 pub(crate) use families::Families;
 
-/// The minimum number of entries for writing an intermediate index, even if `merged_entries_max` is
-/// lower.
+/// A rebuild collects at least this many entries before it writes an intermediate index, even if
+/// `merged_entries_max` is lower.
 const INDEX_ENTRIES_MIN: usize = 64;
 
 /// Stores the new indexes as the version after the view's, and returns their root. A manifest that
@@ -67,8 +67,8 @@ pub(crate) async fn rebuild(
     Ok(Root::of_rebuilt(footer).encode())
 }
 
-/// The objects that a rebuild would refer to, or `None` if it would keep the manifest. For a
-/// restore, which must not write to the store.
+/// The objects that a rebuild would refer to, or `None` if it would keep the manifest. A restore
+/// calls this instead of [`rebuild`], because it must not write to the store.
 pub(crate) async fn find_objects(
     objects: &Objects,
     view: &TierView,
@@ -125,8 +125,8 @@ impl<'a> Selection<'a> {
         self.undecided.extend(entries);
     }
 
-    /// Picks the upload attempt at one version that adds the most records. No failed attempt adds
-    /// more than the committed one.
+    /// Chooses the blocks of one version from the upload attempt that adds the most records. This
+    /// loses no committed record, because no failed attempt adds more than the committed one.
     fn decide_version(&mut self) {
         let mut entries = std::mem::take(&mut self.undecided);
         entries.retain(|entry| self.view.retains(entry.end.0, entry.end.1));
@@ -158,7 +158,8 @@ impl<'a> Selection<'a> {
         }));
     }
 
-    /// Returns the remaining entries, and the rivals.
+    /// Returns the chosen entries that are not yet in an index, including gaps for the records that
+    /// were not found, and the left-out blocks that must be checked for conflicts.
     fn finish(mut self) -> (Vec<Entry>, Vec<Entry>) {
         self.decide_version();
         for (log, positions) in std::mem::take(&mut self.wanted) {
@@ -179,7 +180,7 @@ struct Indexes<'a> {
 }
 
 impl Indexes<'_> {
-    /// Returns the entry for the footer of the new index.
+    /// Stores `entries` as a new index, and returns the entry for its footer.
     async fn write(&mut self, mut entries: Vec<Entry>) -> Result<Entry, TierError> {
         if !self.accepts_gaps && entries.iter().any(|entry| is_gap(entry.at.object)) {
             let text = "objects with records are missing too: put them back, or run `loggos tier \

@@ -24,7 +24,8 @@ use crate::writer::Writer;
 /// The most objects that are rewritten at once. Each is in memory twice.
 const COPIES_MAX: usize = 4;
 
-/// Returns the new root. An object that is missing or damaged stays in the manifest.
+/// Rewrites the `sparse` objects without their deleted records, and returns the new root. An object
+/// that is missing or damaged is skipped and stays in the manifest.
 pub(crate) async fn rewrite(
     writer: &Writer<'_>,
     summaries: &Summaries,

@@ -1,4 +1,5 @@
-//! The store's side of a take-over. The leader has already seen that the head no longer moves.
+//! The store's side of a take-over, which makes this cluster the owner of a store. The leader has
+//! already checked that the previous owner no longer writes heads.
 //!
 //! Guarantee: no records are removed. The objects that are newer than the group's manifest may hold
 //! the last copy of records that the group never learned of, so the leader sets them aside.
@@ -31,7 +32,8 @@ pub(crate) async fn check(
         lineage.origin(*object) == Origin::Own
             || root.0.iter().any(|top| top.footer.at.object == index)
     };
-    // A group that has never written has no way to recognize its store.
+    // A group that has never written cannot recognize its store, so it accepts any store that has
+    // an owner marker.
     let has_never_written = root.0.is_empty() && lineage.cluster.is_none();
     let is_own_store = is_own_id(cluster)
         || lineage.cluster.is_some_and(is_own_id)

@@ -65,7 +65,8 @@ fn the_objects_of_an_upload_start_at_even_intervals() {
     tier.upload(&[0, 1, 2, 3], true).unwrap();
     assert_eq!(tier.store.pauses.take(), []);
     tier.spread = Duration::from_millis(300);
-    // These objects have the same size. The pauses between them run one after the other.
+    // This upload has three objects of equal size, so each gets a third of the 300 ms spread. No
+    // pause follows the last one, which leaves two pauses of 100 ms.
     tier.upload(&[0, 2, 4], true).unwrap();
     assert_eq!(tier.store.pauses.take(), [Duration::from_millis(100); 2]);
     assert_eq!(tier.read_all(), Ok(()));

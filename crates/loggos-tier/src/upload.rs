@@ -5,8 +5,8 @@
 //! can restore every record that leaves the disks. Until a chosen command carries the root, the
 //! group does not depend on the objects.
 //!
-//! Garbage is deleted only after a head, so an upload that finds the store full removes its objects
-//! at once. They would take the room that the heads need.
+//! An upload that finds the store full deletes its own objects at once. Garbage collection runs
+//! only after a new head has been written, and those objects could leave no room for that head.
 
 mod rounds;
 
@@ -43,7 +43,8 @@ pub(crate) async fn upload(
     };
     writer.withdraw().await;
     let Some(info) = lone_head else { return Err(full) };
-    // A repeated head fits in place of an old one, and needs no new attachment.
+    // The store is full, but this job only writes a head. Delete the old heads to make room, and
+    // repeat the highest one, which needs no new attachment.
     let heads = Heads::read_own(writer.objects, cluster, &view.lineage).await?;
     heads.make_room(&view.lineage).await;
     let repeated = heads.repeat(writer, cluster, info).await.and_then(|state| state.ok_or(full));

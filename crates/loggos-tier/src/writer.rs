@@ -54,8 +54,8 @@ impl Writer<'_> {
         join_all(self.begun.take().iter().map(|(name, _)| self.objects.delete(name))).await;
     }
 
-    /// Also succeeds if the object exists, since a failed attempt may have created it. The caller
-    /// must therefore read it back.
+    /// Writes an object, with retries. Also succeeds if the object already exists, since a failed
+    /// attempt may have created it. The caller must therefore read it back to check its content.
     pub(crate) async fn put(
         &self,
         name: &str,

@@ -57,7 +57,8 @@ impl NewerObjects {
         allows_gaps: bool,
         damage: &mut Vec<String>,
     ) -> usize {
-        // A restore reads the objects in order, so it cannot fill a gap afterwards.
+        // `ended` holds the logs that have reached a gap in their positions. They take no more
+        // blocks, because a restore reads the objects in order and cannot fill a gap afterwards.
         let (mut ended, mut unplaced) = (BTreeSet::new(), self.doubtful);
         let (mut after_gaps, mut retries) = (BTreeSet::new(), BTreeSet::new());
         for (index, footer) in self.footers.iter().enumerate() {
@@ -71,9 +72,9 @@ impl NewerObjects {
                     continue;
                 };
                 log.tail = log.tail.max(end);
-                // A block without new records shows that its upload is a retry. The check after
-                // the loop reports damage if a later upload follows a missing object. It ignores
-                // retries, because a retry may also have failed before storing the missing records.
+                // A block without new records shows that its upload is a retry. Remember retries
+                // for the damage check below. A later upload after a gap normally means that an
+                // object was lost, but a retry may simply have failed before it filled the gap.
                 if end <= log.tiered_end {
                     retries.insert(at.object.original().version);
                     continue;

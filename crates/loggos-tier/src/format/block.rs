@@ -14,7 +14,8 @@ pub(crate) fn encode_block(block: &RecordBlock, out: &mut Vec<u8>) {
     put_all([block.log.0.into(), block.first.0, block.arrivals.len() as u64], out);
     let mut last_ms = 0;
     for Arrival { records, bytes, timestamp_ms } in block.arrivals.iter().copied() {
-        // Timestamps go back only when a group's time is reset.
+        // Store the difference from the previous timestamp. It wraps if timestamps go back, which
+        // happens only when a group's time is reset.
         put_all([records.into(), bytes.into(), timestamp_ms.wrapping_sub(last_ms)], out);
         last_ms = timestamp_ms;
     }

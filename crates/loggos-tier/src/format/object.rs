@@ -31,8 +31,9 @@ fn checksum(object: ObjectId, offset: u32, bytes: &[u8]) -> [u8; 4] {
     checksum.finish().0.to_le_bytes()
 }
 
-/// A footer does not mark its object as a rewrite, so that older versions can read the copies in a
-/// backup set.
+/// Points `entries` at `object`. A stored footer omits the rewrite mark from its object's id, so
+/// that older releases can read the object in a backup set. This function removes the mark when a
+/// footer is written, and restores it when the footer is read.
 fn located_in(object: ObjectId, mut entries: Vec<Entry>) -> Vec<Entry> {
     entries.iter_mut().for_each(|entry| entry.at.object = object);
     entries

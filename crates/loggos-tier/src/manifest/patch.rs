@@ -10,7 +10,8 @@ use crate::format::entry::{Entry, Location};
 use crate::format::object::ObjectWriter;
 use crate::writer::Writer;
 
-/// The part of a manifest that leads to some record objects.
+/// The part of a manifest that must change when a set of record objects is rewritten: their
+/// retained blocks, and the indexes that refer to those blocks directly or through other indexes.
 #[derive(Default)]
 pub(crate) struct Patch {
     /// The indexes to replace. Each comes after the indexes that it refers to.
@@ -69,7 +70,7 @@ impl Patch {
             let new = ObjectId::new(view.version + 1, nonce, 0);
             let (mut index, mut old_pages) = (ObjectWriter::new(new, 0), Vec::new());
             let update = |entry: &Entry| match moved.get(&entry.at) {
-                // The entry may cover only one of the page's logs.
+                // Keep the entry's own range, because it may cover only one of the page's logs.
                 Some(page) if entry.at.is_page() => Entry { at: page.at, ..*entry },
                 block => *block.unwrap_or(entry),
             };

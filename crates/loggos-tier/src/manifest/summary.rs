@@ -88,8 +88,9 @@ impl Summary {
     }
 }
 
-/// A cache of summaries. When it is full, it takes no more: every search visits all indexes, so
-/// evicting the oldest would leave no hits at all.
+/// A cache of index summaries. When it is full, it rejects new summaries instead of evicting old
+/// ones. Every garbage search visits all indexes, so eviction would drop each summary before its
+/// next use.
 #[derive(Default)]
 pub(crate) struct Summaries {
     cached: RefCell<BTreeMap<ObjectId, Rc<Summary>>>,

@@ -41,14 +41,16 @@ impl Families {
         (!family.members.contains(&object)).then_some(&family.members)
     }
 
-    /// Decides which members can be trusted. The manifest has no object beyond `last_version`.
+    /// Sets each family's `trusted` member: the one in `indexed`, or else a sole member that cannot
+    /// be garbage. `last_version` is the highest version that the old manifest refers to.
     pub(super) fn decide_trust(
         &mut self,
         indexed: BTreeSet<ObjectId>,
         view: &TierView,
         last_version: u64,
     ) {
-        // A failed attempt at a version is kept only until the committed one has been rewritten.
+        // A failed upload attempt becomes garbage once the committed attempt at its version has
+        // been rewritten. So for each version, collect the attempts and whether any has a rewrite.
         let mut attempts = BTreeMap::<u64, (BTreeSet<u64>, bool)>::new();
         for (original, family) in &self.0 {
             let (nonces, has_rewrite) = attempts.entry(original.version).or_default();

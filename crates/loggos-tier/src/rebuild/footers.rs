@@ -19,7 +19,8 @@ use crate::writer::Writer;
 
 /// The most footers that are requested at once.
 const READS_MAX: usize = 16;
-/// This much of an object's end holds the footer, unless the object has thousands of blocks.
+/// The size of the first read from an object's end. It covers the whole footer, unless the object
+/// has thousands of blocks.
 const TAIL_BYTES: u64 = 64 * KIB as u64;
 
 /// Copies record objects during a rebuild. Each copy is a new member of its family (an uploaded
@@ -65,7 +66,8 @@ pub(super) async fn candidates(
     let tops = root.0.iter().map(|top| top.footer.at.object);
     let committed = tops.chain(found.iter().map(|object| object.original()));
     let nonces = BTreeMap::from_iter(committed.map(|object| (object.version, object.nonce)));
-    // Any history may have written a rewrite, because it holds only the records of its original.
+    // Judge a rewrite by its original. It holds only the original's records, so it does not matter
+    // which copy of the cluster wrote it.
     let is_candidate = |object: &ObjectId| {
         let object = object.original();
         object.part > 0

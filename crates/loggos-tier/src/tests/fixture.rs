@@ -108,7 +108,8 @@ pub(super) struct Fixture {
     /// The tiered records of each log.
     pub logs: BTreeMap<u32, Range<u64>>,
     pub spread: Duration,
-    /// Uploads are announced, and write a head.
+    /// Whether each upload is first recorded in the lineage, as a leader would do, and writes a
+    /// head.
     pub has_heads: bool,
     pub lineage: Lineage,
     pub writer: WriterId,

@@ -51,8 +51,9 @@ fn a_search_reports_the_stored_bytes_and_a_single_deleted_record() {
     assert!((1..30).contains(&tier.collect(tier.view()).unwrap().dead_bytes));
 }
 
-/// Deleted blocks are detected by compressing a footer again. If a new version of LZ4 changes this
-/// size, the objects of earlier releases may seem to hold deleted records.
+/// A garbage search detects deleted blocks by comparing an object's stored size with a size that it
+/// computes by compressing the footer again. If a new version of LZ4 compresses footers
+/// differently, the objects of earlier releases may seem to hold deleted records.
 #[test]
 fn the_size_of_a_footer_is_stable() {
     let tier = &mut Fixture::new(TierLimits::default());

@@ -53,7 +53,8 @@ pub(super) async fn store(
 struct Encoder<'a> {
     writer: &'a Writer<'a>,
     failure: &'a OnceCell<TierError>,
-    /// Each object holds the signal of its round until it is stored.
+    /// Sends encoded objects to be stored. Each record object holds its round's signal until it is
+    /// stored, so the signal fires when the whole round is stored.
     sealed: mpsc::UnboundedSender<(ObjectId, Bytes, Option<Rc<Signal>>)>,
     last: ObjectId,
     entries: Vec<Entry>,
@@ -119,7 +120,8 @@ impl Encoder<'_> {
         for block in blocks {
             object.push_block(&block);
             taken_bytes += block.data.len();
-            // A small remainder is not worth a request.
+            // End a full object, unless the remaining blocks are too small to be worth another
+            // request.
             if object.size() >= object_bytes && bytes - taken_bytes > object_bytes / 4 {
                 break;
             }
