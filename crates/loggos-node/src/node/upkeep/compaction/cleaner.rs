@@ -93,7 +93,7 @@ pub(super) struct Cleaner {
     append_bytes_max: usize,
     /// Survivors may be larger than their compressed batches, so a round's output has a limit.
     output_bytes_max: usize,
-    /// How much a job may write while appends are refused. Segment compaction needs the rest.
+    /// How much all jobs may write while appends are refused. Segment compaction needs the rest.
     reserve_bytes: u64,
     /// The bytes that all jobs have written since appends were first refused. `None` if they are
     /// accepted.
@@ -218,11 +218,12 @@ impl Cleaner {
             self.job = None;
             return JobStep::Done;
         }
-        // On a full disk, give up only after half of the reserve is spent, even if the survivors
-        // will not all fit. A sweep starts with the oldest records, which are the most likely to be
-        // obsolete, so its first copies often free whole segments.
-        let lacks_room = job.mapping.surviving_bytes() > self.reserve_bytes
-            && self.bytes_on_full_disk.is_some_and(|bytes| bytes >= self.reserve_bytes / 2);
+        // On a full disk, a sweep whose survivors will not fit still gets half of the reserve. It
+        // starts with the oldest records, which are the most likely to be obsolete, so its first
+        // copies often free whole segments.
+        let is_small = job.mapping.surviving_bytes() <= self.reserve_bytes;
+        let budget = if is_small { self.reserve_bytes } else { self.reserve_bytes / 2 };
+        let lacks_room = self.bytes_on_full_disk.is_some_and(|bytes| bytes >= budget);
         if lacks_room || job.failures >= FAILURES_MAX {
             let why = if lacks_room { "the disks are too full" } else { "a slot cannot be read" };
             warn!(why, "compaction by key is postponed");
