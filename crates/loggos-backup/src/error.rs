@@ -31,10 +31,10 @@ pub enum BackupError {
     #[error("the unfinished restore drops all retentions: add --resume and --without-retention")]
     BegunWithoutRetention,
     #[error(
-        "the unfinished restore began at a point that has other records of compacted logs: add \
-         --resume and the --point or the --until time that it printed, or restore to a new cluster"
+        "the unfinished restore is of the cluster {cluster_id} with {flags}: resume it from the \
+         same source with these flags, or restore to a new cluster"
     )]
-    BegunAtOtherPoint,
+    BegunElsewhere { cluster_id: String, flags: String },
     #[error("the cluster has been used: it is the one that wrote this data; restore to a new one")]
     SameCluster,
     #[error(

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use loggos_backup::{
-    BackupError, Contents, Point, RestorePlan, RestoreTarget, Selection, Store, load_points,
-    take_point,
+    BackupError, Contents, Origin, Point, RestorePlan, RestoreTarget, Selection, Store,
+    load_points, take_point,
 };
 use loggos_base::LogId;
 use loggos_client::blocking::Client;
@@ -16,7 +16,7 @@ use loggos_stores::directory::Volatility;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::cli::args::{BackupArgs, RestoreArgs, TargetArgs};
+use crate::cli::args::{BackupArgs, RestoreArgs, TargetArgs, TimeOfDay};
 use crate::cli::client::confirm;
 use crate::cli::client::logs::utc;
 use crate::cli::client::targets::connect;
@@ -146,15 +146,29 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     }
     let store =
         Store::at(args.from.as_ref().expect("clap requires a source")).map_err(CliError::usage)?;
-    let points = load_points(&store, args.point).map_err(failed)?;
-    let until_ms = args.until.map(|time| time.to_ms(crate::cli::args::now_ms()));
+    let mut points = load_points(&store, args.point).map_err(failed)?;
+    let mut until_ms = args.until.map(|time| time.to_ms(crate::cli::args::now_ms()));
+    if points.is_empty() {
+        return Err(failed(BackupError::NoPoint));
+    }
+    let client = connect_to_target(args)?;
+    // The same flags must select the same data, although time has passed and the set has grown.
+    if let Some(client) = client.as_ref().filter(|_| args.resume)
+        && let Some(begun) = client.block_on(Origin::of_unfinished).map_err(failed)?
+    {
+        if args.point.is_none() {
+            begun.drop_later_points(&mut points);
+        }
+        if let Some(TimeOfDay::Ago(_)) = args.until {
+            until_ms = begun.until_ms.or(until_ms);
+        }
+    }
     let selection =
         Selection::new(&store, &points, until_ms, args.bump_revision).map_err(failed)?;
     let plan = selection.plan();
     let plan = if args.without_tokens { plan.without_tokens() } else { plan };
     let plan = if args.without_retention { plan.without_retention() } else { plan };
-    let target =
-        connect_to_target(args)?.map(|client| check_target(client, &plan, args)).transpose()?;
+    let target = client.map(|client| check_target(client, &plan, args)).transpose()?;
     let contents = plan.verify(progress("verified", u64::MAX)).map_err(failed)?;
     if let Some(until_ms) = until_ms.filter(|_| selection.is_too_early(&contents)) {
         return Err(CliError::failed(format!(

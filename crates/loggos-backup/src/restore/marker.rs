@@ -1,30 +1,70 @@
-//! The empty log that marks an unfinished restore. It keeps gateways away from their internal logs,
-//! and its fence records what a resumed restore must agree with.
+//! The log that marks an unfinished restore. It keeps gateways away from their internal logs, and
+//! its last record says what is being restored.
+//!
+//! Guarantee: a resumed restore continues the same plan. Two points may disagree about a log's
+//! earlier records, because of a trim, compaction by key, or a new log of the same name. Joining
+//! them would lose records, or bring deleted ones back.
 
-use super::plan::RestorePlan;
+use loggos_client::{Client, LogId, Position, ReadLevel};
+use loggos_protocol::internal_logs::RESTORE_MARKER;
+use serde::{Deserialize, Serialize};
+
 use crate::error::BackupError;
+use crate::point::Point;
 
-/// The bit of the fence that is set once an attempt has run with `--without-retention`. The higher
-/// bits hold [`RestorePlan::restarts_digest`].
-const WITHOUT_RETENTION: u64 = 1;
-
-/// The fence that the marker must have before the plan writes a record.
-pub(super) fn fence_for(plan: &RestorePlan<'_>) -> u64 {
-    plan.restarts_digest << 1 | u64::from(plan.drops_retention)
+/// Identifies the plan of a restore.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    pub(super) cluster_id: String,
+    /// The number and start time of the newest point that the plan was made from. `None` for a
+    /// restore from a tier.
+    pub(super) point: Option<(usize, u64)>,
+    pub until_ms: Option<u64>,
+    pub(super) drops_retention: bool,
 }
 
-/// Checks that the plan may continue the restore whose marker has this fence. An attempt that has
-/// written nothing may not have set the fence yet.
-pub(super) fn check_fence(
-    fence: u64,
-    plan: &RestorePlan<'_>,
-    has_written: bool,
-) -> Result<(), BackupError> {
-    if fence & WITHOUT_RETENTION != 0 && !plan.drops_retention {
-        return Err(BackupError::BegunWithoutRetention);
+impl Origin {
+    /// The origin of the cluster's unfinished restore. `None` if there is no such restore, or an
+    /// earlier version has begun it.
+    pub async fn of_unfinished(client: &Client) -> Result<Option<Origin>, BackupError> {
+        let marker = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await?;
+        let Some(marker) = marker.filter(|marker| marker.first < marker.tail) else {
+            return Ok(None);
+        };
+        let log = client.of_log(LogId(marker.log));
+        let last = log.read(Position(marker.tail - 1), Default::default()).await?;
+        Ok(last.iter().next().and_then(|record| serde_json::from_slice(&record.bytes).ok()))
     }
-    if (has_written || fence > 0) && fence >> 1 != plan.restarts_digest {
-        return Err(BackupError::BegunAtOtherPoint);
+
+    /// Removes the points that were added to the set after this restore had begun.
+    pub fn drop_later_points(&self, points: &mut Vec<Point>) {
+        if let Some(index) = points.iter().position(|of| self.point == Some(identify(of))) {
+            points.truncate(index + 1);
+        }
     }
-    Ok(())
+
+    /// Checks that a plan from `next` may continue this restore.
+    pub(super) fn check_continued_by(
+        &self,
+        next: &Origin,
+        has_written: bool,
+    ) -> Result<(), BackupError> {
+        if self.drops_retention && !next.drops_retention {
+            return Err(BackupError::BegunWithoutRetention);
+        }
+        let is_same = *self == Origin { drops_retention: self.drops_retention, ..next.clone() };
+        if is_same || !has_written {
+            return Ok(());
+        }
+        let flags = match (self.point, self.until_ms) {
+            (None, _) => "--from-tier".to_owned(),
+            (Some((point, _)), None) => format!("--point {point}"),
+            (Some(_), Some(until_ms)) => format!("--until {until_ms}"),
+        };
+        Err(BackupError::BegunElsewhere { cluster_id: self.cluster_id.clone(), flags })
+    }
+}
+
+pub(super) fn identify(point: &Point) -> (usize, u64) {
+    (point.number, point.began_ms)
 }

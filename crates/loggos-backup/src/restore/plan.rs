@@ -12,6 +12,7 @@ use loggos_protocol::internal_logs::{
 use loggos_protocol::tier::LocalRetention;
 use serde::Serialize;
 
+use super::marker::Origin;
 use super::retention::{most_generous, with_growth};
 use crate::error::BackupError;
 use crate::keys::SavedSpace;
@@ -37,6 +38,11 @@ fn without_harmful_settings(log: LogStatus) -> LogStatus {
 pub(super) trait Source {
     /// The cluster that wrote the records.
     fn cluster_id(&self) -> &str;
+
+    /// See [`Origin::point`].
+    fn newest_point(&self) -> Option<(usize, u64)> {
+        None
+    }
 
     /// One new reader for each of that cluster's groups.
     fn readers(&self) -> Vec<Box<dyn RunSource + '_>>;
@@ -95,9 +101,6 @@ pub struct RestorePlan<'a> {
     pub(super) expanded: BTreeSet<u32>,
     /// The settings of the compacted logs, by source id.
     pub(super) compactions: BTreeMap<u32, CompactionSettings>,
-    /// Identifies the points that have copied compacted logs afresh, or is 0 if there are none.
-    /// Plans that differ in this may have different records at the same position.
-    pub(super) restarts_digest: u64,
     /// Whether the plan needs the feature level of compaction by key.
     pub(super) has_gaps: bool,
     /// The logs' local retentions, by source id.
@@ -126,7 +129,6 @@ impl<'a> RestorePlan<'a> {
             whole: BTreeSet::new(),
             expanded: BTreeSet::new(),
             compactions: BTreeMap::new(),
-            restarts_digest: 0,
             has_gaps: false,
         }
     }
@@ -144,6 +146,15 @@ impl<'a> RestorePlan<'a> {
             with_growth(source, saved.bytes, restored.bytes)
         } else {
             source
+        }
+    }
+
+    pub(super) fn origin(&self) -> Origin {
+        Origin {
+            cluster_id: self.source.cluster_id().to_owned(),
+            point: self.source.newest_point(),
+            until_ms: self.until_ms,
+            drops_retention: self.drops_retention,
         }
     }
 

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_base::Checksum;
 use loggos_client::compaction::CompactionSettings;
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{LogStatus, Retention};
 use loggos_protocol::internal_logs::{S2_CATALOG, is_internal, needs_snapshot};
 
 use super::KAFKA_CATALOG;
+use super::marker::identify;
 use super::plan::{Contents, RestorePlan, Source};
 use super::retention::most_generous;
 use crate::error::BackupError;
@@ -17,17 +17,16 @@ use crate::point::Point;
 use crate::reader::{GroupReader, ValidObjects};
 use crate::runs::RunSource;
 use crate::store::Store;
-use crate::tokens::SavedToken;
 
 /// The part of a set that is to be restored.
 pub struct Selection<'a> {
     store: &'a Store,
     points: &'a [Point],
+    /// The set's newest point. With a target time, `points` may end before it.
+    newest: &'a Point,
     /// The logs by their id in the set. Each is restored from `first` up to at most `tail`.
     logs: BTreeMap<u32, LogStatus>,
     key_spaces: BTreeMap<String, SavedSpace>,
-    /// The newest point's tokens, regardless of the target time: a revoked token must stay revoked.
-    access_tokens: &'a [SavedToken],
     has_revision_bump: bool,
     until_ms: Option<u64>,
     /// The last point that was complete by `until_ms`.
@@ -50,13 +49,12 @@ impl<'a> Selection<'a> {
         until_ms: Option<u64>,
         revision_bump: Option<u64>,
     ) -> Result<Selection<'a>, BackupError> {
-        let access_tokens = points.last().map_or(&[][..], |newest| &newest.access_tokens);
+        let newest = points.last().ok_or(BackupError::NoPoint)?;
         let has_passed = |ms: u64| until_ms.is_none_or(|until_ms| ms <= until_ms);
         let passed = points.partition_point(|point| has_passed(point.ended_ms));
         let under_way = points[passed..].iter().take_while(|of| has_passed(of.began_ms)).count();
         let points = &points[..points.len().min(passed + under_way + 1)];
         let base = points[..passed].last();
-        base.or(points.first()).ok_or(BackupError::NoPoint)?;
         let earlier = base.iter().flat_map(|point| &point.logs);
         let mut names: BTreeSet<&str> = earlier.clone().map(|log| log.name.as_str()).collect();
         let mut logs: BTreeMap<_, _> = earlier.map(|log| (log.log, log.clone())).collect();
@@ -68,14 +66,16 @@ impl<'a> Selection<'a> {
             .flat_map(|point| point.logs.iter().map(move |log| (point, log)));
         for (point, later) in all_later {
             let lacks_history = point.compacted.lacks_history(later.log);
+            if let Some(log) = logs.get_mut(&later.log) {
+                // Either point's retention may have applied at the target time.
+                log.retention = most_generous(log.retention, later.retention);
+            }
             let has_gap = match logs.get_mut(&later.log) {
                 Some(_) if lacks_history || ends.contains_key(&later.log) => {
                     ends.entry(later.log).or_insert(point.number);
                     true
                 }
                 Some(log) => {
-                    // Either point's retention may have applied at the target time.
-                    log.retention = most_generous(log.retention, later.retention);
                     if later.first <= log.tail {
                         (log.tail, log.fence) = (later.tail, later.fence);
                     }
@@ -110,9 +110,9 @@ impl<'a> Selection<'a> {
         Ok(Selection {
             store,
             points,
+            newest,
             logs,
             key_spaces,
-            access_tokens,
             has_revision_bump: revision_bump.is_some(),
             until_ms,
             base,
@@ -125,14 +125,14 @@ impl<'a> Selection<'a> {
         let plan = RestorePlan::new(self, self.logs.values().cloned());
         RestorePlan {
             key_spaces: self.key_spaces.values().map(|space| (space, self.store)).collect(),
-            access_tokens: self.access_tokens,
+            // The target time does not apply to these, because a revoked token must stay revoked.
+            access_tokens: &self.newest.access_tokens,
             revision_min: if self.has_revision_bump { 0 } else { plan.revision_min },
             local_retentions: self.last_point().local_retentions.clone(),
             until_ms: self.until_ms,
             whole: self.trimmed_new_catalogs(),
             expanded: self.expanded_logs(),
             compactions: self.compactions(),
-            restarts_digest: self.restarts_digest(),
             has_gaps: self.points.iter().any(|point| !point.compacted.is_empty()),
             ..plan
         }
@@ -167,12 +167,6 @@ impl<'a> Selection<'a> {
             }
         }
         all
-    }
-
-    fn restarts_digest(&self) -> u64 {
-        let restarted = self.valid.iter().filter(|(_, objects)| objects.start.0 > 0);
-        let text = String::from_iter(restarted.map(|(log, of)| format!("{log}@{},", of.start.0)));
-        if text.is_empty() { 0 } else { u64::from(Checksum::of(text.as_bytes()).0) + 1 }
     }
 
     fn expanded_logs(&self) -> BTreeSet<u32> {
@@ -262,6 +256,10 @@ fn valid_objects(points: &[Point], ends: &BTreeMap<u32, usize>) -> ValidObjects 
 impl Source for Selection<'_> {
     fn cluster_id(&self) -> &str {
         &self.points[0].cluster_id
+    }
+
+    fn newest_point(&self) -> Option<(usize, u64)> {
+        Some(identify(self.newest))
     }
 
     fn readers(&self) -> Vec<Box<dyn RunSource + '_>> {

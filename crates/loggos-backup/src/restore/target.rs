@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use loggos_base::records::push_record_parts;
+use loggos_base::records::{push_record, push_record_parts};
 use loggos_base::{FenceToken, GroupId, LogConfig, LogId, Position, Retention};
 use loggos_client::blocking::Client;
 use loggos_client::compaction::CompactedLog;
@@ -25,7 +25,7 @@ use super::read_back::ExpectedRecords;
 use super::retention::most_generous;
 use super::vacancy::{Task, choose_task};
 use super::writer::GroupWriter;
-use super::{ENDLESS_LAG_MS, KAFKA_CATALOG, KAFKA_GROUPS_PREFIX, marker};
+use super::{ENDLESS_LAG_MS, KAFKA_CATALOG, KAFKA_GROUPS_PREFIX};
 use crate::error::BackupError;
 use crate::keys::{advance_unused_default, compare_space, restore_space, set_revision_floor};
 use crate::runs::{Run, expanded, is_misdated};
@@ -128,14 +128,7 @@ impl RestoreTarget {
                 self.stall_timeout,
             )?);
         }
-        // The marker keeps gateways away from their internal logs, and permits `--resume`.
-        self.push_creation(&LogConfig::named(RESTORE_MARKER))?;
-        self.groups.iter_mut().try_for_each(GroupWriter::send)?;
-        if let fence @ 1.. = marker::fence_for(plan)
-            && let Some(marker) = self.client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex)?
-        {
-            self.client.of_log(LogId(marker.log)).fence(FenceToken(fence))?;
-        }
+        self.write_marker(plan)?;
         if logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX) {
             self.permit_batches()?;
         }
@@ -200,6 +193,21 @@ impl RestoreTarget {
         }
         self.client.close();
         unreadable.map_or(Ok(()), |log| Err(BackupError::CatalogUnreadable(log)))
+    }
+
+    /// Marks the restore as unfinished, which keeps gateways away and permits `--resume`.
+    fn write_marker(&mut self, plan: &RestorePlan<'_>) -> Result<(), BackupError> {
+        self.push_creation(&LogConfig::named(RESTORE_MARKER))?;
+        self.groups.iter_mut().try_for_each(GroupWriter::send)?;
+        if let Some(marker) = self.client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex)? {
+            let (log, mut block) = (LogId(marker.log), Vec::new());
+            let json = serde_json::to_vec(&plan.origin()).expect("it is numbers and texts");
+            push_record(&mut block, &json);
+            // Unlike an ordinary append, this does not move the group's time to the present.
+            self.writer_of(log).push(&Command::append(log.within_group(), 1, &block))?;
+            self.writer_of(log).send()?;
+        }
+        Ok(())
     }
 
     /// Sets the retention of each log. Afterwards, no topic or stream has lower limits than a log

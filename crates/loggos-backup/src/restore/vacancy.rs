@@ -10,7 +10,7 @@ use loggos_client::{Client, ReadLevel};
 use loggos_protocol::internal_logs::RESTORE_MARKER;
 use loggos_protocol::tier::is_catalog;
 
-use super::marker::check_fence;
+use super::marker::Origin;
 use super::plan::RestorePlan;
 use crate::error::BackupError;
 use crate::keys::list_spaces;
@@ -30,10 +30,10 @@ pub(super) async fn choose_task(
     plan: &RestorePlan<'_>,
     resumes: bool,
 ) -> Result<Task, BackupError> {
-    let marker = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await?;
-    let is_unfinished = marker.is_some();
+    let is_unfinished = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await?.is_some();
+    let begun = Origin::of_unfinished(client).await?;
     let check_marker = |has_written| {
-        marker.as_ref().map_or(Ok(()), |marker| check_fence(marker.fence, plan, has_written))
+        begun.as_ref().map_or(Ok(()), |of| of.check_continued_by(&plan.origin(), has_written))
     };
     check_marker(false)?;
     let used = match check_vacant(client, plan, false).await {
@@ -63,7 +63,7 @@ async fn check_vacant(
             // A log never reuses a position or lowers its fence, even after a trim.
             !resumes && (log.tail > 0 || log.fence > 0)
         } else {
-            log.first < log.tail && !is_catalog(&log.name)
+            log.first < log.tail && !is_catalog(&log.name) && log.name != RESTORE_MARKER
         };
         if is_used {
             return Err(BackupError::Used(format!("the log {:?}", log.name)));

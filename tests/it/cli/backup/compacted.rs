@@ -48,30 +48,45 @@ fn restore_to_a_time_undoes_compaction_and_deletion() {
 }
 
 #[test]
-fn restore_is_not_resumed_across_a_fresh_copy() {
-    let source = Cluster::start(1);
+fn restore_is_resumed_with_the_point_at_which_it_began() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
     source.command(&format!("log create prices {EAGER} --tombstone-retention 0")).unwrap();
     let (set, log) = (folder(&source), open(&source, "prices"));
     write(&log, "ab");
     create(&source.client(), "last").append(&["x"]).unwrap();
     backup(&source, &set);
+    // This log rejects its record, which interrupts the restore.
+    let obstacle = create(&target.client(), "last");
+    obstacle.fence(FenceToken(1)).unwrap();
+    create(&target.client(), "loggos/restore-in-progress");
+    assert_eq!(restore(&target, &set, &["--resume"]), Some(4));
+    obstacle.delete_log(obstacle.log()).unwrap();
+
     write(&log, "Ac");
     wait_until_left(&log, &[1, 3]);
     backup(&source, &set);
+    let other = command(&target, &["restore", "--from", &set, "--resume", "--point", "2"]);
+    assert!(messages(&other, 3).contains("with --point 1"));
+    let same = command(&target, &["restore", "--from", &set, "--resume"]);
+    assert!(messages(&same, 0).contains("as of point 1"));
+    assert_eq!(positions(&open(&target, "prices")), [0, 1]);
+}
 
-    for (begun, other) in [("1", "2"), ("2", "1")] {
-        // This log rejects its record, which interrupts the restore.
-        let target = Cluster::start(1);
-        let obstacle = create(&target.client(), "last");
-        obstacle.fence(FenceToken(1)).unwrap();
-        create(&target.client(), "loggos/restore-in-progress");
-        let resume =
-            |point| command(&target, &["restore", "--from", &set, "--resume", "--point", point]);
-        messages(&resume(begun), 4);
-        obstacle.delete_log(obstacle.log()).unwrap();
-        assert!(messages(&resume(other), 3).contains("other records of compacted logs"));
-        messages(&resume(begun), 0);
-    }
+#[test]
+fn restore_to_a_time_keeps_the_higher_limit_of_a_cleaned_log() {
+    let (source, target) = (Cluster::start(1), Cluster::start(1));
+    source.command(&format!("log create prices {EAGER} --retention-age 1h")).unwrap();
+    let (set, log) = (folder(&source), open(&source, "prices"));
+    write(&log, "a");
+    backup(&source, &set);
+    source.command("log set prices --retention-age 2h").unwrap();
+    let until = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis().to_string();
+    write(&log, "bb");
+    wait_until_left(&log, &[0, 2]);
+    backup(&source, &set);
+    assert_eq!(restore(&target, &set, &["--until", &until]), Some(0));
+    let restored = target.client().find_log("prices", ReadLevel::ReadIndex).unwrap().unwrap();
+    assert_eq!(restored.retention.age_s, Some(7200));
 }
 
 #[test]

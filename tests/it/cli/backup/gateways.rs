@@ -81,7 +81,7 @@ fn restore_is_not_resumed_from_a_point_before_a_trim() {
     create(&target.client(), MARKER);
     assert_eq!(restore(&target, &set, &["--resume"]), Some(4));
     let resumed = command(&target, &["restore", "--from", &set, "--resume", "--point", "1"]);
-    assert!(messages(&resumed, 4).contains("lacks its first records"));
+    assert!(messages(&resumed, 3).contains("with --point 2"));
 }
 
 #[test]
