@@ -95,8 +95,6 @@ pub enum TierTask {
     Probe {
         id: u64,
         writes: bool,
-        /// The cluster that last wrote the tier. After a recovery, the store still names that one.
-        owner: Option<ClusterId>,
     },
 }
 

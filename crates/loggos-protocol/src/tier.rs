@@ -200,6 +200,9 @@ pub enum TierRequest {
         /// Whether the node writes the number first.
         writes: bool,
     },
+    /// Checks that this node could take the store at this URL over: it holds objects of the group,
+    /// and the tier has not moved away from it.
+    Recognize(String),
     /// Switches the group to the store at this URL without verifying it, as the first step of a
     /// take-over. It has no effect if an upload commits first, so check the settings afterwards.
     Redirect(String),

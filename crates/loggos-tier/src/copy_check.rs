@@ -39,10 +39,7 @@ pub(crate) async fn check(
 ) -> TierResult {
     let (objects, view) = (copy.objects, job.view.clone());
     copy.check(|| owner::check(objects, cluster)).await?;
-    if copy.check(|| objects.get_if_present(MOVED)).await?.is_some_and(|url| url == objects.url) {
-        let what = "shows that the tier has left this store: delete that object to move back";
-        return Err(objects.error(TierErrorKind::NotOwned, MOVED, what));
-    }
+    copy.check(|| check_not_left(objects)).await?;
     let top = copy.check(|| Heads::read(objects, 0)).await?.top;
     let copied_version = match &top {
         Some(top) if !may_be_own(&top.info, &job) => {
@@ -57,6 +54,13 @@ pub(crate) async fn check(
     job.checked.retain(|object| listed.contains_key(object));
     let open = |url| Objects::open(copy.environment, url, objects.group, objects.counters.clone());
     let source = job.source_url.as_deref().and_then(|url| open(url).ok());
+    if let Some(source) = &source
+        && let Some(inner) = objects.store.real_path().await
+        && source.store.real_path().await.is_some_and(|outer| inner.starts_with(outer))
+    {
+        let what = "is inside the old store, and would be deleted with it";
+        return Err(objects.error(TierErrorKind::NotOwned, "", what));
+    }
     let pass = Pass { copy, source, copied_version, job: &job };
 
     let mut unread = Root::decode(&view.root)?.needed_indexes(&view);
@@ -79,6 +83,16 @@ pub(crate) async fn check(
     }
     job.checked.append(&mut needed);
     Ok(TierOutput::CopyChecked(job.checked, top.map(|top| top.info)))
+}
+
+/// Fails if the store has the mark [`MOVED`].
+pub(crate) async fn check_not_left(objects: &Objects) -> Result<(), TierError> {
+    if objects.get_if_present(MOVED).await?.is_none_or(|url| url != objects.url) {
+        return Ok(());
+    }
+    let what = "shows that the tier has left this store: delete that object to use the store \
+                again, or follow the move with `loggos tier take-over --replica`";
+    Err(objects.error(TierErrorKind::NotOwned, MOVED, what))
 }
 
 /// Whether this group may have written `head`. The group forgets the random values of old heads, so

@@ -30,13 +30,8 @@ pub(crate) async fn check(objects: &Objects, cluster: ClusterId) -> Result<(), T
 
 /// Checks that all nodes reach the same copy of the store. Every copy already has the owner mark,
 /// so the leader writes a fresh `id` (if `writes` is set), and the other nodes must read it back.
-pub(crate) async fn probe(
-    objects: &Objects,
-    cluster: ClusterId,
-    id: u64,
-    writes: bool,
-) -> Result<(), TierError> {
-    check(objects, cluster).await?;
+pub(crate) async fn probe(objects: &Objects, id: u64, writes: bool) -> Result<(), TierError> {
+    check_present(objects).await?;
     if objects.store.is_in_memory() {
         let what = "is in memory, so a reboot would lose the tier";
         return Err(objects.error(TierErrorKind::NotOwned, NAME, what));

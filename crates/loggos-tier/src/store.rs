@@ -2,6 +2,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -52,6 +53,11 @@ pub trait Store {
     /// Whether earlier requests have shown that a reboot would lose the objects.
     fn is_in_memory(&self) -> bool {
         false
+    }
+
+    /// The store's directory without symbolic links. `None` for a bucket, or if it cannot be found.
+    fn real_path(&self) -> Pending<'_, Option<PathBuf>> {
+        Box::pin(std::future::ready(None))
     }
 }
 

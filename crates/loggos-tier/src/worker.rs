@@ -146,9 +146,8 @@ async fn run(
             in_time(objects, deadline(), result).await
         }
         TierTask::Check => in_time(objects, deadline(), owner::check(objects, cluster)).await,
-        TierTask::Probe { id, writes, owner } => {
-            let probe = owner::probe(objects, owner.unwrap_or(cluster), id, writes);
-            in_time(objects, deadline(), probe).await
+        TierTask::Probe { id, writes } => {
+            in_time(objects, deadline(), owner::probe(objects, id, writes)).await
         }
         TierTask::Read { range, records_max, bytes_max } => {
             let reader = Reader::new(loader, range, deadline())?;
@@ -179,6 +178,7 @@ async fn run(
         }
         TierTask::Takeover { view, is_dry_run } => {
             let versions = take_over::check(objects, cluster, &view).await?;
+            copy_check::check_not_left(objects).await?;
             if !is_dry_run {
                 take_over::complete(objects, cluster).await?;
             }

@@ -96,6 +96,10 @@ impl Store for Folder {
     fn is_in_memory(&self) -> bool {
         self.0.is_in_memory.load(Ordering::Relaxed)
     }
+
+    fn real_path(&self) -> Pending<'_, Option<PathBuf>> {
+        Box::pin(async { self.blocking("", |root, _| root.path.canonicalize()).await.ok() })
+    }
 }
 
 /// The tier's root directory. Detects when its path leads to a different directory.

@@ -104,11 +104,11 @@ fn a_probe_tells_two_copies_of_a_store_apart() {
     let tier = &mut with_heads();
     for id in [1, 2] {
         let other_copy = tier.store.objects.borrow().clone();
-        tier.run(TierTask::Probe { id, writes: true, owner: None }).unwrap();
+        tier.run(TierTask::Probe { id, writes: true }).unwrap();
         let probed = tier.store.objects.replace(other_copy);
-        let refusal = tier.run(TierTask::Probe { id, writes: false, owner: None }).unwrap_err();
+        let refusal = tier.run(TierTask::Probe { id, writes: false }).unwrap_err();
         assert!(refusal.text.contains("must reach the same store"), "{refusal}");
         tier.store.objects.replace(probed);
-        tier.run(TierTask::Probe { id, writes: false, owner: None }).unwrap();
+        tier.run(TierTask::Probe { id, writes: false }).unwrap();
     }
 }

@@ -14,9 +14,16 @@ use crate::cli::output::Output;
 
 pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), CliError> {
     if let Some(url) = replica {
+        let old_url = current_settings(client)?.ok_or_else(no_tier)?.url;
         let switched = client.block_on(async |client| client.tier().switch_to_replica(url).await);
         switched.map_err(|error| CliError::operation(&error))?;
-        note!("The cluster reads its tier from {url} now.");
+        if old_url != url {
+            note!(
+                "The cluster reads its tier from {url} now, even if the take-over fails. If the \
+                 old store returns before then, switch back with `loggos cluster set --tier \
+                 {old_url}`."
+            );
+        }
     }
     let mut is_first = true;
     let on_watching = |remaining: Duration| {

@@ -87,6 +87,7 @@ fn a_copy_must_be_durable_and_outside_the_old_store() {
     for (store, cause) in [
         (memory.path(), "is in memory"),
         (&inside, "inside the old store"),
+        (&alias.join("v2"), "inside the old store"),
         (&alias, "lead to the same store"),
     ] {
         let refusal = set_tier(&tiered.cluster, store, "").unwrap_err();
@@ -128,7 +129,7 @@ fn a_lagging_replica_is_taken_over_only_if_the_store_is_gone() {
     drop(std::mem::replace(&mut tiered.store, replica));
     tiered.cluster.start_node(0);
     let refusal = take_over(&tiered, scratch_dir().path()).unwrap_err();
-    assert!(refusal.contains("owner is missing"), "{refusal}");
+    assert!(refusal.contains("holds none of its objects"), "{refusal}");
     take_over(&tiered, tiered.store.path()).unwrap();
     tiered.add(1);
     restart(&mut tiered.cluster);
@@ -136,4 +137,25 @@ fn a_lagging_replica_is_taken_over_only_if_the_store_is_gone() {
     assert_eq!(tiered.cluster.command("read --from 3").unwrap().trim(), "3");
     let report = tiered.cluster.command("tier verify").unwrap_err();
     assert!(report.contains("cannot be read from the tier: 2"), "{report}");
+}
+
+#[test]
+fn disks_from_before_a_move_follow_it_instead_of_taking_the_old_store_over() {
+    let (mut tiered, scratch) = (Tiered::new(Cluster::start(1)), scratch_dir());
+    let (data, snapshot) = (tiered.cluster.nodes[0].data.clone(), scratch.path().join("data"));
+    let copy = copy_store(&mut tiered);
+    tiered.cluster.kill_node(0);
+    copy_folder(&data, &snapshot);
+    tiered.cluster.start_node(0);
+    set_tier(&tiered.cluster, copy.path(), "").unwrap();
+    tiered.cluster.kill_node(0);
+    copy_folder(&snapshot, &data);
+    tiered.cluster.start_node(0);
+
+    let refusal = tiered.cluster.command("tier take-over").unwrap_err();
+    assert!(refusal.contains("has left this store"), "{refusal}");
+    tiered.cluster.command(&format!("tier take-over --replica {}", copy.path().display())).unwrap();
+    tiered.store = copy;
+    tiered.add(1);
+    tiered.check_after_restart();
 }

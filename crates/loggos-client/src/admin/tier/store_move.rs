@@ -27,16 +27,25 @@ impl Tier {
             let old_url = group.url().await?;
             pending.extend((old_url != url).then_some((group, old_url)));
         }
-        let Some((first, old_url)) = pending.first() else { return Ok(()) };
-        for member in self.storing_members().await? {
-            if self.ask_member(member, TierRequest::Check(old_url.clone())).await.is_ok() {
-                return Err(refused(&format!(
-                    "node {member} can still use {old_url}: `loggos cluster set --tier` moves \
-                     the tier without losing records"
-                )));
-            }
+        if pending.is_empty() {
+            return Ok(());
         }
-        first.check_copy(url).await?;
+        self.check_move_level().await?;
+        let members = self.storing_members().await?;
+        for (index, (group, old_url)) in pending.iter().enumerate() {
+            // A store that hangs makes each check wait, so check each URL in only one group.
+            let is_checked = pending[..index].iter().any(|(_, earlier)| earlier == old_url);
+            for &member in members.iter().filter(|_| !is_checked) {
+                if group.ask_member(member, TierRequest::Recognize(old_url.clone())).await.is_ok() {
+                    return Err(refused(&format!(
+                        "node {member} can still use {old_url}: to lose no records, take that \
+                         store over if necessary, and move with `loggos cluster set --tier`"
+                    )));
+                }
+            }
+            group.ask(TierRequest::Recognize(url.to_owned())).await?;
+        }
+        self.check_shared(url).await?;
         for (number, (group, _)) in (0..).zip(&pending) {
             let redirect = async {
                 while group.url().await? != url {
@@ -49,23 +58,19 @@ impl Tier {
         Ok(())
     }
 
-    /// Checks that all members reach one and the same copy, and returns the id of its probe.
-    async fn check_copy(&self, url: &str) -> Result<u64, ClientError> {
-        if !self.client.has_feature_level(MOVE_FEATURE_LEVEL).await? {
-            return Err(in_use(
-                "that needs feature level 8, so run `loggos cluster upgrade --finalize`",
-            ));
+    async fn check_move_level(&self) -> Result<(), ClientError> {
+        if self.client.has_feature_level(MOVE_FEATURE_LEVEL).await? {
+            return Ok(());
         }
+        Err(in_use("that needs feature level 8, so run `loggos cluster upgrade --finalize`"))
+    }
+
+    /// Checks that all members reach one and the same copy, and returns the id of its probe.
+    async fn check_shared(&self, url: &str) -> Result<u64, ClientError> {
         let id = new_task_id();
         let probe = |writes| TierRequest::Probe { id, url: url.to_owned(), writes };
-        let probed = async {
-            self.ask(probe(true)).await?;
-            self.check_members(probe(false)).await
-        };
-        match probed.await {
-            Err(ClientError::Server { code: ErrorCode::BadRequest, text }) => Err(in_use(&text)),
-            result => result.map(|()| id),
-        }
+        self.ask(probe(true)).await?;
+        self.check_members(probe(false)).await.map(|()| id)
     }
 
     /// Checks that the copy would survive the deletion of the group's present store.
@@ -75,7 +80,14 @@ impl Tier {
         if below.is_some_and(|rest| rest.starts_with('/') && rest != "/") {
             return Err(in_use("the copy is inside the old store, and would be deleted with it"));
         }
-        let id = self.check_copy(url).await?;
+        let checked = async {
+            self.ask(TierRequest::Check(url.to_owned())).await?;
+            self.check_shared(url).await
+        };
+        let id = checked.await.map_err(|error| match error {
+            ClientError::Server { code: ErrorCode::BadRequest, text } => in_use(&text),
+            other => other,
+        })?;
         let in_old_store = TierRequest::Probe { id, url: old_url, writes: false };
         if self.ask_member(NodeId(self.status().await?.node), in_old_store).await.is_ok() {
             return Err(in_use(
@@ -91,6 +103,7 @@ impl Tier {
         mut groups: Vec<&Tier>,
         url: &str,
     ) -> Result<(), ClientError> {
+        self.check_move_level().await?;
         groups[0].check_separate_copy(url).await?;
         let (id, mut switches) = (new_task_id(), false);
         while !groups.is_empty() {

@@ -1,8 +1,10 @@
 //! Serves the requests that manage the tier. Tiered records are served by [`crate::server::reads`].
 
+use std::sync::Arc;
+
 use loggos_base::{Action, LogId, Position, Token};
 use loggos_io::Io;
-use loggos_io::tier::{Lineage, ObjectId, TierOutput, TierResult, TierTask};
+use loggos_io::tier::{Lineage, ObjectId, TierOutput, TierResult, TierTask, TierView};
 use loggos_protocol::tier::{
     FEATURE_LEVEL, HEADS_FEATURE_LEVEL, MOVE_FEATURE_LEVEL, MaintenanceReport,
     PRESET_FEATURE_LEVEL, REWRITE_FEATURE_LEVEL, TierEnvelope, TierMaintenance, TierReply,
@@ -46,6 +48,7 @@ impl Server {
             TierRequest::Status { is_linearizable: false }
             | TierRequest::Logs(_)
             | TierRequest::Probe { writes: false, .. }
+            | TierRequest::Recognize(_)
             | TierRequest::Check(_) => ReadLevel::Local,
             _ => ReadLevel::Lease,
         };
@@ -79,8 +82,14 @@ impl Server {
             }
             TierRequest::Probe { id, url, writes } => {
                 check_url(&url).map_err(invalid_argument)?;
-                let lineage = self.node.machine().tier().map(|of| Lineage::decode(of.lineage()));
-                let task = TierTask::Probe { id, writes, owner: lineage.and_then(|of| of.cluster) };
+                self.node.tier().start_job(owner, Some(&url), TierTask::Probe { id, writes })?;
+            }
+            TierRequest::Recognize(url) => {
+                check_url(&url).map_err(invalid_argument)?;
+                let tier = self.existing_tier()?;
+                let (root, lineage) = (tier.root().clone(), Lineage::decode(tier.lineage()));
+                let view = Arc::new(TierView { root, lineage, ..TierView::default() });
+                let task = TierTask::Takeover { view, is_dry_run: true };
                 self.node.tier().start_job(owner, Some(&url), task)?;
             }
             TierRequest::Claim { url, takes_over: false } => {
