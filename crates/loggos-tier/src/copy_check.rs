@@ -1,11 +1,12 @@
-//! The store's side of a move: verifies that a copy of the tier can replace the original.
+//! Verifies that an operator's copy of the store is complete, before the tier moves to that copy.
 //!
-//! The group goes on uploading while the operator copies, so the objects that are newer than the
-//! copy's head are added from the original. Any older object must be there. Its absence suggests
-//! that the copy is still running, and a tool that mirrors the original would delete new uploads.
+//! The group keeps uploading to the old store while the operator copies it, so objects that are
+//! newer than the copy's highest head are fetched from the old store. A missing older object is an
+//! error. It suggests that the copying tool is still running, and a tool that mirrors the old store
+//! would delete whatever the group uploads after the move.
 //!
 //! Guarantee: on success, every object that the view needs has been read intact from the copy.
-//! Nothing is deleted. The original only gets the mark [`MOVED`].
+//! Nothing is deleted. The only write to the old store is the marker [`MOVED`].
 
 use std::collections::BTreeSet;
 
@@ -24,9 +25,9 @@ use crate::writer::Writer;
 
 /// The maximum number of objects that are verified, and so held in memory, at once.
 const READS_MAX: usize = 4;
-/// The name of the marker object in a store that the tier has moved away from. Operators delete
-/// such stores, so a script that still sets the old URL must not move the tier back. The marker
-/// holds its store's URL, so a copy of the marker in another store has no effect.
+/// The name of the marker object that is left in the old store when the tier moves. It stops a
+/// script that still sets the old URL from moving the tier back to a store that the operator may be
+/// deleting. The marker holds its store's URL, so it has no effect if copied to another store.
 const MOVED: &str = "moved";
 
 /// Verifies that the store of `copy` has every object that the job's view needs, and fetches recent
@@ -75,7 +76,8 @@ pub(crate) async fn check(
     let verified = stream::iter(records).map(|object| pass.verify(*object));
     verified.buffer_unordered(READS_MAX).try_collect::<()>().await?;
     copy.check(|| owner::check(objects, cluster)).await?;
-    // The original may be gone or read-only, which must not prevent the move.
+    // On the last pass, mark the old store as moved. Ignore failures: that store may be gone or
+    // read-only, which must not prevent the move.
     if let Some(source) = pass.source.filter(|_| job.is_last)
         && owner::check(&source, cluster).await.is_ok()
     {
@@ -95,9 +97,9 @@ pub(crate) async fn check_not_left(objects: &Objects) -> Result<(), TierError> {
     Err(objects.error(TierErrorKind::NotOwned, MOVED, what))
 }
 
-/// Whether this group may have written `head`. The group forgets the random values of old heads, so
-/// any old head passes. If that head is really from a running clone of the cluster, the fork is
-/// still detected: the clone marks it once this group has written its first head to the store.
+/// Whether this group may have written `head`. The group forgets the random values that identify
+/// its old heads, so any old head passes. That is safe even if a running clone of the cluster wrote
+/// it: the clone will find this group's next head in the store, and report the conflict.
 fn may_be_own(head: &HeadInfo, CopyCheck { view, writer, .. }: &CopyCheck) -> bool {
     head.number < view.lineage.head_number
         || view.lineage.has_chosen(head)

@@ -25,26 +25,28 @@ use crate::objects::{Objects, in_log_order, reread};
 use crate::rebuild;
 use crate::store::Store;
 
-/// A group, as its highest head describes it.
+/// The contents of a group's tier, as a restore needs them. They come from the highest usable head
+/// (the object that describes the tier), and from any record objects that are newer.
 #[derive(Clone, Debug)]
 pub struct StoredGroup {
     pub cluster: ClusterId,
     pub group_count: u16,
-    /// Sorted by number. The `tiered_end` of a catalog includes its copies.
+    /// The group's logs, sorted by number. Each `tiered_end` also counts the records in `copies`.
     pub logs: Vec<StoredLog>,
     /// The record objects, ordered so that each log's positions increase.
     pub objects: Vec<ObjectId>,
-    /// The records of the gateways' catalogs, by log and position. They follow or overlap any
-    /// records of the same logs in `objects`.
+    /// The records of the gateways' catalogs (metadata logs) that were stored with the head, sorted
+    /// by log and position. They follow or overlap any records of the same logs in `objects`.
     pub copies: Vec<RecordBlock>,
-    /// The reasons why this description may be incomplete.
+    /// The problems found while reading the group. Each is a reason why a restore may lack records.
     pub damage: Vec<String>,
     /// The number of objects newer than the head whose records cannot be added to a log.
     pub unplaced_objects: usize,
 }
 
-/// Reads everything that a restore needs besides the objects of records. Writes nothing.
-/// With `allows_gaps`, objects that are newer than the head are used even if they follow a gap.
+/// Reads everything that a restore needs besides the record objects. Writes nothing. With
+/// `allows_gaps`, an object that is newer than the head is used even if earlier records of its logs
+/// are missing.
 pub async fn read_stored_group(
     store: Rc<dyn Store>,
     url: &str,
@@ -115,15 +117,18 @@ async fn read_group(objects: &Objects, allows_gaps: bool) -> Result<StoredGroup,
     Ok(StoredGroup { cluster, group_count, logs, objects: found, copies, damage, unplaced_objects })
 }
 
-/// Extends a log by its copy, which may be older than its description. Returns the blocks to use.
+/// Updates the range of `log`, a gateway's metadata log, to include the records that were copied
+/// from the leader's disk and stored with the head. Returns their blocks, or none if they do not
+/// continue the log's tiered records.
 fn add_copy(
     log: &mut StoredLog,
     CopiedLog { positions, blocks, .. }: CopiedLog,
 ) -> Vec<RecordBlock> {
     let copied_from = blocks.first().map_or(positions.end, |block| block.first);
     if log.first == log.tiered_end && copied_from <= positions.start {
-        // Use the copy's range: a catalog trims itself after a snapshot, and the copy may predate
-        // that snapshot.
+        // The log has no tiered records, and `blocks` has all that it retained when it was copied.
+        // Move `first` back too: the log may since have appended a snapshot that `blocks` lacks and
+        // trimmed the older records, which a restore then still needs.
         (log.first, log.tiered_end) = (positions.start, positions.end);
     } else if (copied_from..positions.end).contains(&log.tiered_end) {
         log.tiered_end = positions.end;

@@ -36,16 +36,16 @@ use crate::rebuild::Families;
 
 /// The most deletions in flight.
 const DELETES_MAX: usize = 16;
-/// The store is checked for a fork again after this many deletions.
+/// After this many deletions, check again that no clone of the cluster has written to the store.
 const DELETES_PER_CHECK: usize = 256;
 /// The most referenced objects that are probed directly because the listing lacks them.
 const PROBES_MAX: usize = 8;
 
 /// The knowledge that a worker keeps from one search to the next.
 pub(crate) struct SearchMemory {
-    /// The versions and nonces of the uploads that a committed manifest has referred to. If the
-    /// lineage does not record an object's writer, this shows that the object is this group's own,
-    /// and may be deleted once it is unused.
+    /// The version and nonce of each upload that a committed manifest has referred to. This proves
+    /// that the upload's objects are this group's own, and may be deleted once unused, even if the
+    /// replicated state does not record who wrote them.
     committed: RefCell<BTreeSet<(u64, u64)>>,
     pub summaries: Summaries,
 }
@@ -91,8 +91,8 @@ pub(crate) async fn find(
         next.is_some_and(|object| upload(object) == (version, nonce))
     });
     let is_recorded = |object: &ObjectId| view.lineage.origin(*object) == Origin::Own;
-    // A rewrite also proves that its original was committed, because only objects of a committed
-    // manifest are ever rewritten.
+    // Remember the uploads that the manifest refers to. For a rewritten object, also remember the
+    // upload that it was copied from, because only committed objects are ever rewritten.
     let evidence = referenced.iter().flat_map(|object| [*object, object.original()]);
     committed.extend(evidence.filter(|object| !is_recorded(object)).map(|object| upload(&object)));
 
@@ -108,7 +108,8 @@ pub(crate) async fn find(
             || WriterId::of_nonce(object.nonce) == writer
             || committed.contains(&upload(object));
         if object.version > view.version {
-            // A failed upload becomes garbage only once the tier has reached its version.
+            // An object of a future version is not garbage yet, because its upload may still
+            // commit. Note whether one has the next version: advancing to that version settles it.
             has_undecided |= object.version == view.version + 1;
             found.is_overtaken |= object.version > view.version + 1 && !is_own;
         } else if is_own {
@@ -157,9 +158,9 @@ fn measure(
     found.sparse.sort_by_key(|sparse| Reverse(sparse.dead_bytes * 100 / sparse.live_bytes.max(1)));
 }
 
-/// Fails if a referenced object is missing but an intact original or rewrite could replace it. The
-/// error triggers a rebuild, as for a lost index. This can happen after a recovery: the surviving
-/// node's manifest may still refer to an object that has since been rewritten and deleted.
+/// Fails if a referenced object is missing but the store has an intact older or newer copy of it.
+/// The error triggers a rebuild of the manifest, which then uses that copy. This can happen after
+/// `loggos recover`, if the recovered manifest predates a rewrite that replaced the object.
 async fn check_substitutes(
     objects: &Objects,
     listed: &BTreeSet<ObjectId>,
@@ -196,8 +197,8 @@ async fn find_loss(objects: &Objects, unlisted: &[ObjectId]) -> Result<Option<St
     Ok(None)
 }
 
-/// Deletes `garbage`. Stops once a fork is marked or another writer has added a head. A failed
-/// deletion does not prevent the others. Returns the first error.
+/// Deletes `garbage`. Stops if a clone of the cluster has been detected or another writer has added
+/// a head. A failed deletion does not prevent the others. Returns the first error.
 pub(crate) async fn delete(
     objects: &Objects,
     cluster: ClusterId,

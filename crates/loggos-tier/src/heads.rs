@@ -176,9 +176,9 @@ pub(crate) struct Heads<'a> {
 }
 
 impl<'a> Heads<'a> {
-    /// Lists the heads and reads the highest intact one whose number is at least `from`. The group
-    /// no longer remembers the random values of older heads, so if an incomplete listing made one
-    /// of them the highest, it would look like the head of another copy of the cluster.
+    /// Lists the heads and reads the highest intact one whose number is at least `from`. Older
+    /// heads are ignored because the group has forgotten the random values that identify them as
+    /// its own. If an incomplete listing made one the highest, it would seem to be from a clone.
     pub(crate) async fn read(objects: &'a Objects, from: u64) -> Result<Heads<'a>, TierError> {
         let (listed, lists_mark) = list(objects).await?;
         let mut top = None;
@@ -319,8 +319,9 @@ impl<'a> Heads<'a> {
         let owned = writer.check(|| owner::check(objects, head.cluster));
         let (stored, (listed, _), ()) =
             try_join3(writer.get(&name), writer.check(|| list(objects)), owned).await?;
-        // While this writer was paused, another may have written a head with this number and later
-        // deleted it. The put then succeeds, so also check for heads with higher numbers.
+        // A successful put does not prove that this head is the newest. While this process was
+        // paused, another writer may have used this number, written more heads, and deleted this
+        // one as old. So also check for heads with higher numbers.
         if stored != bytes || head_numbers(&listed).any(|number| number > head.info.number) {
             return Err(self.overtaken());
         }
@@ -345,8 +346,8 @@ impl<'a> Heads<'a> {
         }
     }
 
-    /// The names of the deletable objects: those older than the last `kept` heads and no longer
-    /// referenced.
+    /// The names of the heads and attachments that may be deleted: those that are older than the
+    /// last `kept` heads, and that neither `newest` nor the head before it needs.
     fn old(&self, newest: &Head, lineage: &Lineage, kept: u64) -> Vec<String> {
         let Some(previous) = &self.top else { return Vec::new() };
         let numbers = lineage.inherited_head + 1..=self.next_number.saturating_sub(kept);

@@ -11,9 +11,9 @@ pub struct TierLimits {
     pub page_entries: usize,
     /// This many indexes of one level are merged into one of the next. At least 2.
     pub merge_width: usize,
-    /// A merge with more entries refers to its inputs instead of copying them.
+    /// The most entries that a merge of indexes copies. A larger merge refers to its inputs' pages.
     pub merged_entries_max: usize,
-    /// A longer list of logs is stored beside its head instead of inside it.
+    /// The largest list of logs that is stored inside a head. A larger list gets its own object.
     pub inline_logs_bytes_max: usize,
     /// The memory limit for decoded blocks and pages, including those being fetched, and for the
     /// summaries of indexes.

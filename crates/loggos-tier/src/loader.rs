@@ -39,14 +39,14 @@ pub(crate) struct Loader {
     /// Pages are cached separately from blocks, so that a scan does not evict the manifest.
     pages: RefCell<Cache<Download<Rc<[Entry]>>>>,
     blocks: RefCell<Cache<Download<Arc<RecordBlock>>>>,
-    /// Raw windows of objects.
+    /// Cached windows: undecoded byte ranges of objects, each of which spans many small blocks.
     windows: RefCell<Cache<Download<Bytes>>>,
     /// The distance between the starts of two windows (the ranges in which small blocks are fetched
     /// together). It is shorter in a small cache, so that several windows fit.
     window_bytes: u32,
-    /// The windows in which only one log has been read lately, with that log. A window is fetched
-    /// only when a second log is read in it. This cache has the same capacity as `windows`, so if
-    /// reads are too scattered to share a window, its entry is usually evicted before that happens.
+    /// Maps a window (a range of an object) to the only log that has recently been read from it. A
+    /// read fetches the whole window only when it is for a different log. This cache has the same
+    /// capacity as `windows`, so an entry lasts about as long as the window would have.
     visited: RefCell<Cache<LogId>>,
     /// The blocks that one step of a verification was still waiting for at its deadline.
     unverified: RefCell<Vec<(Entry, Download<Arc<RecordBlock>>)>>,
@@ -183,8 +183,8 @@ impl Loader {
         }
     }
 
-    /// The window that contains this chunk. `None` if the chunk is larger than the overlap between
-    /// windows, and so might not fit into one.
+    /// The window (a fixed range of the object, fetched in one request) that contains this chunk.
+    /// `None` if the chunk is larger than the overlap between windows, and so might not fit in one.
     fn window_of(&self, Location { object, offset, size, .. }: Location) -> Option<Location> {
         let overlap = self.window_bytes / 4;
         let (offset, bytes) = (offset - offset % self.window_bytes, self.window_bytes + overlap);
@@ -195,9 +195,9 @@ impl Loader {
         usable_or_start(&self.windows, at, || self.request(at.object, at.bytes()))
     }
 
-    /// Reads a small block through its window, but only once a second log has been read in that
-    /// window. A backup of many logs then shares its requests, and the reader of a single log
-    /// downloads only its own blocks.
+    /// Reads a small block by fetching its window, the surrounding range of the object. Returns
+    /// `None` until a second log is read in that window. A backup of many logs thus shares its
+    /// requests, while the reader of a single log downloads only its own blocks.
     fn fetch_shared(&self, entry: Entry) -> Option<Download<Arc<RecordBlock>>> {
         let (window, log, mut visited) =
             (self.window_of(entry.at)?, entry.start.0, self.visited.borrow_mut());
@@ -212,7 +212,8 @@ impl Loader {
             let content = match open_chunk(at, window.offset, &shared.await?) {
                 // A slice would keep the whole window in memory.
                 Ok(content) => Ok(Bytes::copy_from_slice(&content)),
-                // The object may have been repaired since its window was cached.
+                // Download the block again by itself: the cached bytes are damaged, but the object
+                // may have been repaired since.
                 Err(_) => {
                     open_chunk(at, at.offset, &download(&objects, at.object, at.bytes()).await?)
                 }

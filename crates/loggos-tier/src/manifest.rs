@@ -71,8 +71,9 @@ impl TopIndex {
                     unread.push(*older);
                 }
             }
-            // Several indexes may list blocks of one object, because a merge may copy only some of
-            // its entries. One index always lists all of them, so keep the largest usage.
+            // Keep the largest usage that any index reports for an object. An index that a merge
+            // has produced may list only some of the object's blocks, but one index always lists
+            // them all, so the largest usage is the complete one.
             for (object, usage) in &summary.records {
                 let largest = referenced.entry(*object).or_default();
                 *largest = *usage.max(largest);
@@ -151,8 +152,8 @@ impl Root {
         out.into()
     }
 
-    /// Removes the indexes that the next index will absorb. Returns them, and the new index's
-    /// level.
+    /// Removes the indexes that must be merged into the next new index. Returns them, and the new
+    /// index's level. As with a carry in addition, filling one level may fill the next one too.
     fn carry(&mut self, merge_width: usize) -> (Vec<TopIndex>, u64) {
         let (mut start, mut level) = (self.0.len(), 0);
         loop {

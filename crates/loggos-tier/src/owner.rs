@@ -28,8 +28,9 @@ pub(crate) async fn check(objects: &Objects, cluster: ClusterId) -> Result<(), T
     compare(objects, cluster, read(objects).await?)
 }
 
-/// Checks that all nodes reach the same copy of the store. Every copy already has the owner mark,
-/// so the leader writes a fresh `id` (if `writes` is set), and the other nodes must read it back.
+/// Checks that all nodes reach the same store, and not different copies of it. The owner marker
+/// cannot show that, because it is copied too. So the leader writes a fresh `id` (with `writes`
+/// set), and the other nodes must read it back.
 pub(crate) async fn probe(objects: &Objects, id: u64, writes: bool) -> Result<(), TierError> {
     check_present(objects).await?;
     if objects.store.is_in_memory() {

@@ -118,7 +118,8 @@ impl Reader {
         let from = self.range.positions.start;
         let (until, mut entries) = (from.plus(records_max.into()), self.locate(from).await?);
         entries.retain(|entry| entry.start.1 < until);
-        // The read may begin near the end of its first block.
+        // If the read starts inside the first block, do not count that block against `bytes_max`,
+        // because few of its records may be wanted.
         let skipped = if entries[0].start.1 < from { entries[0].at.decoded_size } else { 0 };
         let wanted = prefix(&entries, bytes_max.saturating_add(skipped as usize), BLOCKS_MAX);
         let downloads = Vec::from_iter(wanted.iter().map(|entry| self.loader.block(entry)));
@@ -174,7 +175,8 @@ impl Reader {
             }
         };
         let entries = prefix(&entries, VERIFIED_BYTES_MAX, BLOCKS_MAX);
-        // Large blocks get a request each, so that a slow store completes some before the deadline.
+        // Start a separate download for each block instead of merging adjacent ones into a large
+        // request, so that a slow store completes at least some before the deadline.
         let downloads = Vec::from_iter(
             entries.iter().map(|entry| (*entry, self.loader.block_to_verify(*entry))),
         );

@@ -1,8 +1,9 @@
 //! Builds a new manifest from the footers of the record objects, for a tier that has lost an index.
 //!
-//! It goes through the uploads from the newest to the oldest, and fills each log from its first
-//! local position downwards. A failed upload begins where the next committed one begins, so its
-//! blocks are never needed. Indexes are written as they fill up, which bounds the memory.
+//! The rebuild visits the uploads from newest to oldest, and indexes each log backwards from the
+//! end of its tiered records. The blocks of a failed upload are never needed, because the next
+//! committed upload starts at the same log positions. Indexes are written as they fill up, which
+//! bounds memory use.
 //! A rewritten object takes the place of its original; see [`families`].
 //!
 //! Guarantees:
@@ -36,8 +37,8 @@ pub(crate) use families::Families;
 /// `merged_entries_max` is lower.
 const INDEX_ENTRIES_MIN: usize = 64;
 
-/// Stores the new indexes as the version after the view's, and returns their root. A manifest that
-/// is intact and has no gaps is kept.
+/// Rebuilds the manifest: stores new indexes under the next version, and returns their root.
+/// Returns the current root if the manifest is intact and marks no records as lost.
 pub(crate) async fn rebuild(
     writer: &Writer<'_>,
     view: &TierView,
@@ -98,7 +99,8 @@ struct Selection<'a> {
     undecided: Vec<Entry>,
     /// The entries that are not yet in an index.
     chosen: Vec<Entry>,
-    /// Blocks of unknown origin that were left out. They must agree with the chosen ones.
+    /// The blocks that were not chosen and whose writer is unknown. If one disagrees with a chosen
+    /// block about a record, a clone of the cluster wrote one of the two, and the rebuild fails.
     rivals: Vec<Entry>,
 }
 
@@ -158,8 +160,9 @@ impl<'a> Selection<'a> {
         }));
     }
 
-    /// Returns the chosen entries that are not yet in an index, including gaps for the records that
-    /// were not found, and the left-out blocks that must be checked for conflicts.
+    /// Ends the selection. Returns the chosen entries that are not yet in an index, including
+    /// placeholders for the records that were not found. Also returns the rejected blocks that must
+    /// be compared with the chosen ones.
     fn finish(mut self) -> (Vec<Entry>, Vec<Entry>) {
         self.decide_version();
         for (log, positions) in std::mem::take(&mut self.wanted) {

@@ -1,11 +1,13 @@
 //! Replaces record objects with copies that lack the deleted records.
 //!
 //! A rewrite is an upload like any other: its objects have the next version, are read back, and
-//! count only once a head and a commit name their root. The old objects then become garbage.
+//! take effect only once the new manifest root is in the store and committed. The old objects then
+//! become garbage.
 //!
-//! Guarantee: each new object holds the records of exactly one old object, and its name gives the
-//! original upload. So restores, backups and rebuilds find it in the original's place, and even a
-//! survivor that has never heard of the rewrite can tell which records it holds.
+//! Guarantee: each new object holds records from exactly one old object, and its name includes the
+//! id of the object in which those records were first uploaded. Restores, backups and rebuilds sort
+//! by that id, which keeps the records in order. The id also lets a node that was recovered with an
+//! outdated manifest find the replacement for a deleted object.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,8 +39,8 @@ pub(crate) async fn rewrite(
     let blocks = Vec::from_iter(std::mem::take(&mut patch.blocks).into_values());
     let by_object = (1..).zip(blocks.chunk_by(|one, next| one.at.object == next.at.object));
     let (mut moved, failure) = (BTreeMap::new(), &OnceCell::new());
-    // After a failure, no copy begins. None is cancelled, because its write could take effect
-    // after the upload was withdrawn.
+    // After a failure, start no more copies, but let the running ones finish. A cancelled write
+    // could still create its object after the failed upload's objects have been deleted.
     let mut copies =
         stream::iter(by_object.take_while(|_| failure.get().is_none()))
             .map(|(part, old)| async move {
@@ -59,11 +61,12 @@ pub(crate) async fn rewrite(
     }
 }
 
-/// Stores the retained records of `blocks` as this part of the next version, and returns a new
-/// entry for each block. They must be of one object, in order, and have retained records.
+/// Copies the retained records of `blocks` into a new object of the next version, and returns a new
+/// entry for each block. The blocks must be from one object, be in order, and have retained
+/// records.
 ///
 /// # Errors
-/// The inner error if the old object is missing or damaged.
+/// Returns `Ok(Err(_))` if the old object is missing or damaged.
 pub(crate) async fn copy_retained(
     writer: &Writer<'_>,
     view: &TierView,

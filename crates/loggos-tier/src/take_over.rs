@@ -1,8 +1,9 @@
-//! The store's side of a take-over, which makes this cluster the owner of a store. The leader has
-//! already checked that the previous owner no longer writes heads.
+//! Checks the store before a take-over, which makes this cluster the store's owner. The leader has
+//! already checked that the previous owner has stopped writing.
 //!
-//! Guarantee: no records are removed. The objects that are newer than the group's manifest may hold
-//! the last copy of records that the group never learned of, so the leader sets them aside.
+//! Guarantee: no records are removed. Objects that are newer than the group's manifest may hold the
+//! only copy of records that the group never learned of. Their versions are reported to the leader,
+//! which protects them from deletion.
 
 use std::ops::RangeInclusive;
 

@@ -43,8 +43,9 @@ pub(crate) async fn upload(
     };
     writer.withdraw().await;
     let Some(info) = lone_head else { return Err(full) };
-    // The store is full, but this job only writes a head. Delete the old heads to make room, and
-    // repeat the highest one, which needs no new attachment.
+    // The store is full, but this job adds no records and only has to write a head. Delete the old
+    // heads to make room. Then reuse the content of the highest head, so that no other object has
+    // to be written.
     let heads = Heads::read_own(writer.objects, cluster, &view.lineage).await?;
     heads.make_room(&view.lineage).await;
     let repeated = heads.repeat(writer, cluster, info).await.and_then(|state| state.ok_or(full));
@@ -91,8 +92,8 @@ async fn try_upload(
     let info = head.info;
     let prepared = async {
         let (root, head) = if is_continued {
-            // The leader's description of the logs covers only the first round, so add the later
-            // rounds.
+            // The leader computed `head.logs` from the upload's first batch of records. Advance
+            // each log's end to include the later batches.
             let (root, ends) = next_root.await?;
             for (log, end) in ends {
                 if let Ok(index) = head.logs.binary_search_by_key(&log, |stored| stored.log) {
@@ -115,8 +116,9 @@ async fn try_upload(
     Ok(TierOutput::Uploaded(head.root, state, writer.report()))
 }
 
-/// Awaits the `next` head, and returns whether that took longer than the head interval. Meanwhile
-/// the previous head is repeated, so that a busy cluster neither looks stopped nor misses a fork.
+/// Waits until the `next` head is prepared, and also returns whether that took over `interval_ms`.
+/// Calls `repeat` at that interval to write the previous head under a new number. Otherwise a long
+/// upload would make the cluster look stopped, and would delay the detection of a clone.
 async fn while_repeating<F: Future<Output = Result<Option<StoreState>, TierError>>>(
     writer: &Writer<'_>,
     HeadInfo { interval_ms, .. }: HeadInfo,
@@ -132,7 +134,8 @@ async fn while_repeating<F: Future<Output = Result<Option<StoreState>, TierError
         was_slow = true;
         match select(&mut next, pin!(repeat())).await {
             Either::Left((next, repeated)) => {
-                // Let the repeat finish. A cancelled write could still take the next head's number.
+                // Let the running `repeat` finish. If it were cancelled, its write could still
+                // succeed later, and take the number that the `next` head needs.
                 _ = repeated.await;
                 return Ok((next?, was_slow));
             }

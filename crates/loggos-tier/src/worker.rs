@@ -63,7 +63,8 @@ impl Worker {
     pub fn submit(&mut self, job: TierJob) {
         if let TierJob { id, task: TierTask::AddRound(round), .. } = job {
             let (room, has_room) = oneshot::channel();
-            // An upload that has failed drops the round, and reports the error itself.
+            // Pass the records to the running upload. If that upload has failed, the send fails
+            // too, which can be ignored because the upload's own job reports the error.
             _ = self.rounds.as_ref().map(|upload| upload.unbounded_send((round, room)));
             return self.jobs.push(has_room.map(move |_| (id, Ok(TierOutput::Done))).boxed_local());
         }
@@ -188,8 +189,8 @@ async fn run(
             searches.summaries.retain(|_| !clears_cache);
             owner::check(objects, cluster).await?;
             let found = garbage::find(objects, &view, writer, searches).await;
-            // Check again: if the store has become unreachable meanwhile, its objects must not be
-            // reported as lost.
+            // Check the owner marker again. If the store was unmounted during the search, its
+            // objects only seemed to be missing, and must not be reported as lost.
             owner::check(objects, cluster).await?;
             found.map(TierOutput::Inventory)
         }

@@ -12,7 +12,8 @@ use crate::limits::TierLimits;
 use crate::objects::Objects;
 use crate::store::{Environment, PutMode};
 
-/// The pause doubles after each of the first retries.
+/// The pause before a retry starts at `retry_pause` and doubles with each retry, at most this many
+/// times.
 const PAUSE_DOUBLINGS_MAX: u32 = 4;
 
 pub(crate) struct Writer<'a> {
@@ -40,7 +41,8 @@ impl Writer<'_> {
     }
 
     pub(crate) fn report(&self) -> UploadReport {
-        // Do not count a head's attachments, because they only replace earlier ones.
+        // Do not count the objects in the folder of heads. They only replace earlier ones, so they
+        // do not make the tier grow.
         let (begun, heads) = (self.begun.borrow(), self.objects.heads_folder());
         let added = begun.iter().filter(|(name, _)| !name.starts_with(&heads));
         UploadReport {
@@ -132,8 +134,8 @@ fn is_transient(error: &io::Error) -> bool {
     )
 }
 
-/// Hashes an object's bytes. A CRC would not work: over chunks that end in their own CRC, it does
-/// not depend on their content.
+/// Hashes an object's bytes. A CRC would not work: each chunk ends in its own CRC, and the CRC of
+/// data followed by its CRC is a constant, so objects with different content could match.
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
     twox_hash::XxHash3_64::oneshot(bytes)
 }

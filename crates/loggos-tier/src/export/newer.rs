@@ -18,7 +18,8 @@ use crate::rebuild::{Families, footers};
 pub(super) struct NewerObjects {
     /// The footers of the usable objects, oldest first. An unreadable footer is empty.
     footers: Vec<Vec<Entry>>,
-    /// The number of further objects, left out because they may belong to another history.
+    /// The number of newer objects that were left out because a clone of the cluster may have
+    /// written them.
     doubtful: usize,
 }
 
@@ -34,7 +35,8 @@ impl NewerObjects {
             !is_forked && lineage.inherited_head == 0 && lineage.set_aside.is_empty();
         let is_usable = |object: &ObjectId| match lineage.origin(object.original()) {
             Origin::Own => true,
-            // An unknown writer may be a later leader, which the head's lineage could not record.
+            // `Foreign` means that the head does not list the object's writer. Unless a second
+            // cluster has used the store, that writer is a leader elected after the head.
             Origin::Foreign => has_one_history,
             Origin::Unrecorded => false,
         };
@@ -47,9 +49,9 @@ impl NewerObjects {
         Ok(NewerObjects { footers, doubtful: doubtful.len() })
     }
 
-    /// Adds the objects that continue `logs` to `found`. Returns the number of objects with new
-    /// records that could not be used. Adds to `damage` if more is left out than the rest of an
-    /// interrupted upload.
+    /// Appends to `found` the objects whose records continue `logs`, and advances the logs' ends.
+    /// Returns the number of objects with new records that could not be used. Reports `damage` if
+    /// records are missing for a reason that an interrupted last upload does not explain.
     pub(super) fn extend(
         &self,
         logs: &mut [StoredLog],
@@ -72,9 +74,9 @@ impl NewerObjects {
                     continue;
                 };
                 log.tail = log.tail.max(end);
-                // A block without new records shows that its upload is a retry. Remember retries
-                // for the damage check below. A later upload after a gap normally means that an
-                // object was lost, but a retry may simply have failed before it filled the gap.
+                // Skip a block that an earlier upload has supplied, and note that this upload is a
+                // retry. The damage check below takes an upload after missing records as proof that
+                // an object was lost. A retry proves nothing: it may have failed too.
                 if end <= log.tiered_end {
                     retries.insert(at.object.original().version);
                     continue;
@@ -100,8 +102,8 @@ impl NewerObjects {
         unplaced
     }
 
-    /// Whether this object follows a lost part of its upload, whose records a later upload
-    /// contains.
+    /// Whether the object at `index` can be skipped because its upload was retried: the records
+    /// just before the object are missing, and a later object has them.
     fn was_retried(&self, index: usize, logs: &[StoredLog]) -> bool {
         let Some(&Entry { start: (id, start), .. }) = self.footers[index].first() else {
             return false;
@@ -125,7 +127,7 @@ mod tests {
 
     #[test]
     fn failed_retries_of_a_failed_upload_are_no_damage() {
-        // Each object holds one record.
+        // Object number `part` of each upload holds one record, at position `part - 1`.
         let footer = |(version, part)| {
             let object = ObjectId::new(version, 0, part);
             let at = Location { object, offset: 0, size: 1, decoded_size: 1 };

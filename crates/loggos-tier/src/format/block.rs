@@ -72,8 +72,8 @@ pub(crate) fn trim_block(block: RecordBlock, first: Position) -> Result<RecordBl
     Ok(RecordBlock { log: block.log, first, arrivals, data: data.into() })
 }
 
-/// Appends an arrival without its first `trimmed` records. A Kafka batch is served as it was sent,
-/// so it keeps their bytes and only hides them.
+/// Appends to `out` the records of `arrival` (records that arrived together), except the first
+/// `trimmed`. A Kafka batch must be served as it was sent, so its trimmed records are only hidden.
 fn push_rest(arrival: &[u8], trimmed: u32, out: &mut Vec<u8>) -> Option<()> {
     if let Some(batch) = StoredBatch::parse(arrival) {
         let rest = trimmed..batch.block.records;

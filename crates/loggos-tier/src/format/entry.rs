@@ -9,7 +9,8 @@ use loggos_protocol::kv::{Encoded, Reader};
 
 use super::{Flaw, put_all, take};
 
-/// Set in the encoded part of a rewritten object. The id of its original follows.
+/// A flag in the encoded `part` number of an object id. It means that the object is a rewrite (a
+/// copy without the deleted records), and that the id of the originally uploaded object follows.
 const REWRITE_BIT: u64 = 1 << u32::BITS;
 
 /// The log and position of a record: the sort key of the manifest.
@@ -46,7 +47,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// An entry that stands for `entries`, which are in the page `at`.
+    /// Returns an entry that points to the page `at` and spans the ranges of that page's `entries`.
     pub(crate) fn covering(entries: &[Entry], at: Location) -> Entry {
         Entry { start: entries[0].start, end: entries[entries.len() - 1].end, at }
     }

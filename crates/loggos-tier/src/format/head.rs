@@ -20,7 +20,8 @@ pub(crate) struct Head {
     pub root: Bytes,
     pub logs: LogList,
     pub copies: Option<Attachment>,
-    /// Lets a restore choose among the objects if an index is lost.
+    /// The encoded `Lineage`, which says who wrote each version. If an index is lost, a restore
+    /// uses it to tell this cluster's objects from those of a clone.
     pub lineage: Bytes,
     /// The tier's version when the head was announced, or 0 if the head does not have it.
     pub version: u64,
@@ -31,7 +32,7 @@ pub(crate) struct Head {
 pub(crate) enum LogList {
     /// The list is inside the head, which saves two requests and makes the head self-contained.
     Inline(Bytes),
-    /// The list is too long to be read and written with every head.
+    /// The list is in a separate object, because it is too long to transfer with every head.
     Attached(Attachment),
 }
 
@@ -44,7 +45,8 @@ impl LogList {
     }
 }
 
-/// An object beside the heads. Consecutive heads share it until its content changes.
+/// A reference to an object that holds a bulky part of a head: the list of logs, or the records of
+/// the gateways' metadata logs. Consecutive heads share the object until its content changes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attachment {
     /// The attachment's id, whose version is the number of the first head that refers to it.

@@ -31,9 +31,9 @@ fn checksum(object: ObjectId, offset: u32, bytes: &[u8]) -> [u8; 4] {
     checksum.finish().0.to_le_bytes()
 }
 
-/// Points `entries` at `object`. A stored footer omits the rewrite mark from its object's id, so
-/// that older releases can read the object in a backup set. This function removes the mark when a
-/// footer is written, and restores it when the footer is read.
+/// Sets the object id in each of `entries`. A stored footer omits `rewrite_of` from the id, so that
+/// older releases can read the object in a backup set. Callers therefore pass the id without that
+/// field when they write a footer, and the full id when they read one.
 fn located_in(object: ObjectId, mut entries: Vec<Entry>) -> Vec<Entry> {
     entries.iter_mut().for_each(|entry| entry.at.object = object);
     entries
@@ -42,9 +42,9 @@ fn located_in(object: ObjectId, mut entries: Vec<Entry>) -> Vec<Entry> {
 /// An object that is ready to be stored.
 pub(crate) struct SealedObject {
     pub bytes: Bytes,
-    /// One for each chunk.
+    /// An entry for each chunk in the object.
     pub entries: Vec<Entry>,
-    /// Refers to the page with those entries.
+    /// The entry that points to the object's footer, the page that lists `entries`.
     pub footer: Entry,
 }
 
@@ -122,8 +122,8 @@ impl ObjectWriter {
     }
 }
 
-/// The size of an object that has exactly these chunks. Comparing it with the stored size reveals
-/// further chunks without reading the object's footer.
+/// Computes the size of an object that has exactly the chunks in `entries`. If the stored object is
+/// larger, it has other chunks too, which a caller thus learns without reading the footer.
 pub(crate) fn sealed_size(entries: Vec<Entry>) -> u64 {
     let chunks: u64 = entries.iter().map(|entry| u64::from(entry.at.size)).sum();
     let empty = ObjectWriter::new(entries[0].at.object, 0);

@@ -16,7 +16,7 @@ use crate::writer::Writer;
 pub(crate) struct Patch {
     /// The indexes to replace. Each comes after the indexes that it refers to.
     indexes: Vec<ObjectId>,
-    /// The retained blocks of the record objects.
+    /// The blocks that still have retained records, in the objects that are to be rewritten.
     pub blocks: BTreeMap<Location, Entry>,
 }
 
@@ -70,7 +70,8 @@ impl Patch {
             let new = ObjectId::new(view.version + 1, nonce, 0);
             let (mut index, mut old_pages) = (ObjectWriter::new(new, 0), Vec::new());
             let update = |entry: &Entry| match moved.get(&entry.at) {
-                // Keep the entry's own range, because it may cover only one of the page's logs.
+                // Point the entry to the new page, but keep its range of records: the page may span
+                // several logs, while the entry covers only one of them.
                 Some(page) if entry.at.is_page() => Entry { at: page.at, ..*entry },
                 block => *block.unwrap_or(entry),
             };

@@ -1,7 +1,8 @@
 //! Compares the blocks that a rebuild has left out with those that it has chosen.
 //!
-//! A failed upload holds the same records as the committed one. But a copy of the cluster reuses
-//! positions for other records, and below feature level 7 nothing else shows which object is whose.
+//! A failed upload holds the same records as the committed one, so either will do. But a clone of
+//! the cluster writes different records at the same positions. Below feature level 7 the writers of
+//! objects are not recorded, so only such a difference reveals the clone's objects.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use crate::format::entry::{Entry, Location, decode_page};
 use crate::format::object::open_chunk;
 use crate::objects::{Objects, reread};
 
-/// Fails if one of the `rivals` disagrees with the `chosen` entries about a retained record.
+/// Fails if one of `rivals`, the blocks that a rebuild has left out, disagrees with the `chosen`
+/// blocks about a retained record.
 pub(super) async fn check(
     objects: &Objects,
     view: &TierView,
@@ -71,7 +73,8 @@ async fn read_block(objects: &Objects, entry: &Entry) -> Result<Option<RecordBlo
     }
 }
 
-/// The timestamp of each record, and the piece that begins with it, if any.
+/// Maps each position in `block` to its record's timestamp, and to the stored data (a single record
+/// or a compressed batch) that starts at that position, if any.
 fn records(block: &RecordBlock) -> BTreeMap<Position, (u64, Option<Piece<'_>>)> {
     let mut records = BTreeMap::new();
     for (first, arrival, bytes) in block.iter() {
@@ -83,8 +86,8 @@ fn records(block: &RecordBlock) -> BTreeMap<Position, (u64, Option<Piece<'_>>)> 
     records
 }
 
-/// The last position at which two blocks disagree. If a trim has cut a compressed piece in only one
-/// of them, its records are compared by timestamp alone.
+/// The last position at which two blocks disagree. If a trim has shortened a compressed batch in
+/// only one block, the bytes differ anyway, so that batch's records are compared by timestamp only.
 fn last_difference(one: &RecordBlock, other: &RecordBlock) -> Option<Position> {
     let others = records(other);
     records(one).into_iter().rev().find_map(|(position, (timestamp_ms, piece))| {

@@ -12,13 +12,13 @@ use loggos_io::tier::{ObjectId, Origin, TierView};
 #[derive(Default)]
 pub(crate) struct Family {
     pub members: BTreeSet<ObjectId>,
-    /// The member that a readable index lists.
+    /// The object among `members` that a still readable index of the old manifest refers to.
     pub indexed: Option<ObjectId>,
     /// The member that a new manifest may refer to, because it is known not to be garbage.
     pub trusted: Option<ObjectId>,
 }
 
-/// Families by their original.
+/// Groups each uploaded object with its rewritten copies. The key is the uploaded object's id.
 #[derive(Default)]
 pub(crate) struct Families(pub BTreeMap<ObjectId, Family>);
 
@@ -35,22 +35,25 @@ impl Families {
         }
     }
 
-    /// The other members of `object`'s family, if the store's listing lacks `object` itself.
+    /// The listed objects that could replace `object`: its older or newer copies from rewrites.
+    /// `None` if there are none, or if `object` itself is listed.
     pub(crate) fn substitutes(&self, object: ObjectId) -> Option<&BTreeSet<ObjectId>> {
         let family = self.0.get(&object.original())?;
         (!family.members.contains(&object)).then_some(&family.members)
     }
 
-    /// Sets each family's `trusted` member: the one in `indexed`, or else a sole member that cannot
-    /// be garbage. `last_version` is the highest version that the old manifest refers to.
+    /// For each uploaded object and its rewrites, sets `trusted` to the one that a new manifest can
+    /// safely use: the one in `indexed`, or else the only one, if it cannot be garbage.
+    /// `last_version` is the highest version that the old manifest refers to.
     pub(super) fn decide_trust(
         &mut self,
         indexed: BTreeSet<ObjectId>,
         view: &TierView,
         last_version: u64,
     ) {
-        // A failed upload attempt becomes garbage once the committed attempt at its version has
-        // been rewritten. So for each version, collect the attempts and whether any has a rewrite.
+        // Several upload attempts may share a version. Once the committed one has been rewritten,
+        // the failed ones are garbage and may vanish at any time, so none can be trusted. To detect
+        // this, collect each version's attempts (by nonce) and whether any has been rewritten.
         let mut attempts = BTreeMap::<u64, (BTreeSet<u64>, bool)>::new();
         for (original, family) in &self.0 {
             let (nonces, has_rewrite) = attempts.entry(original.version).or_default();

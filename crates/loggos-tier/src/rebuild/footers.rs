@@ -1,5 +1,5 @@
-//! Finds the objects from which a manifest is rebuilt, and reads their footers. Whatever is left of
-//! the old manifest helps, so a rebuild makes no readable record unreadable.
+//! Finds the objects from which a manifest is rebuilt, and reads their footers. If a footer is
+//! damaged, the old manifest's remaining entries are used, so no readable record is lost.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,12 +23,12 @@ const READS_MAX: usize = 16;
 /// has thousands of blocks.
 const TAIL_BYTES: u64 = 64 * KIB as u64;
 
-/// Copies record objects during a rebuild. Each copy is a new member of its family (an uploaded
-/// object and its rewrites), and a part of the rebuild's upload.
+/// Copies the record objects that a rebuild cannot refer to directly, because they might be garbage
+/// that is about to be deleted. Each copy is stored as a rewrite, in the rebuild's own upload.
 pub(crate) struct Copier<'a> {
     writer: &'a Writer<'a>,
     nonce: u64,
-    /// Locked during each copy, so that only one object is in memory.
+    /// The part number of the latest copy. Locked during a copy, so only one object is in memory.
     last_part: Mutex<u32>,
 }
 
@@ -37,7 +37,8 @@ impl<'a> Copier<'a> {
         Copier { writer, nonce, last_part: Mutex::new(0) }
     }
 
-    /// Returns the entries of the copy, or `None` if the object with this footer is unreadable.
+    /// Copies the retained records of the object with this `footer` into a new object. Returns the
+    /// new object's entries, or `None` if the old object is unreadable.
     async fn copy(
         &self,
         view: &TierView,
@@ -66,8 +67,9 @@ pub(super) async fn candidates(
     let tops = root.0.iter().map(|top| top.footer.at.object);
     let committed = tops.chain(found.iter().map(|object| object.original()));
     let nonces = BTreeMap::from_iter(committed.map(|object| (object.version, object.nonce)));
-    // Judge a rewrite by its original. It holds only the original's records, so it does not matter
-    // which copy of the cluster wrote it.
+    // Selects the record objects that may have been committed. A rewrite is judged by the uploaded
+    // object that it was copied from: it holds only that object's records, so it is valid even if a
+    // clone of the cluster wrote it.
     let is_candidate = |object: &ObjectId| {
         let object = object.original();
         object.part > 0
@@ -112,8 +114,8 @@ async fn read_family(
     if let Some(trusted) = trusted {
         match read(trusted).await {
             Err(error) if error.kind == TierErrorKind::Missing => _ = members.remove(&trusted),
-            // Only the footer is known to be damaged, and another member may have fewer records. So
-            // fall back to this object's entries in the old manifest.
+            // The footer is damaged, but the blocks may be intact. Use this object's entries in the
+            // old manifest instead of trying a rewritten copy, which may have fewer records.
             Err(error) if error.kind == TierErrorKind::Damaged => members.clear(),
             result => return result,
         }

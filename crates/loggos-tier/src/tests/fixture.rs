@@ -108,8 +108,8 @@ pub(super) struct Fixture {
     /// The tiered records of each log.
     pub logs: BTreeMap<u32, Range<u64>>,
     pub spread: Duration,
-    /// Whether each upload is first recorded in the lineage, as a leader would do, and writes a
-    /// head.
+    /// Whether uploads act as from feature level 7 on: each is first recorded in `lineage`, as a
+    /// leader would do, and then writes a head (an object that describes the tier).
     pub has_heads: bool,
     pub lineage: Lineage,
     pub writer: WriterId,

@@ -1,4 +1,4 @@
-//! Two histories of one cluster in one store.
+//! Tests in which a cluster and its clone write to the same store.
 
 use loggos_io::tier::{ManifestChange, TierErrorKind, TierTask};
 

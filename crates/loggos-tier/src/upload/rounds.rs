@@ -23,7 +23,8 @@ use crate::writer::Writer;
 
 /// A signal that fires when it is dropped.
 type Signal = oneshot::Sender<()>;
-/// A round, and the signal that there is memory for collecting the next one.
+/// A further batch of records for a running upload, and a signal that tells the leader when there
+/// is enough memory to collect the next batch.
 pub(crate) type LaterRound = (UploadRound, Signal);
 pub(crate) type LaterRounds = mpsc::UnboundedReceiver<LaterRound>;
 /// The new root, and where each new block ends.
@@ -39,7 +40,8 @@ pub(super) async fn store(
     let (failure, (sealed, to_store)) = (&OnceCell::new(), mpsc::unbounded());
     let last = ObjectId::new(view.version + 1, nonce, 0);
     let encoder = Encoder { writer, failure, sealed, last, entries: Vec::new() };
-    // No write is cancelled, because it could take effect after the upload was withdrawn.
+    // Let every write finish, even after a failure. A cancelled write could still create its object
+    // after the failed upload's objects have been deleted.
     let stored = to_store.for_each_concurrent(None, |(object, bytes, round)| async move {
         if let Err(error) = writer.store(&writer.objects.name(object), bytes).await {
             _ = failure.set(error);
@@ -107,7 +109,8 @@ impl Encoder<'_> {
         Ok(stored)
     }
 
-    /// Encodes the next blocks of a class. Returns the object, and the size of its records.
+    /// Takes blocks from `blocks` until they fill one object. Returns the encoded object, and the
+    /// size of its records.
     fn next_object(
         &mut self,
         blocks: &mut std::vec::IntoIter<RecordBlock>,
