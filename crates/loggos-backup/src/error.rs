@@ -30,6 +30,12 @@ pub enum BackupError {
     Unfinished,
     #[error("the unfinished restore drops all retentions: add --resume and --without-retention")]
     BegunWithoutRetention,
+    #[error("the unfinished restore leaves out access tokens: add --resume and --without-tokens")]
+    BegunWithoutTokens,
+    #[error(
+        "the tier has other logs or gaps than when the restore began: restore to a new cluster"
+    )]
+    TierChanged,
     #[error(
         "the unfinished restore is of the cluster {cluster_id} with {flags}: resume it from the \
          same source with these flags, or restore to a new cluster"

@@ -234,6 +234,7 @@ fn write_plan(
             let advice = match error {
                 BackupError::NoRoom(_)
                 | BackupError::TimestampsLost
+                | BackupError::TierChanged
                 | BackupError::CatalogUnreadable(_)
                 | BackupError::AlreadyTrimmed(_) => "",
                 BackupError::Differs(_) => {

@@ -20,7 +20,11 @@ pub struct Origin {
     /// restore from a tier.
     pub(super) point: Option<(usize, u64)>,
     pub until_ms: Option<u64>,
+    /// A checksum of a tier's logs and gaps, which can change between two attempts. `None` for a
+    /// set, and before the plan is verified.
+    pub(super) tier_digest: Option<u32>,
     pub(super) drops_retention: bool,
+    pub(super) drops_tokens: bool,
 }
 
 impl Origin {
@@ -52,9 +56,17 @@ impl Origin {
         if self.drops_retention && !next.drops_retention {
             return Err(BackupError::BegunWithoutRetention);
         }
-        let is_same = *self == Origin { drops_retention: self.drops_retention, ..next.clone() };
-        if is_same || !has_written {
+        if self.drops_tokens && !next.drops_tokens {
+            return Err(BackupError::BegunWithoutTokens);
+        }
+        if !has_written {
             return Ok(());
+        }
+        if (&self.cluster_id, self.point, self.until_ms)
+            == (&next.cluster_id, next.point, next.until_ms)
+        {
+            let has_changed = next.tier_digest.is_some() && next.tier_digest != self.tier_digest;
+            return if has_changed { Err(BackupError::TierChanged) } else { Ok(()) };
         }
         let flags = match (self.point, self.until_ms) {
             (None, _) => "--from-tier".to_owned(),
@@ -67,4 +79,23 @@ impl Origin {
 
 pub(super) fn identify(point: &Point) -> (usize, u64) {
     (point.number, point.began_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restore_is_not_resumed_from_a_tier_with_other_gaps() {
+        let origin = |tier_digest| Origin {
+            cluster_id: "id".to_owned(),
+            point: None,
+            until_ms: None,
+            tier_digest,
+            drops_retention: false,
+            drops_tokens: false,
+        };
+        let continues = |digest| origin(Some(1)).check_continued_by(&origin(digest), true).is_ok();
+        assert_eq!([None, Some(1), Some(2)].map(continues), [true, true, false]);
+    }
 }

@@ -44,6 +44,11 @@ pub(super) trait Source {
         None
     }
 
+    /// See [`Origin::tier_digest`].
+    fn tier_digest(&self) -> Option<u32> {
+        None
+    }
+
     /// One new reader for each of that cluster's groups.
     fn readers(&self) -> Vec<Box<dyn RunSource + '_>>;
 }
@@ -94,6 +99,7 @@ pub struct RestorePlan<'a> {
     pub(super) now_ms: u64,
     pub(super) until_ms: Option<u64>,
     pub(super) drops_retention: bool,
+    pub(super) drops_tokens: bool,
     /// The catalogs to which `until_ms` does not apply, by source id.
     pub(super) whole: BTreeSet<u32>,
     /// The logs that may be larger than in the source, by source id: partitions that an earlier
@@ -126,6 +132,7 @@ impl<'a> RestorePlan<'a> {
             now_ms: now_ms(),
             until_ms: None,
             drops_retention: false,
+            drops_tokens: false,
             whole: BTreeSet::new(),
             expanded: BTreeSet::new(),
             compactions: BTreeMap::new(),
@@ -154,7 +161,9 @@ impl<'a> RestorePlan<'a> {
             cluster_id: self.source.cluster_id().to_owned(),
             point: self.source.newest_point(),
             until_ms: self.until_ms,
+            tier_digest: self.source.tier_digest(),
             drops_retention: self.drops_retention,
+            drops_tokens: self.drops_tokens,
         }
     }
 
@@ -163,7 +172,7 @@ impl<'a> RestorePlan<'a> {
     }
 
     pub fn without_tokens(self) -> RestorePlan<'a> {
-        RestorePlan { access_tokens: &[], ..self }
+        RestorePlan { access_tokens: &[], drops_tokens: true, ..self }
     }
 
     /// Removes every log's retention from the plan, so that no restored record is deleted.

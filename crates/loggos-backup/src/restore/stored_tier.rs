@@ -11,7 +11,7 @@ use std::io;
 use std::rc::Rc;
 
 use loggos_base::limits::GROUPS_MAX;
-use loggos_base::{GroupId, LogId};
+use loggos_base::{Checksum, GroupId, LogId};
 use loggos_client::LogStatus;
 use loggos_client::blocking::Client;
 use loggos_io::tier::{ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind};
@@ -187,6 +187,13 @@ fn read_groups(
 impl Source for StoredTier {
     fn cluster_id(&self) -> &str {
         &self.cluster_id
+    }
+
+    fn tier_digest(&self) -> Option<u32> {
+        let firsts = Vec::from_iter(self.logs().map(|(id, log)| (id, log.first.0)));
+        let json =
+            serde_json::to_vec(&(firsts, &*self.gaps.borrow())).expect("it is numbers and texts");
+        self.are_gaps_frozen.get().then(|| Checksum::of(&json).0)
     }
 
     fn readers(&self) -> Vec<Box<dyn RunSource + '_>> {

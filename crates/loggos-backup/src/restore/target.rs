@@ -20,6 +20,7 @@ use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX, compaction};
 use loggos_state::{Command, CommandKind};
 
 use super::catalogs::Catalogs;
+use super::marker::Origin;
 use super::plan::{Contents, RestorePlan};
 use super::read_back::ExpectedRecords;
 use super::retention::most_generous;
@@ -197,6 +198,10 @@ impl RestoreTarget {
 
     /// Marks the restore as unfinished, which keeps gateways away and permits `--resume`.
     fn write_marker(&mut self, plan: &RestorePlan<'_>) -> Result<(), BackupError> {
+        // This repeats an earlier check, because a tier's gaps are known only after `verify`.
+        if let Some(begun) = self.client.block_on(Origin::of_unfinished)? {
+            begun.check_continued_by(&plan.origin(), self.task == Task::Resume)?;
+        }
         self.push_creation(&LogConfig::named(RESTORE_MARKER))?;
         self.groups.iter_mut().try_for_each(GroupWriter::send)?;
         if let Some(marker) = self.client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex)? {

@@ -52,20 +52,23 @@ fn gateways_leave_the_catalogs_alone_until_an_interrupted_restore_has_ended() {
 }
 
 #[test]
-fn restore_that_began_without_retention_is_only_resumed_without_it() {
-    let (source, target) = (Cluster::start(1), Cluster::start(1));
+fn restore_that_began_without_retention_or_tokens_is_only_resumed_without_them() {
+    let source = Cluster::start(1);
     let set = folder(&source);
     create(&source.client(), "last").append(&["x"]).unwrap();
     backup(&source, &set);
-    let obstacle = create(&target.client(), "last");
-    obstacle.fence(FenceToken(1)).unwrap();
-    create(&target.client(), MARKER);
-    assert_eq!(restore(&target, &set, &["--resume", "--without-retention"]), Some(4));
+    for flag in ["--without-retention", "--without-tokens"] {
+        let target = Cluster::start(1);
+        let obstacle = create(&target.client(), "last");
+        obstacle.fence(FenceToken(1)).unwrap();
+        create(&target.client(), MARKER);
+        assert_eq!(restore(&target, &set, &["--resume", flag]), Some(4));
 
-    obstacle.delete_log(obstacle.log()).unwrap();
-    let said = messages(&command(&target, &["restore", "--from", &set, "--resume"]), 3);
-    assert!(said.contains("add --resume and --without-retention"), "{said}");
-    assert_eq!(restore(&target, &set, &["--resume", "--without-retention"]), Some(0));
+        obstacle.delete_log(obstacle.log()).unwrap();
+        let said = messages(&command(&target, &["restore", "--from", &set, "--resume"]), 3);
+        assert!(said.contains(&format!("add --resume and {flag}")), "{said}");
+        assert_eq!(restore(&target, &set, &["--resume", flag]), Some(0));
+    }
 }
 
 #[test]
