@@ -1,5 +1,5 @@
-//! What all Kafka connections with the same access token share: a client, quotas and memory budgets.
-//! The token itself is checked by code that the HTTP gateway also uses.
+//! What all Kafka connections with the same access token share: a client, quotas and memory
+//! budgets. The token itself is checked by code that the HTTP gateway also uses.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -80,7 +80,7 @@ impl Fetch {
         if paid.await.is_err() {
             self.bytes_max = 0;
         }
-        let count = self.topics.iter().map(|topic| topic.partitions.len()).sum();
+        let count = self.topics.iter().map(WantedTopic::partition_count).sum();
         let is_starting = rotation.has_grown_to(count) && self.bytes_min <= 1;
         let mut pause = REREAD_INTERVAL;
         loop {

@@ -10,7 +10,6 @@ use tokio::time::{Instant, timeout};
 
 use super::pauses::Pauses;
 use super::read_ahead::{Chunk, Read, ReadAhead};
-use super::wanted::{Progress, Wanted};
 use crate::api::topic_lookup::TopicKey;
 use crate::caller::{Caller, partition_failure};
 use crate::error::Code;
@@ -18,8 +17,10 @@ use crate::records::Fetched;
 use crate::store_errors;
 use crate::tails::{Bounds, Tail};
 use crate::topics::{Topic, log_name, read_partitions};
-use crate::wire::Writer;
+use crate::wire::{Decoded, Reader, Writer};
 
+/// The maximum number of bytes to request from a node in one read.
+const READ_BYTES_MAX: i32 = 1 << 20;
 /// The fewest partitions that are looked up by listing logs. Below this, single lookups are
 /// cheaper.
 const LISTED_MIN: usize = 64;
@@ -28,6 +29,25 @@ const LISTED_PER_LOOKUP: usize = 8;
 /// How long to wait for a listing. It needs every Paxos group to be available, whereas a single
 /// lookup needs only the group of its log.
 const LISTING_TIME_MAX: Duration = Duration::from_millis(200);
+
+/// A partition as the request names it.
+#[derive(Clone, Copy)]
+pub(super) struct Wanted {
+    pub index: i32,
+    bytes_max: i32,
+    /// The offset to read from. A negative one is mapped to a value beyond every tail.
+    pub offset: u64,
+}
+
+impl Wanted {
+    #[inline]
+    pub(super) fn decode(input: &mut Reader) -> Decoded<Wanted> {
+        let (index, _leader_epoch) = (input.i32()?, input.since(9, Reader::i32)?);
+        let offset = input.i64()? as u64;
+        let _for_replicas = (input.since(12, Reader::i32)?, input.since(5, Reader::i64)?);
+        Ok(Wanted { index, bytes_max: input.i32()?.clamp(1, READ_BYTES_MAX), offset })
+    }
+}
 
 type Source = Result<(Arc<Topic>, Tail), Code>;
 
@@ -52,12 +72,12 @@ pub(super) struct Partition {
 
 impl Partition {
     pub(super) fn new(
-        &Wanted { index, bytes_max, offset, progress }: &Wanted,
+        Wanted { index, bytes_max, offset }: Wanted,
         source: Source,
+        was_idle: bool,
         accepts_zstd: bool,
         pauses: &Pauses,
     ) -> Partition {
-        let was_idle = matches!(progress, Progress::Idle { .. });
         Partition {
             index,
             offset,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use loggos_client::Action;
 
-use super::partition::{Partition, write_bounds};
+use super::partition::{Partition, Wanted, write_bounds};
 use super::pauses::Pauses;
 use crate::api::topic_lookup::TopicKey;
 use crate::caller::Caller;
@@ -15,11 +15,8 @@ use crate::error::Code;
 use crate::tails::{Tail, TopicTails};
 use crate::wire::{Decoded, Reader, Writer};
 
-/// The maximum number of bytes to request from a node in one read.
-const READ_BYTES_MAX: i32 = 1 << 20;
-
 #[derive(Clone, Copy)]
-pub(super) enum Progress {
+enum Progress {
     New,
     /// The consumer is at the current tail of a log that begins at `first`.
     Idle {
@@ -29,27 +26,9 @@ pub(super) enum Progress {
     Active(usize),
 }
 
-pub(super) struct Wanted {
-    pub index: i32,
-    pub bytes_max: i32,
-    /// The offset to read from. A negative one is mapped to a value beyond every tail.
-    pub offset: u64,
-    pub progress: Progress,
-}
-
-impl Wanted {
-    fn decode(input: &mut Reader) -> Decoded<Wanted> {
-        let (index, _leader_epoch) = (input.i32()?, input.since(9, Reader::i32)?);
-        let offset = input.i64()? as u64;
-        let _for_replicas = (input.since(12, Reader::i32)?, input.since(5, Reader::i64)?);
-        let bytes_max = input.i32()?.clamp(1, READ_BYTES_MAX);
-        Ok(Wanted { index, bytes_max, offset, progress: Progress::New })
-    }
-}
-
 pub(super) struct WantedTopic {
     key: TopicKey,
-    pub partitions: Vec<Wanted>,
+    partitions: Vec<(Wanted, Progress)>,
     /// `None` if the cached catalog lacks the topic.
     tails: Option<Arc<TopicTails>>,
     accepts_zstd: bool,
@@ -61,8 +40,12 @@ impl WantedTopic {
             Some(id) => TopicKey::Id(id),
             None => TopicKey::Name(input.topic_name()?),
         };
-        let (partitions, accepts_zstd) = (input.structs(Wanted::decode)?, input.version >= 10);
-        Ok(WantedTopic { key, partitions, tails: None, accepts_zstd })
+        let partitions = input.structs(|input| Ok((Wanted::decode(input)?, Progress::New)))?;
+        Ok(WantedTopic { key, partitions, tails: None, accepts_zstd: input.version >= 10 })
+    }
+
+    pub(super) fn partition_count(&self) -> usize {
+        self.partitions.len()
     }
 
     /// Adds a [`Partition`] to `active` for each partition that is no longer known to be idle.
@@ -79,8 +62,8 @@ impl WantedTopic {
             };
             self.tails = topic.map(|topic| caller.app.tails.of(topic));
         }
-        for wanted in &mut self.partitions {
-            if let Progress::Active(_) = wanted.progress {
+        for (wanted, progress) in &mut self.partitions {
+            if let Progress::Active(_) = progress {
                 continue;
             }
             let cached = self.tails.as_ref().and_then(|tails| {
@@ -88,22 +71,25 @@ impl WantedTopic {
                 Some((&tails.topic, tails.get(wanted.index)?))
             });
             if let Some(first) = cached.and_then(|(_, tail)| tail.first_if_at(wanted.offset)) {
-                wanted.progress = Progress::Idle { first };
+                *progress = Progress::Idle { first };
                 continue;
             }
             let source = match cached {
                 Some((topic, tail)) => Ok((topic.clone(), tail.clone())),
                 None => Box::pin(Partition::find_source(caller, &self.key, wanted.index)).await,
             };
-            active.push(Partition::new(wanted, source, self.accepts_zstd, pauses));
-            wanted.progress = Progress::Active(active.len() - 1);
+            let was_idle = matches!(progress, Progress::Idle { .. });
+            active.push(Partition::new(*wanted, source, was_idle, self.accepts_zstd, pauses));
+            *progress = Progress::Active(active.len() - 1);
         }
     }
 
     /// The cached bounds and the tail of each idle partition.
     pub(super) fn idle(&self) -> impl Iterator<Item = (&Tail, u64)> {
-        let idle = self.partitions.iter().filter(|of| matches!(of.progress, Progress::Idle { .. }));
-        idle.filter_map(|wanted| Some((self.tails.as_ref()?.get(wanted.index)?, wanted.offset)))
+        let idle = self.partitions.iter().filter(|(_, of)| matches!(of, Progress::Idle { .. }));
+        idle.filter_map(|(wanted, _)| {
+            Some((self.tails.as_ref()?.get(wanted.index)?, wanted.offset))
+        })
     }
 
     pub(super) fn write(self, active: &mut [Partition], out: &mut Writer) {
@@ -111,7 +97,7 @@ impl WantedTopic {
             TopicKey::Name(name) => out.string(&name),
             TopicKey::Id(id) => out.uuid(id),
         }
-        out.structs(self.partitions, |out, wanted| match wanted.progress {
+        out.structs(self.partitions, |out, (wanted, progress)| match progress {
             Progress::Idle { first } => {
                 write_bounds(out, wanted.index, Code::None, first..wanted.offset);
                 out.bytes(&[]);
