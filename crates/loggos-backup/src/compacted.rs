@@ -6,10 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_base::limits::MIB;
+use loggos_client::LogStatus;
 use loggos_client::compaction::{CompactedLog, CompactionSettings};
 use serde::{Deserialize, Serialize};
-
-use crate::point::Point;
 
 /// A log is copied afresh only if that shrinks its restored size by at least this much. A fresh
 /// copy has a cost: it lacks older versions of keys, so `--until` cannot restore the log to a time
@@ -40,17 +39,16 @@ struct SavedSize {
 }
 
 impl Compacted {
-    /// Carries the sizes of the `present` logs over from the last point. Also returns the logs that
-    /// should be copied afresh.
-    pub(crate) fn continuing(
-        last: Option<&Point>,
+    /// Begins the next point, given the logs that this point has `saved` and the `present`
+    /// compacted logs. Also returns the logs that should be copied afresh.
+    pub(crate) fn begin_next(
+        &self,
+        saved: &[LogStatus],
         present: &[CompactedLog],
     ) -> (Compacted, BTreeSet<u32>) {
-        let saved = last.iter().flat_map(|point| &point.logs);
-        let mut sizes = BTreeMap::from_iter(
-            saved.map(|log| (log.log, SavedSize { initial: Some(log.bytes), total: log.bytes })),
-        );
-        sizes.extend(last.iter().flat_map(|point| &point.compacted.sizes));
+        let size_of = |log: &LogStatus| SavedSize { initial: Some(log.bytes), total: log.bytes };
+        let mut sizes = BTreeMap::from_iter(saved.iter().map(|log| (log.log, size_of(log))));
+        sizes.extend(&self.sizes);
         let (mut compacted, mut outgrown) = (Compacted::default(), BTreeSet::new());
         for log in present {
             let size = sizes.get(&log.log).copied().unwrap_or_default();

@@ -46,7 +46,10 @@ pub fn take_point(
     let (number, ended_ms) = last.as_ref().map_or((1, 0), |last| (last.number + 1, last.ended_ms));
     let list_compacted =
         || client.block_on(async |client| client.compacted_logs(ReadLevel::ReadIndex).await);
-    let (compacted, outgrown) = Compacted::continuing(last.as_ref(), &list_compacted()?);
+    let (compacted, outgrown) = match &last {
+        Some(last) => last.compacted.begin_next(&last.logs, &list_compacted()?),
+        None => Compacted::default().begin_next(&[], &list_compacted()?),
+    };
     let mut point = Point {
         format: FORMAT_OF_LOGS,
         keeps_batches: true,

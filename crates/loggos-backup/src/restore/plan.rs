@@ -39,12 +39,12 @@ pub(super) trait Source {
     /// The cluster that wrote the records.
     fn cluster_id(&self) -> &str;
 
-    /// See [`Origin::point`].
+    /// The number and start time of a set's newest point.
     fn newest_point(&self) -> Option<(usize, u64)> {
         None
     }
 
-    /// See [`Origin::tier_digest`].
+    /// A checksum of a tier's logs and gaps, once the plan is verified.
     fn tier_digest(&self) -> Option<u32> {
         None
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use loggos_base::records::{push_record, push_record_parts};
-use loggos_base::{FenceToken, GroupId, LogConfig, LogId, Position, Retention};
+use loggos_base::{AppendConditions, FenceToken, GroupId, LogConfig, LogId, Position, Retention};
 use loggos_client::blocking::Client;
 use loggos_client::compaction::CompactedLog;
 use loggos_client::kv::DEFAULT_SPACE;
@@ -209,7 +209,10 @@ impl RestoreTarget {
             let json = serde_json::to_vec(&plan.origin()).expect("it is numbers and texts");
             push_record(&mut block, &json);
             // Unlike an ordinary append, this does not move the group's time to the present.
-            self.writer_of(log).push(&Command::append(log.within_group(), 1, &block))?;
+            let if_tail = Some(Position(marker.tail));
+            let conditions = AppendConditions { if_tail, ..Default::default() };
+            let append = Command { conditions, ..Command::append(log.within_group(), 1, &block) };
+            self.writer_of(log).push(&append)?;
             self.writer_of(log).send()?;
         }
         Ok(())
