@@ -126,9 +126,10 @@ fn add_copy(
 ) -> Vec<RecordBlock> {
     let copied_from = blocks.first().map_or(positions.end, |block| block.first);
     if log.first == log.tiered_end && copied_from <= positions.start {
-        // The log has no tiered records, and `blocks` has all that it retained when it was copied.
-        // Move `first` back too: the log may since have appended a snapshot that `blocks` lacks and
-        // trimmed the older records, which a restore then still needs.
+        // The log has no tiered records, and the copy is complete, so use the copy's whole range.
+        // This may move `first` back: after the copy was made, the log may have appended a snapshot
+        // and trimmed the older records. The copy lacks that snapshot, so a restore still needs
+        // those records.
         (log.first, log.tiered_end) = (positions.start, positions.end);
     } else if (copied_from..positions.end).contains(&log.tiered_end) {
         log.tiered_end = positions.end;

@@ -8,10 +8,13 @@
 //! - Later versions refer only to their own objects, and to objects that the view's root reaches.
 //! - Trims and deletions of logs are never undone.
 //!
-//! A rebuild is the one exception. It may find an object that the last rebuild missed, or prefer a
-//! failed attempt to the committed upload of the same version. So objects of records are kept while
-//! the manifest has a gap, or refers to another attempt at their version.
-//! Between an object and its rewrites, a rebuild never has to choose: it writes a new copy.
+//! A rebuild of the manifest is the one exception. It may find an object that the last rebuild
+//! missed, or prefer a failed upload to the committed upload of the same version. So an unused
+//! record object is kept while the manifest has a gap at a later version, or refers to another
+//! upload of the object's version.
+//!
+//! An object that a rewrite has replaced need not be kept. If a rebuild cannot tell whether the
+//! original or the rewrite is garbage, it writes a new copy and refers to that copy.
 //!
 //! This argument covers one history, but a copy of the disks starts a second one. So an object is
 //! garbage only with evidence that this history created it, and [`crate::heads`] protects the
@@ -109,7 +112,9 @@ pub(crate) async fn find(
             || committed.contains(&upload(object));
         if object.version > view.version {
             // An object of a future version is not garbage yet, because its upload may still
-            // commit. Note whether one has the next version: advancing to that version settles it.
+            // commit. If the object has the next version, a root is returned below, even an
+            // unchanged one. Committing it uses up that version, so the upload can no longer
+            // commit.
             has_undecided |= object.version == view.version + 1;
             found.is_overtaken |= object.version > view.version + 1 && !is_own;
         } else if is_own {

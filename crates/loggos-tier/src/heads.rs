@@ -176,9 +176,11 @@ pub(crate) struct Heads<'a> {
 }
 
 impl<'a> Heads<'a> {
-    /// Lists the heads and reads the highest intact one whose number is at least `from`. Older
-    /// heads are ignored because the group has forgotten the random values that identify them as
-    /// its own. If an incomplete listing made one the highest, it would seem to be from a clone.
+    /// Lists the heads and reads the highest intact one whose number is at least `from`.
+    ///
+    /// Pass the group's latest known head number as `from`, or 0 to consider every head. The group
+    /// no longer recognizes older heads as its own, so if a listing omitted the newer heads, an
+    /// older head would be mistaken for a clone's.
     pub(crate) async fn read(objects: &'a Objects, from: u64) -> Result<Heads<'a>, TierError> {
         let (listed, lists_mark) = list(objects).await?;
         let mut top = None;

@@ -23,7 +23,8 @@ pub(crate) struct Head {
     /// The encoded `Lineage`, which says who wrote each version. If an index is lost, a restore
     /// uses it to tell this cluster's objects from those of a clone.
     pub lineage: Bytes,
-    /// The tier's version when the head was announced, or 0 if the head does not have it.
+    /// The tier's version when the upload that wrote this head began. It decodes as 0 if the stored
+    /// head lacks this field.
     pub version: u64,
 }
 

@@ -42,8 +42,9 @@ impl Families {
         (!family.members.contains(&object)).then_some(&family.members)
     }
 
-    /// For each uploaded object and its rewrites, sets `trusted` to the one that a new manifest can
-    /// safely use: the one in `indexed`, or else the only one, if it cannot be garbage.
+    /// Sets each family's `trusted` to the object that a new manifest can safely refer to. An
+    /// object in `indexed` is always trusted. Otherwise, a member is trusted only if it is the
+    /// family's sole member and cannot be garbage. If no object qualifies, `trusted` is `None`.
     /// `last_version` is the highest version that the old manifest refers to.
     pub(super) fn decide_trust(
         &mut self,
@@ -51,9 +52,10 @@ impl Families {
         view: &TierView,
         last_version: u64,
     ) {
-        // Several upload attempts may share a version. Once the committed one has been rewritten,
-        // the failed ones are garbage and may vanish at any time, so none can be trusted. To detect
-        // this, collect each version's attempts (by nonce) and whether any has been rewritten.
+        // Several upload attempts may share a version. Once the committed attempt has been
+        // rewritten, the failed attempts are garbage and may vanish at any time. A listing does not
+        // show which attempt was committed, so only that version's `indexed` objects are trusted.
+        // For each version, collect the nonces of its attempts and whether any has been rewritten.
         let mut attempts = BTreeMap::<u64, (BTreeSet<u64>, bool)>::new();
         for (original, family) in &self.0 {
             let (nonces, has_rewrite) = attempts.entry(original.version).or_default();

@@ -265,7 +265,7 @@ impl Fixture {
         self.run(TierTask::Delete(found.garbage.clone(), self.writer)).map(|_| found)
     }
 
-    /// The indexes and the objects of records.
+    /// The names of all index objects and record objects in the store.
     pub(super) fn names(&self) -> Vec<String> {
         self.store
             .objects
