@@ -136,7 +136,7 @@ fn a_lagging_replica_is_taken_over_only_if_the_store_is_gone() {
     assert_eq!(tiered.cluster.command("read --count 1").unwrap().trim(), "0");
     assert_eq!(tiered.cluster.command("read --from 3").unwrap().trim(), "3");
     let report = tiered.cluster.command("tier verify").unwrap_err();
-    assert!(report.contains("cannot be read from the tier: 2"), "{report}");
+    assert!(report.contains("ranges that cannot be read from the tier: 1"), "{report}");
 }
 
 #[test]
