@@ -32,6 +32,6 @@ mod tokens;
 
 pub use error::BackupError;
 pub use point::{Point, load_points};
-pub use restore::{Contents, Origin, RestorePlan, RestoreTarget, Selection, StoredTier};
+pub use restore::{Contents, Marker, Origin, RestorePlan, RestoreTarget, Selection, StoredTier};
 pub use store::Store;
 pub use take::take_point;

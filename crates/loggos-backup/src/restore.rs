@@ -16,7 +16,7 @@ mod target;
 mod vacancy;
 mod writer;
 
-pub use marker::Origin;
+pub use marker::{Marker, Origin};
 pub use plan::{Contents, RestorePlan};
 pub use selection::Selection;
 pub use stored_tier::StoredTier;

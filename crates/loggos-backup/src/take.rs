@@ -44,11 +44,11 @@ pub fn take_point(
     check_history(client, &points)?;
     let last = points.into_iter().next_back();
     let (number, ended_ms) = last.as_ref().map_or((1, 0), |last| (last.number + 1, last.ended_ms));
-    let list_compacted =
-        || client.block_on(async |client| client.compacted_logs(ReadLevel::ReadIndex).await);
+    let present =
+        client.block_on(async |client| client.compacted_logs(ReadLevel::ReadIndex).await)?;
     let (compacted, outgrown) = match &last {
-        Some(last) => last.compacted.begin_next(&last.logs, &list_compacted()?),
-        None => Compacted::default().begin_next(&[], &list_compacted()?),
+        Some(last) => last.compacted.begin_next(&last.logs, &present),
+        None => Compacted::default().begin_next(&[], &present),
     };
     let mut point = Point {
         format: FORMAT_OF_LOGS,
@@ -101,8 +101,11 @@ pub fn take_point(
     point.last_records.retain(|log, _| numbers.contains(log));
     (point.logs, point.tiered) = (logs, tier_copy.objects);
     point.compacted.finish(&numbers);
-    point.compacted.settings.extend(list_compacted()?.iter().map(|log| (log.log, log.settings)));
-    point.compacted.cleaned.extend(client.block_on(async |client| client.cleaned_logs().await)?);
+    // List the logs again, because compaction may have been turned on or off during the copy.
+    for log in client.block_on(async |client| client.cleaned_logs().await)? {
+        point.compacted.cleaned.insert(log.log);
+        point.compacted.settings.extend((!log.is_stopped).then_some((log.log, log.settings)));
+    }
     if point.logs.iter().any(|log| log.name == KAFKA_TOPICS) {
         // A catalog that cannot be read must not prevent the backup of the records.
         match client.block_on(loggos_kafka::local_retentions) {

@@ -142,6 +142,9 @@ pub struct CompactedLog {
     pub uncleaned_bytes: u64,
     /// When the last completed cleaning began, in milliseconds since 1970.
     pub last_cleaning_ms: Option<u64>,
+    /// Whether compaction is off, and the log is listed only because it still has gaps.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopped: bool,
 }
 
 impl CompactedLog {

@@ -203,6 +203,10 @@ pub enum TierRequest {
     /// Checks that this node could take the store at this URL over: it holds objects of the group,
     /// and the tier has not moved away from it.
     Recognize(String),
+    /// Has the leader read the group's latest head in the replica at this URL, and returns
+    /// [`TierReply::Head`]. The time for which that head stays the same counts towards the wait of
+    /// a take-over after [`TierRequest::Redirect`].
+    Watch(String),
     /// Switches the group to the store at this URL without verifying it, as the first step of a
     /// take-over. It has no effect if an upload commits first, so check the settings afterwards.
     Redirect(String),
@@ -270,6 +274,13 @@ pub enum TierReply {
     Maintenance(MaintenanceReport),
     /// The reply to [`TierRequest::UnknownObjects`]: names within the group's folder, sorted.
     Objects(Vec<String>),
+    /// The reply to [`TierRequest::Watch`].
+    Head {
+        /// The number of the latest head, if the store has any.
+        number: Option<u64>,
+        /// The head's writer counts as stopped once it has added no other head for this long.
+        silence_ms: u64,
+    },
 }
 
 /// Distinguishes a [`TierReply`] from the status of a node.

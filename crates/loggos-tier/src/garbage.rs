@@ -35,13 +35,13 @@ use crate::heads::{self, Heads};
 use crate::manifest::{Root, Summaries, Usage};
 use crate::objects::{Objects, is_gap, reread};
 use crate::owner;
-use crate::rebuild::Families;
+use crate::rebuild::{Families, footers};
 
 /// The most deletions in flight.
 const DELETES_MAX: usize = 16;
 /// After this many deletions, check again that no clone of the cluster has written to the store.
 const DELETES_PER_CHECK: usize = 256;
-/// The most referenced objects that are probed directly because the listing lacks them.
+/// The most referenced objects that are probed because they are unlisted, or listed as too small.
 const PROBES_MAX: usize = 8;
 
 /// The knowledge that a worker keeps from one search to the next.
@@ -82,6 +82,7 @@ pub(crate) async fn find(
     check_substitutes(objects, &listed, &unlisted).await?;
     let mut found =
         Inventory { loss: find_loss(objects, &unlisted).await?, ..Inventory::default() };
+    found.truncation = find_truncation(objects, &usages, &sizes).await?;
     let heads = objects.list_folder(&objects.heads_folder()).await?;
     found.stored_bytes = sizes.values().chain(heads.iter().map(|(_, size)| size)).sum();
     found.object_count = sizes.len();
@@ -196,6 +197,25 @@ async fn find_loss(objects: &Objects, unlisted: &[ObjectId]) -> Result<Option<St
         let name = objects.name(*object);
         match reread(|| objects.get(&name, Some(0..1))).await {
             Err(error) if error.kind == TierErrorKind::Missing => return Ok(Some(error.text)),
+            other => drop(other?),
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the error text for the first truncated record object. The expected size of a footer is
+/// an estimate, so an object counts as truncated only if its footer is also unreadable.
+async fn find_truncation(
+    objects: &Objects,
+    usages: &BTreeMap<ObjectId, Usage>,
+    sizes: &BTreeMap<ObjectId, u64>,
+) -> Result<Option<String>, TierError> {
+    let short = usages
+        .iter()
+        .filter(|&(object, usage)| sizes.get(object).is_some_and(|size| usage.exceeds(*size)));
+    for (&object, _) in short.take(PROBES_MAX) {
+        match reread(|| footers::read_footer(objects, object, None)).await {
+            Err(error) if error.kind != TierErrorKind::Unavailable => return Ok(Some(error.text)),
             other => drop(other?),
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use loggos_backup::{
-    BackupError, Contents, Origin, Point, RestorePlan, RestoreTarget, Selection, Store,
+    BackupError, Contents, Marker, Point, RestorePlan, RestoreTarget, Selection, Store,
     load_points, take_point,
 };
 use loggos_base::LogId;
@@ -151,24 +151,27 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     if points.is_empty() {
         return Err(failed(BackupError::NoPoint));
     }
-    let client = connect_to_target(args)?;
+    let age_ms = match args.until {
+        Some(TimeOfDay::Ago(age_ms)) => Some(age_ms),
+        _ => None,
+    };
+    let target = connect_to_target(args)?;
     // The same flags must select the same data, although time has passed and the set has grown.
-    if let Some(client) = client.as_ref().filter(|_| args.resume)
-        && let Some(begun) = client.block_on(Origin::of_unfinished).map_err(failed)?
+    if let Some((_, marker)) = target.as_ref().filter(|_| args.resume)
+        && let Some(begun) = &marker.origin
     {
         if args.point.is_none() {
             begun.drop_later_points(&mut points);
         }
-        if let Some(TimeOfDay::Ago(_)) = args.until {
-            until_ms = begun.until_ms.or(until_ms);
-        }
+        until_ms = age_ms.and_then(|age_ms| begun.time_of_age(age_ms)).or(until_ms);
     }
     let selection =
         Selection::new(&store, &points, until_ms, args.bump_revision).map_err(failed)?;
-    let plan = selection.plan();
+    let plan = selection.plan().with_until_age(age_ms);
     let plan = if args.without_tokens { plan.without_tokens() } else { plan };
     let plan = if args.without_retention { plan.without_retention() } else { plan };
-    let target = client.map(|client| check_target(client, &plan, args)).transpose()?;
+    let target =
+        target.map(|(client, marker)| check_target(client, marker, &plan, args)).transpose()?;
     let contents = plan.verify(progress("verified", u64::MAX)).map_err(failed)?;
     if let Some(until_ms) = until_ms.filter(|_| selection.is_too_early(&contents)) {
         return Err(CliError::failed(format!(
@@ -188,18 +191,25 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
 }
 
 /// With `--check`, there is no target.
-fn connect_to_target(args: &RestoreArgs) -> Result<Option<Client>, CliError> {
+fn connect_to_target(args: &RestoreArgs) -> Result<Option<(Client, Marker)>, CliError> {
+    if args.check {
+        return Ok(None);
+    }
     let (target, credentials) = (args.target.clone(), args.credentials.clone());
     let target = TargetArgs { target, timeout: args.timeout, credentials };
-    (!args.check).then(|| connect(&target)).transpose()
+    let client = connect(&target)?;
+    let marker = client.block_on(Marker::read).map_err(failed)?;
+    Ok(Some((client, marker)))
 }
 
 fn check_target(
     client: Client,
+    marker: Marker,
     plan: &RestorePlan<'_>,
     args: &RestoreArgs,
 ) -> Result<RestoreTarget, CliError> {
-    RestoreTarget::new(client, plan, args.resume, args.timeout.saturating_mul(2)).map_err(failed)
+    RestoreTarget::new(client, marker, plan, args.resume, args.timeout.saturating_mul(2))
+        .map_err(failed)
 }
 
 /// Restores the plan if there is a target. Returns the output for the report.

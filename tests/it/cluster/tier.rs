@@ -47,6 +47,13 @@ pub(crate) fn copy_folder(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
+/// Stops a single node during the copy, because `cp` fails if a file is deleted under it.
+fn copy_while_stopped(cluster: &mut Cluster, from: &Path, to: &Path) {
+    cluster.kill_node(0);
+    copy_folder(from, to);
+    cluster.start_node(0);
+}
+
 /// The error that the leader reports for the tier.
 fn problem(cluster: &Cluster) -> Option<String> {
     cluster.client().block_on(async |client| client.tier().status().await).ok()?.progress?.error

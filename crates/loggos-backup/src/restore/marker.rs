@@ -19,7 +19,9 @@ pub struct Origin {
     /// The number and start time of the newest point that the plan was made from. `None` for a
     /// restore from a tier.
     pub(super) point: Option<(usize, u64)>,
-    pub until_ms: Option<u64>,
+    pub(super) until_ms: Option<u64>,
+    /// The age from which `until_ms` was computed, if `--until` was relative.
+    pub(super) until_age_ms: Option<u64>,
     /// A checksum of a tier's logs and gaps, which can change between two attempts. `None` for a
     /// set, and before the plan is verified.
     pub(super) tier_digest: Option<u32>,
@@ -27,17 +29,32 @@ pub struct Origin {
     pub(super) drops_tokens: bool,
 }
 
-impl Origin {
-    /// The origin of the cluster's unfinished restore. `None` if there is no such restore, or an
-    /// earlier version has begun it.
-    pub async fn of_unfinished(client: &Client) -> Result<Option<Origin>, BackupError> {
-        let marker = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await?;
-        let Some(marker) = marker.filter(|marker| marker.first < marker.tail) else {
-            return Ok(None);
+/// The state of a cluster's marker before a restore begins or resumes.
+pub struct Marker {
+    pub(super) exists: bool,
+    /// `None` if there is no unfinished restore, or an earlier version has begun it.
+    pub origin: Option<Origin>,
+}
+
+impl Marker {
+    pub async fn read(client: &Client) -> Result<Marker, BackupError> {
+        let found = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await?;
+        let exists = found.is_some();
+        let Some(status) = found.filter(|status| status.first < status.tail) else {
+            return Ok(Marker { exists, origin: None });
         };
-        let log = client.of_log(LogId(marker.log));
-        let last = log.read(Position(marker.tail - 1), Default::default()).await?;
-        Ok(last.iter().next().and_then(|record| serde_json::from_slice(&record.bytes).ok()))
+        let log = client.of_log(LogId(status.log));
+        let last = log.read(Position(status.tail - 1), Default::default()).await?;
+        let origin =
+            last.iter().next().and_then(|record| serde_json::from_slice(&record.bytes).ok());
+        Ok(Marker { exists, origin })
+    }
+}
+
+impl Origin {
+    /// The target time of this restore, if it was given as this same age.
+    pub fn time_of_age(&self, age_ms: u64) -> Option<u64> {
+        self.until_ms.filter(|_| self.until_age_ms == Some(age_ms))
     }
 
     /// Removes the points that were added to the set after this restore had begun.
@@ -91,6 +108,7 @@ mod tests {
             cluster_id: "id".to_owned(),
             point: None,
             until_ms: None,
+            until_age_ms: None,
             tier_digest,
             drops_retention: false,
             drops_tokens: false,

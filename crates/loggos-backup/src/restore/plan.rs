@@ -98,6 +98,7 @@ pub struct RestorePlan<'a> {
     /// When the plan was made. Records from the future are restored with this timestamp.
     pub(super) now_ms: u64,
     pub(super) until_ms: Option<u64>,
+    pub(super) until_age_ms: Option<u64>,
     pub(super) drops_retention: bool,
     pub(super) drops_tokens: bool,
     /// The catalogs to which `until_ms` does not apply, by source id.
@@ -131,6 +132,7 @@ impl<'a> RestorePlan<'a> {
             access_tokens: &[],
             now_ms: now_ms(),
             until_ms: None,
+            until_age_ms: None,
             drops_retention: false,
             drops_tokens: false,
             whole: BTreeSet::new(),
@@ -161,6 +163,7 @@ impl<'a> RestorePlan<'a> {
             cluster_id: self.source.cluster_id().to_owned(),
             point: self.source.newest_point(),
             until_ms: self.until_ms,
+            until_age_ms: self.until_age_ms,
             tier_digest: self.source.tier_digest(),
             drops_retention: self.drops_retention,
             drops_tokens: self.drops_tokens,
@@ -169,6 +172,11 @@ impl<'a> RestorePlan<'a> {
 
     pub(super) fn has_key_space(&self, name: &str) -> bool {
         self.key_spaces.iter().any(|(space, _)| space.name == name)
+    }
+
+    /// Records the age that the target time was given as, so that `--resume` can recognize it.
+    pub fn with_until_age(self, until_age_ms: Option<u64>) -> RestorePlan<'a> {
+        RestorePlan { until_age_ms, ..self }
     }
 
     pub fn without_tokens(self) -> RestorePlan<'a> {

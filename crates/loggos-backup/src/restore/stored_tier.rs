@@ -97,7 +97,11 @@ impl StoredTier {
             retention: stored.config.retention,
             ..LogStatus::default()
         });
-        RestorePlan::new(self, logs)
+        let mut plan = RestorePlan::new(self, logs);
+        plan.compactions =
+            self.logs().filter_map(|(log, stored)| Some((log, stored.compaction?))).collect();
+        plan.has_gaps = !plan.compactions.is_empty();
+        plan
     }
 
     /// The reasons why the tier's metadata may be incomplete.

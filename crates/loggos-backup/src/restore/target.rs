@@ -20,7 +20,7 @@ use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX, compaction};
 use loggos_state::{Command, CommandKind};
 
 use super::catalogs::Catalogs;
-use super::marker::Origin;
+use super::marker::Marker;
 use super::plan::{Contents, RestorePlan};
 use super::read_back::ExpectedRecords;
 use super::retention::most_generous;
@@ -80,6 +80,7 @@ fn warn_of_trimmed(planned: &[LogStatus], found: &BTreeMap<u32, LogStatus>) {
 pub struct RestoreTarget {
     client: Client,
     groups: Vec<GroupWriter>,
+    marker: Marker,
     task: Task,
     stall_timeout: Duration,
 }
@@ -89,11 +90,13 @@ impl RestoreTarget {
     /// full disks, the restore waits for `stall_timeout` after the tier has last advanced.
     pub fn new(
         client: Client,
+        marker: Marker,
         plan: &RestorePlan<'_>,
         resumes: bool,
         stall_timeout: Duration,
     ) -> Result<RestoreTarget, BackupError> {
-        let task = client.block_on(async |client| choose_task(client, plan, resumes).await)?;
+        let task =
+            client.block_on(async |client| choose_task(client, &marker, plan, resumes).await)?;
         if !resumes && !can_keep_timestamps(&client)? {
             // A new cluster stays at level 0 until it needs a feature.
             client.block_on(async |client| client.raise_to_founders_level().await)?;
@@ -101,7 +104,7 @@ impl RestoreTarget {
                 return Err(BackupError::TimestampsNeedUpgrade);
             }
         }
-        Ok(RestoreTarget { client, groups: Vec::new(), task, stall_timeout })
+        Ok(RestoreTarget { client, groups: Vec::new(), marker, task, stall_timeout })
     }
 
     /// Whether there is no restore to resume, so that nothing will be written.
@@ -199,7 +202,7 @@ impl RestoreTarget {
     /// Marks the restore as unfinished, which keeps gateways away and permits `--resume`.
     fn write_marker(&mut self, plan: &RestorePlan<'_>) -> Result<(), BackupError> {
         // This repeats an earlier check, because a tier's gaps are known only after `verify`.
-        if let Some(begun) = self.client.block_on(Origin::of_unfinished)? {
+        if let Some(begun) = &self.marker.origin {
             begun.check_continued_by(&plan.origin(), self.task == Task::Resume)?;
         }
         self.push_creation(&LogConfig::named(RESTORE_MARKER))?;

@@ -10,7 +10,7 @@ use loggos_client::{Client, ReadLevel};
 use loggos_protocol::internal_logs::RESTORE_MARKER;
 use loggos_protocol::tier::is_catalog;
 
-use super::marker::Origin;
+use super::marker::Marker;
 use super::plan::RestorePlan;
 use crate::error::BackupError;
 use crate::keys::list_spaces;
@@ -27,13 +27,13 @@ pub(super) enum Task {
 
 pub(super) async fn choose_task(
     client: &Client,
+    marker: &Marker,
     plan: &RestorePlan<'_>,
     resumes: bool,
 ) -> Result<Task, BackupError> {
-    let is_unfinished = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await?.is_some();
-    let begun = Origin::of_unfinished(client).await?;
     let check_marker = |has_written| {
-        begun.as_ref().map_or(Ok(()), |of| of.check_continued_by(&plan.origin(), has_written))
+        let begun = marker.origin.as_ref();
+        begun.map_or(Ok(()), |begun| begun.check_continued_by(&plan.origin(), has_written))
     };
     check_marker(false)?;
     let used = match check_vacant(client, plan, false).await {
@@ -41,11 +41,11 @@ pub(super) async fn choose_task(
         vacant => return vacant.map(|()| Task::Begin),
     };
     if !resumes {
-        return Err(if is_unfinished { BackupError::Unfinished } else { used });
+        return Err(if marker.exists { BackupError::Unfinished } else { used });
     }
     check_marker(true)?;
     check_vacant(client, plan, true).await?;
-    Ok(if is_unfinished { Task::Resume } else { Task::Compare })
+    Ok(if marker.exists { Task::Resume } else { Task::Compare })
 }
 
 /// Fails if the cluster holds user data. With `resumes`, data from the plan is allowed.

@@ -67,14 +67,13 @@ impl Client {
         self.list_compacted(level, false).await
     }
 
-    /// The ids of the logs that are compacted or still have gaps, for `loggos backup`.
+    /// The logs that are compacted or still have gaps, for `loggos backup`.
     ///
     /// # Errors
     /// [`ClientError`]
     #[doc(hidden)]
-    pub async fn cleaned_logs(&self) -> Result<Vec<u32>, ClientError> {
-        let logs = self.list_compacted(ReadLevel::ReadIndex, true).await?;
-        Ok(logs.iter().map(|log| log.log).collect())
+    pub async fn cleaned_logs(&self) -> Result<Vec<CompactedLog>, ClientError> {
+        self.list_compacted(ReadLevel::ReadIndex, true).await
     }
 
     async fn list_compacted(

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_base::{ClusterId, FenceToken, LogConfig, LogId, Position};
+use loggos_protocol::compaction::CompactionSettings;
 
 use super::{HeadInfo, ObjectId, RecordBlock, TierError, TierView, WriterId};
 
@@ -82,6 +83,7 @@ pub struct StoredLog {
     /// The log's number within the group.
     pub log: LogId,
     pub config: LogConfig,
+    pub compaction: Option<CompactionSettings>,
     pub fence: FenceToken,
     pub first: Position,
     /// The store has the records from `first` up to this position.
@@ -111,6 +113,8 @@ pub struct Inventory {
     pub root: Option<Bytes>,
     /// A description of retained records that are missing from the store, if any.
     pub loss: Option<String>,
+    /// A description of a needed object that is truncated. Unlike a loss, it stops no rewrites.
+    pub truncation: Option<String>,
     /// Another writer has uploaded versions that are later than the view's.
     pub is_overtaken: bool,
     /// The store is backed by memory, so a reboot would lose it.

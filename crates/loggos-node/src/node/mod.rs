@@ -43,5 +43,5 @@ pub(crate) use requests::{CommandFailure, InitFailure};
 pub use requests::{Rejection, Reply, RequestHandle};
 #[cfg(feature = "mutants")]
 pub use seam::{Decorators, decorate};
-pub(crate) use tiering::JobOwner;
 pub use tiering::TieringOptions;
+pub(crate) use tiering::{JobOwner, required_silence};

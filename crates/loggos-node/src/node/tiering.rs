@@ -74,6 +74,7 @@ use pipeline::{Pipeline, ROUNDS_MAX};
 use round::Round;
 use scan::{Scan, ScanStep};
 use survey::{DueLog, Findings, Survey};
+pub(crate) use take_over::required_silence;
 use throttle::Throttle;
 use upkeep::Upkeep;
 

@@ -138,6 +138,7 @@ mod tests {
         let mut logs = [StoredLog {
             log: LogId(0),
             config: LogConfig::named("default"),
+            compaction: None,
             fence: FenceToken(0),
             first: Position(0),
             tiered_end: Position(0),

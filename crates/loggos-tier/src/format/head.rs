@@ -114,15 +114,23 @@ impl Encoded for Head {
 pub(crate) fn encode_logs(logs: &[StoredLog]) -> Vec<u8> {
     let mut out = Vec::new();
     (logs.len() as u64).put(&mut out);
-    for StoredLog { log, config, fence, first, tiered_end, tail } in logs {
+    for StoredLog { log, config, fence, first, tiered_end, tail, .. } in logs {
         put_all([log.0.into(), fence.0, first.0, tiered_end.0, tail.0], &mut out);
         Bytes::from(config.encode()).put(&mut out);
+    }
+    // The compaction settings follow the list, each with the index of its log.
+    for (index, log) in logs.iter().enumerate() {
+        if let Some(settings) = log.compaction {
+            (index as u64).put(&mut out);
+            settings.put(&mut out);
+        }
     }
     out
 }
 
 pub(crate) fn decode_logs(bytes: &[u8]) -> Option<Vec<StoredLog>> {
-    take_list(&mut Reader::new(bytes), |from| {
+    let mut from = Reader::new(bytes);
+    let mut logs = take_list(&mut from, |from| {
         Some(StoredLog {
             log: LogId(take(from)?),
             fence: FenceToken(take(from)?),
@@ -130,8 +138,14 @@ pub(crate) fn decode_logs(bytes: &[u8]) -> Option<Vec<StoredLog>> {
             tiered_end: Position(take(from)?),
             tail: Position(take(from)?),
             config: LogConfig::decode(&Bytes::take(from)?)?,
+            compaction: None,
         })
-    })
+    })?;
+    while !from.rest().is_empty() {
+        let index: usize = take(&mut from)?;
+        logs.get_mut(index)?.compaction = Some(Encoded::take(&mut from)?);
+    }
+    Some(logs)
 }
 
 pub(crate) fn encode_copies(copies: &[CopiedLog]) -> Vec<u8> {

@@ -26,6 +26,8 @@ pub(crate) struct Usage {
     needed_bytes: u64,
     /// The estimated size of the trimmed records in the needed blocks. 0 only if there are none.
     trimmed_bytes: u64,
+    /// The offset at which the last needed block ends.
+    needed_end: u64,
 }
 
 impl Usage {
@@ -35,7 +37,15 @@ impl Usage {
                 let records = view.first(log).map_or(0, |first| first.0.saturating_sub(start));
                 records.saturating_mul(at.size.into()).div_ceil(end.saturating_sub(start).max(1))
             };
-        Usage { trimmed_bytes: blocks.iter().map(trimmed).sum(), needed_bytes: sealed_size(blocks) }
+        let ends = blocks.iter().map(|block| u64::from(block.at.offset) + u64::from(block.at.size));
+        let needed_end = ends.max().unwrap_or(0);
+        let trimmed_bytes = blocks.iter().map(trimmed).sum();
+        Usage { needed_bytes: sealed_size(blocks), trimmed_bytes, needed_end }
+    }
+
+    /// Whether an object of this size seems too small for the needed blocks and their footer.
+    pub(crate) fn exceeds(self, stored_bytes: u64) -> bool {
+        stored_bytes < self.needed_bytes.max(self.needed_end)
     }
 
     /// The size of the deleted records, given the size of the stored object.

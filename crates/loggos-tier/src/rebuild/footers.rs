@@ -149,7 +149,7 @@ fn retained_records(footer: &[Entry], view: &TierView) -> u64 {
     footer.iter().filter_map(retained).sum()
 }
 
-async fn read_footer(
+pub(crate) async fn read_footer(
     objects: &Objects,
     object: ObjectId,
     writer: Option<&Writer<'_>>,

@@ -51,6 +51,22 @@ fn a_search_reports_the_stored_bytes_and_a_single_deleted_record() {
     assert!((1..30).contains(&tier.collect(tier.view()).unwrap().dead_bytes));
 }
 
+#[test]
+fn a_search_reports_a_truncated_object_even_if_most_of_it_is_dead() {
+    let tier = &mut Fixture::new(TierLimits::default());
+    tier.upload(&Vec::from_iter(0..50), true).unwrap();
+    let name = tier.names().remove(1);
+    let intact = tier.store.objects.borrow()[&name].clone();
+    for (first_log, size) in
+        [(0, 0), (0, intact.len() - 1), (49, intact.len() / 3), (49, intact.len())]
+    {
+        tier.logs.retain(|log, _| *log >= first_log);
+        tier.store.objects.borrow_mut().insert(name.clone(), intact.slice(..size));
+        let truncation = tier.collect(tier.view()).unwrap().truncation;
+        assert_eq!(truncation.is_some_and(|text| text.contains(&name)), size < intact.len());
+    }
+}
+
 /// A garbage search detects deleted blocks by comparing an object's stored size with a size that it
 /// computes by compressing the footer again. If a new version of LZ4 compresses footers
 /// differently, the objects of earlier releases may seem to hold deleted records.

@@ -23,15 +23,22 @@ struct LogReport<'a> {
 pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
     let tier = StoredTier::open(url, args.allow_gaps).map_err(failed)?;
     let plan = if args.without_retention { tier.plan().without_retention() } else { tier.plan() };
-    let target = connect_to_target(args)?.map(|client| {
+    let target = connect_to_target(args)?.map(|(client, marker)| {
         tier.check_foreign_to(&client).map_err(failed)?;
-        check_target(client, &plan, args)
+        check_target(client, marker, &plan, args)
     });
     let target = target.transpose()?;
     let contents = plan.verify(progress("verified", u64::MAX)).map_err(failed)?;
     let gaps = tier.freeze_gaps();
     for gap in &gaps {
         note!("warning: the log {:?} lacks positions {} to {}", gap.log, gap.first, gap.end - 1);
+    }
+    let firsts = BTreeMap::from_iter(contents.logs.iter().map(|log| (&log.name, log.first)));
+    if gaps.iter().any(|gap| firsts.get(&gap.log) == Some(&gap.first)) {
+        note!(
+            "Records at the start of a log may have been trimmed rather than lost, if the store \
+             was full or is a replica that lacks the latest heads."
+        );
     }
     let damage = tier.damage();
     for why in &damage {
@@ -60,8 +67,9 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
         "warning: a tier has no keys or access tokens, and none of the records that were still on \
          the disks (at least {untiered}); new records will reuse their positions"
     );
-    if contents.logs.iter().any(|log| log.retention != Default::default()) {
-        let why = "the tier may lack the latest changes to a log's retention";
+    let has_compacted = tier.logs().any(|(_, log)| log.compaction.is_some());
+    if has_compacted || contents.logs.iter().any(|log| log.retention != Default::default()) {
+        let why = "the tier may lack the latest changes to a log's retention or compaction";
         super::warn_of(&[format!("{why}; --without-retention keeps every restored record")]);
     }
     let mut output = write_plan(target, &plan, &contents, "the tier")?;

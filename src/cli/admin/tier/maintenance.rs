@@ -13,20 +13,8 @@ use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
 pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), CliError> {
-    if let Some(url) = replica {
-        let old_url = current_settings(client)?.ok_or_else(no_tier)?.url;
-        let switched = client.block_on(async |client| client.tier().switch_to_replica(url).await);
-        switched.map_err(|error| CliError::operation(&error))?;
-        if old_url != url {
-            note!(
-                "The cluster reads its tier from {url} now, even if the take-over fails. If the \
-                 old store returns before then, switch back with `loggos cluster set --tier \
-                 {old_url}`."
-            );
-        }
-    }
     let mut is_first = true;
-    let on_watching = |remaining: Duration| {
+    let mut on_watching = |remaining: Duration| {
         if std::mem::take(&mut is_first) {
             let seconds = remaining.as_secs() + 1;
             note!(
@@ -37,8 +25,20 @@ pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), Cl
             );
         }
     };
+    if let Some(url) = replica {
+        current_settings(client)?.ok_or_else(no_tier)?;
+        let switched = client
+            .block_on(async |client| client.tier().switch_to_replica(url, &mut on_watching).await);
+        switched.map_err(|error| CliError::operation(&error))?;
+        note!("The cluster reads its tier from {url} now.");
+    }
     let taken = client.block_on(async |client| client.tier().take_over_with(on_watching).await);
-    let report = taken.map_err(|error| CliError::operation(&error))?;
+    let report = taken.map_err(|error| match replica {
+        Some(_) => {
+            CliError::unknown(format!("{error}; repeat the command to finish the take-over"))
+        }
+        None => CliError::operation(&error),
+    })?;
     note!("The tier belongs to this cluster now. Check it with `loggos tier verify`.");
     if let Some(unknown) = describe_unknown(report.unknown_objects) {
         warning!("{unknown}; they may hold the last copy of records that this cluster lacks");

@@ -42,6 +42,7 @@ fn names_settings_and_tiered_records_come_back_and_the_tier_is_unchanged() {
     let logs = names.map(|name| create(&client, name));
     assert!(logs.iter().any(|log| log.log().group() != logs[0].log().group()));
     client.create_log(&LogConfig { record_bytes_max: 100, ..LogConfig::named("empty") }).unwrap();
+    source.command("log set empty --compact --uncleaned-percent 7").unwrap();
     source.command("log set b --retention-age 7d").unwrap();
     let tier = set_tier(&source);
     for codec in [loggos_client::Compression::Lz4, loggos_client::Compression::None] {
@@ -74,6 +75,12 @@ fn names_settings_and_tiered_records_come_back_and_the_tier_is_unchanged() {
         );
         assert_eq!(contents(&target), expected);
     }
+    let compacted = target
+        .client()
+        .block_on(async |client| client.compacted_logs(ReadLevel::ReadIndex).await)
+        .unwrap();
+    let settings = compacted.iter().map(|log| (log.name.as_str(), log.settings.uncleaned_percent));
+    assert_eq!(Vec::from_iter(settings), [("empty", 7)]);
     assert!(files(tier.as_ref()) == before);
 }
 
@@ -96,6 +103,7 @@ fn lost_objects_are_reported_and_skipped_only_on_request() {
 
     let said = messages(&command(&target, &["restore", "--from-tier", &tier]), 1);
     assert!(said.contains("positions 0 to 1") && said.contains("positions 4 to 5"), "{said}");
+    assert!(said.contains("may have been trimmed"), "{said}");
     target.command(&format!("restore --from-tier {tier} --allow-gaps")).unwrap();
     let records = target.command("read --json").unwrap();
     let marks = records.lines().map(|line| (line.contains("loggos-lost"), line.contains("intact")));

@@ -72,7 +72,7 @@ fn restore_that_began_without_retention_or_tokens_is_only_resumed_without_them()
 }
 
 #[test]
-fn restore_is_not_resumed_from_a_point_before_a_trim() {
+fn restore_is_not_resumed_from_a_point_before_a_trim_or_with_another_age() {
     let (source, target) = (Cluster::start(1), Cluster::start(1));
     let (set, log) = (folder(&source), create(&source.client(), "last"));
     log.set_retention(Retention { age_s: Some(3600), ..Retention::default() }).unwrap();
@@ -81,10 +81,18 @@ fn restore_is_not_resumed_from_a_point_before_a_trim() {
     log.trim(Position(1), None).unwrap();
     backup(&source, &set);
     create(&target.client(), "last").fence(FenceToken(1)).unwrap();
-    create(&target.client(), MARKER);
+    let marker = create(&target.client(), MARKER);
     assert_eq!(restore(&target, &set, &["--resume"]), Some(4));
     let resumed = command(&target, &["restore", "--from", &set, "--resume", "--point", "1"]);
     assert!(messages(&resumed, 3).contains("with --point 2"));
+
+    marker.delete_log(marker.log()).unwrap();
+    create(&target.client(), MARKER);
+    // The fence interrupts each attempt that is not refused.
+    for (age, code) in [("1ms", 4), ("2ms", 3), ("1ms", 4)] {
+        let resumed = command(&target, &["restore", "--from", &set, "--resume", "--until", age]);
+        assert_eq!(messages(&resumed, code).contains("with --until"), code == 3);
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn copy_of(cluster: &mut Cluster, index: usize) -> Cluster {
     copy
 }
 
-fn start_moved(copy: &mut Cluster) {
+pub(super) fn start_moved(copy: &mut Cluster) {
     let addresses = format!("1={}", copy.nodes[0].address);
     copy.start_node_with(0, &["--addresses", &addresses]);
 }

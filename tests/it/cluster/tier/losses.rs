@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use loggos_client::{GroupId, LogConfig, LogId};
 
 use super::{
-    Tiered, copy_folder, first_local, objects, problem, set_tier, wait_for_problem,
-    wait_until_tiered,
+    Tiered, copy_folder, copy_while_stopped, first_local, objects, problem, set_tier,
+    wait_for_problem, wait_until_tiered,
 };
 use crate::harness::{Cluster, loggos, run, scratch_dir, wait_for};
 
@@ -104,13 +104,9 @@ fn a_leader_that_loses_its_mount_reports_it_and_gives_way() {
 fn an_older_copy_of_the_store_gets_no_records_and_an_empty_tier_can_leave_it() {
     let (mut tiered, scratch) = (Tiered::new(Cluster::start(1)), scratch_dir());
     let (store, older) = (tiered.store.path().to_owned(), scratch.path().join("older"));
-    tiered.cluster.kill_node(0);
-    copy_folder(&store, &older);
-    tiered.cluster.start_node(0);
+    copy_while_stopped(&mut tiered.cluster, &store, &older);
     tiered.add(3);
-    tiered.cluster.kill_node(0);
-    copy_folder(&older, &store);
-    tiered.cluster.start_node(0);
+    copy_while_stopped(&mut tiered.cluster, &older, &store);
     tiered.cluster.client().append(&["local"]).unwrap();
     wait_for_problem(&tiered.cluster, "the store is an older copy");
     assert_eq!(first_local(&tiered.cluster, LogId(0)), 4);
@@ -158,9 +154,7 @@ fn a_group_without_heads_does_not_keep_the_others_from_a_restore() {
 fn a_restore_includes_the_objects_whose_heads_have_not_arrived() {
     let (mut tiered, target) = (Tiered::new(Cluster::start(1)), Cluster::start(1));
     let (heads, older) = (tiered.store.path().join("heads-0000"), target.dir.path().join("heads"));
-    tiered.cluster.kill_node(0);
-    copy_folder(&heads, &older);
-    tiered.cluster.start_node(0);
+    copy_while_stopped(&mut tiered.cluster, &heads, &older);
     tiered.add(2);
     tiered.cluster.kill_node(0);
     copy_folder(&older, &heads);

@@ -5,15 +5,15 @@ use std::path::Path;
 
 use loggos_client::GroupId;
 
-use super::{Tiered, copy_folder, objects, restart, set_tier, wait_for_problem};
-use crate::harness::{Cluster, scratch_dir, wait_for};
+use super::copies::start_moved;
+use super::{
+    Tiered, copy_folder, copy_while_stopped, objects, restart, set_tier, wait_for_problem,
+};
+use crate::harness::{Cluster, run, scratch_dir, wait_for};
 
-/// Stops the node meanwhile, because `cp` fails if an old head is deleted under it.
 fn copy_store(tiered: &mut Tiered) -> tempfile::TempDir {
     let copy = scratch_dir();
-    tiered.cluster.kill_node(0);
-    copy_folder(tiered.store.path(), copy.path());
-    tiered.cluster.start_node(0);
+    copy_while_stopped(&mut tiered.cluster, tiered.store.path(), copy.path());
     copy
 }
 
@@ -64,14 +64,10 @@ fn a_tier_whose_store_is_gone_moves_only_to_a_complete_copy() {
 fn a_move_is_no_way_around_a_fork() {
     let (mut tiered, scratch) = (Tiered::new(Cluster::start(1)), scratch_dir());
     let (data, snapshot) = (tiered.cluster.nodes[0].data.clone(), scratch.path().join("data"));
-    tiered.cluster.kill_node(0);
-    copy_folder(&data, &snapshot);
-    tiered.cluster.start_node(0);
+    copy_while_stopped(&mut tiered.cluster, &data, &snapshot);
     tiered.add(2);
     let copy = copy_store(&mut tiered);
-    tiered.cluster.kill_node(0);
-    copy_folder(&snapshot, &data);
-    tiered.cluster.start_node(0);
+    copy_while_stopped(&mut tiered.cluster, &snapshot, &data);
     let refusal = set_tier(&tiered.cluster, copy.path(), "").unwrap_err();
     assert!(refusal.contains("a newer head that this cluster does not know"), "{refusal}");
 }
@@ -104,9 +100,7 @@ fn a_tier_moves_back_only_once_the_old_store_has_lost_its_mark() {
     let refusal = set_tier(&tiered.cluster, tiered.store.path(), "").unwrap_err();
     assert!(refusal.contains("has left this store"), "{refusal}");
 
-    tiered.cluster.kill_node(0);
-    copy_folder(copy.path(), tiered.store.path());
-    tiered.cluster.start_node(0);
+    copy_while_stopped(&mut tiered.cluster, copy.path(), tiered.store.path());
     set_tier(&tiered.cluster, tiered.store.path(), "").unwrap();
     drop(copy);
     tiered.check_after_restart();
@@ -144,17 +138,32 @@ fn disks_from_before_a_move_follow_it_instead_of_taking_the_old_store_over() {
     let (mut tiered, scratch) = (Tiered::new(Cluster::start(1)), scratch_dir());
     let (data, snapshot) = (tiered.cluster.nodes[0].data.clone(), scratch.path().join("data"));
     let copy = copy_store(&mut tiered);
-    tiered.cluster.kill_node(0);
-    copy_folder(&data, &snapshot);
-    tiered.cluster.start_node(0);
+    copy_while_stopped(&mut tiered.cluster, &data, &snapshot);
     set_tier(&tiered.cluster, copy.path(), "").unwrap();
-    tiered.cluster.kill_node(0);
-    copy_folder(&snapshot, &data);
-    tiered.cluster.start_node(0);
 
+    let mut drill = Cluster::blank(1);
+    copy_folder(&snapshot, &drill.nodes[0].data);
+    start_moved(&mut drill);
+    wait_for_problem(&drill, "started with --addresses");
+    let follow = format!("tier take-over --replica {}", copy.path().display());
+    let refusal = drill.command(&follow).unwrap_err();
+    assert!(refusal.contains("still writing"), "{refusal}");
+    let status = drill.client().block_on(async |client| client.tier().status().await).unwrap();
+    assert!(status.settings.unwrap().url.ends_with(tiered.store.path().to_str().unwrap()));
+    drill.kill_node(0);
+
+    copy_while_stopped(&mut tiered.cluster, &snapshot, &data);
     let refusal = tiered.cluster.command("tier take-over").unwrap_err();
     assert!(refusal.contains("has left this store"), "{refusal}");
-    tiered.cluster.command(&format!("tier take-over --replica {}", copy.path().display())).unwrap();
+    let mut records = objects(copy.path());
+    records.retain(|path| path.extension().is_some_and(|kind| kind == "records"));
+    let intact = fs::read(&records[0]).unwrap();
+    fs::write(&records[0], &intact[..intact.len() / 2]).unwrap();
+    let targets = tiered.cluster.targets();
+    let output = run(&Vec::from_iter(follow.split(' ').chain(["--target", targets.as_str()])));
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("it is truncated"), "{said}");
+    fs::write(&records[0], intact).unwrap();
     tiered.store = copy;
     tiered.add(1);
     tiered.check_after_restart();

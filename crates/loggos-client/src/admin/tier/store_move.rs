@@ -1,16 +1,52 @@
 //! Moves a tier that holds records to a copy of its store. No group switches before all have
 //! verified the copy, so a bad copy does not leave the groups in different stores.
 
-use loggos_protocol::tier::{MOVE_FEATURE_LEVEL, TierRequest, URL_IN_USE};
+use std::time::Duration;
+
+use loggos_protocol::tier::{MOVE_FEATURE_LEVEL, TierReply, TierRequest, URL_IN_USE};
 use loggos_protocol::{ErrorCode, NodeId};
+use tokio::time::Instant;
 
 use super::maintenance::{POLL_INTERVAL, new_task_id};
 use super::{Tier, refused};
 use crate::admin::operator::after_effect;
+use crate::client::bad_answer;
 use crate::error::ClientError;
+use crate::network::session::Reply;
+
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 fn in_use(why: &str) -> ClientError {
     refused(&format!("{URL_IN_USE}, except to a copy of it: {why}"))
+}
+
+/// Waits until the replica's last writer counts as stopped. Fails if any group gets a new head.
+async fn watch_replica(
+    pending: &[(Tier, String)],
+    url: &str,
+    mut on_watching: impl FnMut(Duration),
+) -> Result<(), ClientError> {
+    let (mut heads, mut silence) = (Vec::new(), Duration::ZERO);
+    for (group, _) in pending {
+        let (head, required) = group.latest_head(url).await?;
+        heads.push(head);
+        silence = silence.max(required);
+    }
+    let (began, mut remaining) = (Instant::now(), silence);
+    while !remaining.is_zero() {
+        on_watching(remaining);
+        tokio::time::sleep(remaining.min(WATCH_INTERVAL)).await;
+        remaining = silence.saturating_sub(began.elapsed());
+        for ((group, _), head) in pending.iter().zip(&heads) {
+            if group.latest_head(url).await?.0 != *head {
+                return Err(refused(&format!(
+                    "another cluster or a mirror is still writing to {url}: take the replica over \
+                     only once that writer has stopped for good"
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 impl Tier {
@@ -18,10 +54,18 @@ impl Tier {
     /// [`Tier::configure`], this accepts a replica that is older or newer than the cluster's log.
     /// Call [`Tier::take_over`] next. If the call is interrupted, repeat it.
     ///
+    /// The take-over's checks run before the switch, so a refusal leaves the cluster unchanged.
+    /// They watch the replica for up to about 90 seconds, and pass the remaining time to
+    /// `on_watching`.
+    ///
     /// # Errors
     /// [`ClientError`], also when a member can still use the old store, or the replica belongs to
-    /// another cluster.
-    pub async fn switch_to_replica(&self, url: &str) -> Result<(), ClientError> {
+    /// another cluster or is still being written.
+    pub async fn switch_to_replica(
+        &self,
+        url: &str,
+        on_watching: impl FnMut(Duration),
+    ) -> Result<(), ClientError> {
         let mut pending = Vec::new();
         for group in self.groups().await? {
             let old_url = group.url().await?;
@@ -31,6 +75,29 @@ impl Tier {
             return Ok(());
         }
         self.check_move_level().await?;
+        self.check_replica(&pending, url).await?;
+        watch_replica(&pending, url, on_watching).await?;
+        // The old store may have returned meanwhile, and received records that the replica lacks.
+        self.check_replica(&pending, url).await?;
+        self.check_shared(url).await?;
+        for (number, (group, _)) in (0..).zip(&pending) {
+            let redirect = async {
+                while group.url().await? != url {
+                    group.ask(TierRequest::Redirect(url.to_owned())).await?;
+                }
+                Ok(())
+            };
+            redirect.await.map_err(|error| after_effect(number, error))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that each group has lost the store at its old URL, and recognizes the replica.
+    async fn check_replica(
+        &self,
+        pending: &[(Tier, String)],
+        url: &str,
+    ) -> Result<(), ClientError> {
         let members = self.storing_members().await?;
         for (index, (group, old_url)) in pending.iter().enumerate() {
             // A store that hangs makes each check wait, so check each URL in only one group.
@@ -45,17 +112,17 @@ impl Tier {
             }
             group.ask(TierRequest::Recognize(url.to_owned())).await?;
         }
-        self.check_shared(url).await?;
-        for (number, (group, _)) in (0..).zip(&pending) {
-            let redirect = async {
-                while group.url().await? != url {
-                    group.ask(TierRequest::Redirect(url.to_owned())).await?;
-                }
-                Ok(())
-            };
-            redirect.await.map_err(|error| after_effect(number, error))?;
-        }
         Ok(())
+    }
+
+    /// The number of the group's latest head at `url`, and how long it must stay the latest.
+    async fn latest_head(&self, url: &str) -> Result<(Option<u64>, Duration), ClientError> {
+        match self.ask(TierRequest::Watch(url.to_owned())).await? {
+            (Reply::Tier(TierReply::Head { number, silence_ms }), _) => {
+                Ok((number, Duration::from_millis(silence_ms)))
+            }
+            (other, target) => Err(bad_answer(target, &other)),
+        }
     }
 
     async fn check_move_level(&self) -> Result<(), ClientError> {

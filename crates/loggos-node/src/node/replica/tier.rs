@@ -192,6 +192,7 @@ impl<'a> TierDriver<'a> {
                     replies.push(Reply::TierRead { number, result: Box::new(result) })
                 }
                 JobOwner::Request(handle) => {
+                    tiering.upkeep.on_request_job(now, &result);
                     replies.push(Reply::TierRequest { handle, result: Box::new(result) })
                 }
             }

@@ -96,6 +96,13 @@ impl Activity {
     pub(super) fn of(store: &StoreState) -> Activity {
         Activity { head: store.head, newest_version: store.newest_version }
     }
+
+    /// Updates `latest`, which keeps its time if nothing has been written since.
+    fn record(self, now: Instant, latest: &mut Option<(Activity, Instant)>) {
+        if latest.is_none_or(|(known, _)| known != self) {
+            *latest = Some((self, now));
+        }
+    }
 }
 
 /// What this replica has learned about the store since it became the leader.
@@ -108,6 +115,8 @@ struct Knowledge {
     inspected_at: Instant,
     /// The latest writes to the store, and when they were first seen.
     activity: Option<(Activity, Instant)>,
+    /// The same for a replica of the store, which a take-over watches before it switches to it.
+    replica_activity: Option<(Activity, Instant)>,
     /// The next free slot after `store` was read. Once it is chosen, this leader was not deposed.
     barrier: Option<Slot>,
     /// When the last write to the store succeeded.
@@ -152,10 +161,12 @@ impl Custody {
     }
 
     pub(super) fn on_inspected(&mut self, now: Instant, store: StoreState) {
-        if self.known.activity.is_none_or(|(known, _)| known != Activity::of(&store)) {
-            self.known.activity = Some((Activity::of(&store), now));
-        }
+        Activity::of(&store).record(now, &mut self.known.activity);
         (self.known.store, self.known.barrier) = (Some(store), None);
+    }
+
+    pub(super) fn on_replica_inspected(&mut self, now: Instant, replica: &StoreState) {
+        Activity::of(replica).record(now, &mut self.known.replica_activity);
     }
 
     pub(super) fn on_written(&mut self, now: Instant, store: StoreState) {
@@ -185,7 +196,8 @@ impl Custody {
         at: &TieringContext<'_>,
     ) -> Option<Action> {
         if self.known.url != at.tier.settings().url {
-            self.known = Knowledge { url: at.tier.settings().url.clone(), ..Knowledge::default() };
+            let (url, activity) = (at.tier.settings().url.clone(), self.known.replica_activity);
+            self.known = Knowledge { url, activity, ..Knowledge::default() };
         }
         if let Some(addresses) = unrecorded_hold(at.options, at.tier).filter(|_| at.has_heads) {
             let held = Lineage { is_held: true, addresses, ..view.lineage.clone() };

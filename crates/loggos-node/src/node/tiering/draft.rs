@@ -69,6 +69,7 @@ impl Draft {
             self.logs.push(StoredLog {
                 log,
                 config: state.config.clone(),
+                compaction: logs.cleanings().get(log).and_then(|cleaning| cleaning.settings),
                 fence: state.fence,
                 first: split.first,
                 tiered_end: split.first_local.max(uploaded_end),

@@ -283,7 +283,7 @@ impl GarbageCollector {
         unknown.shrink_to_fit();
         (self.unknown, self.failed_rebuild) = (unknown, None);
         self.roots = root.map(|root| (view.root.clone(), root));
-        self.problem = loss.map(|loss| {
+        self.problem = loss.or(found.truncation).map(|loss| {
             format!("{loss}: `loggos tier verify` lists the records that cannot be read")
         });
         let mut report = MaintenanceReport::default();

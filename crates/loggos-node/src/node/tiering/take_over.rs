@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_base::Instant;
-use loggos_io::tier::{HeadInfo, Lineage, TierTask, TierView};
+use loggos_io::tier::{HeadInfo, Lineage, StoreState, TierTask, TierView};
+use loggos_state::Tier;
 
 use super::custody::{Action, Activity, Custody, is_forked};
 use super::{HEAD_INTERVAL_MAX, TieringContext};
@@ -21,6 +22,14 @@ const STILL_IN_USE: &str = "another cluster is still writing to this tier, and w
     a copy for staging or for a drill must not take the tier over";
 const NEEDS_LEVEL: &str = "the tier has newer objects than this cluster knows, and setting them \
     aside needs feature level 7: run `loggos cluster upgrade --finalize` first";
+
+/// How long the store must stay unchanged before its previous owner counts as stopped.
+pub(crate) fn required_silence(store: &StoreState, tier: &Tier) -> Duration {
+    // An owner at an old feature level writes only when it uploads, so use the flush interval.
+    let flush = Duration::from_millis(tier.settings().flush_ms).min(HEAD_INTERVAL_MAX);
+    let interval = store.head.map_or(flush, |head| Duration::from_millis(head.interval_ms));
+    interval * MISSED_HEADS + ELECTION_TIME
+}
 
 #[derive(Default)]
 enum Stage {
@@ -83,17 +92,8 @@ impl Takeover {
             }
             Stage::Inspecting | Stage::Watching(_) => {
                 self.stage = Stage::Watching(Activity::of(store));
-                // An owner at an old feature level writes only when it uploads, so use the flush
-                // interval.
-                let flush =
-                    Duration::from_millis(at.tier.settings().flush_ms).min(HEAD_INTERVAL_MAX);
-                let interval =
-                    store.head.map_or(flush, |head| Duration::from_millis(head.interval_ms));
-                let silence = if is_read_only {
-                    interval * MISSED_HEADS + ELECTION_TIME
-                } else {
-                    Duration::ZERO
-                };
+                let silence =
+                    if is_read_only { required_silence(store, at.tier) } else { Duration::ZERO };
                 self.remaining = silence.saturating_sub(custody.silence());
                 if self.is_watching() {
                     custody.recheck(now, view, WATCH_INTERVAL)

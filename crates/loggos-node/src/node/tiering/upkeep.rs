@@ -296,6 +296,13 @@ impl Upkeep {
         self.garbage.search_if_due(now, view, writer, at);
     }
 
+    /// Notes the state of a replica that a client watches, so that its take-over waits only once.
+    pub(crate) fn on_request_job(&mut self, now: Instant, result: &TierResult) {
+        if let Ok(TierOutput::Inspected(replica)) = result {
+            self.custody.on_replica_inspected(now, replica);
+        }
+    }
+
     pub(crate) fn on_garbage_job(&mut self, now: Instant, result: TierResult) {
         if matches!(&result, Ok(TierOutput::Inventory(found)) if found.is_overtaken) {
             self.custody.forget_store();

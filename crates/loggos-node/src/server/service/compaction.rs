@@ -95,6 +95,7 @@ impl Server {
         let (logs, mut found) = (self.node.machine().logs(), CompactedLog::default());
         let backlog = logs.backlog(log).unwrap_or_default();
         found.settings = cleaning.settings.unwrap_or_default();
+        found.is_stopped = cleaning.settings.is_none();
         found.last_cleaning_ms = cleaning.cleaned_ms();
         (found.log, found.name) = (self.numbers.for_clients(log).0, logs.name(log)?.to_owned());
         (found.cleaned, found.purged) = (cleaning.cleaned().0, cleaning.purged.0);

@@ -14,7 +14,7 @@ use loggos_state::{Command, Tier, TierChange};
 use serde_json::json;
 
 use super::Server;
-use crate::node::{JobOwner, RequestHandle};
+use crate::node::{JobOwner, RequestHandle, required_silence};
 use crate::server::access::{check_log, denied};
 use crate::server::append_checks::check_level;
 use crate::server::audit_log::AuditEntry;
@@ -90,6 +90,13 @@ impl Server {
                 let (root, lineage) = (tier.root().clone(), Lineage::decode(tier.lineage()));
                 let view = Arc::new(TierView { root, lineage, ..TierView::default() });
                 let task = TierTask::Takeover { view, is_dry_run: true };
+                self.node.tier().start_job(owner, Some(&url), task)?;
+            }
+            TierRequest::Watch(url) => {
+                check_url(&url).map_err(invalid_argument)?;
+                self.existing_tier()?;
+                self.node.tier().into_leading()?;
+                let task = TierTask::Inspect { head_number: 0, lists_objects: false };
                 self.node.tier().start_job(owner, Some(&url), task)?;
             }
             TierRequest::Claim { url, takes_over: false } => {
@@ -307,6 +314,12 @@ impl Server {
         match result {
             Ok(TierOutput::Verified(found)) => {
                 self.respond_tier(handle, TierReply::Verified(found))
+            }
+            Ok(TierOutput::Inspected(store)) => {
+                let silence = self.node.machine().tier().map(|tier| required_silence(&store, tier));
+                let silence_ms = silence.unwrap_or_default().as_millis() as u64;
+                let number = store.head.map(|head| head.number);
+                self.respond_tier(handle, TierReply::Head { number, silence_ms })
             }
             Ok(_) => self.clients.respond(handle.conn, &Response::Done { request }),
             Err(error) => {
