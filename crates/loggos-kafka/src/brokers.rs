@@ -32,7 +32,7 @@ const START_TIME_MAX: Duration = Duration::from_secs(3);
 const GATHER_TIME_MAX: Duration = Duration::from_millis(750);
 /// How long a starting gateway waits for the feature level to rise. It tries again later.
 const RAISE_TIME_MAX: Duration = Duration::from_secs(2);
-/// How long Metadata waits for a broker that was just chosen as a leader to begin its epoch.
+/// How long Metadata waits for a new leader to be elected and to begin its epoch.
 const CLAIM_TIME_MAX: Duration = Duration::from_millis(500);
 const ROLL_CALL_PAUSE: Duration = Duration::from_secs(1);
 /// How long the gateway of a running node may take to answer a liveness check. This is generous,
@@ -138,11 +138,15 @@ impl Brokers {
         }
     }
 
-    /// Waits briefly for newly chosen leaders to begin their epochs. If a producer reached such a
-    /// broker too early, its first batches would be refused and later ones could overtake their
-    /// retries.
+    /// Waits briefly for failovers to end, and for newly chosen leaders to begin their epochs.
+    ///
+    /// A client that is given no running leader backs off for longer than an election takes. If a
+    /// producer reached a new leader too early, its first batches would be refused and later ones
+    /// could overtake their retries.
     pub(crate) async fn wait_for_claims(&self) {
         let claims = async {
+            let mut views = self.groups.subscribe();
+            _ = views.wait_for(|views| !views.iter().any(GroupView::is_failing_over)).await;
             for (leadership, group) in self.leaderships.get().into_iter().flatten().zip(0..) {
                 let named = self.leader_of(GroupId(group));
                 if let Some(named) = named.filter(|_| leadership.latest().is_some()) {

@@ -67,6 +67,15 @@ impl Client {
         }
     }
 
+    /// Waits until the client has lost its connection to its group, or returns at once if it has
+    /// none. This is the first sign that the leader has crashed.
+    #[doc(hidden)]
+    pub async fn disconnected(&self) {
+        if let Some(session) = self.link().live_session() {
+            session.ended().await;
+        }
+    }
+
     /// Transfers leadership of the client's group to the member `to`. On return, that member has
     /// started its election or is already the leader. If the transfer fails, it is not retried and
     /// the current leader stays in place.

@@ -7,6 +7,7 @@ use loggos_client::{Client, ClientError};
 use tokio::time::Instant;
 
 use super::cluster::choose;
+use super::leaders::FAILOVER_POLL_INTERVAL;
 use super::registry::Registry;
 use super::{Brokers, GroupView};
 use crate::epoch_clock::epoch_min;
@@ -14,7 +15,8 @@ use crate::leadership::Leadership;
 
 /// How often to re-read a Paxos group's leader epoch while no change of leader is pending.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const TICK: Duration = Duration::from_millis(50);
+/// The longest pause between two attempts to begin or to learn a new epoch.
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Tracks the leader epoch of `client`'s Paxos group, and begins a new epoch whenever this broker
 /// is chosen as the leader. Never returns.
@@ -25,7 +27,7 @@ pub(super) async fn maintain(
     leadership: &Leadership,
 ) {
     let (group, mut views) = (client.log().group(), brokers.groups.subscribe());
-    let mut checked_at = Instant::now();
+    let (mut checked_at, mut pause) = (Instant::now(), FAILOVER_POLL_INTERVAL);
     loop {
         let has_epochs = views.borrow_and_update()[usize::from(group.0)].has_epochs;
         let named = brokers.leader_of(group).map(|broker| broker.id);
@@ -46,7 +48,10 @@ pub(super) async fn maintain(
         if is_due {
             checked_at = Instant::now();
         }
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(pause).await;
+        let is_pending = has_epochs && (has_moved || (should_lead && !leadership.is_held()));
+        pause =
+            if is_pending { (pause * 3 / 2).min(RETRY_PAUSE_MAX) } else { FAILOVER_POLL_INTERVAL };
         if !(has_epochs && has_moved) {
             _ = views.changed().await;
         }

@@ -7,10 +7,14 @@ use futures_util::future::join_all;
 use loggos_client::{Client, FenceGuard, GroupId, MemberRole, NodeStatus, ReadLevel};
 use loggos_protocol::MemberStatus;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval while a group has no leader, once [`FAILOVER_TIME_MAX`] has passed.
+const OUTAGE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// A crashed leader is usually replaced well within this time.
+const FAILOVER_TIME_MAX: Duration = Duration::from_millis(500);
 /// The time limit of the read that detects an isolated node.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
 /// A member that its leader has not heard from for this long counts as down.
@@ -26,6 +30,8 @@ pub(crate) struct GroupView {
     pub down: Vec<i32>,
     /// The feature level permits leader epochs.
     pub has_epochs: bool,
+    /// When the gateway lost contact with the leader, if it has not found a running one since.
+    pub leader_lost_at: Option<Instant>,
 }
 
 impl GroupView {
@@ -46,6 +52,30 @@ impl GroupView {
             replicas: ids(&|member| member.role != MemberRole::Witness),
             down: ids(&|member| !member.connected || is_silent(member)),
             has_epochs: status.feature_level >= FenceGuard::FEATURE_LEVEL,
+            leader_lost_at: None,
+        }
+    }
+
+    /// Whether the leader has just been lost, so that its successor is worth waiting for.
+    pub(super) fn is_failing_over(&self) -> bool {
+        self.leader_lost_at.is_some_and(|at| at.elapsed() < FAILOVER_TIME_MAX)
+    }
+
+    fn note_leader_lost(&mut self) {
+        self.leader_lost_at.get_or_insert_with(Instant::now);
+    }
+
+    /// Takes over a member's report. `None` means that no member has answered.
+    fn update(&mut self, report: Option<GroupView>) {
+        match report {
+            Some(report) => *self = GroupView { leader_lost_at: self.leader_lost_at, ..report },
+            None => self.leader = None,
+        }
+        // A follower goes on naming a crashed leader until the election begins.
+        if self.leader.is_some_and(|leader| !self.down.contains(&leader)) {
+            self.leader_lost_at = None;
+        } else {
+            self.note_leader_lost();
         }
     }
 }
@@ -60,18 +90,47 @@ async fn track_group(client: Client, views: &watch::Sender<Vec<GroupView>>) {
     let index = usize::from(client.log().group().0);
     loop {
         // This does not hang on a paused node: the client resends the request to the next leader.
-        let status = client.status().await;
-        views.send_modify(|views| match &status {
-            Ok(status) => views[index] = GroupView::of(status),
-            Err(_) => views[index].leader = None,
-        });
-        if status.is_ok_and(|status| status.leader.is_some()) {
-            sleep(POLL_INTERVAL).await;
+        let report = client.status().await.ok().map(|status| GroupView::of(&status));
+        views.send_modify(|views| views[index].update(report));
+        if views.borrow()[index].leader_lost_at.is_none() {
+            if timeout(POLL_INTERVAL, client.disconnected()).await.is_ok() {
+                views.send_modify(|views| views[index].note_leader_lost());
+                // Let the followers notice the crash too, or they would report a running leader.
+                sleep(FAILOVER_POLL_INTERVAL).await;
+            }
+        } else if views.borrow()[index].is_failing_over() {
+            sleep(FAILOVER_POLL_INTERVAL).await;
         } else {
-            sleep(ELECTION_POLL_INTERVAL).await;
+            sleep(OUTAGE_POLL_INTERVAL).await;
             // An isolated node keeps answering status requests. A linearizable read fails there,
             // which makes the client switch to another node.
             _ = timeout(READ_TIME_MAX, client.tail(ReadLevel::ReadIndex)).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(leader: Option<i32>, down: &[i32]) -> Option<GroupView> {
+        Some(GroupView { leader, down: down.to_vec(), ..GroupView::default() })
+    }
+
+    #[test]
+    fn failover_lasts_until_a_running_leader_is_reported_or_its_time_is_up() {
+        let mut view = GroupView::default();
+        view.update(report(Some(1), &[1]));
+        assert!(view.leader_lost_at.is_some());
+
+        let long_ago = Some(Instant::now() - FAILOVER_TIME_MAX);
+        view.leader_lost_at = long_ago;
+        for report in [report(Some(1), &[1]), report(None, &[1]), None] {
+            view.update(report);
+            assert_eq!((view.leader_lost_at, view.is_failing_over()), (long_ago, false));
+        }
+
+        view.update(report(Some(2), &[1]));
+        assert_eq!((view.leader, view.leader_lost_at), (Some(2), None));
     }
 }
