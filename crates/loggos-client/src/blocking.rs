@@ -1,8 +1,9 @@
 //! A blocking client with the same methods as the async client.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 
 use loggos_protocol::{
     ClusterId, Compression, FenceToken, GroupId, LogConfig, LogId, LogStatus, Member, MemberChange,
@@ -13,6 +14,23 @@ use crate::{
     AppendError, AppendOptions, Appended, AsRecord, ClientError, ClientOptions, ClusterStatus,
     ReadOptions, Record, RecordBatch, TrimError,
 };
+
+/// Hides the type of each future from tokio, whose event loop would otherwise be compiled again for
+/// every blocking call.
+#[derive(Debug)]
+struct Runtime(tokio::runtime::Runtime);
+
+impl Runtime {
+    fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        let (future, mut output) = (pin!(future), None);
+        self.run(pin!(async { output = Some(future.await) }));
+        output.expect("the future has completed")
+    }
+
+    fn run(&self, future: Pin<&mut dyn Future<Output = ()>>) {
+        self.0.block_on(future);
+    }
+}
 
 /// A blocking client for one cluster. Clones share its connection and its runtime, which runs on
 /// the calling threads and only during a call.
@@ -46,10 +64,10 @@ impl Client {
         targets: impl IntoIterator<Item = T>,
         options: ClientOptions,
     ) -> Result<Client, ClientError> {
-        let runtime = Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| ClientError::Unavailable { why: format!("no event loop: {error}") })?;
+        let runtime =
+            Builder::new_current_thread().enable_all().build().map(Runtime).map_err(|error| {
+                ClientError::Unavailable { why: format!("no event loop: {error}") }
+            })?;
         let client = runtime.block_on(crate::Client::connect(targets, options))?;
         Ok(Client { client, runtime: Arc::new(runtime) })
     }

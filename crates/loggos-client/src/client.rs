@@ -27,7 +27,7 @@ use crate::appending::driver::SESSION_CLOSE_MAX;
 use crate::error::{AppendError, ClientError, ProduceError};
 use crate::network::addresses::AddressBook;
 use crate::network::connection::{SubmitError, block_size};
-use crate::network::link::{Backoff, Link};
+use crate::network::link::{Backoff, Boxed, Link};
 use crate::network::session::{NoAnswer, Operation, Reply, Session};
 use crate::new_record::AsRecord;
 use crate::options::{AppendOptions, ClientOptions, ReadOptions};
@@ -707,37 +707,39 @@ impl Client {
 
     /// Sends `operation` to a node, and retries where that is safe. Returns the reply and the
     /// address of the node that sent it.
-    async fn perform(
-        &self,
-        operation: &Operation,
+    fn perform<'a>(
+        &'a self,
+        operation: &'a Operation,
         deadline: Instant,
-    ) -> Result<(Reply, String), Failure> {
-        let (mut doubt, mut store_error) = (None, None);
-        let outcome =
-            self.try_until_answered(operation, deadline, &mut doubt, &mut store_error).await;
-        match (outcome, doubt) {
-            // Prefer an earlier object store error to the timeout: the node that timed out was
-            // probably waiting for the same store.
-            (Err(failure @ Failure::NoEffect(ClientError::Unavailable { .. })), None) => {
-                store_error.ok_or(failure)
+    ) -> Boxed<'a, Result<(Reply, String), Failure>> {
+        Box::pin(async move {
+            let (mut doubt, mut store_error) = (None, None);
+            let outcome =
+                self.try_until_answered(operation, deadline, &mut doubt, &mut store_error).await;
+            match (outcome, doubt) {
+                // Prefer an earlier object store error to the timeout: the node that timed out
+                // was probably waiting for the same store.
+                (Err(failure @ Failure::NoEffect(ClientError::Unavailable { .. })), None) => {
+                    store_error.ok_or(failure)
+                }
+                // The last attempt had no effect, but an earlier one may have had one.
+                (Err(Failure::NoEffect(_)), Some(why)) => Err(Failure::Unknown(why)),
+                (Ok((Reply::Failed { code, .. }, _)), Some(why))
+                    if may_retry(operation, code)
+                        || matches!(
+                            code,
+                            ErrorCode::Unauthenticated | ErrorCode::DiskFull | ErrorCode::Fenced
+                        )
+                        || matches!(
+                            (code, operation),
+                            (ErrorCode::LimitReached, Operation::Keys(..))
+                        ) =>
+                {
+                    Err(Failure::Unknown(why))
+                }
+                (outcome, _) => outcome,
             }
-            // The last attempt had no effect, but the outcome of an earlier one is still unknown.
-            (Err(Failure::NoEffect(_)), Some(why)) => Err(Failure::Unknown(why)),
-            (Ok((Reply::Failed { code, .. }, _)), Some(why))
-                if may_retry(operation, code)
-                    || matches!(
-                        code,
-                        ErrorCode::Unauthenticated | ErrorCode::DiskFull | ErrorCode::Fenced
-                    )
-                    || matches!(
-                        (code, operation),
-                        (ErrorCode::LimitReached, Operation::Keys(..))
-                    ) =>
-            {
-                Err(Failure::Unknown(why))
-            }
-            (outcome, _) => outcome,
-        }
+        })
     }
 
     /// The retry loop of [`Client::perform`]. Sets `doubt` to the reason that an attempt's outcome

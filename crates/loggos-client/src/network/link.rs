@@ -4,6 +4,7 @@
 //! randomised exponential backoff after each failed round. The routes [race](Race), and the first
 //! to answer wins. A leader that the client cannot reach is reached through another member.
 
+use std::pin::Pin;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard};
 use std::time::Duration;
@@ -33,6 +34,10 @@ const LEADER_HOP_FACTOR_MAX: u32 = 5;
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// No pause is longer than this.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// A future that is compiled once, in this crate. An `async fn` is compiled again in every crate
+/// that awaits it, and its whole state becomes part of the caller's future.
+pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
 
 /// Exponential backoff with jitter, so that clients do not all retry at once.
 #[derive(Debug)]
@@ -163,7 +168,14 @@ impl Link {
     }
 
     /// Returns the current connection if it is alive, and otherwise searches for a node.
-    pub(crate) async fn session(&self, deadline: Instant) -> Result<Arc<Session>, ClientError> {
+    pub(crate) fn session(
+        &self,
+        deadline: Instant,
+    ) -> Boxed<'_, Result<Arc<Session>, ClientError>> {
+        Box::pin(self.reuse_or_find(deadline))
+    }
+
+    async fn reuse_or_find(&self, deadline: Instant) -> Result<Arc<Session>, ClientError> {
         // Only one search runs at a time, and the calls that wait here reuse its result. Cancelling
         // a search just closes its sockets.
         let Ok(mut search) = timeout_at(deadline, self.search.lock()).await else {
@@ -182,7 +194,7 @@ impl Link {
         if let Some(left) = left {
             self.plan_next_search(&mut search, &left);
         }
-        match timeout_at(deadline, self.find(&mut search, deadline)).await {
+        match timeout_at(deadline, Box::pin(self.find(&mut search, deadline))).await {
             Ok(result) => result,
             Err(_) => {
                 // Start the next search at a different address. Otherwise silent nodes at the front
@@ -252,11 +264,13 @@ impl Link {
         &self,
         route: Route,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Session, OpenError>> + Send + use<> {
+    ) -> Pin<Box<dyn Future<Output = Result<Session, OpenError>> + Send>> {
         let deadline = deadline.min(Instant::now() + self.options.connect_timeout);
         let (options, destination) = (self.options.clone(), self.destination.clone());
         let addresses = self.addresses.clone();
-        async move { Session::open(&route, &addresses, &destination, &options, deadline).await }
+        Box::pin(async move {
+            Session::open(&route, &addresses, &destination, &options, deadline).await
+        })
     }
 
     /// Updates the address book from a new connection, and checks that `route` reached the intended
