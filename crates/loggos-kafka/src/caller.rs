@@ -8,7 +8,7 @@ use loggos_client::{Action, Client, ClientError, ErrorCode, LogId};
 use crate::accounts::Account;
 use crate::app::App;
 use crate::error::{Code, Failure};
-use crate::topics::{SharedRefresh, Topic, log_name};
+use crate::topics::{SharedRefresh, Topic, log_name, log_prefix};
 
 pub(crate) struct Caller {
     pub(crate) app: Arc<App>,
@@ -65,6 +65,12 @@ impl Caller {
             }
         }
         Ok(())
+    }
+
+    /// Whether one of the token's patterns lets the caller read every partition of the topic.
+    pub(crate) fn may_read_all(&self, topic: &str) -> bool {
+        let token = self.account.token();
+        token.has(Action::Admin) || token.permits(Action::Read, &(log_prefix(topic) + "*"))
     }
 
     /// Finds a partition that the caller may see, and may perform `action` on.

@@ -14,6 +14,9 @@ pub struct Malformed(pub &'static str);
 /// The result of decoding a field or a message.
 pub type Decoded<T> = Result<T, Malformed>;
 
+/// The most memory that an array gets on the word of its length, before its elements are read.
+const RESERVED_BYTES_MAX: usize = 64 << 10;
+
 const TRUNCATED: Malformed = Malformed("it ends inside a field");
 const NULL: Malformed = Malformed("a required field is null");
 
@@ -169,7 +172,8 @@ impl Reader {
         let Some(count) = self.length(Reader::i32)? else { return Ok(None) };
         let left = self.elements_left.checked_sub(count);
         self.elements_left = left.ok_or(Malformed("its arrays have too many elements"))?;
-        let mut elements = Vec::new();
+        let mut elements =
+            Vec::with_capacity(count.min(RESERVED_BYTES_MAX / size_of::<T>().max(1)));
         for _ in 0..count {
             elements.push(read(self)?);
         }

@@ -49,6 +49,11 @@ impl Writer {
         if self.chunks.is_empty() { self.bytes.into() } else { self.into_chunks().concat().into() }
     }
 
+    /// Makes room for this many more bytes.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
+    }
+
     /// Writes fields that exist from `version` on.
     pub fn since(&mut self, version: i16, write: impl FnOnce(&mut Writer)) {
         if self.version >= version {
@@ -135,6 +140,7 @@ impl Writer {
     }
 
     /// Writes bytes with their length.
+    #[inline]
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.length(Some(bytes.len()));
         self.bytes.extend_from_slice(bytes);
@@ -204,7 +210,14 @@ impl Writer {
         if !self.is_flexible {
             return;
         }
-        let Some(field) = self.tagged.take() else { return self.varint(0) };
+        match self.tagged.take() {
+            None => self.varint(0),
+            Some(field) => self.only_tagged_field(field),
+        }
+    }
+
+    #[cold]
+    fn only_tagged_field(&mut self, field: Bytes) {
         let (count, tag) = (1, 0);
         [count, tag, field.len()].into_iter().for_each(|number| self.varint(number));
         self.bytes.extend_from_slice(&field);

@@ -74,7 +74,7 @@ impl Partition {
     pub(super) fn new(
         Wanted { index, bytes_max, offset }: Wanted,
         source: Source,
-        was_idle: bool,
+        bounds: Bounds,
         accepts_zstd: bool,
         pauses: &Pauses,
     ) -> Partition {
@@ -86,7 +86,7 @@ impl Partition {
                 .as_ref()
                 .is_ok_and(|(_, tail)| pauses.covers(tail.log, offset, Instant::now())),
             source,
-            bounds: Bounds { tail: offset, is_current: was_idle, ..Bounds::default() },
+            bounds,
             was_looked_up: false,
             was_at_tail: false,
             accepts_zstd,

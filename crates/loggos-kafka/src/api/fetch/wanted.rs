@@ -12,8 +12,11 @@ use super::pauses::Pauses;
 use crate::api::topic_lookup::TopicKey;
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::tails::{Tail, TopicTails};
+use crate::tails::{Bounds, Tail, TopicTails};
 use crate::wire::{Decoded, Reader, Writer};
+
+/// The size of a partition without records in a response.
+const EMPTY_PARTITION_BYTES_MAX: usize = 42;
 
 #[derive(Clone, Copy)]
 enum Progress {
@@ -62,12 +65,16 @@ impl WantedTopic {
             };
             self.tails = topic.map(|topic| caller.app.tails.of(topic));
         }
+        let may_read_all =
+            self.tails.as_ref().is_some_and(|of| caller.may_read_all(&of.topic.name));
         for (wanted, progress) in &mut self.partitions {
             if let Progress::Active(_) = progress {
                 continue;
             }
             let cached = self.tails.as_ref().and_then(|tails| {
-                caller.authorize(Some(Action::Read), &tails.topic.name, wanted.index).ok()?;
+                if !may_read_all {
+                    caller.authorize(Some(Action::Read), &tails.topic.name, wanted.index).ok()?;
+                }
                 Some((&tails.topic, tails.get(wanted.index)?))
             });
             if let Some(first) = cached.and_then(|(_, tail)| tail.first_if_at(wanted.offset)) {
@@ -78,8 +85,9 @@ impl WantedTopic {
                 Some((topic, tail)) => Ok((topic.clone(), tail.clone())),
                 None => Box::pin(Partition::find_source(caller, &self.key, wanted.index)).await,
             };
-            let was_idle = matches!(progress, Progress::Idle { .. });
-            active.push(Partition::new(*wanted, source, was_idle, self.accepts_zstd, pauses));
+            let is_current = matches!(progress, Progress::Idle { .. });
+            let known = Bounds { tail: wanted.offset, is_current, ..Bounds::default() };
+            active.push(Partition::new(*wanted, source, known, self.accepts_zstd, pauses));
             *progress = Progress::Active(active.len() - 1);
         }
     }
@@ -97,6 +105,7 @@ impl WantedTopic {
             TopicKey::Name(name) => out.string(&name),
             TopicKey::Id(id) => out.uuid(id),
         }
+        out.reserve(self.partitions.len() * EMPTY_PARTITION_BYTES_MAX);
         out.structs(self.partitions, |out, (wanted, progress)| match progress {
             Progress::Idle { first } => {
                 write_bounds(out, wanted.index, Code::None, first..wanted.offset);
