@@ -411,7 +411,7 @@ impl Compaction {
         let now = io.now();
         let bytes_max =
             if log.is_space_short() { self.short_round_bytes } else { self.round_bytes };
-        match round.scan(machine, log, bytes_max) {
+        match round.scan(machine, log, bytes_max.min(self.cleaner.round_bytes_max())) {
             ScanStep::Continue => CompactionStep::Scanning(round),
             ScanStep::Done => self.end_scan(round, false),
             ScanStep::Read(slot) => match reader.read_own(io, log, slot) {

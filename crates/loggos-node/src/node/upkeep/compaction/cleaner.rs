@@ -40,6 +40,9 @@ const FAILURES_MAX: u32 = 5;
 const SURVEYS_SKIPPED: u32 = 10;
 /// The memory for key tables is divided among a node's groups, into at most this many parts.
 const TABLE_PARTS_MAX: u16 = 8;
+/// The size of a job's rounds for each of its logs. A round is in memory twice, and the allocator
+/// holds on to large freed buffers for a while, so rounds are no larger than their logs need.
+const ROUND_BYTES_PER_LOG: usize = 1 << 20;
 /// Handling a record or a block takes about as long as copying this many bytes.
 const RECORD_COST: usize = 128;
 
@@ -127,6 +130,11 @@ impl Cleaner {
 
     pub(super) fn has_job(&self) -> bool {
         self.job.is_some()
+    }
+
+    /// The running job's limit on the size of a round.
+    pub(super) fn round_bytes_max(&self) -> usize {
+        self.job.as_ref().map_or(usize::MAX, |job| job.mapping.logs.len() * ROUND_BYTES_PER_LOG)
     }
 
     pub(super) fn set_disk_full(&mut self, is_full: bool) {
