@@ -141,14 +141,18 @@ fn retention_heals_full_disks() {
 #[test]
 fn compaction_by_key_heals_a_disk_that_is_full_of_replaced_records() {
     let Some(small) = OnSmallDisks::start(1, DISK_BYTES / 2) else { return };
-    let (cluster, client) = (&small.cluster, small.cluster.client());
+    let (cluster, client) = (&small.cluster, small.cluster.default_client());
     cluster.command("log set default --compact --compaction-lag-min 1h").unwrap();
     // The live records take half a segment, so they do not fit the reserve.
     let update = |key: u64| {
         client.append(&[NewRecord::new(vec![7; 200_000]).with_key((key % 10).to_string())])
     };
-    let appended = (0..).take_while(|key| update(*key).is_ok()).count();
-    assert!(appended > 100 && is_full(&cluster.nodes[0]), "{appended} records");
+    let mut appended = 0;
+    wait_for("the full disk refuses an append", || {
+        appended += (appended..).take_while(|key| update(*key).is_ok()).count() as u64;
+        is_full(&cluster.nodes[0]).then_some(())
+    });
+    assert!(appended > 100, "{appended} records");
 
     let set = || cluster.command("log set default --compaction-lag-min 0").ok();
     wait_for("the setting is taken on a full disk", set);
