@@ -3,6 +3,7 @@
 use loggos_client::blocking::Client;
 use loggos_client::compaction::{CompactedLog, CompactionSettings};
 use loggos_client::{LogId, LogStatus, ReadLevel};
+use loggos_gateway::require_own_compaction;
 
 use super::confirm;
 use super::retention::age;
@@ -14,6 +15,12 @@ pub(super) fn find(client: &Client, log: &LogStatus) -> Result<Option<CompactedL
     client
         .block_on(async |log| log.compaction(ReadLevel::ReadIndex).await)
         .map_err(CliError::failed)
+}
+
+/// Fails for a Kafka partition, whose compaction is a setting of its topic.
+pub(super) fn refuse_partition(client: &Client, name: &str) -> Result<(), CliError> {
+    let checked = client.block_on(async |client| require_own_compaction(client, name).await);
+    checked.map_err(CliError::failed)
 }
 
 pub(super) fn set(

@@ -83,6 +83,9 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             config.retention = retention.apply(config.retention);
             config.validate().map_err(CliError::usage)?;
             let client = connect(target)?;
+            if !compaction.is_empty() {
+                compaction::refuse_partition(&client, name)?;
+            }
             let log = client.create_log(&config).map_err(|error| CliError::operation(&error))?;
             let mut checked = check_settings(&client, name, *record_bytes_max, retention);
             if checked.is_ok()
@@ -121,6 +124,9 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             }
             let client = connect(target)?;
             let found = find_log(&client, name)?;
+            if *no_compact || !compaction.is_empty() {
+                compaction::refuse_partition(&client, name)?;
+            }
             let (is_given, retention) = (!retention.is_empty(), retention.apply(found.retention));
             if is_given && retention != Retention::default() {
                 require_ordinary(name, "given a retention").map_err(CliError::failed)?;

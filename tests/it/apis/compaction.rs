@@ -104,9 +104,18 @@ fn topic_is_cleaned_and_http_reads_across_its_gaps() {
     let metrics = String::from_utf8(get(&http, "/metrics").body).unwrap();
     assert!(metrics.contains("loggos_log_uncleaned_ratio{log=\"kafka/t/0\"} 0"), "{metrics}");
 
-    let changed =
-        send(&http, &format!("PATCH {path}"), &json!({"compaction": {"uncleaned_percent": 7}}));
-    assert_eq!(changed.ok()["compaction"]["settings"]["lag_ms_max"], 1);
+    let change = json!({"compaction": {"uncleaned_percent": 7}});
+    assert_eq!(send(&http, &format!("PATCH {path}"), &change).status, 400);
+    let creation = json!({"name": "kafka/t/0", "compaction": {}});
+    assert_eq!(send(&http, "POST /api/v1/logs", &creation).status, 400);
+    for line in ["log set kafka/t/0 --no-compact", "log create kafka/t/0 --compact"] {
+        let refusal = cluster.command(line).unwrap_err();
+        assert!(refusal.contains("kafka topics set t cleanup.policy"), "{refusal}");
+    }
+    // The topic has only one partition, so this is a plain log.
+    cluster.command("log create kafka/t/1 --compact --compaction-lag-min 1ms").unwrap();
+    let changed = send(&http, "PATCH /api/v1/logs/kafka%2Ft%2F1", &change);
+    assert_eq!(changed.ok()["compaction"]["settings"]["lag_ms_min"], 1);
     cluster.command("kafka topics set t cleanup.policy=delete").unwrap();
     assert!(get(&http, path).ok()["compaction"].is_null());
 }

@@ -27,6 +27,9 @@ impl Client {
     /// Turns compaction of this client's log on, changes its settings, or turns it off with `None`.
     /// The first use raises the cluster's feature level to 8. Needs the permission `manage`.
     ///
+    /// For a Kafka partition, set the topic's `cleanup.policy` instead, which overrides this call
+    /// at the topic's next change and after a restore.
+    ///
     /// # Errors
     /// [`ClientError`], also when the settings are invalid, or a member is too old.
     pub async fn set_compaction(

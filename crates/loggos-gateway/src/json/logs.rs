@@ -1,6 +1,6 @@
 //! The logs of the cluster: list, create, show, change, delete, trim, fence.
 
-mod compaction;
+pub(crate) mod compaction;
 mod search;
 mod tier_sizes;
 
@@ -12,7 +12,7 @@ use loggos_client::{
 use loggos_protocol::internal_logs::require_ordinary;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use self::compaction::{Compaction, CompactionChange};
+use self::compaction::{Compaction, CompactionChange, require_own_compaction};
 use crate::common::body::{JsonReply, SortedJson};
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::{LOGS_DEFAULT, LOGS_MAX};
@@ -179,6 +179,9 @@ pub(crate) async fn create(
     };
     config.validate().map_err(ApiError::bad_request)?;
     let client = caller.client().await?;
+    if compaction.is_some() {
+        require_own_compaction(&client, &name).await?;
+    }
     let (status, found) = match client.find_log(&name, ReadLevel::ReadIndex).await? {
         Some(found) => (StatusCode::OK, found),
         None => {
@@ -318,6 +321,7 @@ pub(crate) async fn change(
     found.retention.validate().map_err(ApiError::bad_request)?;
     found.compaction = Compaction::of(&log, ReadLevel::ReadIndex).await?;
     if let Some(change) = compaction {
+        require_own_compaction(&log, &name).await?;
         log.set_compaction(
             change.map(|change| change.apply(found.compaction.as_ref())).transpose()?,
         )

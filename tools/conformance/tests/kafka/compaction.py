@@ -108,10 +108,10 @@ def latency(args):
         load, ratios = (f"--rate={bench('--duration=5')[0] / 2:.0f}", "--duration=12"), []
         for _ in range(args.pairs):
             alone = bench(*load)
-            cluster.run("log", "set", LOG, "--compact", "--uncleaned-percent=0")
+            cluster.run("kafka", "topics", "set", "table", "cleanup.policy=compact", "min.cleanable.dirty.ratio=0", "--yes")
             beside = bench(*load)
             assert cluster.show(LOG)["compaction"]["uncleaned_bytes"], "the cleaning has ended too early"
-            cluster.run("log", "set", LOG, "--no-compact")
+            cluster.run("kafka", "topics", "set", "table", "cleanup.policy=delete", "--yes")
             print(f"appends/s and p99 in us: {alone} alone, {beside} while cleaning")
             ratios.append([one / other for one, other in zip(beside, alone)])
         print("median ratios:", [round(statistics.median(column), 2) for column in zip(*ratios)])
