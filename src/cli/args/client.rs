@@ -352,7 +352,9 @@ pub(crate) enum LogCommand {
     /// rejects appends with a lower token or none. Exits with 3 if its token is already higher
     Fence(FenceArgs),
     /// Abandons records that are damaged on every member, as listed by `loggos status`. Each keeps
-    /// its position, loses its body and gets the header `loggos-lost`. This cannot be undone
+    /// its position, loses its body and gets the header `loggos-lost`. In a compacted log, losing a
+    /// record or tombstone can make an older value current again, and a cleaned range gets only one
+    /// placeholder. This cannot be undone
     Abandon(AbandonArgs),
     /// Deletes a log and all of its records; exits with 3 if the log does not exist
     Delete {

@@ -12,7 +12,8 @@ use loggos_client::blocking::Client;
 use loggos_client::{GroupStatus, NodeStatus};
 use loggos_node::wire::status::LostRecords;
 
-use super::targets::connect;
+use super::compaction;
+use super::targets::{connect, find_log};
 use crate::cli::args::AbandonArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -54,6 +55,16 @@ pub(crate) fn run(output: &mut Output, args: &AbandonArgs) -> Result<(), CliErro
     let lost = check(&group, args).map_err(CliError::failed)?;
     for slot in args.slots.iter().filter(|slot| lost.iter().all(|lost| lost.slot != **slot)) {
         warning!("slot {slot} holds no retained records, so there is nothing to abandon in it");
+    }
+    for name in BTreeSet::from_iter(lost.iter().map(|lost| &lost.log)) {
+        // A failed lookup must not prevent the repair.
+        let found = find_log(&client, name).and_then(|log| compaction::find(&client, &log));
+        if matches!(found, Ok(Some(_))) {
+            warning!(
+                "the log {name:?} is compacted: losing a record or tombstone can make an older \
+                 value of its key current again, and a cleaned range gets only one placeholder"
+            );
+        }
     }
     if let Some(last) = lost.last() {
         wait_until_passed(&client.of_group(GroupId(args.group)), args, last.slot)?;
