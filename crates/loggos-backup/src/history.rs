@@ -3,23 +3,43 @@
 //! Disks that were rolled back or copied keep their cluster id, and reuse positions for other
 //! records. A backup copies only what follows the last point, so it would join two histories.
 //! Comparing the newest record that both hold is enough, because diverged histories stay different.
+//!
+//! If compaction has removed a log's last saved record, older survivors prove nothing, because the
+//! histories may have diverged after them. Unless a record of the group that is at least as new
+//! matches, the log is copied afresh. That happens at most once for each cleaning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::blocking::Client;
-use loggos_client::{LOST_HEADER, LogId, Position, ReadLevel};
+use loggos_client::{LOST_HEADER, LogId, Position, ReadLevel, Record};
 
 use super::error::BackupError;
 use super::point::Point;
 
 /// Per group and point, the maximum number of logs whose last saved record is compared, and the
-/// maximum number of reads attempted.
+/// maximum number of reads attempted. Removed records do not count until one record has matched.
 const COMPARED_MAX: usize = 3;
 const READS_MAX: usize = 6;
 
+/// How a log's last saved record compares with the cluster's record at that position.
+enum Comparison {
+    Same,
+    Different,
+    /// Compaction has left a gap at the position.
+    Removed,
+    /// The record is lost, or its tier is down. Neither should stop a backup.
+    Unreadable,
+}
+
 /// Compares each log with the newest point that contains its id. That may be an older point,
 /// because a rollback brings deleted logs back and reuses the ids of newer ones.
-pub(crate) fn check_history(client: &Client, points: &[Point]) -> Result<(), BackupError> {
+///
+/// Returns the compacted logs whose history cannot be confirmed, which must be copied afresh.
+pub(crate) fn check_history(
+    client: &Client,
+    points: &[Point],
+) -> Result<BTreeSet<u32>, BackupError> {
+    let mut unconfirmed = BTreeSet::new();
     let present = client.list_logs(ReadLevel::ReadIndex)?;
     let mut unchecked = BTreeMap::from_iter(present.iter().map(|log| (log.log, log)));
     for point in points.iter().rev() {
@@ -35,30 +55,56 @@ pub(crate) fn check_history(client: &Client, points: &[Point]) -> Result<(), Bac
         }
         retained.sort_by_key(|(log, (_, timestamp_ms), _)| (log.group(), *timestamp_ms));
         for of_group in retained.chunk_by(|one, next| one.0.group() == next.0.group()) {
-            let newest = of_group.iter().rev().take(READS_MAX);
-            let compared = newest.filter_map(|&(log, (position, saved_ms), name)| {
-                Some((name, matches_saved(&client.of_log(log), Position(position), saved_ms)?))
-            });
-            if let Some((name, _)) = compared.take(COMPARED_MAX).find(|(_, is_same)| !is_same) {
-                return Err(BackupError::OtherHistory(name.clone()));
-            }
+            unconfirmed.extend(check_group(client, of_group)?);
         }
     }
-    Ok(())
+    Ok(unconfirmed)
 }
 
-/// Whether the record at `position` has the saved timestamp. Returns `None` if that cannot be told,
-/// because the record is gone or its tier is down. Neither should stop a backup.
-fn matches_saved(log: &Client, position: Position, saved_ms: u64) -> Option<bool> {
-    let first_from = |from| {
-        let batch = log.read(from, Default::default()).ok()?;
-        let record = batch.iter().next().filter(|record| record.position <= position);
-        Some(record.filter(|of| of.headers.get(LOST_HEADER).is_none()).map(|of| of.timestamp_ms))
-    };
-    if let Some(timestamp_ms) = first_from(position)? {
-        return Some(timestamp_ms == saved_ms);
+/// Checks one group's logs, each given with the position and timestamp of its last saved record,
+/// oldest first. Returns the logs whose record was removed, and is newer than every matching one.
+fn check_group(
+    client: &Client,
+    logs: &[(LogId, (u64, u64), &String)],
+) -> Result<Vec<u32>, BackupError> {
+    let (mut matched, mut skipped) = (0, 0);
+    let mut removed: Vec<(u32, u64)> = Vec::new();
+    for &(log, (position, saved_ms), name) in logs.iter().rev() {
+        match compare(&client.of_log(log), Position(position), saved_ms) {
+            Comparison::Different => return Err(BackupError::OtherHistory(name.clone())),
+            Comparison::Same => {
+                removed.retain(|(_, removed_ms)| *removed_ms > saved_ms);
+                matched += 1;
+            }
+            Comparison::Removed if matched == 0 => removed.push((log.0, saved_ms)),
+            Comparison::Removed | Comparison::Unreadable => skipped += 1,
+        }
+        if matched == COMPARED_MAX || matched + skipped == READS_MAX {
+            break;
+        }
     }
-    // Compaction has removed the record, but no record before it can have arrived later.
-    let later = log.find_time(saved_ms + 1, ReadLevel::ReadIndex).ok()?;
-    first_from(later)?.filter(|timestamp_ms| *timestamp_ms > saved_ms).map(|_| false)
+    Ok(removed.into_iter().map(|(log, _)| log).collect())
+}
+
+/// Compares the timestamp of the record at `position` with the saved one.
+fn compare(log: &Client, position: Position, saved_ms: u64) -> Comparison {
+    let first_from = |from: Position| {
+        let batch = log.read(from, Default::default()).ok()?;
+        Some(batch.iter().next().filter(|record| record.position <= position))
+    };
+    // The timestamp of a placeholder is only an estimate.
+    let is_intact = |record: &Record| record.headers.get(LOST_HEADER).is_none();
+    let inconclusive = match first_from(position) {
+        None => return Comparison::Unreadable,
+        Some(None) => Comparison::Removed,
+        Some(Some(record)) if !is_intact(&record) => Comparison::Unreadable,
+        Some(Some(record)) if record.timestamp_ms == saved_ms => return Comparison::Same,
+        Some(Some(_)) => return Comparison::Different,
+    };
+    // The record is gone, but no record before it can have arrived later.
+    let later = log.find_time(saved_ms + 1, ReadLevel::ReadIndex).ok();
+    match later.and_then(first_from).flatten().filter(is_intact) {
+        Some(record) if record.timestamp_ms > saved_ms => Comparison::Different,
+        _ => inconclusive,
+    }
 }

@@ -41,7 +41,7 @@ pub fn take_point(
     if let Some(other) = points.last().filter(|last| last.cluster_id != cluster_id) {
         return Err(BackupError::OtherCluster(other.cluster_id.clone()));
     }
-    check_history(client, &points)?;
+    let mut afresh = check_history(client, &points)?;
     let last = points.into_iter().next_back();
     let (number, ended_ms) = last.as_ref().map_or((1, 0), |last| (last.number + 1, last.ended_ms));
     let present =
@@ -50,6 +50,7 @@ pub fn take_point(
         Some(last) => last.compacted.begin_next(&last.logs, &present),
         None => Compacted::default().begin_next(&[], &present),
     };
+    afresh.extend(outgrown);
     let mut point = Point {
         format: FORMAT_OF_LOGS,
         keeps_batches: true,
@@ -75,10 +76,11 @@ pub fn take_point(
     }
     point.last_records.extend(&tier_copy.last_records);
     let mut before = tier_copy.logs();
-    before.retain(|log| !outgrown.contains(&log.log));
+    before.retain(|log| !afresh.contains(&log.log));
+    tier_copy.last_records.retain(|log, _| !afresh.contains(log));
     let mut copier = client.block_on(async |client| LogCopier::new(client, &before, attempts));
     let mut writer = ObjectWriter::new(store, &mut point);
-    outgrown.into_iter().try_for_each(|log| writer.restart(log))?;
+    afresh.into_iter().try_for_each(|log| writer.restart(log))?;
     let logs = loop {
         match client.block_on(async |_| copier.step().await) {
             Ok(Copied::Run(group, run)) => {

@@ -152,7 +152,8 @@ impl<'a> RestorePlan<'a> {
     ) -> Retention {
         let source = most_generous(saved.retention, in_catalog.unwrap_or(saved.retention));
         if self.expanded.contains(&saved.log) {
-            with_growth(source, saved.bytes, restored.bytes)
+            let percent = self.compactions.get(&saved.log).map(|of| of.uncleaned_percent);
+            with_growth(source, saved, restored.bytes, percent)
         } else {
             source
         }

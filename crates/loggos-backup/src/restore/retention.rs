@@ -1,6 +1,6 @@
 //! Keeps a retention from deleting restored records that the source still had.
 
-use loggos_client::Retention;
+use loggos_client::{LogStatus, Retention};
 
 /// The retention that keeps every record which either of these two keeps.
 pub(super) fn most_generous(one: Retention, other: Retention) -> Retention {
@@ -14,11 +14,23 @@ pub(super) fn most_generous(one: Retention, other: Retention) -> Retention {
 
 /// Raises a size limit for a log that was saved uncompressed, or before it was cleaned.
 ///
-/// Such a log can be many times larger after a restore, so its limit grows by the difference.
-/// Between two points, `saved_bytes` is only a lower bound, and the limit errs on the high side.
-pub(super) fn with_growth(source: Retention, saved_bytes: u64, restored_bytes: u64) -> Retention {
-    let growth @ 1.. = restored_bytes.saturating_sub(saved_bytes) else { return source };
-    let bytes = source.bytes.map(|limit| limit.saturating_add(growth).max(restored_bytes));
+/// Such a log can be many times larger after a restore, so its limit grows by an upper bound on the
+/// difference. A compacted log also needs room for the new records that make its next cleaning due,
+/// which are `uncleaned_percent` of its size.
+pub(super) fn with_growth(
+    source: Retention,
+    saved: &LogStatus,
+    restored_bytes: u64,
+    uncleaned_percent: Option<u8>,
+) -> Retention {
+    // The size of a trimmed log may include any amount of trimmed records.
+    let saved_bytes_min = if saved.first == 0 { saved.bytes } else { 0 };
+    let growth @ 1.. = restored_bytes.saturating_sub(saved_bytes_min) else { return source };
+    let room = match uncleaned_percent {
+        Some(percent @ 0..100) => growth.saturating_mul(100) / u64::from(100 - percent),
+        _ => growth,
+    };
+    let bytes = source.bytes.map(|limit| limit.saturating_add(room).max(restored_bytes));
     Retention { bytes, ..source }
 }
 
@@ -26,13 +38,32 @@ pub(super) fn with_growth(source: Retention, saved_bytes: u64, restored_bytes: u
 mod tests {
     use super::*;
 
+    /// The limit of a restored log whose source had a limit of 1000 bytes.
+    fn raised(first: u64, saved_bytes: u64, restored_bytes: u64, percent: Option<u8>) -> u64 {
+        let source = Retention { bytes: Some(1000), ..Retention::default() };
+        let saved = LogStatus { first, bytes: saved_bytes, ..LogStatus::default() };
+        with_growth(source, &saved, restored_bytes, percent).bytes.unwrap()
+    }
+
     #[test]
     fn a_size_limit_grows_with_its_partition() {
-        let source = Retention { bytes: Some(1000), ..Retention::default() };
         for (saved, restored, limit) in
             [(400, 8000, 8600), (1100, 1110, 1110), (0, 8000, 9000), (1100, 1100, 1000)]
         {
-            assert_eq!(with_growth(source, saved, restored).bytes, Some(limit));
+            assert_eq!(raised(0, saved, restored, None), limit);
         }
+    }
+
+    #[test]
+    fn a_size_limit_leaves_room_until_the_next_cleaning() {
+        for (percent, limit) in [(0, 4000), (50, 7000), (90, 31_000), (100, 4000)] {
+            assert_eq!(raised(0, 80, 3080, Some(percent)), limit);
+            assert_eq!(raised(0, 80, 80, Some(percent)), 1000);
+        }
+    }
+
+    #[test]
+    fn trimmed_records_do_not_hide_growth() {
+        assert_eq!(raised(800, 1800, 1400, None), 2400);
     }
 }

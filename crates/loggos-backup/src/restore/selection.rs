@@ -208,6 +208,10 @@ impl<'a> Selection<'a> {
                  later records",
                 self.last_point().number
             ));
+            if self.points.iter().any(|point| !point.compacted.is_empty()) {
+                let effect = "keys may be missing, and older values and deleted keys may return";
+                lines.push(format!("in a compacted log that lacks records, {effect}"));
+            }
         }
         if self.until_ms.is_some()
             && self.logs.values().any(|log| log.retention != Retention::default())

@@ -241,6 +241,11 @@ impl RestoreTarget {
             let restored = &written[&log.log];
             let in_catalog = catalogs.retention_of(&log.name).filter(|_| is_catalog_newer);
             let retention = plan.retention_of(log, restored, in_catalog);
+            // Topics are reported when their catalog is raised.
+            if retention.bytes > log.retention.bytes && catalogs.retention_of(&log.name).is_none() {
+                let (log, limit) = (log.name.as_str(), retention.bytes);
+                tracing::warn!(log, limit, "raising the size limit to keep the restored records");
+            }
             if retention != restored.retention {
                 self.client.of_log(LogId(restored.log)).set_retention(retention)?;
             }

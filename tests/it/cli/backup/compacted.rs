@@ -84,7 +84,8 @@ fn restore_to_a_time_keeps_the_higher_limit_of_a_cleaned_log() {
     write(&log, "bb");
     wait_until_left(&log, &[0, 2]);
     backup(&source, &set);
-    assert_eq!(restore(&target, &set, &["--until", &until]), Some(0));
+    let warnings = messages(&command(&target, &["restore", "--from", &set, "--until", &until]), 0);
+    assert!(warnings.contains("older values and deleted keys may return"), "{warnings}");
     let restored = target.client().find_log("prices", ReadLevel::ReadIndex).unwrap().unwrap();
     assert_eq!(restored.retention.age_s, Some(7200));
 }
@@ -127,11 +128,16 @@ fn set_restores_a_bounded_number_of_replaced_versions() {
     for position in 0..12 {
         log.append(&[NewRecord::new(vec![7; 900_000]).with_key("key")]).unwrap();
         wait_until_left(&log, &[position]);
+        // This record confirms the group's history, so that the next backup can be incremental.
+        source.client().append(&["newer"]).unwrap();
         backup(&source, &set);
     }
     assert_eq!(restore(&target, &set, &["--without-retention"]), Some(0));
     let restored = target.client().find_log("prices", ReadLevel::ReadIndex).unwrap().unwrap();
-    assert!(restored.tail == 12 && restored.bytes < 7_000_000, "{restored:?}");
+    assert!(
+        restored.tail == 12 && (2_000_000..7_000_000).contains(&restored.bytes),
+        "{restored:?}"
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Backups and restores that run again after the cluster has taken another course.
 
 use super::*;
-use crate::apis::compaction::{EAGER, wait_until_left, write};
+use crate::apis::compaction::{EAGER, positions, wait_until_left, write};
 use crate::cluster::tier::copy_folder;
 
 /// A cluster and its set, which has these records of a log that a rollback of the disk has undone.
@@ -49,6 +49,18 @@ fn a_rollback_is_noticed_although_compaction_has_removed_the_last_saved_position
     wait_until_left(&cluster.client(), &[0, 1, 3]);
     let refusal = messages(&command(&cluster, &["backup", "--to", &set]), 3);
     assert!(refusal.contains("does not continue the one in the set"), "{refusal}");
+}
+
+#[test]
+fn a_log_is_copied_afresh_if_compaction_has_removed_all_signs_of_a_rollback() {
+    let (cluster, set) = rolled_back("default", &["undone", "too"]);
+    cluster.command(&format!("log set default {EAGER}")).unwrap();
+    write(&cluster.client(), "aaa");
+    wait_until_left(&cluster.client(), &[0, 3]);
+    backup(&cluster, &set);
+    let target = Cluster::start(1);
+    assert_eq!(restore(&target, &set, &[]), Some(0));
+    assert_eq!(positions(&target.client()), [0, 3]);
 }
 
 #[test]
