@@ -25,7 +25,8 @@ pub struct CompactionSettings {
     pub lag_ms_min: u64,
     /// The log is cleaned when an uncleaned record is this old, however few there are.
     pub lag_ms_max: Option<u64>,
-    /// The log is cleaned when this share of its bytes is uncleaned. The default is 50.
+    /// The log is cleaned when this share of its bytes is uncleaned. The default is 50. With 100,
+    /// only the maximum lag counts.
     pub uncleaned_percent: u8,
 }
 

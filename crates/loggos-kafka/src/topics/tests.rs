@@ -48,6 +48,16 @@ fn retention_is_rounded_up_and_needs_the_delete_policy() {
 }
 
 #[test]
+fn dirty_ratio_is_rounded_but_never_to_an_extreme() {
+    let mut topic = new_topic("t", 1);
+    edit(&mut topic, Set, "cleanup.policy", "compact").unwrap();
+    for (ratio, percent) in [("0", 0), ("0.001", 1), ("0.29", 29), ("0.999", 99), ("1", 100)] {
+        edit(&mut topic, Set, "min.cleanable.dirty.ratio", ratio).unwrap();
+        assert_eq!(topic.compaction().unwrap().uncleaned_percent, percent, "{ratio}");
+    }
+}
+
+#[test]
 fn settings_are_validated() {
     let mut topic = new_topic("t", 1);
     for setting in OF_TOPICS {

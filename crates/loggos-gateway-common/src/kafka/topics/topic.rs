@@ -175,7 +175,9 @@ impl Topic {
             (lag_ms_max < i64::MAX as u64).then_some(lag_ms_max.max(wanted.lag_ms_min));
         wanted.tombstone_retention_ms = ms(&settings::DELETE_RETENTION_MS);
         let ratio: f64 = self.setting(&settings::DIRTY_RATIO).parse().ok()?;
-        wanted.uncleaned_percent = (ratio * 100.0) as u8;
+        // Only the ratios 0 and 1 themselves mean "always" and "never".
+        let percent = (ratio * 100.0).round() as u8;
+        wanted.uncleaned_percent = percent.clamp((ratio > 0.0).into(), 99 + u8::from(ratio >= 1.0));
         Some(wanted)
     }
 

@@ -70,10 +70,11 @@ impl MappedLog {
         };
         let (bytes, percent) =
             (bytes_until(backlog, until_ms), u128::from(settings.uncleaned_percent));
+        let has_share =
+            percent < 100 && bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes));
         let is_dirty = first < limit
             && oldest_ms <= until_ms
-            && (bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes))
-                || settings.lag_ms_max.is_some_and(|lag_ms| lag_ms <= age_ms));
+            && (has_share || settings.lag_ms_max.is_some_and(|lag_ms| lag_ms <= age_ms));
         let purges = cleaning.purgeable(tail, clocks.log_ms) > cleaning.purged
             && Some(first) > logs.first_local(log);
         let began_ms = clocks.day_ms.unwrap_or(backlog.newest_ms);
