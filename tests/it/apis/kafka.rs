@@ -4,6 +4,7 @@ mod admin;
 mod bench;
 mod brokers;
 pub(crate) mod client;
+mod compaction;
 mod groups;
 mod leader_epochs;
 mod limits;

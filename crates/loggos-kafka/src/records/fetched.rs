@@ -1,10 +1,12 @@
 //! Turns the reply to a read into the batches of a fetch response.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use loggos_client::stored::{Part, StoredRead};
 
 use super::fields::{Codec, at};
-use super::writer::encode_fetched;
+use super::writer::{commit_marker, encode_fetched};
 use crate::wire::Writer;
 
 /// The batches to send for one partition. Batches stored in Kafka's format are not copied out of
@@ -18,6 +20,8 @@ pub struct Fetched {
     pub next: u64,
     /// Whether a batch is compressed with zstd, which older clients cannot read.
     pub(crate) has_zstd: bool,
+    /// Whether the read found nothing but a gap, so that the only batch is a marker at its end.
+    pub(crate) is_gap: bool,
 }
 
 impl Fetched {
@@ -30,34 +34,50 @@ impl Fetched {
     /// record is included even if it is larger.
     pub fn new(read: &StoredRead, uses_append_time: bool, bytes_max: usize) -> Fetched {
         let mut fetched = Fetched::none(read.first.0);
+        // Like `fetched.next`, but after any gap that follows the records.
+        let mut reached = read.first.0;
         for part in &read.parts {
             let room = bytes_max.saturating_sub(fetched.size);
-            let (base, bytes, next) = match part {
-                Part::Batch(part) if part.first.0 == fetched.next => {
+            let (base, bytes, gap) = match part {
+                Part::Batch(part) if part.first.0 == reached => {
                     let batch = part.batch();
                     fetched.has_zstd |= batch.header.codec() == Some(Codec::Zstd);
                     let base = part.first.0.saturating_sub(batch.skipped.into());
-                    (
-                        base,
-                        part.block.slice_ref(batch.bytes()),
-                        part.first.0 + u64::from(batch.block.records),
-                    )
+                    let end = part.first.0 + u64::from(batch.block.records);
+                    (base, part.block.slice_ref(batch.bytes()), end..end)
                 }
-                Part::Records(records) if records.first().0 == fetched.next => {
-                    let (bytes, next) = encode_fetched(records, uses_append_time, room);
-                    let Some(base) = bytes.first_chunk() else { break };
-                    (u64::from_be_bytes(*base), bytes.into(), next)
+                Part::Records(records) if records.first().0 == reached => {
+                    let (bytes, gap) = encode_fetched(records, uses_append_time, room);
+                    let Some(base) = bytes.first_chunk() else {
+                        reached = gap.end;
+                        continue;
+                    };
+                    (u64::from_be_bytes(*base), bytes.into(), gap)
                 }
-                // The previous part was cut short by the size limit, so this one would leave a gap.
+                // The previous part was cut short by the size limit, so records lie in between.
                 _ => break,
             };
             if bytes.len() > room && fetched.size > 0 {
                 break;
             }
-            (fetched.size, fetched.next) = (fetched.size + bytes.len(), next);
-            fetched.batches.push((base, bytes.slice(at::LENGTH..)));
+            fetched.push(base..gap.start, &bytes);
+            reached = gap.end;
+        }
+        if fetched.batches.is_empty() && reached > fetched.next {
+            fetched.push(reached - 1..reached, &commit_marker(reached - 1).into());
+            fetched.is_gap = true;
         }
         fetched
+    }
+
+    fn push(&mut self, offsets: Range<u64>, batches: &Bytes) {
+        (self.size, self.next) = (self.size + batches.len(), offsets.end);
+        self.batches.push((offsets.start, batches.slice(at::LENGTH..)));
+    }
+
+    /// Whether the first batch also has records below `offset`.
+    pub(crate) fn begins_before(&self, offset: u64) -> bool {
+        self.batches.first().is_some_and(|(base, _)| *base < offset)
     }
 
     /// The size of all batches.

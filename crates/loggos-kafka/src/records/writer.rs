@@ -1,5 +1,7 @@
 //! Builds uncompressed record batches.
 
+use std::ops::Range;
+
 use loggos_client::{Position, ProducerBatch, RecordBatch};
 
 use super::KafkaRecord;
@@ -118,13 +120,13 @@ impl BatchWriter {
     }
 }
 
-/// Encodes the first stored record, and as many more as fit into `bytes_max`. Returns the batches
-/// and the offset that follows them.
+/// Encodes the first stored record, and as many more as fit into `bytes_max`. Returns the batches,
+/// and the unused offsets from their end to the next record, or to the end of `stored`.
 pub(crate) fn encode_fetched(
     stored: &RecordBatch,
     uses_append_time: bool,
     bytes_max: usize,
-) -> (Vec<u8>, u64) {
+) -> (Vec<u8>, Range<u64>) {
     let begin = |out, offset| {
         let mut batch = BatchWriter::new(out, offset);
         batch.set_attributes(if uses_append_time { APPEND_TIME_FLAG } else { 0 });
@@ -145,19 +147,18 @@ pub(crate) fn encode_fetched(
             batch = begin(batch.finish(), next);
         }
         if !batch.push_within((offset - next) as i32, &record, limit) {
-            end = next;
+            end = offset;
             break;
         }
         (next, limit) = (offset + 1, bytes_max);
     }
-    let out = batch.finish();
-    (if next < end { push_commit_marker(out, end - 1) } else { out }, end)
+    (batch.finish(), next..end)
 }
 
 /// Marks the end of a gap. Every client advances past a transaction's commit marker, whereas after
 /// an empty batch, kafkajs fetches the same offset for ever.
-fn push_commit_marker(out: Vec<u8>, offset: u64) -> Vec<u8> {
-    let mut batch = BatchWriter::new(out, offset);
+pub(super) fn commit_marker(offset: u64) -> Vec<u8> {
+    let mut batch = BatchWriter::new(Vec::new(), offset);
     batch.set_attributes(TRANSACTION_FLAGS);
     batch.set_producer(ProducerBatch { producer: 0, epoch: 0, first_sequence: u32::MAX });
     // Both begin with version 0. The key has the type "commit", and the value an epoch of 0.

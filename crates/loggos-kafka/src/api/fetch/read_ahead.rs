@@ -17,6 +17,9 @@ use crate::records::Fetched;
 /// Prefetched records are dropped if no fetch claims them within this time.
 const KEEP_TIME: Duration = Duration::from_secs(1);
 
+/// After this many reads within one gap, a fetch returns a marker instead of the next record.
+const GAP_READS_MAX: u32 = 1024;
+
 /// The encoded records of one read.
 pub(super) struct Chunk {
     pub(super) records: Fetched,
@@ -35,8 +38,10 @@ pub(super) struct Read {
 }
 
 impl Read {
-    pub(super) async fn run(self, mut level: ReadLevel) -> Result<Chunk, ReadError> {
-        let mut expands = false;
+    /// Reads on past a gap, because some clients, such as kafka-go, would deliver the gap's marker
+    /// to the application as a record.
+    pub(super) async fn run(mut self, mut level: ReadLevel) -> Result<Chunk, ReadError> {
+        let (mut expands, mut gap_reads) = (false, 0);
         loop {
             let (from, bytes_max) = (Position(self.offset), self.bytes_max as u32);
             let options = ReadOptions { level, bytes_max, ..Default::default() };
@@ -54,7 +59,15 @@ impl Read {
                 continue;
             }
             let chunk = self.chunk_of(&read?);
-            if expands || self.accepts(&chunk) {
+            let Chunk { records, tail } = &chunk;
+            if records.is_gap && records.next < *tail && gap_reads < GAP_READS_MAX {
+                (self.offset, gap_reads) = (records.next, gap_reads + 1);
+                continue;
+            }
+            // A large survivor is stored with its whole batch. The client skips only the offsets
+            // below the one that it asked for, so it would deliver the removed records of the gap.
+            let has_removed = gap_reads > 0 && records.begins_before(self.offset);
+            if expands || (self.accepts(&chunk) && !has_removed) {
                 return Ok(chunk);
             }
             expands = true;
