@@ -20,14 +20,23 @@ const SAVING_BYTES_MIN: u64 = 4 * MIB as u64;
 #[serde(default)]
 pub(crate) struct Compacted {
     pub settings: BTreeMap<u32, CompactionSettings>,
-    /// The logs that are or were compacted. The source may have lost records that the set has.
-    pub cleaned: BTreeSet<u32>,
-    /// The logs for which the point has saved a gap.
-    pub gaps: BTreeSet<u32>,
-    /// The logs that were copied again from their beginning, with the index of the first object
-    /// that is valid for them.
-    pub restarts: BTreeMap<u32, usize>,
+    /// The logs that are or were compacted, with their `cleaned` and `purged` positions after the
+    /// copy. The source may have lost records that the set has.
+    pub cleaned: BTreeMap<u32, (u64, u64)>,
+    /// The logs for which the point has saved a gap, with the end of the last valid one, or 0.
+    pub gaps: BTreeMap<u32, u64>,
+    /// The logs that were copied again.
+    pub restarts: BTreeMap<u32, Restart>,
     sizes: BTreeMap<u32, SavedSize>,
+}
+
+/// The start of a fresh copy of a log, which replaces the records that were saved before it.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Restart {
+    /// The index of the copy's first object.
+    pub object: usize,
+    /// The saved records below this position stay valid.
+    pub position: u64,
 }
 
 /// The bytes that a restore would write to a compacted log.
@@ -64,9 +73,9 @@ impl Compacted {
         self.sizes.entry(log).and_modify(|size| size.total += bytes as u64);
     }
 
-    /// Invalidates the log's records in all objects before the one with this index.
-    pub(crate) fn restart(&mut self, log: u32, object: usize) {
-        self.restarts.insert(log, object);
+    pub(crate) fn restart(&mut self, log: u32, restart: Restart) {
+        self.restarts.insert(log, restart);
+        self.gaps.entry(log).and_modify(|end| *end = 0);
         self.sizes.entry(log).and_modify(|size| *size = SavedSize::default());
     }
 
@@ -83,7 +92,7 @@ impl Compacted {
 
     /// Whether the point lacks versions of the log's keys from the time before it.
     pub(crate) fn lacks_history(&self, log: u32) -> bool {
-        self.gaps.contains(&log) || self.restarts.contains_key(&log)
+        self.gaps.contains_key(&log) || self.restarts.contains_key(&log)
     }
 }
 
@@ -94,7 +103,9 @@ mod tests {
     #[test]
     fn log_that_is_deleted_during_its_fresh_copy_keeps_its_earlier_records() {
         let mut compacted = Compacted::default();
-        [1, 2].into_iter().for_each(|log| compacted.restart(log, 0));
+        [1, 2]
+            .into_iter()
+            .for_each(|log| compacted.restart(log, Restart { object: 0, position: 0 }));
         compacted.finish(&BTreeSet::from([2]));
         assert_eq!([1, 2].map(|log| compacted.lacks_history(log)), [false, true]);
     }

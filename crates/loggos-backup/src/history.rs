@@ -6,7 +6,8 @@
 //!
 //! If compaction has removed a log's last saved record, older survivors prove nothing, because the
 //! histories may have diverged after them. Unless a record of the group that is at least as new
-//! matches, the log is copied afresh. That happens at most once for each cleaning.
+//! matches, the log is copied afresh. That happens at most once for each cleaning. Its tiered
+//! records are not copied again: no cleaning removes them, so a rollback shows in their timestamps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,6 +60,37 @@ pub(crate) fn check_history(
         }
     }
     Ok(unconfirmed)
+}
+
+/// Returns the compacted logs whose deletion or cleaning a rollback has undone. Their last saved
+/// record may match, but the set may have keys that were deleted, or gaps where records are back.
+pub(crate) fn find_reverted(
+    client: &Client,
+    points: &[Point],
+) -> Result<BTreeSet<u32>, BackupError> {
+    let Some(last) = points.last() else { return Ok(BTreeSet::new()) };
+    let cleaned = client.block_on(async |client| client.cleaned_logs().await)?;
+    let cleaned = BTreeMap::from_iter(cleaned.iter().map(|log| (log.log, log)));
+    let mut gap_ends: BTreeMap<u32, u64> = BTreeMap::new();
+    let mut deleted: BTreeSet<u32> = BTreeSet::new();
+    for point in points {
+        gap_ends.retain(|log, _| !point.compacted.restarts.contains_key(log));
+        gap_ends.extend(&point.compacted.gaps);
+        deleted.extend(point.logs.iter().map(|log| log.log));
+    }
+    for log in &last.logs {
+        deleted.remove(&log.log);
+    }
+    let mut logs = client.list_logs(ReadLevel::ReadIndex)?;
+    logs.retain(|log| match cleaned.get(&log.log) {
+        Some(now) => {
+            let (cleaned, purged) =
+                last.compacted.cleaned.get(&log.log).copied().unwrap_or_default();
+            deleted.contains(&log.log) || now.cleaned < cleaned || now.purged < purged
+        }
+        None => gap_ends.get(&log.log).is_some_and(|end| *end > log.first),
+    });
+    Ok(logs.iter().map(|log| log.log).collect())
 }
 
 /// Checks one group's logs, each given with the position and timestamp of its last saved record,

@@ -1,7 +1,6 @@
 //! Reads the runs of one group from the objects of a set, point by point.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use bytes::Bytes;
 use loggos_client::copy::Heads;
@@ -15,11 +14,38 @@ use super::tiered::TieredRuns;
 
 /// The number of a point, and the index of one of its objects. Tiered objects have no index.
 pub(crate) type ObjectNumber = (usize, Option<usize>);
-/// The objects from which compacted logs are restored, by log id. Other logs use all objects.
-pub(crate) type ValidObjects = BTreeMap<u32, Range<ObjectNumber>>;
+/// The runs from which compacted logs are restored, by log id. Other logs use all their runs.
+pub(crate) type ValidObjects = BTreeMap<u32, ValidRuns>;
+
+#[derive(Default)]
+pub(crate) struct ValidRuns {
+    /// The number of the first point that is not restored.
+    end: Option<usize>,
+    /// The first object and the first position of each fresh copy. Both ascend.
+    restarts: Vec<(ObjectNumber, u64)>,
+}
+
+impl ValidRuns {
+    pub(crate) fn before_point(end: usize) -> ValidRuns {
+        ValidRuns { end: Some(end), restarts: Vec::new() }
+    }
+
+    /// Invalidates the runs from `position` on in all objects before this one.
+    pub(crate) fn restart(&mut self, object: ObjectNumber, position: u64) {
+        if self.end.is_none_or(|end| object.0 < end) {
+            self.restarts.retain(|(_, earlier)| *earlier < position);
+            self.restarts.push((object, position));
+        }
+    }
+
+    fn contains(&self, object: ObjectNumber, first: u64) -> bool {
+        self.end.is_none_or(|end| object.0 < end)
+            && self.restarts.iter().all(|&(start, position)| object >= start || first < position)
+    }
+}
 
 fn is_valid(valid: &ValidObjects, run: &Run, number: ObjectNumber) -> bool {
-    valid.get(&run.log).is_none_or(|objects| objects.contains(&number))
+    valid.get(&run.log).is_none_or(|runs| runs.contains(number, run.first))
 }
 
 pub(crate) struct GroupReader<'a> {
@@ -106,5 +132,23 @@ impl RunSource for ObjectReader<'_> {
                 return Ok(Some(run));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fresh_copy_replaces_earlier_runs_only_from_its_position_on() {
+        let mut valid = ValidRuns::before_point(5);
+        for (point, position) in [(2, 0), (3, 10), (4, 10), (5, 0)] {
+            valid.restart((point, Some(0)), position);
+        }
+        let points_with = |first| {
+            Vec::from_iter((1..=5).filter(|point| valid.contains((*point, Some(0)), first)))
+        };
+        assert_eq!(points_with(9), [2, 3, 4]);
+        assert_eq!(points_with(10), [4]);
     }
 }

@@ -1,19 +1,19 @@
 //! Takes a backup: copies the records that the set lacks ([`LogCopier`]), then the keys and the
 //! access tokens, and writes the point.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::UNIX_EPOCH;
 
-use loggos_base::GroupId;
+use loggos_base::{GroupId, LogId};
 use loggos_client::blocking::Client;
 use loggos_client::copy::{Copied, CopyError, LogCopier};
-use loggos_client::{ClientError, ErrorCode, ReadLevel};
+use loggos_client::{ClientError, ErrorCode, LogStatus, ReadLevel};
 use loggos_protocol::internal_logs::{KAFKA_TOPICS, S2_CATALOG};
 use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX, tier};
 
-use super::compacted::Compacted;
+use super::compacted::{Compacted, Restart};
 use super::error::BackupError;
-use super::history::check_history;
+use super::history::{check_history, find_reverted};
 use super::keys::{list_spaces, save_space};
 use super::object::{OBJECT_BYTES, Object};
 use super::point::{
@@ -42,6 +42,7 @@ pub fn take_point(
         return Err(BackupError::OtherCluster(other.cluster_id.clone()));
     }
     let mut afresh = check_history(client, &points)?;
+    let reverted = find_reverted(client, &points)?;
     let last = points.into_iter().next_back();
     let (number, ended_ms) = last.as_ref().map_or((1, 0), |last| (last.number + 1, last.ended_ms));
     let present =
@@ -74,13 +75,19 @@ pub fn take_point(
     {
         tier_copy.run(client, store, on_copied)?;
     }
-    point.last_records.extend(&tier_copy.last_records);
+    keep_latest(&mut point.last_records, &tier_copy.last_records);
     let mut before = tier_copy.logs();
-    before.retain(|log| !afresh.contains(&log.log));
-    tier_copy.last_records.retain(|log, _| !afresh.contains(log));
+    let mut restarts = restart_positions(client, &afresh, &before)?;
+    restarts.extend(reverted.into_iter().map(|log| (log, 0)));
+    let is_continued = |log: &u32| restarts.get(log) != Some(&0);
+    before.retain(|log| is_continued(&log.log));
+    tier_copy.last_records.retain(|log, _| is_continued(log));
+    for log in &mut before {
+        log.tail = restarts.get(&log.log).copied().unwrap_or(log.tail);
+    }
     let mut copier = client.block_on(async |client| LogCopier::new(client, &before, attempts));
     let mut writer = ObjectWriter::new(store, &mut point);
-    afresh.into_iter().try_for_each(|log| writer.restart(log))?;
+    restarts.into_iter().try_for_each(|(log, position)| writer.restart(log, position))?;
     let logs = loop {
         match client.block_on(async |_| copier.step().await) {
             Ok(Copied::Run(group, run)) => {
@@ -88,7 +95,7 @@ pub fn take_point(
                 tier_copy.check_order(&run)?;
                 writer.push(group, &run)?;
             }
-            Ok(Copied::Restart(log)) => writer.restart(log)?,
+            Ok(Copied::Restart(log)) => writer.restart(log, 0)?,
             Ok(Copied::Point(logs)) => break logs,
             Err(CopyError::Overtaken(log)) => return Err(BackupError::Overtaken { log, attempts }),
             Err(CopyError::MissingRecord(log, position)) => {
@@ -105,7 +112,7 @@ pub fn take_point(
     point.compacted.finish(&numbers);
     // List the logs again, because compaction may have been turned on or off during the copy.
     for log in client.block_on(async |client| client.cleaned_logs().await)? {
-        point.compacted.cleaned.insert(log.log);
+        point.compacted.cleaned.insert(log.log, (log.cleaned, log.purged));
         point.compacted.settings.extend((!log.is_stopped).then_some((log.log, log.settings)));
     }
     if point.logs.iter().any(|log| log.name == KAFKA_TOPICS) {
@@ -154,6 +161,32 @@ pub fn take_point(
     Ok(point)
 }
 
+/// Updates each log's last saved record. A tier's object may end before the records already saved.
+fn keep_latest(saved: &mut BTreeMap<u32, (u64, u64)>, copied: &BTreeMap<u32, (u64, u64)>) {
+    for (log, record) in copied {
+        if saved.get(log).is_none_or(|(position, _)| *position < record.0) {
+            saved.insert(*log, *record);
+        }
+    }
+}
+
+/// The position from which each of these logs is copied afresh. Tiered records that are already
+/// `saved` are skipped, because no cleaning changes them, and the tier may be down.
+fn restart_positions(
+    client: &Client,
+    logs: &BTreeSet<u32>,
+    saved: &[LogStatus],
+) -> Result<BTreeMap<u32, u64>, BackupError> {
+    let ids = Vec::from_iter(logs.iter().map(|log| LogId(*log)));
+    let tiered = client.block_on(async |client| client.tier().logs(&ids).await)?;
+    let mut positions = BTreeMap::from_iter(logs.iter().map(|log| (*log, 0)));
+    for log in tiered.iter().filter(|log| log.tiered_bytes > 0) {
+        let tail = saved.iter().find(|saved| saved.log == log.log).map_or(0, |saved| saved.tail);
+        positions.insert(log.log, log.first_local.min(tail));
+    }
+    Ok(positions)
+}
+
 /// Whether access to this log is denied. A token's `*` pattern excludes the gateways' logs.
 fn is_hidden(client: &Client, log: &str) -> bool {
     matches!(
@@ -191,7 +224,7 @@ impl<'a> ObjectWriter<'a> {
         run.write(&mut self.bytes);
         self.point.compacted.note_saved(run.log, run.block.len());
         if run.is_gap() {
-            self.point.compacted.gaps.insert(run.log);
+            self.point.compacted.gaps.insert(run.log, run.end());
         } else {
             self.records += u64::from(run.records);
             self.point.last_records.insert(run.log, (run.end() - 1, run.timestamp_ms));
@@ -200,9 +233,10 @@ impl<'a> ObjectWriter<'a> {
         if self.bytes.len() >= OBJECT_BYTES { self.flush() } else { Ok(()) }
     }
 
-    fn restart(&mut self, log: u32) -> Result<(), BackupError> {
+    fn restart(&mut self, log: u32, position: u64) -> Result<(), BackupError> {
         self.flush()?;
-        self.point.compacted.restart(log, self.point.objects.len());
+        let object = self.point.objects.len();
+        self.point.compacted.restart(log, Restart { object, position });
         Ok(())
     }
 
@@ -215,5 +249,17 @@ impl<'a> ObjectWriter<'a> {
         let stem = format!("records-{:06}-{:07}", self.point.number, self.point.objects.len());
         self.point.objects.push(Object::write(self.store, &stem, self.group, records, content)?);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_tiered_record_does_not_replace_the_last_saved_one() {
+        let mut saved = BTreeMap::from([(1, (5, 50)), (2, (5, 50))]);
+        keep_latest(&mut saved, &BTreeMap::from([(1, (4, 40)), (2, (6, 60)), (3, (0, 10))]));
+        assert_eq!(saved, BTreeMap::from([(1, (5, 50)), (2, (6, 60)), (3, (0, 10))]));
     }
 }

@@ -14,7 +14,7 @@ use super::retention::most_generous;
 use crate::error::BackupError;
 use crate::keys::SavedSpace;
 use crate::point::Point;
-use crate::reader::{GroupReader, ValidObjects};
+use crate::reader::{GroupReader, ValidObjects, ValidRuns};
 use crate::runs::RunSource;
 use crate::store::Store;
 
@@ -176,7 +176,7 @@ impl<'a> Selection<'a> {
             self.logs.get(&log.log).is_some_and(|planned| planned.first < log.tail)
         };
         let compacted = self.points.iter().flat_map(|Point { compacted, .. }| {
-            compacted.settings.keys().chain(&compacted.cleaned).chain(&compacted.gaps)
+            compacted.settings.keys().chain(compacted.cleaned.keys()).chain(compacted.gaps.keys())
         });
         partitions.filter(is_restored).map(|log| log.log).chain(compacted.copied()).collect()
     }
@@ -244,14 +244,13 @@ impl<'a> Selection<'a> {
 
 /// Each compacted log is restored from its last restart on, and up to its point in `ends`.
 fn valid_objects(points: &[Point], ends: &BTreeMap<u32, usize>) -> ValidObjects {
-    let mut valid =
-        ValidObjects::from_iter(ends.iter().map(|(log, end)| (*log, (0, None)..(*end, None))));
+    let mut valid = ValidObjects::from_iter(
+        ends.iter().map(|(log, end)| (*log, ValidRuns::before_point(*end))),
+    );
     for point in points {
-        for (log, object) in &point.compacted.restarts {
-            let objects = valid.entry(*log).or_insert((0, None)..(usize::MAX, None));
-            if point.number < objects.end.0 {
-                objects.start = (point.number, Some(*object));
-            }
+        for (log, restart) in &point.compacted.restarts {
+            let object = (point.number, Some(restart.object));
+            valid.entry(*log).or_default().restart(object, restart.position);
         }
     }
     valid

@@ -1,7 +1,7 @@
 //! Backups and restores that run again after the cluster has taken another course.
 
 use super::*;
-use crate::apis::compaction::{EAGER, positions, wait_until_left, write};
+use crate::apis::compaction::{EAGER, open, positions, wait_until_left, write};
 use crate::cluster::tier::copy_folder;
 
 /// A cluster and its set, which has these records of a log that a rollback of the disk has undone.
@@ -61,6 +61,36 @@ fn a_log_is_copied_afresh_if_compaction_has_removed_all_signs_of_a_rollback() {
     let target = Cluster::start(1);
     assert_eq!(restore(&target, &set, &[]), Some(0));
     assert_eq!(positions(&target.client()), [0, 3]);
+}
+
+#[test]
+fn a_log_is_copied_afresh_if_a_rollback_has_undone_its_deletion_or_its_cleaning() {
+    let mut cluster = Cluster::start(1);
+    let (set, snapshot) = (folder(&cluster), cluster.dir.path().join("snapshot"));
+    cluster.command(&format!("log create deleted {EAGER} --tombstone-retention 0")).unwrap();
+    let deleted = open(&cluster, "deleted");
+    write(&deleted, "ab");
+    backup(&cluster, &set);
+    write(&deleted, "Ac");
+    wait_until_left(&deleted, &[1, 3]);
+    write(&cluster.client(), "aaa");
+    cluster.kill_node(0);
+    copy_folder(&cluster.nodes[0].data, &snapshot);
+    cluster.start_node(0);
+
+    cluster.command("log delete deleted").unwrap();
+    cluster.command(&format!("log set default {EAGER}")).unwrap();
+    wait_until_left(&cluster.client(), &[2]);
+    backup(&cluster, &set);
+    cluster.kill_node(0);
+    copy_folder(&snapshot, &cluster.nodes[0].data);
+    cluster.start_node(0);
+    backup(&cluster, &set);
+
+    let target = Cluster::start(1);
+    assert_eq!(restore(&target, &set, &[]), Some(0));
+    assert_eq!(positions(&open(&target, "deleted")), [1, 3]);
+    assert_eq!(positions(&target.client()), [0, 1, 2]);
 }
 
 #[test]
