@@ -106,6 +106,13 @@ fn may_be_own(head: &HeadInfo, CopyCheck { view, writer, .. }: &CopyCheck) -> bo
         || head.writer == *writer
 }
 
+/// Adds the remedy for a copy that lacks an object which the old store may no longer have.
+fn suggest_take_over(mut error: TierError) -> TierError {
+    error.text += "; if the old store is gone for good, `loggos tier take-over --replica` accepts \
+                   the copy and gives up the records that it lacks";
+    error
+}
+
 struct Pass<'a> {
     copy: &'a Writer<'a>,
     source: Option<Objects>,
@@ -133,9 +140,9 @@ impl Pass<'_> {
         let Some(source) = self.source.as_ref().filter(|_| object.version > self.copied_version)
         else {
             flaw.text += ": copy the folders `group-*` again";
-            return Err(flaw);
+            return Err(suggest_take_over(flaw));
         };
-        let bytes = copy.check(|| source.get_intact(object)).await?;
+        let bytes = copy.check(|| source.get_intact(object)).await.map_err(suggest_take_over)?;
         copy.put(&copy.objects.name(object), &bytes, PutMode::Replace).await?;
         drop(bytes);
         read().await.map(drop)

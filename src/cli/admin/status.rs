@@ -231,6 +231,7 @@ fn quorum_steps(group: &GroupStatus) -> Vec<String> {
     let full = Vec::from_iter(full.map(|node| node.node));
     if !full.is_empty() {
         steps.push(format!("trim logs, or free space on node {}", list(&full)));
+        steps.push("trimming a compacted log deletes its keys".to_owned());
     }
     if !to_repair.is_empty() {
         let nodes = list(to_repair);

@@ -125,7 +125,7 @@ pub(crate) struct AppendArgs {
     /// the record's key
     #[arg(long, value_name = "K")]
     pub key: Option<String>,
-    /// Append one record without a body, which deletes --key from a compacted log
+    /// Append one record without a body, which deletes --key from a compacted log. Reads no input
     #[arg(long, requires = "key", conflicts_with_all = ["file", "text"])]
     pub tombstone: bool,
     /// Give each record this header; may be repeated

@@ -7,6 +7,7 @@ use loggos_gateway::require_own_compaction;
 
 use super::confirm;
 use super::retention::age;
+use super::targets::find_log;
 use crate::cli::args::CompactionArgs;
 use crate::cli::error::CliError;
 
@@ -33,21 +34,26 @@ pub(super) fn set(
     set.map_err(|error| CliError::operation(&error))
 }
 
-/// Applies the flags of `log create`. A log that has had records is left unchanged, and the result
+/// Applies the flags of `log create`. A log that existed before is left unchanged, and the result
 /// says whether it has these settings.
 pub(super) fn set_if_new(
     client: &Client,
-    log: &LogStatus,
+    name: &str,
     flags: &CompactionArgs,
+    is_new: bool,
 ) -> Result<bool, CliError> {
-    let present = find(client, log)?.map(|found| found.settings);
-    let wanted = flags.apply(present)?;
-    if log.tail > 0 || present.is_some() {
-        return Ok(wanted == present);
+    if !is_new {
+        let present = find(client, &find_log(client, name)?)?.map(|found| found.settings);
+        return Ok(flags.apply(present)? == present);
     }
-    let failed =
-        |error| CliError::unknown(format!("the log exists, but may not be compacted: {error}"));
-    set(client, log, wanted).map(|()| true).map_err(failed)
+    let wanted = flags.apply(None)?;
+    let result = find_log(client, name).and_then(|log| set(client, &log, wanted));
+    result.map(|()| true).map_err(|error| {
+        CliError::unknown(format!(
+            "the log was created, but may not be compacted: {error}; to finish, run `loggos log \
+             set {name}` with the same compaction flags"
+        ))
+    })
 }
 
 /// Applies the flags of `log set`. At a terminal, asks before a log with records is first
@@ -86,11 +92,13 @@ pub(super) fn describe(log: &CompactedLog, time: fn(u64) -> String) -> String {
     } = log.settings;
     format!(
         "compaction     at {uncleaned_percent}% uncleaned{}, for records older than {}\n\
-         tombstones     kept for {}\nuncleaned      {:.0}%\nlast cleaning  {}\n",
+         tombstones     kept for {}\nuncleaned      {:.0}%\nlast cleaning  {}\n\
+         purged         {}\n",
         lag_ms_max.map(|ms| format!(" or after {}", span(ms))).unwrap_or_default(),
         span(lag_ms_min),
         span(tombstone_retention_ms),
         log.uncleaned_share() * 100.0,
         log.last_cleaning_ms.map_or("-".to_owned(), time),
+        log.purged,
     )
 }

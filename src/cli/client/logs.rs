@@ -83,14 +83,17 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             config.retention = retention.apply(config.retention);
             config.validate().map_err(CliError::usage)?;
             let client = connect(target)?;
+            let mut is_new = false;
             if !compaction.is_empty() {
                 compaction::refuse_partition(&client, name)?;
+                let found = client.find_log(name, ReadLevel::ReadIndex);
+                is_new = found.map_err(CliError::failed)?.is_none();
             }
             let log = client.create_log(&config).map_err(|error| CliError::operation(&error))?;
             let mut checked = check_settings(&client, name, *record_bytes_max, retention);
-            if checked.is_ok()
+            if (is_new || checked.is_ok())
                 && !compaction.is_empty()
-                && !compaction::set_if_new(&client, &find_log(&client, name)?, compaction)?
+                && !compaction::set_if_new(&client, name, compaction, is_new)?
             {
                 checked = Err(CliError::failed(format!(
                     "the log {name:?} already exists; `loggos log set` changes its compaction"

@@ -59,6 +59,7 @@ fn latest_records_keep_their_positions_and_a_slow_scan_is_told_of_purged_tombsto
     cluster.kill_node(cluster.wait_for_leader());
     cluster.command("log set prices --tombstone-retention 0").unwrap();
     wait_until_left(&log, &[2, 5, 7]);
+    assert!(cluster.command("log show prices").unwrap().contains("purged         7"));
     scan.check(&log.read(Position(3), one).unwrap()).unwrap_err();
 }
 
@@ -69,9 +70,8 @@ fn young_records_replace_nothing_and_creating_a_log_again_does_not_compact_it() 
     cluster.command("log create young --compact --compaction-lag-min 1h").unwrap();
     cluster.command(&format!("log create eager {EAGER}")).unwrap();
     let logs = ["plain", "young", "eager"].map(|name| open(&cluster, name));
-    write(&logs[0], "aaa");
     cluster.command(&format!("log create plain --strict {EAGER}")).unwrap_err();
-    logs[1..].iter().for_each(|log| write(log, "aaa"));
+    logs.iter().for_each(|log| write(log, "aaa"));
     wait_until_left(&logs[2], &[2]);
     assert_eq!([positions(&logs[0]), positions(&logs[1])], [[0, 1, 2]; 2]);
 }
@@ -111,6 +111,12 @@ fn topic_is_cleaned_and_http_reads_across_its_gaps() {
     for line in ["log set kafka/t/0 --no-compact", "log create kafka/t/0 --compact"] {
         let refusal = cluster.command(line).unwrap_err();
         assert!(refusal.contains("kafka topics set t cleanup.policy"), "{refusal}");
+    }
+    for (name, status) in [("default", 200), ("new", 201)] {
+        let creation = json!({"name": name, "compaction": {}});
+        assert_eq!(send(&http, "POST /api/v1/logs", &creation).status, status);
+        let shown = get(&http, &format!("/api/v1/logs/{name}")).ok();
+        assert_eq!(shown["compaction"].is_null(), status == 200);
     }
     // The topic has only one partition, so this is a plain log.
     cluster.command("log create kafka/t/1 --compact --compaction-lag-min 1ms").unwrap();

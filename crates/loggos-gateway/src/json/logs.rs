@@ -185,18 +185,23 @@ pub(crate) async fn create(
     let (status, found) = match client.find_log(&name, ReadLevel::ReadIndex).await? {
         Some(found) => (StatusCode::OK, found),
         None => {
-            client.create_log(&config).await?;
+            let log = client.of_log(client.create_log(&config).await?);
+            if compaction.is_some() {
+                log.set_compaction(compaction).await.map_err(|error| {
+                    ApiError::outcome_unknown(&format!(
+                        "the log was created, but may not be compacted: {error}; to finish, PATCH \
+                         the log with the same `compaction`"
+                    ))
+                })?;
+            }
             let created = caller.find_log(&name, ReadLevel::ReadIndex).await;
             (StatusCode::CREATED, created.map_err(after_effect)?)
         }
     };
     let (log, mut found) = (client.of_log(LogId(found.log)), Log::from(found));
-    if compaction.is_some() || status == StatusCode::OK {
+    if status == StatusCode::OK {
         found.compaction = Compaction::of(&log, ReadLevel::ReadIndex).await?;
-    }
-    // A retry must finish a creation that has stopped here, so any unused log counts as new.
-    if compaction.is_some() && found.compaction.is_none() && found.tail == 0 {
-        log.set_compaction(compaction).await?;
+    } else if compaction.is_some() {
         found.compaction =
             Compaction::of(&log, ReadLevel::ReadIndex).await.map_err(after_effect)?;
     }

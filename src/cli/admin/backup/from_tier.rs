@@ -68,6 +68,12 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
          the disks (at least {untiered}); new records will reuse their positions"
     );
     let has_compacted = tier.logs().any(|(_, log)| log.compaction.is_some());
+    if has_compacted {
+        note!(
+            "warning: a compacted log gets back only the records that were tiered before its \
+             compaction began, so keys may be missing, and older values and deleted keys may return"
+        );
+    }
     if has_compacted || contents.logs.iter().any(|log| log.retention != Default::default()) {
         let why = "the tier may lack the latest changes to a log's retention or compaction";
         super::warn_of(&[format!("{why}; --without-retention keeps every restored record")]);

@@ -25,8 +25,11 @@ pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), Cl
             );
         }
     };
+    let replica = match replica {
+        Some(url) if is_set_in_all_groups(client, url)? => None,
+        other => other,
+    };
     if let Some(url) = replica {
-        current_settings(client)?.ok_or_else(no_tier)?;
         let switched = client
             .block_on(async |client| client.tier().switch_to_replica(url, &mut on_watching).await);
         switched.map_err(|error| CliError::operation(&error))?;
@@ -47,6 +50,16 @@ pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), Cl
         warning!("{loss}");
     }
     Ok(())
+}
+
+/// An interrupted switch may have set the URL in only some groups.
+fn is_set_in_all_groups(client: &Client, url: &str) -> Result<bool, CliError> {
+    for group in (0..client.group_count().map_err(CliError::failed)?).map(GroupId) {
+        if current_settings(&client.of_group(group))?.ok_or_else(no_tier)?.url != url {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 pub(super) fn rebuild(client: &Client) -> Result<(), CliError> {
