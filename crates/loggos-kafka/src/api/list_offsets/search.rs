@@ -4,9 +4,8 @@
 //! Following these ranges back from the tail divides the partition into *stretches*. Within a
 //! stretch the bounds never decrease, so a binary search is exact.
 //!
-//! Records without bounds are scanned. That includes the batches from which compaction has removed
-//! records. If there are too many, a binary search finds an offset where the timestamps cross the
-//! target, and the scan starts [`WINDOW_BYTES`] earlier.
+//! A stretch without a bound is scanned. If it is too long for that, a binary search finds an
+//! offset where the timestamps cross the target, and the scan starts [`WINDOW_BYTES`] earlier.
 
 use std::ops::Range;
 
@@ -45,7 +44,7 @@ pub(crate) struct Search<'a> {
     /// The account whose quota and memory the reads use.
     account: Option<&'a Account>,
     kept: Range<u64>,
-    /// The average number of offsets in [`WINDOW_BYTES`].
+    /// The number of average-sized records in [`WINDOW_BYTES`].
     window: u64,
 }
 
@@ -55,13 +54,12 @@ impl<'a> Search<'a> {
     }
 
     pub(crate) fn without_quota(client: &Client, log: &LogStatus) -> Search<'a> {
-        // A compacted log may have far less than a byte for each offset.
-        let offsets_per_byte = (log.tail - log.first).max(1) as f64 / log.bytes.max(1) as f64;
+        let average_bytes = log.bytes / (log.tail - log.first).max(1);
         Search {
             client: client.of_log(LogId(log.log)),
             account: None,
             kept: log.first..log.tail,
-            window: (WINDOW_BYTES as f64 * offsets_per_byte).ceil() as u64,
+            window: WINDOW_BYTES.div_ceil(average_bytes.max(1)),
         }
     }
 
@@ -90,7 +88,7 @@ impl<'a> Search<'a> {
                         continue;
                     }
                 }
-                None if self.is_long(start..end) => start = end - self.window,
+                None if self.is_long(&stretch) => start = end - self.window,
                 None => {}
             }
             best = self.scan(start..end, least_ms, Goal::Highest).await?.or(best);
@@ -98,8 +96,8 @@ impl<'a> Search<'a> {
         Ok(best)
     }
 
-    fn is_long(&self, offsets: Range<u64>) -> bool {
-        offsets.end.saturating_sub(offsets.start) / WINDOWS_MAX > self.window
+    fn is_long(&self, stretch: &Stretch) -> bool {
+        stretch.offsets.end - stretch.offsets.start > WINDOWS_MAX * self.window
     }
 
     /// Divides the retained records into stretches, newest first.
@@ -134,15 +132,12 @@ impl<'a> Search<'a> {
     ) -> Result<Option<Found>, ClientError> {
         let Range { mut start, end } = stretch.offsets;
         let (mut low, mut high) = (start, end);
-        let mut has_unbounded = stretch.highest_ms.is_none();
         match stretch.highest_ms {
             Some(highest_ms) if highest_ms < time_ms => return Ok(None),
             Some(_) => {
                 while high - low > self.window / WINDOWS_MAX {
                     let middle = low.midpoint(high);
-                    let bound = self.bound_at(middle).await?;
-                    has_unbounded |= bound.is_none();
-                    match bound.filter(|bound| {
+                    match self.bound_at(middle).await?.filter(|bound| {
                         (bound.from..=bound.until).contains(&start)
                             && bound.until > stretch.offsets.start
                     }) {
@@ -153,18 +148,17 @@ impl<'a> Search<'a> {
                     }
                 }
             }
-            None => {}
-        }
-        if has_unbounded && self.is_long(start..high) {
-            low = start;
-            while low < high {
-                let middle = low.midpoint(high);
-                match self.scan(middle..high, i64::MIN, Goal::First).await? {
-                    Some(found) if found.timestamp_ms < time_ms => low = found.offset + 1,
-                    _ => high = middle,
+            None if self.is_long(stretch) => {
+                while low < high {
+                    let middle = low.midpoint(high);
+                    match self.scan(middle..high, i64::MIN, Goal::First).await? {
+                        Some(found) if found.timestamp_ms < time_ms => low = found.offset + 1,
+                        _ => high = middle,
+                    }
                 }
+                start = start.max(high.saturating_sub(self.window));
             }
-            start = start.max(high.saturating_sub(self.window));
+            None => {}
         }
         self.scan(start..end, time_ms, Goal::First).await
     }
