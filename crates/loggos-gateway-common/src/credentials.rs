@@ -37,6 +37,11 @@ impl Credential {
         ClientOptions { token, ..gateway.clone() }
     }
 
+    /// Whether the token can expire or be revoked.
+    pub fn is_revocable(&self) -> bool {
+        self.secret.is_some() && self.token.name != Token::ROOT_NAME
+    }
+
     /// Asks the cluster whether the secret still maps to this token. The token may have expired or
     /// been revoked, or a certificate's subject may have been bound to another token.
     pub async fn is_valid(

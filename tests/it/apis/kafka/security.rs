@@ -5,6 +5,7 @@ use std::io::Write;
 use loggos_client::blocking::Client;
 use loggos_client::{Action, ClientOptions, Secret, Token};
 use loggos_kafka::Code;
+use loggos_kafka::wire::Reader;
 
 use super::client::{Kafka, batch, record, start};
 use crate::harness::{scratch_dir, wait_for};
@@ -43,6 +44,17 @@ fn tokens_are_required_scoped_and_revoked() {
         user.receive().is_none().then_some(())
     });
     assert_eq!(admin.offset_at("own", -1), Ok(1));
+
+    // A fetch that is already waiting gets no record from after the revocation.
+    let token = Token { name: "reader".into(), actions: vec![Action::Read], ..token };
+    let mut reader = Kafka::connect(&brokers[0]);
+    assert_eq!(reader.log_in(client.create_token(&token).unwrap().expose()), 0);
+    assert!(reader.fetch("own", 0).is_ok());
+    reader.send_fetch("own", &[1], 30_000, 1000);
+    client.revoke_token("reader").unwrap();
+    assert_eq!(admin.produce("own", 0, &batch(None, &[record(b"secret")])), Ok(1));
+    let response = reader.receive().map(Reader::into_rest).unwrap_or_default();
+    assert!(!String::from_utf8_lossy(&response).contains("secret"));
 }
 
 #[test]

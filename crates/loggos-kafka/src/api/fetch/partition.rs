@@ -252,7 +252,9 @@ impl Partition {
         ahead: Option<ReadAhead>,
     ) -> bool {
         let Some(read) = self.next_read(caller, bytes_max) else { return true };
+        // The poll has read with the gateway's own token, so no node has checked the caller's.
         if self.was_at_tail
+            && !caller.account.credential.is_revocable()
             && let Ok((_, tail)) = &self.source
             && let Some(polled) = tail.polled_from(self.offset)
             && let Some(chunk) = Some(read.chunk_of(&polled)).filter(|chunk| read.accepts(chunk))
