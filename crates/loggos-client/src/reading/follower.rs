@@ -125,6 +125,13 @@ impl Follower {
         self
     }
 
+    /// Drops the buffered records and the subscription, and continues from `position` at the next
+    /// call. Unlike a new subscriber, this one still notices missed tombstones.
+    #[doc(hidden)]
+    pub fn rewind(&mut self, position: Position) {
+        (self.fetch_from, self.fetched, self.stream) = (position, None, None);
+    }
+
     fn deadline(&self) -> Instant {
         Instant::now() + self.link.options.operation_timeout
     }

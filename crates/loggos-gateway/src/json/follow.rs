@@ -172,8 +172,8 @@ impl Feed {
             {
                 self.admission = self.admission.take().or_else(|| self.huge_events.try_acquire());
                 if self.admission.is_none() {
-                    // The old subscription holds the record's memory too.
-                    follower = self.follow(record.position);
+                    // The subscription holds the record's memory too.
+                    follower.rewind(record.position);
                     drop(next);
                     let turn = self.wait_for(self.huge_events.clone().acquire()).await;
                     let Some(admission) = turn else { return };
