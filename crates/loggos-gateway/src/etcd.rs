@@ -34,6 +34,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use futures_util::future::BoxFuture;
 use loggos_client::kv::{DEFAULT_SPACE, KeySpace};
 use serde_json::json;
 use tokio::time::Instant;
@@ -67,9 +68,10 @@ macro_rules! methods {
             }
         }
 
-        async fn dispatch(name: &str, call: Call) -> Result<Response, Status> {
+        /// Returns a trait object, which keeps the compiler from inlining every handler here.
+        fn dispatch(name: &str, call: Call) -> BoxFuture<'static, Result<Response, Status>> {
             match name {
-                $($name => Box::pin(call.$shape($serve)).await,)*
+                $($name => Box::pin(call.$shape($serve)),)*
                 _ => unreachable!("`method_of` has given the name"),
             }
         }

@@ -43,6 +43,7 @@ mod topic_lookup;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
@@ -86,12 +87,14 @@ macro_rules! apis {
         impl Request {
             /// Serves any request but Produce and Fetch.
             pub(crate) async fn serve(mut self, caller: &Caller, out: &mut Writer) -> Decoded<()> {
-                match self.api.key {
+                // A trait object keeps the compiler from inlining every handler here.
+                let served: BoxFuture<'_, ()> = match self.api.key {
                     $($(Key::$name => {
-                        Box::pin(<$call>::decode(&mut self.body)?.serve(caller, out)).await;
+                        Box::pin(<$call>::decode(&mut self.body)?.serve(caller, out))
                     })?)*
                     Key::Produce | Key::Fetch => unreachable!("the connection serves these"),
-                }
+                };
+                served.await;
                 Ok(())
             }
 

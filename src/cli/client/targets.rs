@@ -75,15 +75,8 @@ pub(crate) fn with_key_space<T>(
     args: &SpaceArgs,
     work: impl AsyncFnOnce(KeySpace) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
-    let options = options_of(&args.target)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| CliError::failed(format!("no event loop: {error}")))?.block_on(async {
-        let targets = args.target.target.iter().map(ToString::to_string);
-        let notice = explain_wait(&args.target);
-        let client = loggos_client::Client::connect(targets, options).await;
-        drop(notice);
-        let client = client.map_err(|error| unreachable_targets(&args.target.target, &error))?;
-        work(KeySpace::open(&client, &args.space).await.map_err(CliError::usage)?).await
+    connect(&args.target)?.block_on(async |client| {
+        work(KeySpace::open(client, &args.space).await.map_err(CliError::usage)?).await
     })
 }
 
