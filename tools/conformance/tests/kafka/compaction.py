@@ -11,7 +11,7 @@ from pathlib import Path
 from threading import Event
 
 from brokers import DefaultCluster
-from processes import wait_for
+from processes import run, wait_for
 
 LOG = "kafka/table/0"
 KEYS = 100_000
@@ -99,8 +99,9 @@ def latency(args):
     """Measures appends to another log at half of their highest rate, with and without a cleaning."""
     with DefaultCluster("--busy-poll=0") as cluster:
         def bench(*flags):
-            report = json.loads(cluster.run("bench", "--log=other", "--warmup=1", "--json", *flags))
-            return report["appends_per_s"], report["latency_us"]["p99"]
+            target = "--target=" + ",".join(cluster.native.values())
+            report = json.loads(run(cluster.program, "bench", target, "--log=other", "--warmup=1", "--json", *flags).stdout)
+            return report["appends"]["per_s"], report["appends"]["latency_us"]["p99"]
 
         cluster.topic(name="table")
         produce(cluster, changes((1 + args.pairs) * 0.8e9, {}))
