@@ -61,6 +61,8 @@ pub struct Backlog {
     pub first: Position,
     pub cleaned_bytes: u64,
     pub bytes: u64,
+    /// The cumulative size at the tail, which only appends raise.
+    pub appended_bytes: u64,
     /// Bounds on the timestamps of the uncleaned records.
     pub oldest_ms: u64,
     pub newest_ms: u64,

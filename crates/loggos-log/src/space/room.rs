@@ -83,6 +83,13 @@ impl Log {
         (is_half_free || self.shared.hole.is_some()) && self.room_left().is_none_or(fits)
     }
 
+    /// About how many bytes of copies still fit this log, or `None` unless its own disk is full.
+    pub fn room_for_copies(&self) -> Option<u64> {
+        let (capacity, segment_bytes) = (self.capacity(), self.shared.options.segment_bytes);
+        let left = || capacity.active_bytes_left() + capacity.whole_spares() * segment_bytes;
+        (!self.has_room()).then(|| left().saturating_sub(segment_bytes / 2))
+    }
+
     /// Whether the segments are large enough for huge entries.
     pub fn takes_huge_entries(&self) -> bool {
         self.shared.options.huge_value_bytes_max().is_some()

@@ -58,6 +58,7 @@ impl Logs {
             first: uncleaned.position,
             cleaned_bytes: uncleaned.bytes.saturating_sub(local.bytes),
             bytes: end.bytes - uncleaned.bytes,
+            appended_bytes: end.bytes,
             oldest_ms: oldest_ms.min(newest_ms),
             newest_ms,
         })

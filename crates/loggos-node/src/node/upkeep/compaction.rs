@@ -28,6 +28,7 @@
 
 mod cleaner;
 mod copies;
+mod credit;
 mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +38,7 @@ use tracing::{debug, info, warn};
 
 pub(crate) use self::cleaner::Clocks;
 use self::cleaner::{Cleaner, JobStep};
+use self::credit::Credit;
 use crate::node::catch_up::gaps::Gaps;
 use crate::node::catch_up::log_reader::LogReader;
 use crate::node::limits::CompactionCounters;
@@ -51,9 +53,6 @@ use round::{Horizons, MovingLog, Round, ScanStep, first_unscanned};
 
 /// The rate limit for reads plus proposals. It is lifted when space is short.
 const BYTES_PER_S: u64 = 64 * MIB as u64;
-/// For each appended byte, compaction by key may read or propose this many beyond the rate limit.
-/// It reads each new record twice, and copies about as many old ones.
-const CLEANING_BYTES_PER_BYTE: u64 = 4;
 /// The usual size of a batch of copied records. It is small because appends queue behind the batch,
 /// and reading one record loads the whole batch.
 const BATCH_BYTES: usize = 128 * KIB;
@@ -121,8 +120,7 @@ pub(crate) struct Compaction {
     cleaner: Cleaner,
     /// The time for the cleaner's next step. It is set only if a log is compacted by key.
     pub(crate) clocks: Clocks,
-    /// The bytes that the cleaner may still use beyond the rate limit.
-    credit_bytes: u64,
+    credit: Credit,
     /// The current pass, or the last one, has dealt with the logs that begin below this slot.
     scanned: Slot,
     /// The next step waits until `resume_at`, and until the `proposed` slot is applied.
@@ -163,7 +161,7 @@ impl Compaction {
             pass: None,
             cleaner: Cleaner::new(options),
             clocks: Clocks::default(),
-            credit_bytes: 0,
+            credit: Credit::default(),
             scanned: Slot::NONE,
             resume_at: Instant::default(),
             proposed: Slot::NONE,
@@ -235,20 +233,24 @@ impl Compaction {
             return None;
         }
         if machine.logs().cleanings().count() > 0 {
-            self.cleaner.set_disk_full(log.refuses_appends());
+            self.cleaner.observe_disk(log);
             if self.is_idle() {
                 self.begin_cleaning(now, machine, log);
             }
         }
         let of_clients = log.appended_bytes().saturating_sub(self.appended_bytes);
-        let credit_bytes = self.credit_bytes + CLEANING_BYTES_PER_BYTE * of_clients;
-        self.credit_bytes = if self.cleaner.has_job() { credit_bytes.min(BYTES_PER_S) } else { 0 };
+        if self.cleaner.has_job() {
+            self.credit.note_appended(of_clients);
+        } else {
+            self.credit = Credit::default();
+        }
         let mut value = None;
         self.step = match std::mem::take(&mut self.step) {
             CompactionStep::Idle if self.cleaner.has_job() && !log.has_room_for_copies() => {
                 self.pause(now)
             }
             CompactionStep::Idle if self.cleaner.has_job() => {
+                self.credit.settle(machine.logs());
                 match self.cleaner.step(machine.logs(), &mut self.builder) {
                     JobStep::Continue => {
                         value = self.seal(now, next_slot, machine);
@@ -324,11 +326,9 @@ impl Compaction {
     /// Delays the next step according to the bytes just read or proposed, unless compaction is
     /// urgent.
     fn throttle(&mut self, now: Instant, bytes: usize) {
-        let paid = self.credit_bytes.min(bytes as u64);
-        self.credit_bytes -= paid;
+        let unpaid = self.credit.spend(bytes as u64);
         if !self.is_urgent {
-            self.resume_at =
-                now + Duration::from_nanos((bytes as u64 - paid) * 1_000_000_000 / BYTES_PER_S);
+            self.resume_at = now + Duration::from_nanos(unpaid * 1_000_000_000 / BYTES_PER_S);
         }
     }
 

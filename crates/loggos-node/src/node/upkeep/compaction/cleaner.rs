@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 
 use loggos_base::records::RecordParts;
 use loggos_base::{LogId, Position};
+use loggos_log::Log;
 use loggos_protocol::split_record;
 use loggos_state::{
     BatchBuilder, CleaningChange, Command, CommandKind, KeptRun, Logs, StateMachine,
@@ -101,6 +102,8 @@ pub(super) struct Cleaner {
     /// The bytes that all jobs have written since appends were first refused. `None` if they are
     /// accepted.
     bytes_on_full_disk: Option<u64>,
+    /// How many bytes of copies fitted this node's disk before the first of those was written.
+    room_on_full_disk: u64,
     next_log: LogId,
     seen: SeenTails,
     surveys_to_skip: u32,
@@ -120,6 +123,7 @@ impl Cleaner {
             output_bytes_max: 2 * options.compaction_round_bytes,
             reserve_bytes: options.log.segment_bytes / 4,
             bytes_on_full_disk: None,
+            room_on_full_disk: 0,
             next_log: LogId(0),
             seen: SeenTails::new(),
             surveys_to_skip: 0,
@@ -137,8 +141,12 @@ impl Cleaner {
         self.job.as_ref().map_or(usize::MAX, |job| job.mapping.logs.len() * ROUND_BYTES_PER_LOG)
     }
 
-    pub(super) fn set_disk_full(&mut self, is_full: bool) {
-        self.bytes_on_full_disk = is_full.then(|| self.bytes_on_full_disk.unwrap_or(0));
+    pub(super) fn observe_disk(&mut self, log: &Log) {
+        self.bytes_on_full_disk =
+            log.refuses_appends().then(|| self.bytes_on_full_disk.unwrap_or(0));
+        if self.bytes_on_full_disk == Some(0) {
+            self.room_on_full_disk = log.room_for_copies().unwrap_or(0);
+        }
     }
 
     pub(super) fn note_written(&mut self, bytes: usize) {
@@ -226,12 +234,8 @@ impl Cleaner {
             self.job = None;
             return JobStep::Done;
         }
-        // On a full disk, a sweep whose survivors will not fit still gets half of the reserve. It
-        // starts with the oldest records, which are the most likely to be obsolete, so its first
-        // copies often free whole segments.
-        let is_small = job.mapping.surviving_bytes() <= self.reserve_bytes;
-        let budget = if is_small { self.reserve_bytes } else { self.reserve_bytes / 2 };
-        let lacks_room = self.bytes_on_full_disk.is_some_and(|bytes| bytes >= budget);
+        let budget = || job.budget_on_full_disk(logs, self.reserve_bytes, self.room_on_full_disk);
+        let lacks_room = self.bytes_on_full_disk.is_some_and(|bytes| bytes >= budget());
         if lacks_room || job.failures >= FAILURES_MAX {
             let why = if lacks_room { "the disks are too full" } else { "a slot cannot be read" };
             warn!(why, "compaction by key is postponed");
@@ -292,6 +296,27 @@ impl Cleaner {
 }
 
 impl Job {
+    /// The total of bytes written on a full disk at which this job must stop.
+    fn budget_on_full_disk(&self, logs: &Logs, reserve_bytes: u64, room_bytes: u64) -> u64 {
+        let survivors = self.mapping.surviving_bytes();
+        // A job that will finish and free space may use the room that is kept for segment
+        // compaction. That then has to copy only the other logs to free the old segments.
+        let may_free_space =
+            self.phase == Phase::Mapping || self.mapping.replaced_bytes() >= 2 * survivors;
+        if may_free_space && logs.count() <= LOGS_MAX {
+            let others = logs.ids().into_iter().filter(|log| !self.mapping.logs.contains_key(log));
+            let spare =
+                (room_bytes / 4 * 3).saturating_sub(others.map(|log| logs.live_bytes(log)).sum());
+            if spare >= survivors.max(reserve_bytes) {
+                return spare;
+            }
+        }
+        // A sweep whose survivors will not fit still gets half of the reserve. It starts with the
+        // oldest records, which are the most likely to be obsolete, so its first copies often free
+        // whole segments.
+        if survivors <= reserve_bytes { reserve_bytes } else { reserve_bytes / 2 }
+    }
+
     fn next_round(&mut self, logs: &Logs) -> Option<Round> {
         if self.phase == Phase::Copying {
             // The table was too small for the sweep, or another leader has begun a different one.

@@ -70,8 +70,10 @@ impl MappedLog {
         };
         let (bytes, percent) =
             (bytes_until(backlog, until_ms), u128::from(settings.uncleaned_percent));
-        let has_share =
-            percent < 100 && bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes));
+        let size_limit = logs.get(log)?.config.retention.bytes;
+        let has_share = percent < 100
+            && (bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes))
+                || size_limit.is_some_and(|limit| nears_size_limit(backlog, bytes as u64, limit)));
         let is_dirty = first < limit
             && oldest_ms <= until_ms
             && (has_share || settings.lag_ms_max.is_some_and(|lag_ms| lag_ms <= age_ms));
@@ -112,6 +114,14 @@ impl MappedLog {
         let run = logs.runs(log).find(|run| first < run.end.min(self.limit))?;
         Some(KeptRun { first, end: run.end.min(self.limit), slot: run.slot.max(self.slot), ..run })
     }
+}
+
+/// Whether a log should be cleaned early, because its retention would otherwise trim live keys to
+/// make room for replaced records. A log that has reached its limit is not: it stays there, and
+/// would be copied again and again.
+fn nears_size_limit(backlog: Backlog, cleanable_bytes: u64, limit: u64) -> bool {
+    let room = limit.saturating_sub(backlog.cleaned_bytes);
+    backlog.bytes < room && cleanable_bytes >= (room / 2).max(limit / 16)
 }
 
 /// Estimates the uncleaned bytes that had arrived by this time, assuming a steady rate.
@@ -165,6 +175,11 @@ impl Mapping {
         self.cleaned_bytes + self.distinct_bytes
     }
 
+    /// Estimates how much of the mapped data the sweeps will remove.
+    pub(super) fn replaced_bytes(&self) -> u64 {
+        self.mapped_bytes.saturating_sub(self.distinct_bytes)
+    }
+
     /// Adds the keys of a chunk to `table`. Returns `false` if the mapping of the chunk's log must
     /// stop here. `newest_ms` is the group's current timestamp: a later one can only have been
     /// assigned before a clock reset, so such a record counts as old.
@@ -199,5 +214,20 @@ impl Mapping {
             self.mapped_bytes += chunk.retained_bytes() as u64;
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_due_halfway_to_its_size_limit_unless_little_would_be_gained() {
+        for (cleaned_bytes, bytes, is_due) in
+            [(700, 149, false), (700, 150, true), (700, 300, false), (950, 40, false)]
+        {
+            let backlog = Backlog { cleaned_bytes, bytes, ..Backlog::default() };
+            assert_eq!(nears_size_limit(backlog, bytes, 1000), is_due, "{backlog:?}");
+        }
     }
 }
