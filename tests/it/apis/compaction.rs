@@ -7,7 +7,7 @@ use loggos_protocol::kafka::KafkaRecord;
 use serde_json::json;
 
 use crate::apis::kafka::client::{Kafka, batch, record};
-use crate::harness::http::{get, send, wait_until_ready};
+use crate::harness::http::{self, get, send, wait_until_ready};
 use crate::harness::{Cluster, free_ports, secure, wait_for};
 
 pub(crate) const EAGER: &str = "--compact --compaction-lag-min 0 --uncleaned-percent 0";
@@ -103,6 +103,14 @@ fn topic_is_cleaned_and_http_reads_across_its_gaps() {
     assert_eq!(get(&http, path).ok()["compaction"]["cleaned"], 5);
     let metrics = String::from_utf8(get(&http, "/metrics").body).unwrap();
     assert!(metrics.contains("loggos_log_uncleaned_ratio{log=\"kafka/t/0\"} 0"), "{metrics}");
+
+    write(&log, "dd");
+    cluster.command("kafka topics set t delete.retention.ms=0").unwrap();
+    wait_until_left(&log, &[2, 3, 6]);
+    for (last_seen, status) in [("3", 410), ("4", 200)] {
+        let (follow, headers) = (format!("GET {path}/follow"), [("last-event-id", last_seen)]);
+        assert_eq!(http::open(&http, &follow, &headers, b"").unwrap().status, status);
+    }
 
     let change = json!({"compaction": {"uncleaned_percent": 7}});
     assert_eq!(send(&http, &format!("PATCH {path}"), &change).status, 400);

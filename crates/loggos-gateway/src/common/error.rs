@@ -167,7 +167,7 @@ impl ApiError {
         ApiError::new(StatusCode::GATEWAY_TIMEOUT, ApiCode::OutcomeUnknown, message)
     }
 
-    fn with_current(self, value: u64) -> ApiError {
+    pub(crate) fn with_current(self, value: u64) -> ApiError {
         ApiError { current: Some(value), ..self }
     }
 

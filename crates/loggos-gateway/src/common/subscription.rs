@@ -43,6 +43,10 @@ impl Subscription {
         Ok(Subscription { resumed: resumed.transpose()?, if_timeline, wants_cursors })
     }
 
+    pub(crate) fn is_resumed(self) -> bool {
+        self.resumed.is_some()
+    }
+
     /// Where the stream starts: at `from`, unless the client resumes. `tail` is the next position
     /// or revision of the timeline.
     pub(crate) fn start(self, timeline: Timeline, from: u64, tail: u64) -> Result<Start, ApiError> {

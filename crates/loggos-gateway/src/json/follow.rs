@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use loggos_client::{
@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::common::app::stopped;
 use crate::common::body::{EVENT_STREAM, session_response};
-use crate::common::error::ApiError;
+use crate::common::error::{ApiCode, ApiError};
 use crate::common::huge_responses::{Admission, HugeResponses, is_huge};
 use crate::common::limits::{CHUNK_BYTES, HEARTBEAT_INTERVAL};
 use crate::common::request::{InPath, InQuery};
@@ -107,7 +107,8 @@ pub(crate) async fn follow(
     let (caller, name) = (&caller, &name);
     let find = |level| async move {
         let log = caller.find_log(name, level).await?;
-        let timeline = Timeline::of_log(&caller.client().await?.of_log(LogId(log.log)))?;
+        let client = caller.client().await?.of_log(LogId(log.log));
+        let timeline = Timeline::of_log(&client)?;
         let from = match query.from {
             Some(From::Position(position)) => position,
             Some(From::Tail) => log.tail,
@@ -116,6 +117,18 @@ pub(crate) async fn follow(
         let start = subscription.start(timeline, from, log.tail)?;
         if start.next < log.first && !query.skip_trimmed {
             return Err(ApiError::trimmed(log.first));
+        }
+        // An `EventSource` resumes by itself, so its application cannot make this check.
+        if subscription.is_resumed()
+            && !query.skip_trimmed
+            && (log.first + 1..log.tail).contains(&start.next)
+            && client.compaction(level).await?.is_some_and(|log| start.next < log.purged)
+        {
+            let text = "compaction may have removed tombstones after last-event-id: read the log \
+                        again from its beginning";
+            return Err(
+                ApiError::new(StatusCode::GONE, ApiCode::Trimmed, text).with_current(log.first)
+            );
         }
         Ok((LogId(log.log), start))
     };
