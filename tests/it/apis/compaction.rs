@@ -1,13 +1,17 @@
 //! Compaction by key, through the library, the command line, HTTP and Kafka's protocol.
 
+use std::io::BufRead;
+
 use loggos_client::blocking::Client;
 use loggos_client::compaction::ScanCheck;
-use loggos_client::{Compression, LogId, NewRecord, Position, ReadLevel, ReadOptions};
+use loggos_client::{
+    ClientError, Compression, ErrorCode, LogId, NewRecord, Position, ReadLevel, ReadOptions,
+};
 use loggos_protocol::kafka::KafkaRecord;
 use serde_json::json;
 
 use crate::apis::kafka::client::{Kafka, batch, record};
-use crate::harness::http::{self, get, send, wait_until_ready};
+use crate::harness::http::{self, Gateways, get, send, wait_until_ready};
 use crate::harness::{Cluster, free_ports, secure, wait_for};
 
 pub(crate) const EAGER: &str = "--compact --compaction-lag-min 0 --uncleaned-percent 0";
@@ -74,6 +78,69 @@ fn young_records_replace_nothing_and_creating_a_log_again_does_not_compact_it() 
     logs.iter().for_each(|log| write(log, "aaa"));
     wait_until_left(&logs[2], &[2]);
     assert_eq!([positions(&logs[0]), positions(&logs[1])], [[0, 1, 2]; 2]);
+}
+
+#[test]
+fn rewound_and_resumed_subscribers_notice_purged_tombstones() {
+    let cluster = Cluster::start(1);
+    cluster.command("log create prices").unwrap();
+    let log = open(&cluster, "prices");
+    write(&log, "abAc");
+    let mut rewound = log.block_on(async |log| log.follow(Position(0)));
+    log.block_on(async |_| rewound.next().await).unwrap();
+    rewound.rewind(Position(1));
+
+    cluster.command(&format!("log set prices {EAGER} --tombstone-retention 0")).unwrap();
+    wait_until_left(&log, &[1, 3]);
+    log.block_on(async |log| {
+        let resumed = log.follow(Position(1)).with_scan_check(rewound.scan_check());
+        for mut subscriber in [rewound, resumed] {
+            let error = subscriber.next().await.unwrap_err();
+            assert!(
+                matches!(error, ClientError::Server { code: ErrorCode::Trimmed, .. }),
+                "{error}"
+            );
+        }
+        assert_eq!(log.follow(Position(1)).next().await.unwrap().position, Position(1));
+    });
+}
+
+/// The first three ids of a stream of `prices`: a cursor, a position and a cursor. The error is the
+/// status of a refusal.
+fn first_ids(address: &str, last_id: &str) -> Result<Vec<String>, u16> {
+    let headers = [("accept", "text/event-stream; cursors=true"), ("last-event-id", last_id)];
+    let head = http::open(address, "GET /api/v1/logs/prices/follow", &headers, b"").unwrap();
+    if head.status != 200 {
+        return Err(head.status);
+    }
+    let lines = head.body.lines().map(Result::unwrap);
+    Ok(lines.filter_map(|line| line.strip_prefix("id: ").map(str::to_owned)).take(3).collect())
+}
+
+#[test]
+fn event_stream_resumes_its_first_scan_until_a_newer_tombstone_is_purged() {
+    let Gateways { cluster, http, .. } = Gateways::start(&[]);
+    cluster.command("log create prices").unwrap();
+    let log = open(&cluster, "prices");
+    write(&log, "abcCd");
+    let plain = first_ids(&http, "").unwrap();
+    let timeline = plain[0].strip_suffix(":0").unwrap();
+    assert_eq!(plain[2], format!("{timeline}:1"));
+
+    cluster.command(&format!("log set prices {EAGER} --tombstone-retention 0")).unwrap();
+    wait_until_left(&log, &[0, 1, 4]);
+    let [at_1, at_2, at_5] = ["1:5", "2:5", "5"].map(|rest| format!("{timeline}:{rest}"));
+    assert_eq!(first_ids(&http, &plain[0]).unwrap()[2], at_1);
+    assert_eq!(first_ids(&http, &at_1).unwrap(), [at_1.as_str(), "1", at_2.as_str()]);
+    assert_eq!(first_ids(&http, &at_2).unwrap()[2], at_5);
+    assert_eq!(first_ids(&http, &plain[2]), Err(410));
+    assert_eq!(first_ids(&http, "0"), Err(410));
+
+    write(&log, "Ae");
+    wait_until_left(&log, &[1, 4, 6]);
+    assert_eq!(first_ids(&http, &at_1), Err(410));
+    cluster.command("log set prices --no-compact").unwrap();
+    assert_eq!(first_ids(&http, &at_1), Err(410));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 
 pub use loggos_protocol::compaction::{CompactedLog, CompactionSettings};
 use loggos_protocol::compaction::{CompactedLogs, CompactionRequest, FEATURE_LEVEL};
-use loggos_protocol::{ErrorCode, GroupId, LogId, ReadLevel};
+use loggos_protocol::{ErrorCode, GroupId, LogId, Position, ReadLevel};
 
 use crate::client::{Client, bad_answer};
 use crate::error::ClientError;
@@ -60,6 +60,17 @@ impl Client {
     /// [`ClientError`]
     pub async fn compaction(&self, level: ReadLevel) -> Result<Option<CompactedLog>, ClientError> {
         Ok(self.compacted_between(self.log().0..=self.log().0, level, false).await?.pop())
+    }
+
+    /// The position below which this client's log may have lost tombstones, even if its compaction
+    /// has been turned off since.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    #[doc(hidden)]
+    pub async fn purged(&self, level: ReadLevel) -> Result<Position, ClientError> {
+        let found = self.compacted_between(self.log().0..=self.log().0, level, true).await?;
+        Ok(Position(found.first().map_or(0, |log| log.purged)))
     }
 
     /// The compacted logs of all groups, in the order of their ids.

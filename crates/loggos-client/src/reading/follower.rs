@@ -125,6 +125,20 @@ impl Follower {
         self
     }
 
+    /// Continues an earlier scan of a compacted log. By default, a subscriber assumes that its
+    /// caller has no state from the records before its first position.
+    #[must_use]
+    pub fn with_scan_check(mut self, scan: ScanCheck) -> Follower {
+        self.scan = scan;
+        self
+    }
+
+    /// The check that covers the records returned so far. A subscriber that
+    /// [skips](Follower::skip_trimmed) trimmed records neither applies nor updates it.
+    pub fn scan_check(&self) -> ScanCheck {
+        self.scan
+    }
+
     /// Drops the buffered records and the subscription, and continues from `position` at the next
     /// call. Unlike a new subscriber, this one still notices missed tombstones.
     #[doc(hidden)]

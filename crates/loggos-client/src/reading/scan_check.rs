@@ -25,7 +25,18 @@ impl ScanCheck {
     /// The check for a reader that continues from a saved position, with the state that it had
     /// built up to there.
     pub fn resuming() -> ScanCheck {
-        ScanCheck { cleaned: Some(Position(0)) }
+        ScanCheck::from_mark(Position(0))
+    }
+
+    /// Continues the check whose [`mark`](ScanCheck::mark) was saved with the reader's position.
+    pub fn from_mark(mark: Position) -> ScanCheck {
+        ScanCheck { cleaned: Some(mark) }
+    }
+
+    /// The position below which the reader needs no tombstones, because the records that they
+    /// delete were gone before the scan began. `None` until a new scan has checked a batch.
+    pub fn mark(&self) -> Option<Position> {
+        self.cleaned
     }
 
     /// Checks the next batch, before its records are used.

@@ -4,12 +4,16 @@
 //! `TIMELINE:NEXT`, therefore follows in a block without data. An `EventSource` dispatches no event
 //! for such a block, but sends its id when it reconnects. Other clients may not be complete
 //! parsers, so they get no cursors unless they ask for them.
+//!
+//! In the cleaned part of a compacted log, a cursor is `TIMELINE:NEXT:MARK`, with the mark of the
+//! stream's [`ScanCheck`].
 
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use loggos_client::ReadLevel;
+use loggos_client::compaction::ScanCheck;
+use loggos_client::{Position, ReadLevel};
 use tokio::time::sleep;
 
 use crate::common::body::EVENT_STREAM;
@@ -25,10 +29,19 @@ const RECONNECT_MS: u64 = 1000;
 /// The client's request to start or resume a stream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subscription {
-    /// The next position or revision according to `Last-Event-ID`, and the timeline of a cursor.
-    resumed: Option<(u64, Option<Timeline>)>,
+    resumed: Option<LastEventId>,
     if_timeline: Option<Timeline>,
     wants_cursors: bool,
+}
+
+/// A cursor, or the bare id of an event.
+#[derive(Clone, Copy, Debug)]
+struct LastEventId {
+    /// The next position or revision.
+    next: u64,
+    /// Absent in a bare id.
+    timeline: Option<Timeline>,
+    mark: Option<Position>,
 }
 
 impl Subscription {
@@ -43,14 +56,20 @@ impl Subscription {
         Ok(Subscription { resumed: resumed.transpose()?, if_timeline, wants_cursors })
     }
 
-    pub(crate) fn is_resumed(self) -> bool {
-        self.resumed.is_some()
+    /// The check for missed tombstones in a log whose oldest retained position is `first`.
+    pub(crate) fn scan_check(self, first: u64) -> ScanCheck {
+        match self.resumed {
+            Some(LastEventId { mark: Some(mark), .. }) => ScanCheck::from_mark(mark),
+            Some(id) if id.next > first => ScanCheck::resuming(),
+            // The client has seen none of the retained records.
+            _ => ScanCheck::new(),
+        }
     }
 
     /// Where the stream starts: at `from`, unless the client resumes. `tail` is the next position
     /// or revision of the timeline.
     pub(crate) fn start(self, timeline: Timeline, from: u64, tail: u64) -> Result<Start, ApiError> {
-        let (next, expected) = self.resumed.unwrap_or((from, None));
+        let (next, expected) = self.resumed.map_or((from, None), |id| (id.next, id.timeline));
         timeline.check(self.if_timeline)?.check(expected)?;
         // A stream that waits for a future `from` has announced that id itself.
         if expected.is_none() && next > tail && next != from {
@@ -82,11 +101,16 @@ pub(crate) fn is_event_source(headers: &HeaderMap) -> bool {
     has(header::ACCEPT, "cursors=true") || (is_javascript && has(header::CACHE_CONTROL, "no-cache"))
 }
 
-fn parse_id(id: &str) -> Option<(u64, Option<Timeline>)> {
-    match id.split_once(':') {
-        Some((timeline, next)) => Some((next.parse().ok()?, Some(timeline.parse().ok()?))),
-        None => Some((id.parse::<u64>().ok()?.checked_add(1)?, None)),
-    }
+fn parse_id(id: &str) -> Option<LastEventId> {
+    let Some((timeline, rest)) = id.split_once(':') else {
+        let next = id.parse::<u64>().ok()?.checked_add(1)?;
+        return Some(LastEventId { next, timeline: None, mark: None });
+    };
+    let (next, mark) = match rest.split_once(':') {
+        Some((next, mark)) => (next, Some(Position(mark.parse().ok()?))),
+        None => (rest, None),
+    };
+    Some(LastEventId { next: next.parse().ok()?, timeline: Some(timeline.parse().ok()?), mark })
 }
 
 /// The validated start of a stream.
@@ -102,6 +126,17 @@ impl Start {
     /// The block that makes the client resume at `next`. Empty if the client gets no cursors.
     pub(crate) fn cursor(&self, next: u64) -> String {
         if self.wants_cursors { format!("id: {}:{next}\n\n", self.timeline) } else { String::new() }
+    }
+
+    /// Like [`Start::cursor`], but the client also resumes `scan`. A mark that the stream has
+    /// reached no longer affects the check, and is omitted.
+    pub(crate) fn scan_cursor(&self, next: u64, scan: ScanCheck) -> String {
+        match scan.mark() {
+            Some(Position(mark)) if self.wants_cursors && mark > next => {
+                format!("id: {}:{next}:{mark}\n\n", self.timeline)
+            }
+            _ => self.cursor(next),
+        }
     }
 }
 
@@ -181,6 +216,8 @@ mod tests {
         assert_eq!([start("", 5), start("41", 5), start("98", 99)], [Ok(5), Ok(42), Ok(99)]);
         // The replica may lag behind the cursor.
         assert_eq!(start("00000000000000ab-1:50", 5), Ok(50));
+        assert_eq!(start("00000000000000ab-1:7:9", 5), Ok(7));
+        assert_eq!(start("00000000000000ab-1:7:9:9", 5), Err(ApiCode::BadRequest));
         for other in ["42", "00000000000000ab-2:7", "00000000000000ac-1:7", "00000000000000ab:7"] {
             assert_eq!(start(other, 5), Err(ApiCode::TimelineChanged), "{other}");
         }

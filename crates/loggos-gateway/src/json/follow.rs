@@ -13,6 +13,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use loggos_client::compaction::ScanCheck;
 use loggos_client::{
     AsRecord, Client, ClientError, ErrorCode, Follower, LogId, Position, Record, RefuseReason,
 };
@@ -118,11 +119,13 @@ pub(crate) async fn follow(
         if start.next < log.first && !query.skip_trimmed {
             return Err(ApiError::trimmed(log.first));
         }
-        // An `EventSource` resumes by itself, so its application cannot make this check.
-        if subscription.is_resumed()
-            && !query.skip_trimmed
-            && (log.first + 1..log.tail).contains(&start.next)
-            && client.compaction(level).await?.is_some_and(|log| start.next < log.purged)
+        let scan =
+            if query.skip_trimmed { ScanCheck::new() } else { subscription.scan_check(log.first) };
+        // The subscription checks every batch too, but an `EventSource` reconnects after an error
+        // event. Only a status stops it.
+        if let Some(mark) = scan.mark()
+            && start.next < log.tail
+            && client.purged(level).await? > mark.max(Position(start.next))
         {
             let text = "compaction may have removed tombstones after last-event-id: read the log \
                         again from its beginning";
@@ -130,9 +133,9 @@ pub(crate) async fn follow(
                 ApiError::new(StatusCode::GONE, ApiCode::Trimmed, text).with_current(log.first)
             );
         }
-        Ok((LogId(log.log), start))
+        Ok((LogId(log.log), start, scan))
     };
-    let (log, start) = locate(find).await?;
+    let (log, start, scan) = locate(find).await?;
     let log = caller.followers().await?.of_log(log);
     let (pieces, response) = session_response(EVENT_STREAM, permit);
     let feed = Feed {
@@ -145,7 +148,7 @@ pub(crate) async fn follow(
         huge_events: caller.app.huge_events.clone(),
         admission: None,
     };
-    tokio::spawn(feed.run());
+    tokio::spawn(feed.run(scan));
     Ok((start.timeline, response).into_response())
 }
 
@@ -166,14 +169,14 @@ struct Feed {
 impl Feed {
     /// Runs until the client disconnects, the gateway stops, or a permanent error occurs. The error
     /// is sent as the last event.
-    async fn run(mut self) {
+    async fn run(mut self, scan: ScanCheck) {
         // Sent at once, so that the client knows that it is connected, and where to resume if it
         // is disconnected before the first record.
-        let opening = format!(": following\n\n{}", self.start.cursor(self.start.next));
+        let opening = format!(": following\n\n{}", self.start.scan_cursor(self.start.next, scan));
         if self.pieces.send(opening.into()).await.is_err() {
             return;
         }
-        let (mut follower, mut ready) = (self.follow(Position(self.start.next)), None);
+        let (mut follower, mut ready) = (self.follow(scan), None);
         loop {
             let next = match ready.take() {
                 Some(record) => Some(Ok(record)),
@@ -203,7 +206,7 @@ impl Feed {
                         return room.send(error_event(&error).into());
                     }
                     let mut piece = Vec::new();
-                    self.render(&record, &mut piece);
+                    self.render(&record, follower.scan_check(), &mut piece);
                     while piece.len() < CHUNK_BYTES
                         && let Some(record) = at_once(&mut follower)
                     {
@@ -211,7 +214,7 @@ impl Feed {
                             ready = Some(record);
                             break;
                         }
-                        self.render(&record, &mut piece);
+                        self.render(&record, follower.scan_check(), &mut piece);
                     }
                     room.send(admission.hold(piece.into()));
                 }
@@ -227,8 +230,8 @@ impl Feed {
         }
     }
 
-    fn follow(&self, from: Position) -> Follower {
-        let follower = self.log.follow(from);
+    fn follow(&self, scan: ScanCheck) -> Follower {
+        let follower = self.log.follow(Position(self.start.next)).with_scan_check(scan);
         if self.skips_trimmed { follower.skip_trimmed() } else { follower }
     }
 
@@ -260,11 +263,11 @@ impl Feed {
         Timeline::of_log(&self.log)?.check(Some(self.start.timeline))
     }
 
-    fn render(&self, record: &Record, piece: &mut Vec<u8>) {
+    fn render(&self, record: &Record, scan: ScanCheck, piece: &mut Vec<u8>) {
         piece.extend_from_slice(format!("id: {}\ndata: ", record.position).as_bytes());
         write_json(record, self.encoding, piece);
         piece.extend_from_slice(b"\n\n");
-        piece.extend_from_slice(self.start.cursor(record.position.0 + 1).as_bytes());
+        piece.extend_from_slice(self.start.scan_cursor(record.position.0 + 1, scan).as_bytes());
     }
 }
 
