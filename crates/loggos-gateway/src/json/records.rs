@@ -210,6 +210,12 @@ impl JsonNewRecord {
             }
             return Ok(record.with_header(TOMBSTONE_HEADER, []));
         }
+        if value.is_none() && value_base64.is_none() {
+            return Err(ApiError::bad_request(format!(
+                "records[{index}] needs exactly one of value and value_base64; to delete a key \
+                 from a compacted log, send \"tombstone\": true"
+            )));
+        }
         let bytes = decode(value, value_base64, || format!("records[{index}]"))?;
         Ok(NewRecord { bytes, headers: headers?, client_timestamp_ms })
     }
@@ -678,6 +684,8 @@ mod tests {
 
         let both = read(r#"{"value":"","value_base64":""}"#).unwrap_err().to_json();
         assert!(both.to_string().contains("records[2] needs exactly"), "{both}");
+        let null = read(r#"{"value":null}"#).unwrap_err().to_json();
+        assert!(null.to_string().contains("tombstone"), "{null}");
         let no_value = read(r#"{"value":"","headers":[{"name":"n"}]}"#).unwrap_err().to_json();
         assert!(no_value.to_string().contains("records[2].headers[0] needs exactly"), "{no_value}");
     }
