@@ -12,7 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_client::blocking::Client;
-use loggos_client::{LOST_HEADER, LogId, Position, ReadLevel, Record};
+use loggos_client::compaction::CompactedLog;
+use loggos_client::{LOST_HEADER, LogId, LogStatus, Position, ReadLevel, Record};
 
 use super::error::BackupError;
 use super::point::Point;
@@ -39,9 +40,9 @@ enum Comparison {
 pub(crate) fn check_history(
     client: &Client,
     points: &[Point],
+    present: &[LogStatus],
 ) -> Result<BTreeSet<u32>, BackupError> {
     let mut unconfirmed = BTreeSet::new();
-    let present = client.list_logs(ReadLevel::ReadIndex)?;
     let mut unchecked = BTreeMap::from_iter(present.iter().map(|log| (log.log, log)));
     for point in points.iter().rev() {
         let mut retained = Vec::new();
@@ -64,12 +65,15 @@ pub(crate) fn check_history(
 
 /// Returns the compacted logs whose deletion or cleaning a rollback has undone. Their last saved
 /// record may match, but the set may have keys that were deleted, or gaps where records are back.
+///
+/// List `cleaned` before `logs`. Otherwise a log whose last gap is trimmed between the two listings
+/// looks reverted.
 pub(crate) fn find_reverted(
-    client: &Client,
     points: &[Point],
-) -> Result<BTreeSet<u32>, BackupError> {
-    let Some(last) = points.last() else { return Ok(BTreeSet::new()) };
-    let cleaned = client.block_on(async |client| client.cleaned_logs().await)?;
+    cleaned: &[CompactedLog],
+    logs: &[LogStatus],
+) -> BTreeSet<u32> {
+    let Some(last) = points.last() else { return BTreeSet::new() };
     let cleaned = BTreeMap::from_iter(cleaned.iter().map(|log| (log.log, log)));
     let mut gap_ends: BTreeMap<u32, u64> = BTreeMap::new();
     let mut deleted: BTreeSet<u32> = BTreeSet::new();
@@ -81,8 +85,7 @@ pub(crate) fn find_reverted(
     for log in &last.logs {
         deleted.remove(&log.log);
     }
-    let mut logs = client.list_logs(ReadLevel::ReadIndex)?;
-    logs.retain(|log| match cleaned.get(&log.log) {
+    let reverted = logs.iter().filter(|log| match cleaned.get(&log.log) {
         Some(now) => {
             let (cleaned, purged) =
                 last.compacted.cleaned.get(&log.log).copied().unwrap_or_default();
@@ -90,7 +93,7 @@ pub(crate) fn find_reverted(
         }
         None => gap_ends.get(&log.log).is_some_and(|end| *end > log.first),
     });
-    Ok(logs.iter().map(|log| log.log).collect())
+    reverted.map(|log| log.log).collect()
 }
 
 /// Checks one group's logs, each given with the position and timestamp of its last saved record,

@@ -41,12 +41,13 @@ pub fn take_point(
     if let Some(other) = points.last().filter(|last| last.cluster_id != cluster_id) {
         return Err(BackupError::OtherCluster(other.cluster_id.clone()));
     }
-    let mut afresh = check_history(client, &points)?;
-    let reverted = find_reverted(client, &points)?;
+    let cleaned = client.block_on(async |client| client.cleaned_logs().await)?;
+    let listed = client.list_logs(ReadLevel::ReadIndex)?;
+    let mut afresh = check_history(client, &points, &listed)?;
+    let reverted = find_reverted(&points, &cleaned, &listed);
     let last = points.into_iter().next_back();
     let (number, ended_ms) = last.as_ref().map_or((1, 0), |last| (last.number + 1, last.ended_ms));
-    let present =
-        client.block_on(async |client| client.compacted_logs(ReadLevel::ReadIndex).await)?;
+    let present = Vec::from_iter(cleaned.into_iter().filter(|log| !log.is_stopped));
     let (compacted, outgrown) = match &last {
         Some(last) => last.compacted.begin_next(&last.logs, &present),
         None => Compacted::default().begin_next(&[], &present),
