@@ -25,22 +25,22 @@ pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), Cl
             );
         }
     };
-    let replica = match replica {
-        Some(url) if is_set_in_all_groups(client, url)? => None,
-        other => other,
-    };
+    let mut has_switched = false;
     if let Some(url) = replica {
         let switched = client
             .block_on(async |client| client.tier().switch_to_replica(url, &mut on_watching).await);
-        switched.map_err(|error| CliError::operation(&error))?;
-        note!("The cluster reads its tier from {url} now.");
+        has_switched = switched.map_err(|error| CliError::operation(&error))?;
+        if has_switched {
+            note!("The cluster reads its tier from {url} now.");
+        }
     }
     let taken = client.block_on(async |client| client.tier().take_over_with(on_watching).await);
-    let report = taken.map_err(|error| match replica {
-        Some(_) => {
+    let report = taken.map_err(|error| {
+        if has_switched {
             CliError::unknown(format!("{error}; repeat the command to finish the take-over"))
+        } else {
+            CliError::operation(&error)
         }
-        None => CliError::operation(&error),
     })?;
     note!("The tier belongs to this cluster now. Check it with `loggos tier verify`.");
     if let Some(unknown) = describe_unknown(report.unknown_objects) {
@@ -50,16 +50,6 @@ pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), Cl
         warning!("{loss}");
     }
     Ok(())
-}
-
-/// An interrupted switch may have set the URL in only some groups.
-fn is_set_in_all_groups(client: &Client, url: &str) -> Result<bool, CliError> {
-    for group in (0..client.group_count().map_err(CliError::failed)?).map(GroupId) {
-        if current_settings(&client.of_group(group))?.ok_or_else(no_tier)?.url != url {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 pub(super) fn rebuild(client: &Client) -> Result<(), CliError> {

@@ -52,7 +52,8 @@ async fn watch_replica(
 impl Tier {
     /// Switches every group to a replica of a store that is gone for good. Unlike
     /// [`Tier::configure`], this accepts a replica that is older or newer than the cluster's log.
-    /// Call [`Tier::take_over`] next. If the call is interrupted, repeat it.
+    /// Call [`Tier::take_over`] next. If the call is interrupted, repeat it. Returns `false` if
+    /// all groups were using `url` already.
     ///
     /// The take-over's checks run before the switch, so a refusal leaves the cluster unchanged.
     /// They watch the replica for up to about 90 seconds, and pass the remaining time to
@@ -65,14 +66,14 @@ impl Tier {
         &self,
         url: &str,
         on_watching: impl FnMut(Duration),
-    ) -> Result<(), ClientError> {
+    ) -> Result<bool, ClientError> {
         let mut pending = Vec::new();
         for group in self.groups().await? {
             let old_url = group.url().await?;
             pending.extend((old_url != url).then_some((group, old_url)));
         }
         if pending.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         self.check_move_level().await?;
         self.check_replica(&pending, url).await?;
@@ -89,7 +90,7 @@ impl Tier {
             };
             redirect.await.map_err(|error| after_effect(number, error))?;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Checks that each group has lost the store at its old URL, and recognizes the replica.
