@@ -22,6 +22,4 @@ pub use common::options::{Api, ExtraOptions, GatewayOptions, HttpsOptions};
 pub use common::origin::AllowedOrigin;
 pub use etcd::{RemoteError, RemoteEtcd, SnapshotLine};
 pub use json::keys::key_json;
-#[doc(hidden)]
-pub use json::logs::compaction::require_own_compaction;
 pub use serving::server::{Gateway, StopHandle};

@@ -36,7 +36,7 @@ mod topics;
 
 pub use api::check_request;
 pub use error::{Code, Failure};
-pub use loggos_gateway_common::kafka::{topic_report, wire};
+pub use loggos_gateway_common::kafka::{topic_report, topics::require_own_compaction, wire};
 pub use options::{KafkaOptions, TlsOptions};
 pub use server::KafkaGateway;
 pub use topics::local_retentions;

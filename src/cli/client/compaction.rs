@@ -3,7 +3,7 @@
 use loggos_client::blocking::Client;
 use loggos_client::compaction::{CompactedLog, CompactionSettings};
 use loggos_client::{LogId, LogStatus, ReadLevel};
-use loggos_gateway::require_own_compaction;
+use loggos_kafka::require_own_compaction;
 
 use super::confirm;
 use super::retention::age;

@@ -5,7 +5,7 @@ mod topic;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use loggos_client::{Client, ClientError, LogStatus, ReadLevel};
+use loggos_client::{Client, ClientError, ErrorCode, LogStatus, ReadLevel};
 use loggos_protocol::LOG_NAME_BYTES_MAX;
 use ring::digest::{SHA256, digest};
 
@@ -40,6 +40,34 @@ pub fn log_prefix(topic: &str) -> String {
 /// [`Topic::logs`] may be stale, so look the logs up by name.
 pub async fn read_all(client: &Client) -> Result<Vec<Arc<Topic>>, ClientError> {
     Ok(live_topics(&Table::ignoring_restore(client.clone(), CATALOG_LOG).read().await?))
+}
+
+/// Checks that the compaction of this log may be set directly. A Kafka gateway would overwrite a
+/// partition's compaction with its topic's, at the topic's next change or after a restore.
+///
+/// # Errors
+/// If the log is a partition of an existing topic, or the topics cannot be read to rule that out.
+pub async fn require_own_compaction(client: &Client, log: &str) -> Result<(), ClientError> {
+    let index = log.strip_prefix("kafka/").and_then(|rest| rest.rsplit_once('/'));
+    let Some(index) = index.and_then(|(_, index)| index.parse::<i32>().ok()) else { return Ok(()) };
+    let refusal = |code: ErrorCode, why: &str, topic: &str| {
+        let command = format!("loggos kafka topics set {topic} cleanup.policy=...");
+        let text = format!("the log {log:?} {why}; change a topic's compaction with `{command}`");
+        ClientError::Server { code, text }
+    };
+    let all = read_all(client).await.map_err(|error| match error {
+        ClientError::Server { code: ErrorCode::Denied, .. } => {
+            let why = "may be a Kafka partition, and checking that needs `read` on loggos/kafka/*";
+            refusal(ErrorCode::Denied, why, "TOPIC")
+        }
+        error => error,
+    })?;
+    for topic in all {
+        if (0..topic.partitions).contains(&index) && log_name(&topic.name, index) == log {
+            return Err(refusal(ErrorCode::BadRequest, "is a Kafka partition", &topic.name));
+        }
+    }
+    Ok(())
 }
 
 /// Reads the log status of each of a topic's partitions, keyed by index. Partitions without a log

@@ -1,6 +1,6 @@
 //! The logs of the cluster: list, create, show, change, delete, trim, fence.
 
-pub(crate) mod compaction;
+mod compaction;
 mod search;
 mod tier_sizes;
 
@@ -9,10 +9,11 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use loggos_client::{
     Client, FenceToken, LogConfig, LogId, LogStatus, Position, ReadLevel, Retention,
 };
+use loggos_gateway_common::kafka::topics::require_own_compaction;
 use loggos_protocol::internal_logs::require_ordinary;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use self::compaction::{Compaction, CompactionChange, require_own_compaction};
+use self::compaction::{Compaction, CompactionChange};
 use crate::common::body::{JsonReply, SortedJson};
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::{LOGS_DEFAULT, LOGS_MAX};

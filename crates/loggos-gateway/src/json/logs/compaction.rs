@@ -1,40 +1,11 @@
 //! Compaction by key, in the requests and responses about a log.
 
 use loggos_client::compaction::CompactionSettings;
-use loggos_client::{Client, ClientError, ErrorCode, ReadLevel};
-use loggos_gateway_common::kafka::topics;
+use loggos_client::{Client, ClientError, ReadLevel};
 use serde::{Deserialize, Serialize};
 
 use super::named;
 use crate::common::error::ApiError;
-
-/// Checks that the compaction of this log may be set directly. A Kafka gateway would overwrite a
-/// partition's compaction with its topic's, at the topic's next change or after a restore.
-///
-/// # Errors
-/// If the log is a partition of an existing topic, or the topics cannot be read to rule that out.
-pub async fn require_own_compaction(client: &Client, log: &str) -> Result<(), ClientError> {
-    let index = log.strip_prefix("kafka/").and_then(|rest| rest.rsplit_once('/'));
-    let Some(index) = index.and_then(|(_, index)| index.parse::<i32>().ok()) else { return Ok(()) };
-    let refusal = |code: ErrorCode, why: &str, topic: &str| {
-        let command = format!("loggos kafka topics set {topic} cleanup.policy=...");
-        let text = format!("the log {log:?} {why}; change a topic's compaction with `{command}`");
-        ClientError::Server { code, text }
-    };
-    let all = topics::read_all(client).await.map_err(|error| match error {
-        ClientError::Server { code: ErrorCode::Denied, .. } => {
-            let why = "may be a Kafka partition, and checking that needs `read` on loggos/kafka/*";
-            refusal(ErrorCode::Denied, why, "TOPIC")
-        }
-        error => error,
-    })?;
-    for topic in all {
-        if (0..topic.partitions).contains(&index) && topics::log_name(&topic.name, index) == log {
-            return Err(refusal(ErrorCode::BadRequest, "is a Kafka partition", &topic.name));
-        }
-    }
-    Ok(())
-}
 
 /// Keeps only the latest record of each key. An omitted setting stays unchanged, or has its
 /// default.
