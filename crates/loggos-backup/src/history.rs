@@ -7,7 +7,12 @@
 //! If compaction has removed a log's last saved record, older survivors prove nothing, because the
 //! histories may have diverged after them. Unless a record of the group that is at least as new
 //! matches, the log is copied afresh. That happens at most once for each cleaning. Its tiered
-//! records are not copied again: no cleaning removes them, so a rollback shows in their timestamps.
+//! records are kept if the last of them passes the same comparison ([`prefix`]).
+//!
+//! An unreadable record neither stops a backup nor confirms the history. The point notes it, and
+//! later backups compare it again, because the newer records that they find would always match.
+
+pub(crate) mod prefix;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +21,7 @@ use loggos_client::compaction::CompactedLog;
 use loggos_client::{LOST_HEADER, LogId, LogStatus, Position, ReadLevel, Record};
 
 use super::error::BackupError;
+use super::evidence::{Evidence, SavedRecord};
 use super::point::Point;
 
 /// Per group and point, the maximum number of logs whose last saved record is compared, and the
@@ -23,10 +29,10 @@ use super::point::Point;
 const COMPARED_MAX: usize = 3;
 const READS_MAX: usize = 6;
 
-/// How a log's last saved record compares with the cluster's record at that position.
+/// How a saved record compares with the cluster's record at that position.
+#[derive(PartialEq)]
 enum Comparison {
     Same,
-    Different,
     /// Compaction has left a gap at the position.
     Removed,
     /// The record is lost, or its tier is down. Neither should stop a backup.
@@ -41,9 +47,10 @@ pub(crate) fn check_history(
     client: &Client,
     points: &[Point],
     present: &[LogStatus],
+    evidence: &mut Evidence,
 ) -> Result<BTreeSet<u32>, BackupError> {
-    let mut unconfirmed = BTreeSet::new();
     let mut unchecked = BTreeMap::from_iter(present.iter().map(|log| (log.log, log)));
+    let mut afresh = check_unconfirmed(client, &unchecked, evidence)?;
     for point in points.iter().rev() {
         let mut retained = Vec::new();
         for saved in &point.logs {
@@ -57,14 +64,38 @@ pub(crate) fn check_history(
         }
         retained.sort_by_key(|(log, (_, timestamp_ms), _)| (log.group(), *timestamp_ms));
         for of_group in retained.chunk_by(|one, next| one.0.group() == next.0.group()) {
-            unconfirmed.extend(check_group(client, of_group)?);
+            afresh.extend(check_group(client, of_group, evidence)?);
         }
     }
-    Ok(unconfirmed)
+    Ok(afresh)
 }
 
-/// Returns the compacted logs whose deletion or cleaning a rollback has undone. Their last saved
-/// record may match, but the set may have keys that were deleted, or gaps where records are back.
+/// Compares the records that earlier backups could not read. Returns the logs in which compaction
+/// has removed such a record since.
+fn check_unconfirmed(
+    client: &Client,
+    present: &BTreeMap<u32, &LogStatus>,
+    evidence: &mut Evidence,
+) -> Result<BTreeSet<u32>, BackupError> {
+    let (mut removed, mut unreadable) = (BTreeSet::new(), 0);
+    let records = evidence.unconfirmed.clone();
+    for record in records.into_iter().rev() {
+        let log = present.get(&record.log).filter(|log| log.first <= record.position);
+        let Some(log) = log else { continue };
+        match check_record(evidence, client, record, &log.name)? {
+            Comparison::Same => {}
+            Comparison::Removed => _ = removed.insert(log.log),
+            Comparison::Unreadable => unreadable += 1,
+        }
+        if unreadable == READS_MAX {
+            break;
+        }
+    }
+    Ok(removed)
+}
+
+/// Returns the compacted logs whose cleaning a rollback has undone. Their last saved record may
+/// match, but the set may have gaps where records are back.
 ///
 /// List `cleaned` before `logs`. Otherwise a log whose last gap is trimmed between the two listings
 /// looks reverted.
@@ -76,20 +107,15 @@ pub(crate) fn find_reverted(
     let Some(last) = points.last() else { return BTreeSet::new() };
     let cleaned = BTreeMap::from_iter(cleaned.iter().map(|log| (log.log, log)));
     let mut gap_ends: BTreeMap<u32, u64> = BTreeMap::new();
-    let mut deleted: BTreeSet<u32> = BTreeSet::new();
     for point in points {
         gap_ends.retain(|log, _| !point.compacted.restarts.contains_key(log));
         gap_ends.extend(&point.compacted.gaps);
-        deleted.extend(point.logs.iter().map(|log| log.log));
-    }
-    for log in &last.logs {
-        deleted.remove(&log.log);
     }
     let reverted = logs.iter().filter(|log| match cleaned.get(&log.log) {
         Some(now) => {
             let (cleaned, purged) =
                 last.compacted.cleaned.get(&log.log).copied().unwrap_or_default();
-            deleted.contains(&log.log) || now.cleaned < cleaned || now.purged < purged
+            now.cleaned < cleaned || now.purged < purged
         }
         None => gap_ends.get(&log.log).is_some_and(|end| *end > log.first),
     });
@@ -101,12 +127,13 @@ pub(crate) fn find_reverted(
 fn check_group(
     client: &Client,
     logs: &[(LogId, (u64, u64), &String)],
+    evidence: &mut Evidence,
 ) -> Result<Vec<u32>, BackupError> {
     let (mut matched, mut skipped) = (0, 0);
     let mut removed: Vec<(u32, u64)> = Vec::new();
     for &(log, (position, saved_ms), name) in logs.iter().rev() {
-        match compare(&client.of_log(log), Position(position), saved_ms) {
-            Comparison::Different => return Err(BackupError::OtherHistory(name.clone())),
+        let record = SavedRecord { timestamp_ms: saved_ms, log: log.0, position };
+        match check_record(evidence, client, record, name)? {
             Comparison::Same => {
                 removed.retain(|(_, removed_ms)| *removed_ms > saved_ms);
                 matched += 1;
@@ -121,8 +148,27 @@ fn check_group(
     Ok(removed.into_iter().map(|(log, _)| log).collect())
 }
 
-/// Compares the timestamp of the record at `position` with the saved one.
-fn compare(log: &Client, position: Position, saved_ms: u64) -> Comparison {
+/// Compares the record with the cluster's, and notes whether it must be compared again.
+fn check_record(
+    evidence: &mut Evidence,
+    client: &Client,
+    record: SavedRecord,
+    name: &str,
+) -> Result<Comparison, BackupError> {
+    let log = client.of_log(LogId(record.log));
+    let comparison = compare(&log, Position(record.position), record.timestamp_ms)
+        .ok_or_else(|| BackupError::OtherHistory(name.to_owned()))?;
+    if comparison == Comparison::Unreadable {
+        evidence.unconfirmed.insert(record);
+    } else {
+        evidence.unconfirmed.remove(&record);
+    }
+    Ok(comparison)
+}
+
+/// Compares the timestamp of the record at `position` with the saved one. Returns `None` if the
+/// histories differ.
+fn compare(log: &Client, position: Position, saved_ms: u64) -> Option<Comparison> {
     let first_from = |from: Position| {
         let batch = log.read(from, Default::default()).ok()?;
         Some(batch.iter().next().filter(|record| record.position <= position))
@@ -130,16 +176,16 @@ fn compare(log: &Client, position: Position, saved_ms: u64) -> Comparison {
     // The timestamp of a placeholder is only an estimate.
     let is_intact = |record: &Record| record.headers.get(LOST_HEADER).is_none();
     let inconclusive = match first_from(position) {
-        None => return Comparison::Unreadable,
+        None => return Some(Comparison::Unreadable),
         Some(None) => Comparison::Removed,
         Some(Some(record)) if !is_intact(&record) => Comparison::Unreadable,
-        Some(Some(record)) if record.timestamp_ms == saved_ms => return Comparison::Same,
-        Some(Some(_)) => return Comparison::Different,
+        Some(Some(record)) => return (record.timestamp_ms == saved_ms).then_some(Comparison::Same),
     };
-    // The record is gone, but no record before it can have arrived later.
+    // The record is gone, but no record before it can have arrived later. If this search fails,
+    // the result stays inconclusive, which confirms nothing.
     let later = log.find_time(saved_ms + 1, ReadLevel::ReadIndex).ok();
     match later.and_then(first_from).flatten().filter(is_intact) {
-        Some(record) if record.timestamp_ms > saved_ms => Comparison::Different,
-        _ => inconclusive,
+        Some(record) if record.timestamp_ms > saved_ms => None,
+        _ => Some(inconclusive),
     }
 }

@@ -18,6 +18,7 @@
 mod bucket;
 mod compacted;
 mod error;
+mod evidence;
 mod history;
 mod keys;
 mod object;

@@ -11,7 +11,7 @@
 //! A point is written after its objects and never replaced. A backup that is interrupted, or loses
 //! a race with another backup, leaves only objects that no point refers to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use loggos_base::Checksum;
@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::compacted::Compacted;
 use super::error::BackupError;
+use super::evidence::Evidence;
 use super::keys::SavedSpace;
 use super::object::Object;
 use super::runs::is_misdated;
@@ -61,6 +62,8 @@ pub struct Point {
     /// not write this.
     #[serde(default)]
     pub(crate) last_records: BTreeMap<u32, (u64, u64)>,
+    #[serde(default)]
+    pub(crate) evidence: Evidence,
     /// The local retention that each log's Kafka topic requests, by log id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) local_retentions: BTreeMap<u32, LocalRetention>,
@@ -102,6 +105,10 @@ impl Point {
         self.tiered.iter().map(|tiered| &tiered.object).chain(&self.objects)
     }
 
+    pub(crate) fn log_ids(&self) -> BTreeSet<u32> {
+        self.logs.iter().map(|log| log.log).collect()
+    }
+
     /// Extends `ended_ms` to cover a saved record's timestamp, unless that lies in the future.
     pub(crate) fn extend_to(&mut self, timestamp_ms: u64, now_ms: u64) {
         if !is_misdated(timestamp_ms, now_ms) {
@@ -126,6 +133,12 @@ impl Point {
         if self.logs.iter().any(|log| log.name == RESTORE_MARKER) {
             lines.push(format!(
                 "point {number} was taken from a cluster that was only partly restored"
+            ));
+        }
+        if !self.evidence.unconfirmed.is_empty() {
+            lines.push(format!(
+                "point {number} continues saved records that the cluster could not read for \
+                 comparison: if the disks were rolled back, it may mix two histories"
             ));
         }
         if gateway_logs {

@@ -1,6 +1,6 @@
 //! Reads the runs of one group from the objects of a set, point by point.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use loggos_client::copy::Heads;
@@ -14,7 +14,7 @@ use super::tiered::TieredRuns;
 
 /// The number of a point, and the index of one of its objects. Tiered objects have no index.
 pub(crate) type ObjectNumber = (usize, Option<usize>);
-/// The runs from which compacted logs are restored, by log id. Other logs use all their runs.
+/// The runs from which logs are restored, by log id. A log without an entry uses all its runs.
 pub(crate) type ValidObjects = BTreeMap<u32, ValidRuns>;
 
 #[derive(Default)]
@@ -26,26 +26,59 @@ pub(crate) struct ValidRuns {
 }
 
 impl ValidRuns {
-    pub(crate) fn before_point(end: usize) -> ValidRuns {
+    fn before_point(end: usize) -> ValidRuns {
         ValidRuns { end: Some(end), restarts: Vec::new() }
     }
 
     /// Invalidates the runs from `position` on in all objects before this one.
-    pub(crate) fn restart(&mut self, object: ObjectNumber, position: u64) {
+    fn restart(&mut self, object: ObjectNumber, position: u64) {
         if self.end.is_none_or(|end| object.0 < end) {
             self.restarts.retain(|(_, earlier)| *earlier < position);
             self.restarts.push((object, position));
         }
     }
 
-    fn contains(&self, object: ObjectNumber, first: u64) -> bool {
-        self.end.is_none_or(|end| object.0 < end)
-            && self.restarts.iter().all(|&(start, position)| object >= start || first < position)
+    /// The position below which the records in this object are valid.
+    fn end_in(&self, object: ObjectNumber) -> u64 {
+        if self.end.is_some_and(|end| object.0 >= end) {
+            return 0;
+        }
+        let next = self.restarts.iter().find(|(start, _)| object < *start);
+        next.map_or(u64::MAX, |(_, position)| *position)
     }
 }
 
-fn is_valid(valid: &ValidObjects, run: &Run, number: ObjectNumber) -> bool {
-    valid.get(&run.log).is_none_or(|runs| runs.contains(number, run.first))
+/// Each log is restored from its fresh copies, and up to its point in `ends`.
+///
+/// A backup continues only the logs that the previous point lists, and copies all others in full.
+/// Earlier runs with such an id may belong to a deleted log whose id a rollback has freed.
+pub(crate) fn valid_objects(points: &[Point], ends: &BTreeMap<u32, usize>) -> ValidObjects {
+    let mut valid = ValidObjects::from_iter(
+        ends.iter().map(|(log, end)| (*log, ValidRuns::before_point(*end))),
+    );
+    let mut previous = BTreeSet::new();
+    for point in points {
+        let listed = point.log_ids();
+        for log in listed.difference(&previous) {
+            valid.entry(*log).or_default().restart((point.number, None), 0);
+        }
+        for (log, restart) in &point.compacted.restarts {
+            let object = (point.number, Some(restart.object));
+            valid.entry(*log).or_default().restart(object, restart.position);
+        }
+        previous = listed;
+    }
+    valid
+}
+
+/// The part of the run that no fresh copy has replaced.
+fn valid_part(valid: &ValidObjects, mut run: Run, number: ObjectNumber) -> Option<Run> {
+    let end = valid.get(&run.log).map_or(u64::MAX, |runs| runs.end_in(number));
+    if end <= run.first {
+        return None;
+    }
+    run.truncate(end);
+    Some(run)
 }
 
 pub(crate) struct GroupReader<'a> {
@@ -97,8 +130,12 @@ impl RunSource for GroupReader<'_> {
         loop {
             if let Some((index, run)) = self.heads.pop() {
                 self.heads.push(index, self.sources[index].next_run()?);
-                if index > 0 || is_valid(self.valid, &run, (self.point, None)) {
-                    return Ok(Some(run));
+                let run = match index {
+                    0 => valid_part(self.valid, run, (self.point, None)),
+                    _ => Some(run),
+                };
+                if run.is_some() {
+                    return Ok(run);
                 }
                 continue;
             }
@@ -128,7 +165,7 @@ impl RunSource for ObjectReader<'_> {
             }
             let run = Run::read(&mut self.rest)
                 .ok_or_else(|| BackupError::damaged(self.name, "contains no records"))?;
-            if is_valid(self.valid, &run, self.number) {
+            if let Some(run) = valid_part(self.valid, run, self.number) {
                 return Ok(Some(run));
             }
         }
@@ -145,10 +182,16 @@ mod tests {
         for (point, position) in [(2, 0), (3, 10), (4, 10), (5, 0)] {
             valid.restart((point, Some(0)), position);
         }
-        let points_with = |first| {
-            Vec::from_iter((1..=5).filter(|point| valid.contains((*point, Some(0)), first)))
+        let points_with = |first: u64| {
+            Vec::from_iter((1..=5).filter(|point| first < valid.end_in((*point, Some(0)))))
         };
         assert_eq!(points_with(9), [2, 3, 4]);
         assert_eq!(points_with(10), [4]);
+
+        let mut block = Vec::new();
+        (0..5).for_each(|_| loggos_protocol::push_record(&mut block, b"x"));
+        let straddling = Run { timestamp_ms: 1, log: 7, first: 8, records: 5, block: block.into() };
+        let part = valid_part(&ValidObjects::from([(7, valid)]), straddling, (2, Some(0)));
+        assert_eq!(part.unwrap().end(), 10);
     }
 }

@@ -4,15 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::UNIX_EPOCH;
 
-use loggos_base::{GroupId, LogId};
+use loggos_base::GroupId;
 use loggos_client::blocking::Client;
 use loggos_client::copy::{Copied, CopyError, LogCopier};
-use loggos_client::{ClientError, ErrorCode, LogStatus, ReadLevel};
+use loggos_client::{ClientError, ErrorCode, ReadLevel};
 use loggos_protocol::internal_logs::{KAFKA_TOPICS, S2_CATALOG};
 use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX, tier};
 
 use super::compacted::{Compacted, Restart};
 use super::error::BackupError;
+use super::history::prefix::restart_positions;
 use super::history::{check_history, find_reverted};
 use super::keys::{list_spaces, save_space};
 use super::object::{OBJECT_BYTES, Object};
@@ -43,16 +44,19 @@ pub fn take_point(
     }
     let cleaned = client.block_on(async |client| client.cleaned_logs().await)?;
     let listed = client.list_logs(ReadLevel::ReadIndex)?;
-    let mut afresh = check_history(client, &points, &listed)?;
+    let last = points.last();
+    let mut evidence = last.map(|last| last.evidence.clone()).unwrap_or_default();
+    let mut afresh = check_history(client, &points, &listed, &mut evidence)?;
     let reverted = find_reverted(&points, &cleaned, &listed);
-    let last = points.into_iter().next_back();
-    let (number, ended_ms) = last.as_ref().map_or((1, 0), |last| (last.number + 1, last.ended_ms));
+    let (number, ended_ms) = last.map_or((1, 0), |last| (last.number + 1, last.ended_ms));
     let present = Vec::from_iter(cleaned.into_iter().filter(|log| !log.is_stopped));
-    let (compacted, outgrown) = match &last {
+    let (compacted, outgrown) = match last {
         Some(last) => last.compacted.begin_next(&last.logs, &present),
         None => Compacted::default().begin_next(&[], &present),
     };
     afresh.extend(outgrown);
+    afresh.retain(|log| !reverted.contains(log));
+    let afresh = Vec::from_iter(listed.iter().filter(|log| afresh.contains(&log.log)));
     let mut point = Point {
         format: FORMAT_OF_LOGS,
         keeps_batches: true,
@@ -62,7 +66,8 @@ pub fn take_point(
         began_ms: now_ms(),
         ended_ms,
         logs: Vec::new(),
-        last_records: last.as_ref().map(|last| last.last_records.clone()).unwrap_or_default(),
+        last_records: last.map(|last| last.last_records.clone()).unwrap_or_default(),
+        evidence: Default::default(),
         local_retentions: Default::default(),
         objects: Vec::new(),
         tiered: Vec::new(),
@@ -70,7 +75,7 @@ pub fn take_point(
         access_tokens: Vec::new(),
         left_out: None,
     };
-    let mut tier_copy = TierCopy::new(number, last.as_ref().map_or(&[], |last| &last.logs));
+    let mut tier_copy = TierCopy::new(number, last.map_or(&[], |last| &last.logs));
     if let Some(on_copied) =
         on_copied_in_store.filter(|_| status.feature_level >= tier::FEATURE_LEVEL)
     {
@@ -78,7 +83,7 @@ pub fn take_point(
     }
     keep_latest(&mut point.last_records, &tier_copy.last_records);
     let mut before = tier_copy.logs();
-    let mut restarts = restart_positions(client, &afresh, &before)?;
+    let mut restarts = restart_positions(client, store, &points, &afresh, &before, &mut evidence)?;
     restarts.extend(reverted.into_iter().map(|log| (log, 0)));
     let is_continued = |log: &u32| restarts.get(log) != Some(&0);
     before.retain(|log| is_continued(&log.log));
@@ -111,6 +116,7 @@ pub fn take_point(
     point.last_records.retain(|log, _| numbers.contains(log));
     (point.logs, point.tiered) = (logs, tier_copy.objects);
     point.compacted.finish(&numbers);
+    point.evidence = evidence.retained_by(&point.logs, &point.compacted);
     // List the logs again, because compaction may have been turned on or off during the copy.
     for log in client.block_on(async |client| client.cleaned_logs().await)? {
         point.compacted.cleaned.insert(log.log, (log.cleaned, log.purged));
@@ -169,23 +175,6 @@ fn keep_latest(saved: &mut BTreeMap<u32, (u64, u64)>, copied: &BTreeMap<u32, (u6
             saved.insert(*log, *record);
         }
     }
-}
-
-/// The position from which each of these logs is copied afresh. Tiered records that are already
-/// `saved` are skipped, because no cleaning changes them, and the tier may be down.
-fn restart_positions(
-    client: &Client,
-    logs: &BTreeSet<u32>,
-    saved: &[LogStatus],
-) -> Result<BTreeMap<u32, u64>, BackupError> {
-    let ids = Vec::from_iter(logs.iter().map(|log| LogId(*log)));
-    let tiered = client.block_on(async |client| client.tier().logs(&ids).await)?;
-    let mut positions = BTreeMap::from_iter(logs.iter().map(|log| (*log, 0)));
-    for log in tiered.iter().filter(|log| log.tiered_bytes > 0) {
-        let tail = saved.iter().find(|saved| saved.log == log.log).map_or(0, |saved| saved.tail);
-        positions.insert(log.log, log.first_local.min(tail));
-    }
-    Ok(positions)
 }
 
 /// Whether access to this log is denied. A token's `*` pattern excludes the gateways' logs.

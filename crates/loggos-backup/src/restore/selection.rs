@@ -14,7 +14,7 @@ use super::retention::most_generous;
 use crate::error::BackupError;
 use crate::keys::SavedSpace;
 use crate::point::Point;
-use crate::reader::{GroupReader, ValidObjects, ValidRuns};
+use crate::reader::{GroupReader, ValidObjects, valid_objects};
 use crate::runs::RunSource;
 use crate::store::Store;
 
@@ -59,8 +59,14 @@ impl<'a> Selection<'a> {
         let mut names: BTreeSet<&str> = earlier.clone().map(|log| log.name.as_str()).collect();
         let mut logs: BTreeMap<_, _> = earlier.map(|log| (log.log, log.clone())).collect();
         let mut incomplete = BTreeSet::new();
-        // A compacted log ends before the first point that lacks some of its history.
+        // A log ends before the first point that lacks some of its history.
         let mut ends = BTreeMap::new();
+        // A log that is missing from one point is copied afresh if it returns.
+        let mut added = BTreeSet::new();
+        for pair in points[passed.saturating_sub(1)..].windows(2) {
+            let (before, after) = (pair[0].log_ids(), pair[1].log_ids());
+            added.extend(after.difference(&before).map(|log| (pair[1].number, *log)));
+        }
         let all_later = points[passed..]
             .iter()
             .flat_map(|point| point.logs.iter().map(move |log| (point, log)));
@@ -70,8 +76,9 @@ impl<'a> Selection<'a> {
                 // Either point's retention may have applied at the target time.
                 log.retention = most_generous(log.retention, later.retention);
             }
+            let is_added = added.contains(&(point.number, later.log));
             let has_gap = match logs.get_mut(&later.log) {
-                Some(_) if lacks_history || ends.contains_key(&later.log) => {
+                Some(_) if lacks_history || is_added || ends.contains_key(&later.log) => {
                     ends.entry(later.log).or_insert(point.number);
                     true
                 }
@@ -91,7 +98,7 @@ impl<'a> Selection<'a> {
             };
             incomplete.extend(has_gap.then_some(later.name.as_str()));
         }
-        let last = BTreeSet::from_iter(points[points.len() - 1].logs.iter().map(|log| log.log));
+        let last = points[points.len() - 1].log_ids();
         let deleted =
             base.iter().flat_map(|point| &point.logs).filter(|log| !last.contains(&log.log));
         incomplete.extend(deleted.map(|log| log.name.as_str()).filter(|name| !is_internal(name)));
@@ -240,20 +247,6 @@ impl<'a> Selection<'a> {
         }
         lines
     }
-}
-
-/// Each compacted log is restored from its last restart on, and up to its point in `ends`.
-fn valid_objects(points: &[Point], ends: &BTreeMap<u32, usize>) -> ValidObjects {
-    let mut valid = ValidObjects::from_iter(
-        ends.iter().map(|(log, end)| (*log, ValidRuns::before_point(*end))),
-    );
-    for point in points {
-        for (log, restart) in &point.compacted.restarts {
-            let object = (point.number, Some(restart.object));
-            valid.entry(*log).or_default().restart(object, restart.position);
-        }
-    }
-    valid
 }
 
 impl Source for Selection<'_> {

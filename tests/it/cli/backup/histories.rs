@@ -94,6 +94,86 @@ fn a_log_is_copied_afresh_if_a_rollback_has_undone_its_deletion_or_its_cleaning(
 }
 
 #[test]
+fn a_log_does_not_inherit_records_that_no_point_lists() {
+    let (cluster, set) = rolled_back("scratch", &["undone"]);
+    // Leave the set as if the log had been deleted during the only backup.
+    for name in ["point-000002", "latest"] {
+        std::fs::remove_file(format!("{set}/{name}")).unwrap();
+    }
+    let mut point = first_point(&set);
+    point["logs"].as_array_mut().unwrap().retain(|log| log["name"] != "scratch");
+    replace_first_point(&set, &point);
+    create(&cluster.client(), "public").append(&["a", "b"]).unwrap();
+    backup(&cluster, &set);
+    let target = Cluster::start(1);
+    assert_eq!(restore(&target, &set, &[]), Some(0));
+    assert!(contents(&target) == contents(&cluster));
+}
+
+/// Tiers positions 0 and 1 of the default log, and compacts 2 and 3 away. Returns the tier.
+fn tier_and_compact(cluster: &Cluster) -> String {
+    let tier = format!("{}/tier", cluster.dir.path().display());
+    cluster.client().append(&["tiered"]).unwrap();
+    cluster.set_quick_tier(&tier).unwrap();
+    cluster.wait_until_all_tiered("default");
+    cluster.command(&format!("log set default {EAGER}")).unwrap();
+    let log = cluster.client();
+    write(&log, "aaa");
+    wait_for("the log is cleaned", || {
+        let batch = log.read(Position(2), ReadOptions::default()).ok()?;
+        let first = batch.iter().next()?.position;
+        (first == Position(4)).then_some(())
+    });
+    tier
+}
+
+#[test]
+fn a_fresh_copy_does_not_keep_the_records_of_a_clone() {
+    let mut cluster = Cluster::start(1);
+    let set = folder(&cluster);
+    let [clone, original] = ["clone", "original"].map(|name| cluster.dir.path().join(name));
+    cluster.client().append(&["common"]).unwrap();
+    cluster.kill_node(0);
+    copy_folder(&cluster.nodes[0].data, &clone);
+    cluster.start_node(0);
+    tier_and_compact(&cluster);
+
+    cluster.kill_node(0);
+    copy_folder(&cluster.nodes[0].data, &original);
+    copy_folder(&clone, &cluster.nodes[0].data);
+    cluster.start_node(0);
+    cluster.client().append(&["of the", "clone"]).unwrap();
+    backup(&cluster, &set);
+
+    cluster.kill_node(0);
+    copy_folder(&original, &cluster.nodes[0].data);
+    cluster.start_node(0);
+    let refusal = messages(&command(&cluster, &["backup", "--to", &set]), 3);
+    assert!(refusal.contains("does not continue the one in the set"), "{refusal}");
+}
+
+#[test]
+fn a_backup_while_the_tier_is_down_does_not_hide_a_rollback() {
+    let (mut cluster, set) = rolled_back("default", &["undone", "too"]);
+    let tier = tier_and_compact(&cluster);
+    let moved = format!("{tier}-moved");
+    cluster.kill_node(0);
+    std::fs::rename(&tier, &moved).unwrap();
+    cluster.start_node(0);
+    cluster.client().list_logs(ReadLevel::ReadIndex).unwrap();
+    // The node may still be able to read the record from its disk, and the backup is then refused.
+    let output = command(&cluster, &["backup", "--to", &set, "--timeout", "2"]);
+    let warns = String::from_utf8_lossy(&output.stderr).contains("may mix two histories");
+    assert_eq!(warns, output.status.success(), "{output:?}");
+
+    cluster.kill_node(0);
+    copy_folder(moved.as_ref(), tier.as_ref());
+    cluster.start_node(0);
+    let refusal = messages(&command(&cluster, &["backup", "--to", &set]), 3);
+    assert!(refusal.contains("does not continue the one in the set"), "{refusal}");
+}
+
+#[test]
 fn resume_changes_nothing_without_an_unfinished_restore() {
     let (source, target) = (Cluster::start(1), Cluster::start(1));
     let set = folder(&source);
