@@ -222,6 +222,9 @@ impl LimitStatus {
     /// The name of the limit on how long the disk may go without completing an operation. It is
     /// listed only while it is exceeded.
     pub const DISK_WAIT_MS: &str = "disk_wait_ms";
+    /// The name of the limit on the disk space for the copies of compaction by key. It is listed
+    /// only while a cleaning waits for more.
+    pub const CLEANING_ROOM_BYTES: &str = "cleaning_room_bytes";
 
     /// Whether at least 80% is in use.
     pub fn is_near(&self) -> bool {

@@ -4,13 +4,14 @@
 //!
 //! Needs root and loop devices, for small file systems.
 
+mod compacted;
 mod unequal;
 
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 
-use loggos_client::{NewRecord, Position};
+use loggos_client::Position;
 
 use crate::harness;
 use crate::harness::loop_disk::LoopDisk;
@@ -136,34 +137,4 @@ fn retention_heals_full_disks() {
     for number in 0..APPENDS_AFTER {
         wait_for("appends go on", || client.append(&[record(number)]).ok());
     }
-}
-
-#[test]
-fn compaction_by_key_heals_a_disk_that_is_full_of_replaced_records() {
-    heal_by_compaction(|number| number % 10);
-}
-
-#[test]
-fn compaction_by_key_heals_a_full_disk_whose_oldest_records_are_live() {
-    heal_by_compaction(|number| number.min(9));
-}
-
-fn heal_by_compaction(key_of: fn(u64) -> u64) {
-    let Some(small) = OnSmallDisks::start(1, DISK_BYTES / 2) else { return };
-    let (cluster, client) = (&small.cluster, small.cluster.default_client());
-    cluster.command("log set default --compact --compaction-lag-min 1h").unwrap();
-    // The live records take half a segment, so they do not fit the reserve.
-    let update = |number: u64| {
-        client.append(&[NewRecord::new(vec![7; 200_000]).with_key(key_of(number).to_string())])
-    };
-    let mut appended = 0;
-    wait_for("the full disk refuses an append", || {
-        appended += (appended..).take_while(|number| update(*number).is_ok()).count() as u64;
-        is_full(&cluster.nodes[0]).then_some(())
-    });
-    assert!(appended > 100, "{appended} records");
-
-    let set = || cluster.command("log set default --compaction-lag-min 0").ok();
-    wait_for("the setting is taken on a full disk", set);
-    wait_for("appends go on", || update(0).ok());
 }

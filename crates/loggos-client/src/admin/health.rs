@@ -134,6 +134,13 @@ fn of_replica(status: &NodeStatus, all: &[&NodeStatus]) -> Vec<(DangerKind, Stri
     if status.disk_full {
         add(DangerKind::DiskFull, "it has no disk space for new records");
     }
+    if let Some(room) = reached_limit(status, LimitStatus::CLEANING_ROOM_BYTES) {
+        let text = format!(
+            "compaction by key is waiting for disk space: add {} MiB on each full member",
+            (room.used - room.max).div_ceil(1 << 20).max(1)
+        );
+        add(DangerKind::DiskFull, &text);
+    }
     if let Some(wait) = reached_limit(status, LimitStatus::DISK_WAIT_MS) {
         let text = format!("its disk has not responded for {} s", wait.used / 1000);
         add(DangerKind::DiskStalled, &text);

@@ -192,7 +192,7 @@ fn space_reserve(checkpoint_bytes: u64, segment_bytes: u64) -> u64 {
 /// How many spare segments a log of `used` segments keeps for segment compaction on a full disk.
 /// Its oldest segments may be entirely live, and their copies take a little more space than they
 /// free. A short log is never compacted.
-fn headroom(used: usize) -> u64 {
+pub(super) fn headroom(used: usize) -> u64 {
     if used < 6 { 0 } else { 1 + used as u64 / 32 }
 }
 

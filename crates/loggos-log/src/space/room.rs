@@ -90,6 +90,11 @@ impl Log {
         (!self.has_room()).then(|| left().saturating_sub(segment_bytes / 2))
     }
 
+    /// Whether the log is long enough that each member keeps headroom on a full disk.
+    pub fn keeps_headroom(&self) -> bool {
+        super::preallocate::headroom(self.shared.index.segments().len()) > 0
+    }
+
     /// Whether the segments are large enough for huge entries.
     pub fn takes_huge_entries(&self) -> bool {
         self.shared.options.huge_value_bytes_max().is_some()

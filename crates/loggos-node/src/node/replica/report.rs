@@ -84,7 +84,12 @@ impl NodeReport<'_> {
             feature_level_max: FEATURE_LEVEL_MAX,
             timestamp_ms: machine.timestamp_ms(),
             clock: self.clock_status(now),
-            limits: machine.limits().into_iter().chain(self.disk_wait(now)).collect(),
+            limits: machine
+                .limits()
+                .into_iter()
+                .chain(self.disk_wait(now))
+                .chain(self.proposer.compaction.cleaning_shortage(&self.log))
+                .collect(),
             key_spaces: machine.keys().largest(),
             etcd_url: self.options.etcd_url.clone(),
             next_node: known.next_node().map(|node| node.0),

@@ -47,6 +47,7 @@ use loggos_base::limits::{KIB, MIB};
 use loggos_base::{Batch, Instant, LogId, Slot};
 use loggos_io::Io;
 use loggos_log::{Log, NotStored};
+use loggos_protocol::LimitStatus;
 use loggos_state::{BatchBuilder, StateMachine};
 
 use round::{Horizons, MovingLog, Round, ScanStep, first_unscanned};
@@ -185,6 +186,11 @@ impl Compaction {
         self.pass.is_some()
     }
 
+    /// The disk space that compaction by key needs, if it is waiting for more than there is.
+    pub(crate) fn cleaning_shortage(&self, log: &Log) -> Option<LimitStatus> {
+        self.cleaner.budget.shortage().filter(|_| log.refuses_appends())
+    }
+
     /// Called when this replica stops leading. The next leader resumes from the replicated state.
     pub(crate) fn stop(&mut self) {
         self.counters.interrupted += u64::from(self.pass.take().is_some());
@@ -233,7 +239,7 @@ impl Compaction {
             return None;
         }
         if machine.logs().cleanings().count() > 0 {
-            self.cleaner.observe_disk(log);
+            self.cleaner.budget.observe(log);
             if self.is_idle() {
                 self.begin_cleaning(now, machine, log);
             }
@@ -251,7 +257,7 @@ impl Compaction {
             }
             CompactionStep::Idle if self.cleaner.has_job() => {
                 self.credit.settle(machine.logs());
-                match self.cleaner.step(machine.logs(), &mut self.builder) {
+                match self.cleaner.step(machine, &mut self.builder) {
                     JobStep::Continue => {
                         value = self.seal(now, next_slot, machine);
                         CompactionStep::Idle
@@ -411,7 +417,7 @@ impl Compaction {
         let now = io.now();
         let bytes_max =
             if log.is_space_short() { self.short_round_bytes } else { self.round_bytes };
-        match round.scan(machine, log, bytes_max.min(self.cleaner.round_bytes_max())) {
+        match round.scan(machine, log, bytes_max) {
             ScanStep::Continue => CompactionStep::Scanning(round),
             ScanStep::Done => self.end_scan(round, false),
             ScanStep::Read(slot) => match reader.read_own(io, log, slot) {

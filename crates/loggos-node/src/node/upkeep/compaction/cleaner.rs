@@ -8,6 +8,7 @@
 //! Guarantee: a sweep copies only with a table of all keys up to its end, and of no later record.
 //! With fewer, a replaced value could survive among the cleaned records, and outlast its tombstone.
 
+mod budget;
 mod chunks;
 mod key_table;
 mod mapping;
@@ -17,7 +18,6 @@ use std::collections::BTreeMap;
 
 use loggos_base::records::RecordParts;
 use loggos_base::{LogId, Position};
-use loggos_log::Log;
 use loggos_protocol::split_record;
 use loggos_state::{
     BatchBuilder, CleaningChange, Command, CommandKind, KeptRun, Logs, StateMachine,
@@ -25,6 +25,7 @@ use loggos_state::{
 };
 use tracing::warn;
 
+use self::budget::Budget;
 use self::chunks::{CHUNK_BYTES, Chunks};
 use self::key_table::KeyTable;
 use self::mapping::{MappedLog, Mapping, SeenTails};
@@ -41,9 +42,6 @@ const FAILURES_MAX: u32 = 5;
 const SURVEYS_SKIPPED: u32 = 10;
 /// The memory for key tables is divided among a node's groups, into at most this many parts.
 const TABLE_PARTS_MAX: u16 = 8;
-/// The size of a job's rounds for each of its logs. A round is in memory twice, and the allocator
-/// holds on to large freed buffers for a while, so rounds are no larger than their logs need.
-const ROUND_BYTES_PER_LOG: usize = 1 << 20;
 /// Handling a record or a block takes about as long as copying this many bytes.
 const RECORD_COST: usize = 128;
 
@@ -76,9 +74,19 @@ enum Phase {
     Copying,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RoundKind {
+    Ordinary,
+    /// On a full disk, the round sweeps the group's oldest slots.
+    Oldest,
+    /// On a full disk, the round moves the records of other logs out of those slots, unchanged.
+    OtherLogs,
+}
+
 #[derive(Debug)]
 struct Job {
     phase: Phase,
+    round: RoundKind,
     mapping: Mapping,
     table: KeyTable,
     /// Commands that have yet to be proposed.
@@ -97,13 +105,7 @@ pub(super) struct Cleaner {
     append_bytes_max: usize,
     /// Survivors may be larger than their compressed batches, so a round's output has a limit.
     output_bytes_max: usize,
-    /// How much all jobs may write while appends are refused. Segment compaction needs the rest.
-    reserve_bytes: u64,
-    /// The bytes that all jobs have written since appends were first refused. `None` if they are
-    /// accepted.
-    bytes_on_full_disk: Option<u64>,
-    /// How many bytes of copies fitted this node's disk before the first of those was written.
-    room_on_full_disk: u64,
+    pub budget: Budget,
     next_log: LogId,
     seen: SeenTails,
     surveys_to_skip: u32,
@@ -121,9 +123,7 @@ impl Cleaner {
             secret: [options.seed, options.fresh_cluster.0 as u64],
             append_bytes_max: options.append_bytes_max,
             output_bytes_max: 2 * options.compaction_round_bytes,
-            reserve_bytes: options.log.segment_bytes / 4,
-            bytes_on_full_disk: None,
-            room_on_full_disk: 0,
+            budget: Budget::new(options.log.segment_bytes),
             next_log: LogId(0),
             seen: SeenTails::new(),
             surveys_to_skip: 0,
@@ -136,27 +136,15 @@ impl Cleaner {
         self.job.is_some()
     }
 
-    /// The running job's limit on the size of a round.
-    pub(super) fn round_bytes_max(&self) -> usize {
-        self.job.as_ref().map_or(usize::MAX, |job| job.mapping.logs.len() * ROUND_BYTES_PER_LOG)
-    }
-
-    pub(super) fn observe_disk(&mut self, log: &Log) {
-        self.bytes_on_full_disk =
-            log.refuses_appends().then(|| self.bytes_on_full_disk.unwrap_or(0));
-        if self.bytes_on_full_disk == Some(0) {
-            self.room_on_full_disk = log.room_for_copies().unwrap_or(0);
-        }
-    }
-
     pub(super) fn note_written(&mut self, bytes: usize) {
-        if let (Some(total), Some(_)) = (&mut self.bytes_on_full_disk, &self.job) {
-            *total += bytes as u64;
+        if let Some(job) = &self.job {
+            self.budget.spend(bytes, job.round != RoundKind::Ordinary);
         }
     }
 
     pub(super) fn stop(&mut self) {
         self.seen.clear();
+        self.budget.forget_shortage();
         self.job = None;
     }
 
@@ -202,11 +190,13 @@ impl Cleaner {
         None
     }
 
-    fn start(&mut self, mapping: Mapping) {
+    fn start(&mut self, mut mapping: Mapping) {
+        mapping.is_disk_full = self.budget.is_disk_full();
         let keys_max = mapping.positions.min(self.keys_max as u64) as usize;
         self.job = (!mapping.logs.is_empty()).then(|| {
             Box::new(Job {
                 phase: Phase::Mapping,
+                round: RoundKind::Ordinary,
                 mapping,
                 table: KeyTable::new(keys_max, self.secret),
                 commands: Vec::new(),
@@ -219,8 +209,10 @@ impl Cleaner {
     }
 
     /// Continues the job between two rounds. It may add commands to `builder`.
-    pub(super) fn step(&mut self, logs: &Logs, builder: &mut BatchBuilder) -> JobStep {
+    pub(super) fn step(&mut self, machine: &StateMachine, builder: &mut BatchBuilder) -> JobStep {
         let Some(job) = &mut self.job else { return JobStep::Done };
+        let logs = machine.logs();
+        job.round = RoundKind::Ordinary;
         let size = command_size_max(CleaningChange::ENCODED_BYTES_MAX);
         let rest = job.commands.len().saturating_sub((self.append_bytes_max / size).max(1));
         for (log, change) in job.commands.drain(rest..) {
@@ -234,8 +226,8 @@ impl Cleaner {
             self.job = None;
             return JobStep::Done;
         }
-        let budget = || job.budget_on_full_disk(logs, self.reserve_bytes, self.room_on_full_disk);
-        let lacks_room = self.bytes_on_full_disk.is_some_and(|bytes| bytes >= budget());
+        let is_mapped = job.phase == Phase::Copying;
+        let lacks_room = self.budget.stops(logs, &job.mapping, is_mapped);
         if lacks_room || job.failures >= FAILURES_MAX {
             let why = if lacks_room { "the disks are too full" } else { "a slot cannot be read" };
             warn!(why, "compaction by key is postponed");
@@ -246,7 +238,11 @@ impl Cleaner {
             }
             job.cancel_if(logs, |_, _| true);
         } else if let Some(round) = job.next_round(logs) {
-            return JobStep::Scan(round);
+            // The copies of a log that is being swept by another job would have no effect.
+            let rolls = is_mapped
+                && self.budget.allows_rolling(&job.mapping)
+                && logs.cleanings().sweeping().len() == job.mapping.logs.len();
+            return JobStep::Scan(if rolls { job.roll(round, machine) } else { round });
         } else if job.phase == Phase::Mapping {
             job.end_mapping();
         }
@@ -266,6 +262,9 @@ impl Cleaner {
     /// Maps or cleans some of a round's records, and returns whether all are done.
     pub(super) fn sift(&mut self, round: &mut Round, machine: &StateMachine) -> bool {
         let job = self.job.as_mut().expect("the round belongs to a job");
+        if job.round == RoundKind::OtherLogs {
+            return true;
+        }
         let mut cost = 0;
         while cost < 2 * CHUNK_BYTES {
             let Some(input) = &mut job.input else {
@@ -296,25 +295,16 @@ impl Cleaner {
 }
 
 impl Job {
-    /// The total of bytes written on a full disk at which this job must stop.
-    fn budget_on_full_disk(&self, logs: &Logs, reserve_bytes: u64, room_bytes: u64) -> u64 {
-        let survivors = self.mapping.surviving_bytes();
-        // A job that will finish and free space may use the room that is kept for segment
-        // compaction. That then has to copy only the other logs to free the old segments.
-        let may_free_space =
-            self.phase == Phase::Mapping || self.mapping.replaced_bytes() >= 2 * survivors;
-        if may_free_space && logs.count() <= LOGS_MAX {
-            let others = logs.ids().into_iter().filter(|log| !self.mapping.logs.contains_key(log));
-            let spare =
-                (room_bytes / 4 * 3).saturating_sub(others.map(|log| logs.live_bytes(log)).sum());
-            if spare >= survivors.max(reserve_bytes) {
-                return spare;
-            }
+    /// On a full disk, a sweep must free segments as it goes. If its next round starts with its
+    /// logs' oldest slot, any older records of other logs are therefore moved first.
+    fn roll(&mut self, round: Round, machine: &StateMachine) -> Round {
+        let mut runs = self.mapping.logs.keys().flat_map(|log| machine.logs().runs(*log));
+        if runs.any(|run| run.slot < round.cursor()) {
+            return round;
         }
-        // A sweep whose survivors will not fit still gets half of the reserve. It starts with the
-        // oldest records, which are the most likely to be obsolete, so its first copies often free
-        // whole segments.
-        if survivors <= reserve_bytes { reserve_bytes } else { reserve_bytes / 2 }
+        let others = Round::below(machine, round.cursor());
+        self.round = if others.is_some() { RoundKind::OtherLogs } else { RoundKind::Oldest };
+        others.unwrap_or(round)
     }
 
     fn next_round(&mut self, logs: &Logs) -> Option<Round> {

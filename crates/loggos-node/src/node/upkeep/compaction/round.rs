@@ -25,6 +25,9 @@ use crate::node::catch_up::gaps::Gaps;
 const REPLACED_PER_TURN_MAX: u64 = 4096;
 /// Limits the work per turn: the number of slots and per-log ranges that are examined.
 const LOOKS_PER_TURN_MAX: usize = 512;
+/// The size limit of a round for each of its logs. Larger rounds only help to keep the records of
+/// many logs together, and the allocator holds on to large freed buffers for a while.
+const BYTES_PER_LOG_MAX: usize = 1 << 20;
 
 /// What a scan needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +131,13 @@ impl Round {
         Some(Round { cursor, horizon, horizon_trimmed, copy_trimmed, open, logs, bytes: 0 })
     }
 
+    /// Begins a round for the logs that need a slot below `end`. Returns `None` if there are none.
+    pub(super) fn below(machine: &StateMachine, end: Slot) -> Option<Round> {
+        let [usual, trimmed, copy_trimmed] = [Slot(end.0.checked_sub(1)?); 3];
+        let horizons = Horizons { usual, trimmed, copy_trimmed };
+        Round::begin(machine, &BTreeMap::new(), horizons, Slot::NONE)
+    }
+
     /// Begins a round for exactly these logs. Returns `None` if there are none.
     pub(super) fn of(logs: BTreeMap<LogId, Copies>) -> Option<Round> {
         let cursor = logs.values().map(|copies| copies.run.slot).min()?;
@@ -162,6 +172,7 @@ impl Round {
         let mut looks = 0;
         while looks < LOOKS_PER_TURN_MAX {
             let slot = self.cursor;
+            let bytes_max = bytes_max.min(self.logs.len().max(1) * BYTES_PER_LOG_MAX);
             if self.bytes >= bytes_max || (self.open == 0 && slot > self.horizon) {
                 return ScanStep::Done;
             }

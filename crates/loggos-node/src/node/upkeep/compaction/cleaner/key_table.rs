@@ -12,10 +12,26 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 const ENTRIES_PER_TURN: usize = 8 * 1024;
 
 #[derive(Clone, Copy, Debug, Default)]
+#[repr(C, packed(2))]
 struct Entry {
     hash: (u64, u64),
     /// The key's latest position plus one, or 0 if the entry is free.
     end: u64,
+    size: RoughSize,
+}
+
+/// A record's size to within 1%, as the upper half of an `f32`.
+#[derive(Clone, Copy, Debug, Default)]
+struct RoughSize(u16);
+
+impl RoughSize {
+    fn new(bytes: usize) -> RoughSize {
+        RoughSize(((bytes as f32).to_bits() >> 16) as u16)
+    }
+
+    fn bytes(self) -> u64 {
+        f32::from_bits(u32::from(self.0) << 16) as u64
+    }
 }
 
 /// A hash table with linear probing, which is at most four fifths full.
@@ -45,13 +61,22 @@ impl KeyTable {
         self.room
     }
 
-    /// Notes a key's newest record. Returns whether the key is new, or `None` if it does not fit.
-    pub(super) fn insert(&mut self, log: LogId, key: &[u8], position: Position) -> Option<bool> {
+    /// Notes a key's newest record. Returns by about how many bytes the newest records of all keys
+    /// have grown, or `None` if the key does not fit.
+    pub(super) fn insert(
+        &mut self,
+        log: LogId,
+        key: &[u8],
+        position: Position,
+        bytes: usize,
+    ) -> Option<i64> {
         let (index, hash) = self.find(log, key);
-        let is_new = self.entries[index].end == 0;
+        let entry = &mut self.entries[index];
+        let is_new = entry.end == 0;
         self.room = self.room.checked_sub(is_new.into())?;
-        self.entries[index] = Entry { hash, end: position.0 + 1 };
-        Some(is_new)
+        let size = RoughSize::new(bytes);
+        let replaced = std::mem::replace(entry, Entry { hash, end: position.0 + 1, size });
+        Some(size.bytes() as i64 - replaced.size.bytes() as i64)
     }
 
     /// Whether the key has a record after `position`.
@@ -66,8 +91,31 @@ impl KeyTable {
         hasher.write(key);
         let hash = hasher.finish128().as_u64();
         let start = ((u128::from(hash.0) * self.size as u128) >> 64) as usize;
-        let is_match =
-            |index: &usize| self.entries[*index].end == 0 || self.entries[*index].hash == hash;
+        let is_match = |index: &usize| {
+            let Entry { hash: stored, end, .. } = self.entries[*index];
+            end == 0 || stored == hash
+        };
         ((start..self.size).chain(0..start).find(is_match).expect("some entry is free"), hash)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_table_keeps_the_newest_position_and_size_of_each_key() {
+        let (log, keys) = (LogId(0), 2 * ENTRIES_PER_TURN as u64);
+        let mut table = KeyTable::new(keys as usize, [1, 2]);
+        assert_eq!([(); 4].map(|()| table.prepare()), [false, false, true, true]);
+        for key in 0..=keys {
+            let result = table.insert(log, &key.to_le_bytes(), Position(key + 1), 200);
+            assert_eq!(result, (key < keys).then_some(200));
+        }
+        for key in 0..keys {
+            let is_replaced = |at| table.is_replaced(log, &key.to_le_bytes(), Position(at));
+            assert!(is_replaced(key) && !is_replaced(key + 1), "key {key}");
+        }
+        assert_eq!(table.insert(log, &[0; 8], Position(keys + 2), 10), Some(-190));
     }
 }

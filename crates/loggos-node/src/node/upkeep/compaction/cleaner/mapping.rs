@@ -71,9 +71,11 @@ impl MappedLog {
         let (bytes, percent) =
             (bytes_until(backlog, until_ms), u128::from(settings.uncleaned_percent));
         let size_limit = logs.get(log)?.config.retention.bytes;
+        let is_trimmed = logs.first(log) > Some(Position(0));
+        let is_near = |limit| nears_size_limit(backlog, bytes as u64, limit, is_trimmed);
         let has_share = percent < 100
             && (bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes))
-                || size_limit.is_some_and(|limit| nears_size_limit(backlog, bytes as u64, limit)));
+                || size_limit.is_some_and(is_near));
         let is_dirty = first < limit
             && oldest_ms <= until_ms
             && (has_share || settings.lag_ms_max.is_some_and(|lag_ms| lag_ms <= age_ms));
@@ -117,11 +119,11 @@ impl MappedLog {
 }
 
 /// Whether a log should be cleaned early, because its retention would otherwise trim live keys to
-/// make room for replaced records. A log that has reached its limit is not: it stays there, and
-/// would be copied again and again.
-fn nears_size_limit(backlog: Backlog, cleanable_bytes: u64, limit: u64) -> bool {
+/// make room for replaced records. A log that is at its limit and has been trimmed is not: it stays
+/// there, and would be copied again and again.
+fn nears_size_limit(backlog: Backlog, cleanable_bytes: u64, limit: u64, is_trimmed: bool) -> bool {
     let room = limit.saturating_sub(backlog.cleaned_bytes);
-    backlog.bytes < room && cleanable_bytes >= (room / 2).max(limit / 16)
+    (backlog.bytes < room || !is_trimmed) && cleanable_bytes >= (room / 2).max(limit / 16)
 }
 
 /// Estimates the uncleaned bytes that had arrived by this time, assuming a steady rate.
@@ -140,11 +142,13 @@ pub(super) struct Mapping {
     /// Whether the keys are mapped for sweeps that are already running. Their ranges are fixed, so
     /// the mapping does not stop early at young records or once it has mapped enough bytes.
     pub is_resumed: bool,
+    /// On a full disk there may be no room for a second sweep, so the first maps all that it can.
+    pub is_disk_full: bool,
     /// An upper bound on the number of keys.
     pub positions: u64,
     cleaned_bytes: u64,
     mapped_bytes: u64,
-    /// The size of one record for each mapped key, and of those without a key.
+    /// The size of the newest record of each mapped key, and of those without a key.
     distinct_bytes: u64,
 }
 
@@ -191,7 +195,8 @@ impl Mapping {
         // batch.
         let keys =
             if chunk.ends_block { chunk.records.offsets.len() } else { block.records as usize };
-        let has_enough = self.mapped_bytes >= MAPPED_BYTES_MIN.max(2 * self.cleaned_bytes)
+        let bytes_max = MAPPED_BYTES_MIN.max(2 * self.cleaned_bytes);
+        let has_enough = (self.mapped_bytes >= bytes_max && !self.is_disk_full)
             || (self.mapped_bytes > 0 && table.room() < keys);
         let is_young = mapped.plan.rest_ms > mapped.until_ms;
         if chunk.begins_block && (is_young || has_enough) && !self.is_resumed {
@@ -201,12 +206,12 @@ impl Mapping {
         mapped.is_useful = true;
         for (offset, framed) in chunk.records.iter() {
             let (position, key) = (block.first.plus(offset.into()), parts_of(framed).key());
-            let Some(is_new) = key.map_or(Some(true), |key| table.insert(block.log, key, position))
-            else {
+            let insert = |key| table.insert(block.log, key, position, framed.len());
+            let Some(growth) = key.map_or(Some(framed.len() as i64), insert) else {
                 (mapped.plan.end, mapped.limit) = (position, position);
                 return false;
             };
-            self.distinct_bytes += if is_new { framed.len() as u64 } else { 0 };
+            self.distinct_bytes = self.distinct_bytes.saturating_add_signed(growth);
         }
         if chunk.ends_block {
             mapped.plan.end = chunk.block_end();
@@ -223,11 +228,16 @@ mod tests {
 
     #[test]
     fn log_is_due_halfway_to_its_size_limit_unless_little_would_be_gained() {
-        for (cleaned_bytes, bytes, is_due) in
-            [(700, 149, false), (700, 150, true), (700, 300, false), (950, 40, false)]
-        {
+        for (cleaned_bytes, bytes, is_trimmed, is_due) in [
+            (700, 149, false, false),
+            (700, 150, true, true),
+            (700, 330, true, false),
+            (700, 330, false, true),
+            (950, 40, false, false),
+            (950, 70, false, true),
+        ] {
             let backlog = Backlog { cleaned_bytes, bytes, ..Backlog::default() };
-            assert_eq!(nears_size_limit(backlog, bytes, 1000), is_due, "{backlog:?}");
+            assert_eq!(nears_size_limit(backlog, bytes, 1000, is_trimmed), is_due, "{backlog:?}");
         }
     }
 }

@@ -1,0 +1,63 @@
+//! Compaction by key on a disk that is already full.
+
+use loggos_client::{LogConfig, NewRecord};
+
+use super::{DISK_BYTES, OnSmallDisks, is_full};
+use crate::harness::segments::read_own;
+use crate::harness::wait_for;
+
+/// Twenty of these fill a segment.
+fn update(key: u64) -> NewRecord {
+    NewRecord::new(vec![7; 200_000]).with_key(key.to_string())
+}
+
+/// Fills a disk with updates, and then lets them be cleaned. Another log has a small record in
+/// each of the first segments.
+fn fill_and_clean(key_of: fn(u64) -> u64, check: fn(&OnSmallDisks)) {
+    let Some(small) = OnSmallDisks::start(1, DISK_BYTES / 2) else { return };
+    let (cluster, client) = (&small.cluster, small.cluster.default_client());
+    cluster.command("log set default --compact --compaction-lag-min 1h").unwrap();
+    let other = client.create_log(&LogConfig::named("other")).unwrap();
+    let mut appended = 100;
+    for number in 0..appended {
+        client.of_log(other).append(&[NewRecord::new("kept")]).unwrap();
+        client.append(&[update(key_of(number))]).unwrap();
+    }
+    wait_for("the full disk refuses an append", || {
+        let is_taken = |number: &u64| client.append(&[update(key_of(*number))]).is_ok();
+        appended += (appended..).take_while(is_taken).count() as u64;
+        is_full(&cluster.nodes[0]).then_some(())
+    });
+
+    let set = || cluster.command("log set default --compaction-lag-min 0").ok();
+    wait_for("the setting is taken on a full disk", set);
+    check(&small);
+    assert_eq!(read_own(cluster, 0, other, 0).unwrap().len(), 100);
+}
+
+fn heals(small: &OnSmallDisks) {
+    let client = small.cluster.default_client();
+    for _ in 0..20 {
+        wait_for("appends go on", || client.append(&[update(0)]).ok());
+    }
+}
+
+#[test]
+fn disk_that_is_full_of_replaced_records_heals() {
+    fill_and_clean(|number| number % 10, heals);
+}
+
+#[test]
+fn disk_heals_although_its_oldest_segments_are_all_live() {
+    fill_and_clean(|number| number.min(60), heals);
+}
+
+#[test]
+fn status_reports_a_cleaning_that_has_no_room() {
+    fill_and_clean(std::convert::identity, |small| {
+        wait_for("the status names the cleaning", || {
+            let status = small.cluster.command("status").ok();
+            status.filter(|text| text.contains("compaction by key is waiting for disk space"))
+        });
+    });
+}
