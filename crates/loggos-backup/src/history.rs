@@ -28,6 +28,9 @@ use super::point::Point;
 /// maximum number of reads attempted. Removed records do not count until one record has matched.
 const COMPARED_MAX: usize = 3;
 const READS_MAX: usize = 6;
+/// If none of those reads succeeds, this many further records are left for later backups to
+/// compare, because the first logs may be trimmed or deleted by then.
+const DEFERRED_MAX: usize = 64;
 
 /// How a saved record compares with the cluster's record at that position.
 #[derive(PartialEq)]
@@ -131,19 +134,25 @@ fn check_group(
 ) -> Result<Vec<u32>, BackupError> {
     let (mut matched, mut skipped) = (0, 0);
     let mut removed: Vec<(u32, u64)> = Vec::new();
-    for &(log, (position, saved_ms), name) in logs.iter().rev() {
-        let record = SavedRecord { timestamp_ms: saved_ms, log: log.0, position };
+    let mut records = logs.iter().rev().map(|&(LogId(log), (position, timestamp_ms), name)| {
+        (SavedRecord { timestamp_ms, log, position }, name)
+    });
+    for (record, name) in &mut records {
+        let SavedRecord { log, timestamp_ms: saved_ms, .. } = record;
         match check_record(evidence, client, record, name)? {
             Comparison::Same => {
                 removed.retain(|(_, removed_ms)| *removed_ms > saved_ms);
                 matched += 1;
             }
-            Comparison::Removed if matched == 0 => removed.push((log.0, saved_ms)),
+            Comparison::Removed if matched == 0 => removed.push((log, saved_ms)),
             Comparison::Removed | Comparison::Unreadable => skipped += 1,
         }
         if matched == COMPARED_MAX || matched + skipped == READS_MAX {
             break;
         }
+    }
+    if matched == 0 {
+        evidence.unconfirmed.extend(records.take(DEFERRED_MAX).map(|(record, _)| record));
     }
     Ok(removed.into_iter().map(|(log, _)| log).collect())
 }

@@ -62,8 +62,8 @@ pub struct Point {
     /// not write this.
     #[serde(default)]
     pub(crate) last_records: BTreeMap<u32, (u64, u64)>,
-    #[serde(default)]
-    pub(crate) evidence: Evidence,
+    /// Earlier versions did not write this, and did not act on it.
+    pub(crate) evidence: Option<Evidence>,
     /// The local retention that each log's Kafka topic requests, by log id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) local_retentions: BTreeMap<u32, LocalRetention>,
@@ -116,6 +116,15 @@ impl Point {
         }
     }
 
+    pub(crate) fn history_warning(&self) -> Option<String> {
+        self.evidence.as_ref().filter(|evidence| !evidence.unconfirmed.is_empty())?;
+        Some(format!(
+            "point {} continues saved records that the cluster could not read for comparison: if \
+             the disks were rolled back, it may mix two histories",
+            self.number
+        ))
+    }
+
     /// Returns a message for each kind of cluster state that this point omits.
     pub fn omissions(&self) -> Vec<String> {
         let number = self.number;
@@ -135,12 +144,7 @@ impl Point {
                 "point {number} was taken from a cluster that was only partly restored"
             ));
         }
-        if !self.evidence.unconfirmed.is_empty() {
-            lines.push(format!(
-                "point {number} continues saved records that the cluster could not read for \
-                 comparison: if the disks were rolled back, it may mix two histories"
-            ));
-        }
+        lines.extend(self.history_warning());
         if gateway_logs {
             lines.push(format!(
                 "point {number} lacks any S2 streams or Kafka topic definitions and offsets, \

@@ -45,7 +45,8 @@ pub fn take_point(
     let cleaned = client.block_on(async |client| client.cleaned_logs().await)?;
     let listed = client.list_logs(ReadLevel::ReadIndex)?;
     let last = points.last();
-    let mut evidence = last.map(|last| last.evidence.clone()).unwrap_or_default();
+    let mut evidence =
+        points.iter().rev().find_map(|point| point.evidence.clone()).unwrap_or_default();
     let mut afresh = check_history(client, &points, &listed, &mut evidence)?;
     let reverted = find_reverted(&points, &cleaned, &listed);
     let (number, ended_ms) = last.map_or((1, 0), |last| (last.number + 1, last.ended_ms));
@@ -67,7 +68,7 @@ pub fn take_point(
         ended_ms,
         logs: Vec::new(),
         last_records: last.map(|last| last.last_records.clone()).unwrap_or_default(),
-        evidence: Default::default(),
+        evidence: None,
         local_retentions: Default::default(),
         objects: Vec::new(),
         tiered: Vec::new(),
@@ -116,7 +117,7 @@ pub fn take_point(
     point.last_records.retain(|log, _| numbers.contains(log));
     (point.logs, point.tiered) = (logs, tier_copy.objects);
     point.compacted.finish(&numbers);
-    point.evidence = evidence.retained_by(&point.logs, &point.compacted);
+    point.evidence = Some(evidence.retained_by(&point.logs, &point.compacted));
     // List the logs again, because compaction may have been turned on or off during the copy.
     for log in client.block_on(async |client| client.cleaned_logs().await)? {
         point.compacted.cleaned.insert(log.log, (log.cleaned, log.purged));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_client::blocking::Client;
 use loggos_client::{LogId, LogStatus};
 
-use super::{Comparison, check_record};
+use super::{Comparison, READS_MAX, check_record};
 use crate::error::BackupError;
 use crate::evidence::{Evidence, SavedRecord};
 use crate::point::Point;
@@ -40,12 +40,21 @@ pub(crate) fn restart_positions(
             last_kept.insert(log.log, end - 1);
         }
     }
-    find_records(store, points, &last_kept, &mut evidence.prefix_ends)?;
+    if let Err(error) = find_records(store, points, &last_kept, &mut evidence.prefix_ends) {
+        tracing::warn!(%error, "cannot read an earlier point, so some logs are copied in full");
+    }
+    let mut unreadable = 0;
     for log in logs.iter().filter(|log| last_kept.contains_key(&log.log)) {
         let comparison = match evidence.prefix_ends.get(&log.log).copied() {
+            // While the tier is down, each read takes a whole timeout.
+            Some(record) if unreadable == READS_MAX => {
+                evidence.unconfirmed.insert(record);
+                continue;
+            }
             Some(record) => check_record(evidence, client, record, &log.name)?,
             None => Comparison::Removed,
         };
+        unreadable += usize::from(comparison == Comparison::Unreadable);
         if comparison == Comparison::Removed {
             positions.insert(log.log, 0);
         }

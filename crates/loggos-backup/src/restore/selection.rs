@@ -202,7 +202,12 @@ impl<'a> Selection<'a> {
     /// Returns a message for each kind of state that the restore will not bring back.
     pub fn omissions(&self) -> Vec<String> {
         const NAMED_MAX: usize = 10;
-        let mut lines = self.base.unwrap_or(self.last_point()).omissions();
+        let base = self.base.unwrap_or(self.last_point());
+        let mut lines = base.omissions();
+        let compared = self.points.iter().rfind(|point| point.evidence.is_some());
+        lines.extend(
+            compared.filter(|point| point.number != base.number).and_then(Point::history_warning),
+        );
         if !self.incomplete.is_empty() {
             let names = Vec::from_iter(self.incomplete.iter().copied().take(NAMED_MAX)).join(", ");
             let more = match self.incomplete.len().saturating_sub(NAMED_MAX) {

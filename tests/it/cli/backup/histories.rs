@@ -161,10 +161,13 @@ fn a_backup_while_the_tier_is_down_does_not_hide_a_rollback() {
     std::fs::rename(&tier, &moved).unwrap();
     cluster.start_node(0);
     cluster.client().list_logs(ReadLevel::ReadIndex).unwrap();
+    let until = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis().to_string();
     // The node may still be able to read the record from its disk, and the backup is then refused.
     let output = command(&cluster, &["backup", "--to", &set, "--timeout", "2"]);
     let warns = String::from_utf8_lossy(&output.stderr).contains("may mix two histories");
     assert_eq!(warns, output.status.success(), "{output:?}");
+    let restored = command(&Cluster::start(1), &["restore", "--from", &set, "--until", &until]);
+    assert_eq!(warns, messages(&restored, 0).contains("may mix two histories"), "{restored:?}");
 
     cluster.kill_node(0);
     copy_folder(moved.as_ref(), tier.as_ref());
