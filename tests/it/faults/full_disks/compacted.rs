@@ -32,7 +32,7 @@ fn fill_and_clean(key_of: fn(u64) -> u64, check: fn(&OnSmallDisks)) {
     let set = || cluster.command("log set default --compaction-lag-min 0").ok();
     wait_for("the setting is taken on a full disk", set);
     check(&small);
-    assert_eq!(read_own(cluster, 0, other, 0).unwrap().len(), 100);
+    assert_eq!(read_own(cluster, 0, other, 0).unwrap().iter().count(), 100);
 }
 
 fn heals(small: &OnSmallDisks) {
