@@ -227,6 +227,12 @@ impl SimDisk {
         self.started.keys().next().map(|(at, _)| (*at).max(self.still_until))
     }
 
+    /// How many reads in flight will take until after `at`, even without a standstill.
+    pub fn reads_ending_after(&self, at: Instant) -> usize {
+        let later = self.started.range((at, u64::MAX)..);
+        later.filter(|(_, started)| started.op.kind() == OpKind::Read).count()
+    }
+
     /// The next completion up to `now`.
     pub fn pop_completed(&mut self, now: Instant) -> Option<DiskEvent> {
         if now < self.still_until {

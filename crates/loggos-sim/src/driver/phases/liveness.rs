@@ -10,6 +10,8 @@
 //!
 //! With [`Fault::StoreLeftDown`], the simulated clients must first complete their appends within
 //! that bound while the object store is down. Only then is the store healed.
+//!
+//! The bound starts anew after [`is_leader_waiting_for_reads`].
 
 use std::time::Duration;
 
@@ -117,6 +119,9 @@ impl Liveness {
             cluster.hit(Check::AppendedWithoutStore);
             (self.is_store_down, self.since) = (false, cluster.now());
         }
+        if (0..cluster.plan().nodes).any(|node| is_leader_waiting_for_reads(cluster, node)) {
+            self.since = cluster.now();
+        }
         let took = cluster.now().since(self.since);
         if self.target.is_none() && cluster.clients().missing().iter().all(Vec::is_empty) {
             self.progress_after = self.progress_after.max(Some(took));
@@ -194,6 +199,18 @@ impl Liveness {
         }
         Violation::new("liveness", text + &cluster.describe_nodes())
     }
+}
+
+/// Whether the node leads, and slow reads of its disk use up the plan's limit on reads for longer
+/// than a client waits. A read from a slow period can outlast that period by a minute on a node
+/// that was not healed. The node writes promptly again, so it has no reason to step down.
+fn is_leader_waiting_for_reads(cluster: &Cluster, node: usize) -> bool {
+    let node = cluster.node(node);
+    let slow_reads = node.disk().reads_ending_after(Instant(cluster.now().0) + CLIENT_TIMEOUT);
+    let mut groups = node.process().into_iter().flat_map(|process| process.groups());
+    slow_reads >= cluster.plan().environment.limits.server.disk_reads_max
+        && node.disk().is_prompt(Instant(cluster.now().0))
+        && groups.any(|group| group.node().core().leader() == Some(node.id()))
 }
 
 /// Draws the quorum that is healed, and the other nodes that must regain their votes.

@@ -141,6 +141,7 @@ impl Reports {
 
     /// Checks the error of a failed call. `level` is set if the call was a read.
     fn check_error(&self, error: &ClientError, level: Option<ReadLevel>) {
+        tracing::debug!(%error, ?level, "a call of the library has failed");
         if let ClientError::Server { code, text } = error {
             self.check_code(*code, level, text);
         }
