@@ -78,6 +78,9 @@ struct ClientSetup {
     batch_bytes_max: usize,
     /// The runtime's time at the start of the run.
     began: Option<Instant>,
+    /// Whether the workload starts only once a leader has confirmed the cluster. A local read from
+    /// another cluster's disk would bind the client to that cluster for good.
+    awaits_leader: bool,
     exactly_once: bool,
     session_timeout: Duration,
     operation_timeout: Duration,
@@ -338,6 +341,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
             .map(|log| log_name(log, group, plan.groups as u16))
             .collect(),
         log: (!is_default).then(|| log_name(log, group, plan.groups as u16)),
+        awaits_leader: plan.faults.has(Fault::ForeignDisk),
         exactly_once: workload.session_timeout.is_some(),
         session_timeout: workload.session_timeout.unwrap_or(Duration::from_secs(60)),
         // Allow for two connections, two handshakes and the operation, even at maximum latency.

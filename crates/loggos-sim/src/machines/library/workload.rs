@@ -239,9 +239,9 @@ struct Log {
 pub(super) async fn connect(setup: &mut ClientSetup, reports: &Reports) -> Client {
     let client = loop {
         match setup.connect().await {
-            Ok(client) => break client,
-            // The cluster is not founded yet, or no node replies.
-            Err(_) => sleep(RETRY_PAUSE).await,
+            Ok(client) if !setup.awaits_leader || client.cluster_id().is_some() => break client,
+            // The cluster is not founded yet, has no leader, or no node replies.
+            _ => sleep(RETRY_PAUSE).await,
         }
         // A real client starts at a random target. This one has a fixed id, so without rotation it
         // would keep trying the same dead nodes.
