@@ -62,12 +62,7 @@ impl Budget {
     /// Whether the job must stop. If so, [`Budget::shortage`] reports it from now on.
     pub(super) fn stops(&mut self, logs: &Logs, mapping: &Mapping, is_mapped: bool) -> bool {
         let Some(full) = self.full else { return false };
-        // A later sweep must copy the survivors of the last one before it reaches the oldest slots.
-        // From there on it needs only one segment, as does segment compaction.
-        let may_reach_oldest = full.spent_bytes + self.segment_bytes < full.room_bytes
-            && (!is_mapped || self.allows_rolling(mapping));
-        let stops = !may_reach_oldest
-            && full.spent_bytes >= self.limit(logs, mapping, is_mapped, full.room_bytes);
+        let stops = full.spent_bytes >= self.limit(logs, mapping, is_mapped, full.room_bytes);
         if stops {
             let needed_bytes = full.needed_bytes.max(Some(mapping.surviving_bytes()));
             self.full = Some(FullDisk { needed_bytes, ..full });
