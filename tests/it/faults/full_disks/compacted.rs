@@ -28,6 +28,7 @@ fn fill_and_clean(key_of: fn(u64) -> u64, check: fn(&OnSmallDisks)) {
         appended += (appended..).take_while(is_taken).count() as u64;
         is_full(&cluster.nodes[0]).then_some(())
     });
+    assert!(appended > 100, "{appended}");
 
     let set = || cluster.command("log set default --compaction-lag-min 0").ok();
     wait_for("the setting is taken on a full disk", set);
@@ -50,6 +51,20 @@ fn disk_that_is_full_of_replaced_records_heals() {
 #[test]
 fn disk_heals_although_its_oldest_segments_are_all_live() {
     fill_and_clean(|number| number.min(60), heals);
+}
+
+#[test]
+fn writer_that_outruns_later_cleanings_does_not_fill_the_disk_for_good() {
+    let Some(small) = OnSmallDisks::start(1, DISK_BYTES) else { return };
+    let client = small.cluster.default_client();
+    small.cluster.command("log set default --compact --compaction-lag-min 0").unwrap();
+    let other = client.create_log(&LogConfig::named("other")).unwrap();
+    // The first hundred keys are never replaced, so every cleaning copies five segments.
+    for number in 0..600 {
+        let updates = [0, 1, 2, 3].map(|part| update((number * 4 + part).min(100)));
+        wait_for("appends go on", || client.append(&updates).ok());
+        wait_for("the other log too", || client.of_log(other).append(&[NewRecord::new("")]).ok());
+    }
 }
 
 #[test]

@@ -129,6 +129,8 @@ pub(crate) struct Compaction {
     proposed: Slot,
     /// [`Log::appended_bytes`] after the last step, including the batch that it proposed.
     appended_bytes: u64,
+    /// [`Log::appended_bytes`] when the cleaner's reservation was last updated.
+    charged_bytes: u64,
     live_bytes: u64,
     measure_at: Instant,
     /// The bytes that the last complete pass wrote beyond its estimate, `live_bytes`. Without this
@@ -167,6 +169,7 @@ impl Compaction {
             resume_at: Instant::default(),
             proposed: Slot::NONE,
             appended_bytes: 0,
+            charged_bytes: 0,
             live_bytes: 0,
             measure_at: Instant::default(),
             overhead_bytes: 0,
@@ -189,6 +192,12 @@ impl Compaction {
     /// The disk space that compaction by key needs, if it is waiting for more than there is.
     pub(crate) fn cleaning_shortage(&self, log: &Log) -> Option<LimitStatus> {
         self.cleaner.budget.shortage().filter(|_| log.refuses_appends())
+    }
+
+    /// Whether the rest of the disk is reserved for cleaning, so that compacted logs must not grow.
+    #[inline]
+    pub(crate) fn reserves_disk(&self) -> bool {
+        self.cleaner.reservation.is_exhausted()
     }
 
     /// Called when this replica stops leading. The next leader resumes from the replicated state.
@@ -234,6 +243,11 @@ impl Compaction {
         // Missing slots without retained records can be abandoned without asking an operator.
         if let Some(gaps) = lost.filter(|gaps| gaps.kept(machine.logs()).next().is_none()) {
             self.abandon(gaps.last_slot());
+        }
+        let charged = std::mem::replace(&mut self.charged_bytes, log.appended_bytes());
+        if machine.logs().cleanings().count() > 0 {
+            let bytes = log.appended_bytes().saturating_sub(charged.max(self.appended_bytes));
+            self.cleaner.reserve(now, bytes, (machine.logs(), log), self.clocks);
         }
         if now < self.resume_at || machine.applied() < self.proposed {
             return None;

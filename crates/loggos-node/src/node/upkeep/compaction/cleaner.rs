@@ -12,12 +12,14 @@ mod budget;
 mod chunks;
 mod key_table;
 mod mapping;
+mod reservation;
 mod sieve;
 
 use std::collections::BTreeMap;
 
 use loggos_base::records::RecordParts;
-use loggos_base::{LogId, Position};
+use loggos_base::{Instant, LogId, Position};
+use loggos_log::Log;
 use loggos_protocol::split_record;
 use loggos_state::{
     BatchBuilder, CleaningChange, Command, CommandKind, KeptRun, Logs, StateMachine,
@@ -29,6 +31,7 @@ use self::budget::Budget;
 use self::chunks::{CHUNK_BYTES, Chunks};
 use self::key_table::KeyTable;
 use self::mapping::{MappedLog, Mapping, SeenTails};
+use self::reservation::Reservation;
 use self::sieve::Sieve;
 use super::copies::Copies;
 use super::round::Round;
@@ -106,6 +109,7 @@ pub(super) struct Cleaner {
     /// Survivors may be larger than their compressed batches, so a round's output has a limit.
     output_bytes_max: usize,
     pub budget: Budget,
+    pub reservation: Reservation,
     next_log: LogId,
     seen: SeenTails,
     surveys_to_skip: u32,
@@ -124,6 +128,7 @@ impl Cleaner {
             append_bytes_max: options.append_bytes_max,
             output_bytes_max: 2 * options.compaction_round_bytes,
             budget: Budget::new(options.log.segment_bytes),
+            reservation: Reservation::default(),
             next_log: LogId(0),
             seen: SeenTails::new(),
             surveys_to_skip: 0,
@@ -142,7 +147,20 @@ impl Cleaner {
         }
     }
 
+    /// Updates the reservation, after clients have appended `bytes`.
+    pub(super) fn reserve(&mut self, now: Instant, bytes: u64, of: (&Logs, &Log), clocks: Clocks) {
+        let (logs, log) = of;
+        // After a job that has achieved nothing, refusing appends would not help.
+        if self.surveys_to_skip > 0 || !Reservation::may_matter(log) {
+            self.reservation = Reservation::default();
+            return;
+        }
+        self.reservation.count(now, logs, (clocks, &mut self.seen));
+        self.reservation.charge(bytes, log.append_room_bytes());
+    }
+
     pub(super) fn stop(&mut self) {
+        self.reservation = Reservation::default();
         self.seen.clear();
         self.budget.forget_shortage();
         self.job = None;
@@ -224,6 +242,7 @@ impl Cleaner {
         job.mapping.logs.retain(|log, of| logs.cleanings().generation(*log) == of.generation);
         if job.mapping.logs.is_empty() {
             self.job = None;
+            self.reservation.renew();
             return JobStep::Done;
         }
         let is_mapped = job.phase == Phase::Copying;

@@ -23,7 +23,7 @@ struct FullDisk {
     room_bytes: u64,
     has_written: bool,
     keeps_headroom: bool,
-    /// The size of the survivors of the last job that had to stop.
+    /// The size of the survivors of the largest job that had to stop.
     needed_bytes: Option<u64>,
 }
 

@@ -231,6 +231,7 @@ mod tests {
         for (cleaned_bytes, bytes, is_trimmed, is_due) in [
             (700, 149, false, false),
             (700, 150, true, true),
+            (700, 300, true, false),
             (700, 330, true, false),
             (700, 330, false, true),
             (950, 40, false, false),
