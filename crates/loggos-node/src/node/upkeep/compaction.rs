@@ -492,6 +492,7 @@ impl Compaction {
     fn end_early(&mut self, now: Instant, round: Round, why: &str) -> CompactionStep {
         debug!(slot = %round.cursor(), why, "the compaction waits");
         self.counters.waits += 1;
+        self.cleaner.reservation.renew();
         self.resume_at = now + self.interval;
         self.end_scan(round, true)
     }

@@ -113,6 +113,8 @@ pub(super) struct Cleaner {
     next_log: LogId,
     seen: SeenTails,
     surveys_to_skip: u32,
+    /// Whether the last job was stopped by a full disk.
+    lacked_room: bool,
     /// Whether each job takes only one log. Set after a failed job until every log has had its
     /// turn, so that one failing log does not block the others.
     takes_turns: bool,
@@ -132,6 +134,7 @@ impl Cleaner {
             next_log: LogId(0),
             seen: SeenTails::new(),
             surveys_to_skip: 0,
+            lacked_room: false,
             takes_turns: false,
             job: None,
         }
@@ -150,13 +153,14 @@ impl Cleaner {
     /// Updates the reservation, after clients have appended `bytes`.
     pub(super) fn reserve(&mut self, now: Instant, bytes: u64, of: (&Logs, &Log), clocks: Clocks) {
         let (logs, log) = of;
-        // After a job that has achieved nothing, refusing appends would not help.
-        if self.surveys_to_skip > 0 || !Reservation::may_matter(log) {
+        // Refusing appends does not help a cleaning that fails for another reason.
+        if (self.surveys_to_skip > 0 && !self.lacked_room) || !Reservation::may_matter(log) {
             self.reservation = Reservation::default();
             return;
         }
         self.reservation.count(now, logs, (clocks, &mut self.seen));
-        self.reservation.charge(bytes, log.append_room_bytes());
+        let survivors = self.job.as_ref().map_or(0, |job| job.mapping.surviving_bytes());
+        self.reservation.charge(bytes, log.append_room_bytes(), survivors);
     }
 
     pub(super) fn stop(&mut self) {
@@ -242,11 +246,14 @@ impl Cleaner {
         job.mapping.logs.retain(|log, of| logs.cleanings().generation(*log) == of.generation);
         if job.mapping.logs.is_empty() {
             self.job = None;
-            self.reservation.renew();
+            if !self.lacked_room {
+                self.reservation.renew();
+            }
             return JobStep::Done;
         }
         let is_mapped = job.phase == Phase::Copying;
         let lacks_room = self.budget.stops(logs, &job.mapping, is_mapped);
+        self.lacked_room = lacks_room;
         if lacks_room || job.failures >= FAILURES_MAX {
             let why = if lacks_room { "the disks are too full" } else { "a slot cannot be read" };
             warn!(why, "compaction by key is postponed");

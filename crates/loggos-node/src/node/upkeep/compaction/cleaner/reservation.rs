@@ -3,7 +3,7 @@
 //! A sweep copies the survivors of the previous one before it reaches the oldest slots, so it needs
 //! room for them before it frees anything. If appends took that room, the disk would stay full.
 //! The size of those survivors is only an upper bound, because many may have been replaced since.
-//! Writers therefore still get a share of the room, and a slow writer is never refused.
+//! The group's writers therefore still get a share of the room, which suffices for slow ones.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ impl Reservation {
     }
 
     /// Gives the clients a new share of the room.
-    pub(super) fn renew(&mut self) {
+    pub(crate) fn renew(&mut self) {
         self.allowance_bytes = None;
     }
 
@@ -68,9 +68,11 @@ impl Reservation {
         log.append_room_bytes() / 2 < log.sealed_bytes()
     }
 
-    /// Accounts for the bytes that clients have appended since the last call.
-    pub(super) fn charge(&mut self, appended_bytes: u64, room_bytes: u64) {
-        let is_short = room_bytes < self.needed_bytes + self.needed_bytes / 4;
+    /// Accounts for the bytes that clients have appended since the last call. The survivors of
+    /// the running job count as needed too, because the next job will have to copy them.
+    pub(super) fn charge(&mut self, appended_bytes: u64, room_bytes: u64, surviving_bytes: u64) {
+        let needed_bytes = self.needed_bytes.max(surviving_bytes);
+        let is_short = room_bytes < needed_bytes + needed_bytes / 4;
         self.allowance_bytes = is_short.then(|| match self.allowance_bytes {
             Some(bytes) => bytes.saturating_sub(appended_bytes),
             None => room_bytes / ROOM_PARTS,
@@ -87,11 +89,11 @@ mod tests {
         let mut reservation = Reservation { needed_bytes: 800, ..Reservation::default() };
         let steps = [(5000, 1000, false), (40, 960, false), (119, 500, false), (1, 400, true)];
         for (appended_bytes, room_bytes, is_exhausted) in steps {
-            reservation.charge(appended_bytes, room_bytes);
+            reservation.charge(appended_bytes, room_bytes, 0);
             assert_eq!(reservation.is_exhausted(), is_exhausted, "{room_bytes}");
         }
         reservation.renew();
-        reservation.charge(0, 400);
-        assert_eq!(reservation.allowance_bytes, Some(50));
+        reservation.charge(0, 1600, 2000);
+        assert_eq!(reservation.allowance_bytes, Some(200));
     }
 }
