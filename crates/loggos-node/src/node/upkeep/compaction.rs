@@ -276,6 +276,7 @@ impl Compaction {
                         value = self.seal(now, next_slot, machine);
                         CompactionStep::Idle
                     }
+                    JobStep::Wait => self.pause(now),
                     JobStep::Scan(round) => CompactionStep::Scanning(round),
                     JobStep::Done => self.begin_measuring(now, machine, log),
                 }
@@ -329,7 +330,9 @@ impl Compaction {
 
     /// The last slot to free so that the log's wasted space falls below the threshold `excess`.
     fn last_slot_over(&self, excess: u64, live_bytes: u64, log: &Log) -> Slot {
-        let slack = if log.is_space_short() { self.slack_bytes_min } else { self.slack_bytes };
+        // Dead slots must not take the room that the next cleaning needs.
+        let is_tight = log.is_space_short() || self.cleaner.reservation.is_watching();
+        let slack = if is_tight { self.slack_bytes_min } else { self.slack_bytes };
         let has_overhead = live_bytes >= self.overhead_live_bytes_min;
         let needed = live_bytes + if has_overhead { self.overhead_bytes } else { 0 };
         // While appends are refused, even a small gain is worth copying everything.

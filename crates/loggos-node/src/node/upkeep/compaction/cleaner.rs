@@ -41,6 +41,8 @@ use crate::node::options::NodeOptions;
 const LOGS_MAX: usize = 1024;
 /// A job ends after this many rounds in a row have met an unreadable slot.
 const FAILURES_MAX: u32 = 5;
+/// How often in a row a job pauses for lack of room before it ends.
+const WAITS_MAX: u32 = 4;
 /// How many surveys are skipped after a job that has achieved nothing.
 const SURVEYS_SKIPPED: u32 = 10;
 /// The memory for key tables is divided among a node's groups, into at most this many parts.
@@ -68,6 +70,8 @@ pub(super) enum JobStep {
     Continue,
     /// Scan the round, pass it to [`Cleaner::sift`], and propose what is left in it.
     Scan(Round),
+    /// The disk is full, but a checkpoint may be about to free segments.
+    Wait,
     Done,
 }
 
@@ -95,6 +99,7 @@ struct Job {
     /// Commands that have yet to be proposed.
     commands: Vec<(LogId, CleaningChange)>,
     failures: u32,
+    waits: u32,
     /// The log that is being sifted. `sifted` has the round's finished logs and their total size.
     input: Option<Chunks>,
     sieve: Option<Sieve>,
@@ -223,6 +228,7 @@ impl Cleaner {
                 table: KeyTable::new(keys_max, self.secret),
                 commands: Vec::new(),
                 failures: 0,
+                waits: 0,
                 input: None,
                 sieve: None,
                 sifted: Default::default(),
@@ -253,6 +259,10 @@ impl Cleaner {
         }
         let is_mapped = job.phase == Phase::Copying;
         let lacks_room = self.budget.stops(logs, &job.mapping, is_mapped);
+        job.waits = if lacks_room { job.waits + 1 } else { 0 };
+        if (1..=WAITS_MAX).contains(&job.waits) {
+            return JobStep::Wait;
+        }
         self.lacked_room = lacks_room;
         if lacks_room || job.failures >= FAILURES_MAX {
             let why = if lacks_room { "the disks are too full" } else { "a slot cannot be read" };

@@ -38,6 +38,11 @@ impl Reservation {
         self.allowance_bytes == Some(0)
     }
 
+    /// Whether the group has compacted logs, on a disk that may become too small for them.
+    pub(crate) fn is_watching(&self) -> bool {
+        self.count_at > Instant::default()
+    }
+
     /// Gives the clients a new share of the room.
     pub(crate) fn renew(&mut self) {
         self.allowance_bytes = None;
