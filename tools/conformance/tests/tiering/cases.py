@@ -54,8 +54,9 @@ def failures(_):
         run(*CURL, first, "--output", saved)
         for request, cause in [("-XDELETE", "is missing"), ("-XPUT", "it is truncated")]:
             run(*CURL, first, request, "--data-binary", "")
-            assert cause in read_error(cluster)
+            # This comes first, because it drops the intact bytes that the last verification has cached.
             assert cause in cluster.run("tier", "verify", check=False).stdout
+            assert cause in read_error(cluster)
         run(*CURL, first, "--upload-file", saved)
         assert cluster.run("read").stdout == "".join(lines)
 
