@@ -11,7 +11,7 @@ use std::{fmt, io};
 use loggos_base::NodeId;
 use loggos_io::tier::TierPort;
 use loggos_log::DataDir;
-use loggos_node::node::{COMPACTION_SLACK_BYTES, Node};
+use loggos_node::node::COMPACTION_SLACK_BYTES;
 use loggos_reactor::{Bind, FileBudget, Host, NodePlan, RunError, RunningNode};
 use loggos_stores::tier::TierThreads;
 use loggos_sys::shared::{DirectStorage, Waker, lock_data_dir};
@@ -83,6 +83,7 @@ impl EmbeddedOptions {
         let mut storage = DirectStorage::new(&self.data).map_err(RunError::setup)?;
         let identity = DataDir::open(&mut storage).map_err(RunError::setup)?;
         let io = backend::choose(None, |why| tracing::warn!("{why}"));
+        let node = identity.node;
         Ok(NodePlan {
             pipes: Default::default(),
             data: self.data.clone(),
@@ -100,19 +101,26 @@ impl EmbeddedOptions {
             compaction_slack_bytes: COMPACTION_SLACK_BYTES,
             access: Default::default(),
             tls: None,
+            addresses: Vec::new(),
+            agent: Default::default(),
             resources: resources::reporter(io),
-            host: Box::new(Embedder { listen: self.listen }),
+            host: Box::new(Embedder { node, listen: self.listen }),
         })
     }
 }
 
 struct Embedder {
+    node: NodeId,
     listen: Option<SocketAddr>,
 }
 
 impl Host for Embedder {
-    fn listen(&self, node: &Node, bind: &mut Bind<'_>) -> Result<SocketAddr, RunError> {
-        let own = node.identity().members.iter().find(|(id, _)| *id == node.identity().node);
+    fn listen(
+        &self,
+        members: &[(NodeId, String)],
+        bind: &mut Bind<'_>,
+    ) -> Result<SocketAddr, RunError> {
+        let own = members.iter().find(|(id, _)| *id == self.node);
         let wanted = self.listen.map(|address| address.to_string());
         let wanted = wanted.or(own.map(|(_, address)| address.clone())).unwrap_or_default();
         ListenAddress::fixed(&wanted).and_then(|at| at.start(bind)).map_err(RunError::setup)

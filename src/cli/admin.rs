@@ -7,6 +7,7 @@ pub(crate) mod kafka;
 pub(crate) mod members;
 pub(crate) mod membership;
 pub(crate) mod migrate;
+pub(crate) mod placement;
 pub(crate) mod status;
 pub(crate) mod tier;
 pub(crate) mod tokens;

@@ -20,6 +20,7 @@ mod local_retention;
 mod member;
 mod migrate;
 mod node;
+mod placement;
 mod profile;
 #[cfg(all(test, feature = "sim"))]
 mod reference;
@@ -52,6 +53,9 @@ pub(super) use member::{ChangeArgs, ClusterCommand, MemberCommand, RecoverArgs};
 use member::{ClusterArgs, MemberArgs};
 pub(super) use migrate::MigrateArgs;
 pub(super) use node::{DoctorArgs, FormatArgs, InspectArgs, ServeArgs};
+pub(super) use placement::{
+    DrainArgs, GroupCommand, HostCommand, MapArgs, MoveArgs, PlacementSettingsArgs,
+};
 pub(super) use profile::{ProfileCommand, SetProfileArgs};
 pub(super) use security::{
     AuditArgs, CertCommand, CreateTokenArgs, GatewayArgs, IssueArgs, NodeSecurityArgs, TokenCommand,
@@ -144,7 +148,13 @@ pub(super) enum Command {
     TransferLeader(TransferLeaderArgs),
     /// Lists, adds, removes and replaces the members of a running cluster
     Member(MemberArgs),
-    /// Changes the quorums of a running cluster, or finishes its upgrade
+    /// Lists and drains the hosts of a cluster with placement
+    #[command(subcommand, after_help = placement::HOST_EXAMPLES)]
+    Host(HostCommand),
+    /// Lists the groups of a cluster with placement, and moves their replicas
+    #[command(subcommand, after_help = placement::GROUP_EXAMPLES)]
+    Group(GroupCommand),
+    /// Changes the settings of a running cluster, or finishes its upgrade
     Cluster(ClusterArgs),
     /// Saves a cluster's target and credentials under a name
     #[command(subcommand, after_help = profile::PROFILE_EXAMPLES)]

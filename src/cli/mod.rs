@@ -117,6 +117,8 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
         Command::Format(args) => node::format::run(args),
         Command::Member(args) => admin::membership::run(&args.command),
         Command::Cluster(args) => admin::membership::run_cluster(&args.command),
+        Command::Host(command) => admin::placement::run_host(&command),
+        Command::Group(command) => admin::placement::run_group(&command),
         Command::Recover(args) => node::recover::run(&args),
         Command::Backup(args) => admin::backup::backup(&args),
         Command::Restore(args) => admin::backup::restore(&args),

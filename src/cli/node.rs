@@ -7,6 +7,7 @@ pub(crate) mod doctor;
 pub(crate) mod format;
 pub(crate) mod gateway;
 pub(crate) mod inspect;
+mod join;
 mod kafka;
 pub(crate) mod listen;
 mod ownership;

@@ -87,6 +87,7 @@ pub(crate) struct ServeOptions {
     pub allowed_origins: Vec<AllowedOrigin>,
     /// If set, the node asks its cluster to add it.
     pub join: Option<JoinOptions>,
+    pub placement: PlacementOptions,
     /// How to format the directory if it is empty.
     pub format: Option<FormatOptions>,
     /// The file that permits this node to found the cluster once.
@@ -128,6 +129,18 @@ pub(crate) struct ServeOptions {
     /// The mutant to enable in every group's thread.
     #[cfg(feature = "mutants")]
     pub mutant: Option<loggos_mutants::Mutant>,
+}
+
+/// How a node joins a cluster with placement on, and its labels there.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PlacementOptions {
+    /// The nodes to register with if the directory is empty.
+    pub join: Vec<HostPort>,
+    /// The address to register, if it differs from the one to listen on.
+    pub advertise: Option<HostPort>,
+    pub node: Option<NodeId>,
+    pub host: Option<String>,
+    pub zone: Option<String>,
 }
 
 /// The membership that a joining node requests.
@@ -293,6 +306,7 @@ mod tests {
             gateway_compression: Compression::None,
             allowed_origins: Vec::new(),
             join: None,
+            placement: PlacementOptions::default(),
             format: None,
             init_file: None,
             io: None,

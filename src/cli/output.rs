@@ -113,6 +113,11 @@ pub(crate) fn write_rows<const N: usize>(rows: &[[String; N]], text: &mut String
     text.push_str(&loggos_bench::table::align(rows, 0..0));
 }
 
+/// Joins items with commas, as flags take them.
+pub(crate) fn comma_list(items: &[impl ToString]) -> String {
+    Vec::from_iter(items.iter().map(ToString::to_string)).join(",")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

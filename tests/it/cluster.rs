@@ -16,6 +16,7 @@ mod members;
 mod outages;
 mod paused_gateways;
 mod permissions;
+mod placement;
 mod producers;
 mod relays;
 mod security;

@@ -480,6 +480,24 @@ impl Cluster {
         self.nodes.len() - 1
     }
 
+    /// Starts a node that joins the cluster, which must have placement on.
+    pub(crate) fn join(&mut self) {
+        let (index, address, targets) = (self.nodes.len(), free_address(), self.targets());
+        let id = index as u16 + 1;
+        let [data, stderr] =
+            ["", ".log"].map(|end| self.dir.path().join(format!("node-{id}{end}")));
+        self.nodes.push(NodeProcess {
+            id,
+            address: address.clone(),
+            data,
+            netns: None,
+            stderr,
+            child: None,
+        });
+        self.start_node_with(index, &["--join", &targets, "--listen", &address]);
+        self.nodes[index].wait_for_log("serving");
+    }
+
     /// Starts a node with this program, which may be another version.
     pub(crate) fn spawn(&mut self, index: usize, mut command: Command, flags: &[&str]) {
         let node = &mut self.nodes[index];

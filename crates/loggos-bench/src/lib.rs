@@ -5,6 +5,7 @@
 
 pub mod comparison;
 pub mod hosts;
+pub mod placement;
 pub mod plot;
 pub mod process;
 pub mod report;

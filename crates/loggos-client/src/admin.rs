@@ -9,5 +9,7 @@ pub(crate) mod founding;
 pub mod health;
 pub(crate) mod member_status;
 pub(crate) mod operator;
+mod placement;
 pub(crate) mod quorum_status;
+pub(crate) mod replicas;
 pub mod tier;

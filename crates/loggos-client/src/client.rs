@@ -140,6 +140,22 @@ impl Client {
         if targets.is_empty() {
             return Err(ClientError::Options("at least one target is needed"));
         }
+        let client = Client::unconnected(targets, options);
+        client.group_count().await?;
+        Ok(client)
+    }
+
+    /// A client of the cluster in `map`, which works even while no replica of group 0 answers.
+    #[doc(hidden)]
+    pub fn of_map(map: &loggos_protocol::placement::ClusterMap, options: ClientOptions) -> Client {
+        let targets = map.nodes.iter().map(|node| node.address.clone()).collect();
+        let client = Client::unconnected(targets, options);
+        client.inner.addresses.bind(map.cluster);
+        client.inner.group_count.get_or_init(|| map.control_group().0);
+        client
+    }
+
+    fn unconnected(targets: Vec<String>, options: ClientOptions) -> Client {
         let nonce = options.transport.draw_client_nonce().max(1);
         let seed = options.client_id.unwrap_or(nonce) as u64;
         let inner = Inner {
@@ -155,9 +171,7 @@ impl Client {
             orders_by_log: AtomicBool::new(false),
             allows_huge_records: AtomicBool::new(false),
         };
-        let client = Client { inner: Arc::new(inner), log: LogId(0) };
-        client.group_count().await?;
-        Ok(client)
+        Client { inner: Arc::new(inner), log: LogId(0) }
     }
 
     /// Closes the client's session, so that the cluster need not keep it until it times out. Waits

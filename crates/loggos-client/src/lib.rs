@@ -109,6 +109,9 @@ pub use admin::operator::ChangeOptions;
 #[cfg(feature = "tokio")]
 pub use admin::quorum_status::{QuorumState, QuorumStatus};
 #[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use admin::replicas::ReplicaConnection;
+#[cfg(feature = "tokio")]
 pub use appending::callers::QueuedAppend;
 #[cfg(feature = "tokio")]
 pub use client::{Appended, Client};

@@ -38,6 +38,7 @@ const FILES: &[(&str, &str)] = embed![
     "logs.js",
     "main.js",
     "overview.js",
+    "placement.js",
     "records.js",
     "route.js",
     "search.js",

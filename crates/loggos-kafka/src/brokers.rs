@@ -8,6 +8,7 @@
 mod cluster;
 mod epochs;
 mod leaders;
+mod placed;
 mod registry;
 
 use std::sync::{Arc, OnceLock};
@@ -15,12 +16,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use loggos_client::{Client, GroupId};
+use loggos_protocol::placement::NodeState;
 use loggos_protocol::{FenceGuard, HUGE_FEATURE_LEVEL};
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::cluster::{Broker, Cluster};
 pub(crate) use self::leaders::GroupView;
+use self::placed::Doubts;
 use self::registry::Registry;
 use crate::leadership::{Claim, Leadership};
 use crate::options::KafkaOptions;
@@ -30,11 +33,15 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const START_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long the cluster's first client waits for the gateways of the other nodes to register.
 const GATHER_TIME_MAX: Duration = Duration::from_millis(750);
+const PLACED_GATHER_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long a starting gateway waits for the feature level to rise. It tries again later.
 const RAISE_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long Metadata waits for a new leader to be elected and to begin its epoch.
 const CLAIM_TIME_MAX: Duration = Duration::from_millis(500);
 const ROLL_CALL_PAUSE: Duration = Duration::from_secs(1);
+/// With placement on, a roll call includes the brokers that seem healthy only this often. Every
+/// gateway reads every mark and answer, so the traffic grows with the square of their number.
+const FULL_ROLL_CALL_INTERVAL: Duration = Duration::from_secs(600);
 /// How long the gateway of a running node may take to answer a liveness check. This is generous,
 /// because such a gateway disappears only if the node restarts without its Kafka port.
 const NODE_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,6 +51,7 @@ const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Brokers {
     own: Broker,
+    client: Client,
     registry: OnceLock<Registry>,
     /// The leader epoch state of each Paxos group. Set once the number of groups is known.
     leaderships: OnceLock<Vec<Arc<Leadership>>>,
@@ -51,6 +59,8 @@ pub(crate) struct Brokers {
     is_ready: watch::Sender<bool>,
     /// Signals that a client has asked for brokers.
     demand: Notify,
+    demanded_at: watch::Sender<Option<Instant>>,
+    doubts: Doubts,
 }
 
 impl Brokers {
@@ -64,11 +74,14 @@ impl Brokers {
                 more_addresses,
                 ..Broker::new(options.own_node, options.advertised.clone())
             },
+            client: client.clone(),
             registry: OnceLock::new(),
             leaderships: OnceLock::new(),
             groups: watch::Sender::default(),
             is_ready: watch::Sender::default(),
             demand: Notify::new(),
+            demanded_at: watch::Sender::default(),
+            doubts: Doubts::default(),
         });
         tokio::spawn(brokers.clone().run(client));
         brokers
@@ -83,7 +96,19 @@ impl Brokers {
     /// [`Brokers::ensure_registered`] has been called on some gateway.
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<Broker> {
         let brokers = self.registry.get().filter(|_| *self.is_ready.borrow())?.brokers();
-        cluster::choose(&brokers, group, self.groups.borrow().get(usize::from(group.0))?).cloned()
+        let mut leader =
+            cluster::choose(&brokers, group, self.groups.borrow().get(usize::from(group.0))?)?
+                .clone();
+        if let Some(map) = self.client.known_map() {
+            leader.set_rack(&map);
+        }
+        Some(leader)
+    }
+
+    /// The broker that should lead a Paxos group's partitions, if another one owns the epoch.
+    fn unclaimed_by(&self, group: GroupId) -> Option<i32> {
+        let (named, claim) = (self.leader_of(group)?.id, self.claim_of(group)?);
+        (named != claim.broker).then_some(named)
     }
 
     /// This broker's leadership state for a Paxos group, or `None` while the group's state is
@@ -126,6 +151,8 @@ impl Brokers {
         if self.lacks_epochs(group) || self.leadership(group).is_some_and(|own| own.is_held()) {
             return;
         }
+        // The producer may know of a new leader before this gateway does.
+        self.doubts.add(group);
         self.ensure_registered().await;
         let Some(leadership) = self.leadership(group) else { return };
         let mut views = self.groups.subscribe();
@@ -161,13 +188,18 @@ impl Brokers {
     /// response that contains a broker. It waits only while this gateway is starting.
     pub(crate) async fn ensure_registered(&self) {
         self.demand.notify_one();
+        self.demanded_at.send_replace(Some(Instant::now()));
         _ = timeout(START_TIME_MAX, self.is_ready.subscribe().wait_for(|is_ready| *is_ready)).await;
     }
 
     pub(crate) async fn cluster(&self) -> Cluster {
         self.ensure_registered().await;
         let brokers = self.registry.get().map(Registry::brokers).unwrap_or_default();
-        Cluster::new(&self.own, brokers, self.groups.borrow().clone())
+        let mut cluster = Cluster::new(&self.own, brokers, self.groups.borrow().clone());
+        if let Some(map) = self.client.known_map() {
+            cluster.apply_map(self.own.id, &map);
+        }
+        cluster
     }
 
     async fn run(self: Arc<Self>, client: Client) {
@@ -191,7 +223,13 @@ impl Brokers {
             }
             let tracking = async {
                 _ = timeout(RAISE_TIME_MAX, client.enable_guards()).await;
-                leaders::track(&client, &self.groups).await;
+                if client.recent_map().await.is_none() {
+                    tokio::select! {
+                        () = leaders::track(&client, &self.groups) => {}
+                        () = placed::wait_for_placement(&client) => {}
+                    }
+                }
+                placed::track(&self).await;
             };
             let mut maintained = Vec::new();
             for (client, leadership) in clients().zip(leaderships) {
@@ -213,11 +251,30 @@ impl Brokers {
         if let Err(error) = registry.delete_stale_tables().await {
             tracing::debug!(%error, "cannot delete the Kafka brokers of an earlier cluster");
         }
+        let mut called_all_at = Instant::now();
         loop {
             self.demand.notified().await;
-            registry.check_liveness(&|broker| self.answer_timeout(broker)).await;
+            let mut exempt = self.healthy_brokers(registry);
+            if called_all_at.elapsed() >= FULL_ROLL_CALL_INTERVAL {
+                exempt.clear();
+                called_all_at = Instant::now();
+            }
+            registry.check_liveness(&exempt, &|broker| self.answer_timeout(broker)).await;
             sleep(ROLL_CALL_PAUSE).await;
         }
+    }
+
+    /// With placement on, the brokers whose nodes run and which own the epochs that they should.
+    fn healthy_brokers(&self, registry: &Registry) -> Vec<i32> {
+        let Some(map) = self.client.known_map() else { return Vec::new() };
+        let mut suspects =
+            Vec::from_iter(map.placements().filter_map(|(group, _)| self.unclaimed_by(group)));
+        suspects.extend(self.groups.borrow().iter().flat_map(|view| view.down.iter().copied()));
+        let is_healthy = |broker: &Broker| {
+            broker.node_in(&map).is_some_and(|of| !of.is_silent && of.state != NodeState::Drained)
+                && !suspects.contains(&broker.id)
+        };
+        registry.brokers().into_iter().filter(is_healthy).map(|broker| broker.id).collect()
     }
 
     /// Waits for the other gateways to register, because clients cache their first list of brokers
@@ -227,17 +284,26 @@ impl Brokers {
         _ = groups.wait_for(|groups| groups.iter().all(|view| !view.members.is_empty())).await;
         _ = rows.wait_for(|rows| !rows.is_empty()).await;
         let GroupView { members: mut expected, down, .. } = groups.borrow()[0].clone();
+        let mut time_max = GATHER_TIME_MAX;
+        if let Some(map) = self.client.known_map() {
+            let running = map.nodes.iter().filter(|node| !node.is_silent);
+            expected = running.map(|node| i32::from(node.id.0)).collect();
+            time_max = PLACED_GATHER_TIME_MAX;
+        }
         expected.retain(|id| !down.contains(id));
         expected.push(self.own.id);
         let all =
             rows.wait_for(|rows| expected.iter().all(|id| rows.contains_key(&id.to_string())));
-        _ = timeout(GATHER_TIME_MAX, all).await;
+        _ = timeout(time_max, all).await;
     }
 
     fn answer_timeout(&self, broker: &Broker) -> Duration {
         let GroupView { members, down, .. } = &self.groups.borrow()[0];
         if broker.is_standalone() {
             STANDALONE_TIMEOUT
+        } else if let Some(map) = self.client.known_map() {
+            // Clients are not sent to a node that is down, so a busy link need not evict a broker.
+            if broker.is_gone(&map) { STANDALONE_TIMEOUT } else { NODE_UP_TIMEOUT }
         } else if members.contains(&broker.id) && !down.contains(&broker.id) {
             NODE_UP_TIMEOUT
         } else {

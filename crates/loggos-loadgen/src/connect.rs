@@ -125,7 +125,7 @@ pub struct Session {
     /// The protocol state, ready for requests. Tags index the caller's table of operations.
     pub connection: ClientConnection<u32>,
     /// The address that was dialled.
-    address: String,
+    pub(crate) address: String,
     /// The node at that address relays the connection.
     pub(crate) is_relayed: bool,
 }
@@ -136,8 +136,7 @@ impl Session {
         self.welcome.leader == Some(self.welcome.node)
     }
 
-    /// Asks the node whether it is a witness, which serves no records.
-    fn is_witness(&mut self) -> io::Result<bool> {
+    fn status(&mut self) -> io::Result<NodeStatus> {
         self.connection.status(0).map_err(|(_, error)| io::Error::other(error))?;
         let mut request = self.connection.take_output(Vec::new());
         self.cipher.encrypt(&mut request);
@@ -157,10 +156,7 @@ impl Session {
             received.map_err(io::Error::other)?;
         }
         self.stream.set_read_timeout(None)?;
-        Ok(status
-            .members
-            .iter()
-            .any(|own| own.id == status.node && own.role == MemberRole::Witness))
+        Ok(status)
     }
 
     /// The address of member `node`, as the node knows it.
@@ -184,7 +180,7 @@ pub fn connect(
     connect_through(address, None, credentials, group, inflight_max)
 }
 
-/// Like [`connect`], but moves on to the leader if the node keeps no records.
+/// Like [`connect`], but moves on to another node if this one keeps no records of the group.
 pub(crate) fn connect_to_read(
     address: &str,
     credentials: &Credentials,
@@ -193,7 +189,18 @@ pub(crate) fn connect_to_read(
 ) -> Result<Session, ConnectError> {
     let mut session = connect(address, credentials, group, inflight_max)?;
     let unreachable = |source| ConnectError::Unreachable { address: address.to_owned(), source };
-    if session.is_leader() || !session.is_witness().map_err(unreachable)? {
+    if session.is_leader() {
+        return Ok(session);
+    }
+    let status = session.status().map_err(unreachable)?;
+    if status.node != session.welcome.node.0 {
+        // The node holds no replica, and its relay would be measured too.
+        let replica = session.address_of(NodeId(status.node));
+        let direct = replica.and_then(|at| connect(at, credentials, group, inflight_max).ok());
+        let cluster = session.welcome.standing.cluster;
+        return Ok(direct.filter(|of| of.welcome.standing.cluster == cluster).unwrap_or(session));
+    }
+    if !status.members.iter().any(|own| own.id == status.node && own.role == MemberRole::Witness) {
         return Ok(session);
     }
     connect_to_leader(&[session.address], credentials, group, inflight_max)
@@ -283,6 +290,9 @@ pub(crate) fn connect_to_leader(
     let mut last = ConnectError::NoLeader { asked: addresses.join(", ") };
     let mut hop: Option<Hop> = None;
     for address in addresses {
+        if let Some(session) = hop.as_mut().and_then(|hop| hop.direct(Duration::ZERO)) {
+            return Ok(session);
+        }
         let error = match connect(address, credentials, group, inflight_max) {
             Ok(session) if session.is_leader() => return Ok(session),
             Ok(session) => match session.welcome.leader {
@@ -304,14 +314,18 @@ pub(crate) fn connect_to_leader(
             last = error;
         }
     }
-    let Some(hop) = hop else { return Err(last) };
-    let (relay, leader) = (&hop.from.address, hop.leader);
-    let relayed = connect_through(relay, Some(leader), credentials, group, inflight_max);
+    // A node that is just taking over needs another attempt. A relay would stay for the whole run.
+    let Some(mut hop) = hop.filter(|hop| !hop.is_reachable) else { return Err(last) };
+    let (relay, leader) = (hop.from.address.clone(), hop.leader);
+    let relayed = connect_through(&relay, Some(leader), credentials, group, inflight_max);
     let relayed = relayed.and_then(|session| Some(session).filter(Session::is_leader).ok_or(last));
     if let Some(session) =
         hop.direct(if relayed.is_ok() { Duration::ZERO } else { CONNECT_TIMEOUT })
     {
         return Ok(session);
+    }
+    if hop.is_reachable {
+        return Err(ConnectError::Stale(leader));
     }
     static WARNED: Once = Once::new();
     relayed.inspect(|_| {
@@ -324,6 +338,8 @@ struct Hop {
     from: Session,
     leader: NodeId,
     connected: mpsc::Receiver<Result<Session, ConnectError>>,
+    /// Whether the named node has answered at its own address.
+    is_reachable: bool,
 }
 
 impl Hop {
@@ -342,14 +358,15 @@ impl Hop {
             // Without a thread the channel closes, and the attempt counts as failed.
             drop(std::thread::Builder::new().spawn(attempt));
         }
-        Hop { from, leader, connected }
+        Hop { from, leader, connected, is_reachable: false }
     }
 
     /// The connection, if it is made within `wait` and leads to the leader of the same cluster.
-    fn direct(&self, wait: Duration) -> Option<Session> {
+    fn direct(&mut self, wait: Duration) -> Option<Session> {
         let session = self.connected.recv_timeout(wait).ok()?.ok()?;
         let is_same_cluster =
             session.welcome.standing.cluster == self.from.welcome.standing.cluster;
+        self.is_reachable = is_same_cluster && session.welcome.node == self.leader;
         (is_same_cluster && session.is_leader()).then_some(session)
     }
 }

@@ -42,8 +42,11 @@ pub fn run(
 ) -> Result<RunResult, GatewayError> {
     let RunOptions { workload, addresses, credentials, .. } = options;
     // Use one gateway per log: S2 appends are fastest if all writers of a stream share it.
-    let places =
-        (0..workload.logs).map(|index| format!("bench-{index:04}")).zip(addresses.iter().cycle());
+    let name = |index: usize| match protocol {
+        Protocol::Kafka => kafka::topic_name(index, workload.logs),
+        _ => format!("bench-{index:04}"),
+    };
+    let places = (0..workload.logs).map(name).zip(addresses.iter().cycle());
     if protocol == Protocol::Kafka {
         let topics = places.map(|(name, address)| kafka::Topic::new(address, credentials, name));
         run_on(&Vec::from_iter(topics), options, observer, stop)

@@ -77,8 +77,11 @@ pub struct HostReport {
 pub struct ClusterReport {
     /// The number of members, or 0 for a null server.
     pub nodes: usize,
-    /// Paxos groups of each node.
+    /// The number of Paxos groups that hold logs.
     pub groups: usize,
+    /// The number of replicas of each group. Omitted unless placement is on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u8>,
     /// Whether the benchmark used an embedded cluster.
     pub local: bool,
     /// What an acknowledgement means: [`DURABILITY_FSYNC`], unless the run has no cluster.

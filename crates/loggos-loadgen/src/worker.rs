@@ -320,13 +320,14 @@ impl Worker {
     async fn drive(self: Rc<Self>, index: usize, first: Session) {
         let slot = &self.slots[index];
         let cluster = first.welcome.standing.cluster;
-        let mut session = Some(first);
+        let (mut last, mut session) = (String::new(), Some(first));
         loop {
             let next = match session.take() {
                 Some(session) => Some(session),
-                None => self.reconnect(slot, cluster).await,
+                None => self.reconnect(slot, cluster, &last).await,
             };
             let Some(next) = next else { break };
+            last.clone_from(&next.address);
             if slot.reader.get().is_none() {
                 self.learn_addresses(&next);
             }
@@ -367,6 +368,7 @@ impl Worker {
         &self,
         slot: &ConnectionSlot,
         cluster: Option<ClusterId>,
+        last: &str,
     ) -> Option<Session> {
         loop {
             if self.is_over(slot, Nanos::now()) {
@@ -375,7 +377,12 @@ impl Worker {
             let reader = slot.reader.get().map(|turn| turn + 1);
             slot.reader.set(reader);
             let addresses = match reader {
-                None => self.addresses.borrow().clone(),
+                None => {
+                    // The group's former leader knows its successor. Other nodes may have to relay.
+                    let mut known = self.addresses.borrow().clone();
+                    known.sort_by_key(|address| address != last);
+                    known
+                }
                 Some(_) => self.plan.addresses.clone(),
             };
             match find_node(&self.plan, addresses, slot.group, reader).await {

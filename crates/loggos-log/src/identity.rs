@@ -8,8 +8,8 @@
 //! Each file has a second copy ([`copies`]). Startup uses the intact copy and rewrites the other.
 
 mod copies;
+pub(crate) mod inventory;
 
-use std::cmp::Ordering;
 use std::io;
 
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,7 @@ use super::format::headers as format;
 use super::options::{LogOptions, PREALLOCATED_SEGMENTS_MAX};
 use crate::write::create::create_log;
 use copies::{BadCopy, TextFile, verified};
+use inventory::StoredReplica;
 
 const FILE: &str = "identity.toml";
 const FOUNDING: &str = "founding.toml";
@@ -39,6 +40,8 @@ const FILE_LOCK: &str = "LOCK";
 const LOST_AND_FOUND: &str = "lost+found";
 /// The version of the directory's layout and of every format in it.
 const FORMAT_VERSION: u32 = format::FORMAT_VERSION as u32;
+/// The version of an identity file with an inventory. The other files keep their version.
+const PLACED_FORMAT_VERSION: u32 = FORMAT_VERSION + 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
@@ -80,6 +83,8 @@ pub struct Identity {
     pub founding: Option<Founding>,
     /// The members that the last `loggos recover` abandoned, and the survivors.
     pub abandonment: Abandonment,
+    /// The inventory, sorted by group. `None` while placement is off, and the node holds every group.
+    pub replicas: Option<Vec<StoredReplica>>,
 }
 
 impl Identity {
@@ -122,6 +127,8 @@ pub enum IdentityError {
     Damaged(String),
     #[error("{FOUNDING} is damaged: {0}")]
     FoundingDamaged(String),
+    #[error("map.toml is damaged: {0}; copy it from another node of the cluster")]
+    MapDamaged(String),
     /// An older version wrote the directory.
     #[error(
         "it has format {found}, which an older version wrote, and this one reads {FORMAT_VERSION} \
@@ -135,7 +142,7 @@ pub enum IdentityError {
     /// A newer version wrote the directory.
     #[error(
         "it has format {found}, which a newer version wrote, and this one reads {FORMAT_VERSION} \
-         only"
+         and {PLACED_FORMAT_VERSION} only"
     )]
     OtherVersion {
         /// The format that the file states.
@@ -191,6 +198,7 @@ struct Document {
     segment_bytes: u64,
     members: Vec<DocumentMember>,
     reachability: Option<Reachability>,
+    replicas: Option<Vec<StoredReplica>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -248,12 +256,7 @@ impl DataDir {
         founding: Option<Founding>,
     ) -> Result<Identity, IdentityError> {
         let identity = Identity { founding, ..check_request(request)? };
-        let names = storage.list("").map_err(io_error("listing the directory"))?;
-        if let Some(name) =
-            names.into_iter().find(|name| name != FILE_LOCK && name != LOST_AND_FOUND)
-        {
-            return Err(IdentityError::NotEmpty(name));
-        }
+        check_empty(storage)?;
         let pool = BlockPool::new(0);
         let segments = segments_per_group(request);
         for group in (0..identity.group_count).map(GroupId) {
@@ -391,6 +394,12 @@ impl DataDir {
     }
 }
 
+fn check_empty(storage: &mut dyn Storage) -> Result<(), IdentityError> {
+    let names = storage.list("").map_err(io_error("listing the directory"))?;
+    let other = names.into_iter().find(|name| name != FILE_LOCK && name != LOST_AND_FOUND);
+    other.map_or(Ok(()), |name| Err(IdentityError::NotEmpty(name)))
+}
+
 fn segments_per_group(request: &FormatRequest) -> u64 {
     let share = request.preallocate_bytes.div_ceil(u64::from(request.group_count).max(1));
     share.div_ceil(request.segment_bytes.max(1))
@@ -432,6 +441,7 @@ fn check_request(request: &FormatRequest) -> Result<Identity, IdentityError> {
             founding: None,
             reachability: None,
             abandonment: Abandonment::default(),
+            replicas: None,
         });
     };
     Err(IdentityError::Request(problem.to_owned()))
@@ -439,7 +449,8 @@ fn check_request(request: &FormatRequest) -> Result<Identity, IdentityError> {
 
 fn write_identity(storage: &mut dyn Storage, identity: &Identity) -> Result<(), IdentityError> {
     let document = Document {
-        format: FORMAT_VERSION,
+        format: if identity.replicas.is_some() { PLACED_FORMAT_VERSION } else { FORMAT_VERSION },
+        replicas: identity.replicas.clone(),
         cluster: identity.cluster.clone(),
         incarnation: identity.incarnation.to_string(),
         node: identity.node.0,
@@ -484,10 +495,10 @@ fn parse(text: &str) -> Result<Identity, IdentityError> {
     let body = verified(text).map_err(damaged)?;
     let garbled = |error: toml::de::Error| damaged(error.message().to_owned());
     let DocumentFormat { format: found } = toml::from_str(&body).map_err(garbled)?;
-    match found.cmp(&FORMAT_VERSION) {
-        Ordering::Less => return Err(IdentityError::OlderVersion { found }),
-        Ordering::Greater => return Err(IdentityError::OtherVersion { found }),
-        Ordering::Equal => {}
+    match found {
+        ..FORMAT_VERSION => return Err(IdentityError::OlderVersion { found }),
+        FORMAT_VERSION | PLACED_FORMAT_VERSION => {}
+        _ => return Err(IdentityError::OtherVersion { found }),
     }
     let document: Document = toml::from_str(&body).map_err(garbled)?;
     let incarnation = u128::from_str_radix(&document.incarnation, 16)
@@ -507,7 +518,8 @@ fn parse(text: &str) -> Result<Identity, IdentityError> {
         entry_bytes_max: BUFFER_BYTES_MAX,
         preallocate_bytes: 0,
     };
-    let identity = Identity { reachability: document.reachability, ..check_request(&request)? };
+    let (reachability, replicas) = (document.reachability, document.replicas);
+    let identity = Identity { reachability, replicas, ..check_request(&request)? };
     if !identity.segment_bytes.is_multiple_of(BLOCK_SIZE as u64) {
         return Err(damaged("segment_bytes is not a whole number of blocks".to_owned()));
     }
@@ -521,6 +533,7 @@ mod tests {
 
     fn text() -> String {
         let body = toml::to_string(&Document {
+            replicas: None,
             reachability: None,
             format: FORMAT_VERSION,
             cluster: "demo".to_owned(),
@@ -574,7 +587,7 @@ mod tests {
     #[test]
     fn newer_format_is_not_damage() {
         let stated = format!("format = {FORMAT_VERSION}");
-        for version in [FORMAT_VERSION + 1, FORMAT_VERSION + 9] {
+        for version in [PLACED_FORMAT_VERSION + 1, FORMAT_VERSION + 9] {
             let other = format!("format = {version}");
             let body = text().split_once('\n').unwrap().1.replace(&stated, &other);
             let found = parse(&with_checksum(&body));

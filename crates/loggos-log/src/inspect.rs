@@ -24,6 +24,7 @@ use loggos_base::{Ballot, BlockPool, GroupId, Slot, SlotLayout};
 use loggos_io::Storage;
 
 use super::error::Damage;
+use super::identity::inventory::MAP_FILES;
 use super::identity::{DataDir, Identity, IdentityError};
 use group::{Expected, GroupInspection, Inspected};
 
@@ -66,7 +67,17 @@ pub fn inspect(
     let folders = group_folders(storage)?;
     let mut report = InspectReport::default();
     let identity = match DataDir::read(storage) {
-        Ok((identity, bad_copies)) => {
+        Ok((identity, mut bad_copies)) => {
+            match DataDir::read_map_copies(storage, &identity) {
+                Ok(found) => bad_copies.extend(found.and_then(|(_, bad_copy)| bad_copy)),
+                Err(IdentityError::Io { what, source }) => {
+                    let what = format!("reading {what}");
+                    report.not_read.push(NotRead { what, why: source.to_string() });
+                }
+                Err(error) => {
+                    report.damage.push(Damage::new(MAP_FILES[0], 0, None, error.to_string()));
+                }
+            }
             for copy in bad_copies {
                 match copy.why {
                     IdentityError::Io { what, source } => {
@@ -105,8 +116,9 @@ pub fn inspect(
     };
     report.identity = identity.as_ref().map(IdentityReport::from);
     let pool = BlockPool::new(POOL_IDLE_BYTES);
-    for (group, folder) in wanted_groups(&folders, identity.as_ref()) {
-        let expected = Expected::of(identity.as_ref(), group);
+    for (group, replica) in wanted_groups(&folders, identity.as_ref()) {
+        let folder = DataDir::group_folder(group);
+        let expected = Expected::of(replica.as_ref(), group);
         let mut inspection = GroupInspection::new(storage, &pool, &folder, expected, visitor);
         inspection.run();
         let Inspected { group, damage, not_read, mended } = inspection.finish();
@@ -127,11 +139,16 @@ fn group_folders(storage: &mut dyn Storage) -> Result<Vec<GroupId>, IdentityErro
     Ok(folders.filter(|group| names.contains(&DataDir::group_folder(*group))).collect())
 }
 
-/// The groups to inspect: those of the identity, or the existing ones when there is none.
-fn wanted_groups(existing: &[GroupId], identity: Option<&Identity>) -> Vec<(GroupId, String)> {
-    let groups: Vec<GroupId> = match identity {
-        Some(identity) => (0..identity.group_count).map(GroupId).collect(),
-        None => existing.to_vec(),
+/// The groups to inspect: the live replicas with their identities, or the existing folders when the
+/// directory has no identity. A folder that is being filled or emptied holds no complete log.
+fn wanted_groups(
+    existing: &[GroupId],
+    identity: Option<&Identity>,
+) -> Vec<(GroupId, Option<Identity>)> {
+    let Some(identity) = identity else {
+        return existing.iter().map(|group| (*group, None)).collect();
     };
-    groups.into_iter().map(|group| (group, DataDir::group_folder(group))).collect()
+    // The control group follows the groups that hold logs.
+    let all = (0..=identity.group_count).map(GroupId);
+    all.map(|group| (group, identity.of_replica(group))).filter(|(_, of)| of.is_some()).collect()
 }

@@ -58,6 +58,7 @@ pub use format::checkpoint::CHECKPOINT_STATE_BYTES_MAX;
 pub(crate) use format::slot_layouts::layout_bytes_worst;
 pub use format::slot_layouts::{COMMAND_BYTES_MIN, ConfirmedSlots, decode_layout, encode_layout};
 pub use format::slot_layouts::{encoded_layout_bytes, layout_bytes_max};
+pub use identity::inventory::{ReplicaStage, StoredReplica};
 pub use identity::{DataDir, FormatRequest, Identity, IdentityError, Member, Reachability};
 pub(crate) use index::unrecorded::LateSlots;
 pub use loggos_io::LogSync;
@@ -406,6 +407,11 @@ impl Log {
     /// How long this log has had disk operations pending without any of them completing.
     pub fn disk_silence(&self, now: Instant) -> Duration {
         self.shared.silent_since().map_or(Duration::ZERO, |since| now.since(since))
+    }
+
+    /// How many disk operations have been requested and have not completed.
+    pub fn operations_in_flight(&self) -> usize {
+        self.shared.in_flight_count()
     }
 
     /// When a sync entry is due.

@@ -160,6 +160,10 @@ impl Shared {
         }
     }
 
+    pub(super) fn in_flight_count(&self) -> usize {
+        self.in_flight.len()
+    }
+
     pub(super) fn silent_since(&self) -> Option<Instant> {
         self.silent_since
     }

@@ -486,6 +486,26 @@ mutants! {
     DeletedRecordsKept = 14 "deleted-records-kept",
     /// A survivor's rebuild ignores the rewrites that are newer than its manifest.
     SurvivorIgnoresRewrites = 14 "survivor-ignores-rewrites",
+
+    // ---- placement ----
+    /// A replica that returns to a node takes the id of its predecessor there.
+    ReplicaIdReused = 16 "replica-id-reused",
+    /// A replica whose folder is gone starts again empty, with its old incarnation.
+    LostFolderRecreated = 16 "lost-folder-recreated",
+    /// A member founds the control group without the members that have lower ids.
+    ControlFoundersChanged = 16 "control-founders-changed",
+    /// A replica without a vote is deleted before its group has retired it.
+    DeletedWithoutProof = 16 "deleted-without-proof",
+    /// A replica's files are deleted before its tombstone is durable.
+    DeletedBeforeTombstone = 16 "deleted-before-tombstone",
+    /// A cancelled move leaves the map without its id being retired in the group.
+    CancelledOnlyInMap = 16 "cancelled-only-in-map",
+    /// A node that cannot reach the control group adopts another node's map, even an older one.
+    OlderMapAccepted = 16 "older-map-accepted",
+    /// Replicas move for any difference in the nodes' counts, however small.
+    BalanceThresholdIgnored = 16 "balance-threshold-ignored",
+    /// Clients are sent the leader's replica id in place of its node's id.
+    ReplicaIdAsHint = 16 "replica-id-as-hint",
 }
 
 impl Mutant {
@@ -561,7 +581,7 @@ mod tests {
     fn names_and_families_name_every_mutant_once() {
         for (index, mutant) in Mutant::ALL.iter().enumerate() {
             assert_eq!(Mutant::of_name(mutant.name()), Some(*mutant));
-            assert!((1..=15).contains(&mutant.family()));
+            assert!((1..=16).contains(&mutant.family()));
             assert!(!Mutant::ALL[..index].contains(mutant));
         }
         assert_eq!(Mutant::of_name("none"), None);

@@ -14,6 +14,7 @@
 extern crate loggos_mutants;
 
 pub mod node;
+pub mod placement;
 pub mod scheduler;
 pub mod server;
 pub mod wire;

@@ -34,6 +34,8 @@ const WAITING_BYTES_MAX: usize = 16 * KIB;
 #[derive(Clone, Debug)]
 pub struct ThreadLayout {
     threads: u16,
+    group_count: u16,
+    /// Has an entry for the control group, too.
     is_serving: Arc<[AtomicBool]>,
 }
 
@@ -41,7 +43,8 @@ impl ThreadLayout {
     pub fn new(group_count: u16, threads_max: usize) -> ThreadLayout {
         ThreadLayout {
             threads: threads_max.clamp(1, group_count.into()) as u16,
-            is_serving: (0..group_count).map(|_| AtomicBool::new(false)).collect(),
+            group_count,
+            is_serving: (0..=group_count).map(|_| AtomicBool::new(false)).collect(),
         }
     }
 
@@ -54,7 +57,7 @@ impl ThreadLayout {
     }
 
     pub fn groups_of(&self, thread: u16) -> impl ExactSizeIterator<Item = GroupId> + use<> {
-        (thread..self.is_serving.len() as u16).step_by(self.threads.into()).map(GroupId)
+        (thread..self.group_count).step_by(self.threads.into()).map(GroupId)
     }
 
     /// The group's index among those of its thread.
@@ -83,6 +86,13 @@ struct Lane<C> {
     wake_at: Instant,
 }
 
+impl<C> Lane<C> {
+    fn new(group: GroupId) -> Lane<C> {
+        let (due_at, wake_at) = Default::default();
+        Lane { group, stage: Stage::Opening, inbox: Vec::new(), due_at, wake_at }
+    }
+}
+
 #[derive(Clone, Copy)]
 struct Owner {
     lane: usize,
@@ -107,11 +117,8 @@ pub struct Scheduler<C> {
 impl<C: Deref<Target = [u8]>> Scheduler<C> {
     /// The scheduler of the thread with this index. None of its groups is serving yet.
     pub fn new(layout: ThreadLayout, thread: u16) -> Scheduler<C> {
-        let (due_at, wake_at) = Default::default();
-        let lane =
-            |group| Lane { group, stage: Stage::Opening, inbox: Vec::new(), due_at, wake_at };
         Scheduler {
-            lanes: layout.groups_of(thread).map(lane).collect(),
+            lanes: layout.groups_of(thread).map(Lane::new).collect(),
             layout,
             thread,
             owners: IdMap::default(),
@@ -127,6 +134,26 @@ impl<C: Deref<Target = [u8]>> Scheduler<C> {
         self.lanes[self.layout.index_of(group)].stage = Stage::Serving;
         self.layout.is_serving[usize::from(group.0)].store(true, Ordering::Release);
         self.schedule(group, Instant::default(), Wait::No, false);
+    }
+
+    /// Adds the control group and returns it, if it belongs on this thread and is not there yet.
+    pub fn add_control_group(&mut self) -> Option<GroupId> {
+        let group = GroupId(self.layout.group_count);
+        let is_due = self.layout.thread_of(group) == self.thread
+            && self.layout.index_of(group) == self.lanes.len();
+        self.lanes.extend(is_due.then(|| Lane::new(group)));
+        is_due.then_some(group)
+    }
+
+    /// Closes the group's connections and forgets their events, before another service takes over.
+    pub fn disconnect(&mut self, net: &mut impl Net, group: GroupId) {
+        let lane = self.layout.index_of(group);
+        let mut conns = Vec::from_iter(self.connections(group));
+        conns.sort_unstable();
+        conns.into_iter().for_each(|conn| net.close(conn));
+        self.owners.retain(|_, owner| owner.lane != lane);
+        self.lookups.retain(|_, owner| *owner != lane);
+        self.lanes[lane].inbox.retain(|event| matches!(event, Event::Disk(_) | Event::Woken));
     }
 
     /// Marks the group as stopped. Its events are dropped from now on.

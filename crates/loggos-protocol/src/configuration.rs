@@ -26,7 +26,8 @@ use crate::status::MemberRole;
 /// Level 5 adds [idempotent producers](crate::ProducerBatch), and level 6 [tiering](crate::tier).
 /// Level 7 protects a tier from copies of its cluster, and adds stored Kafka batches, huge records,
 /// runs that span logs, fence guards and backdated restores. Level 8 adds
-/// [compaction by key](crate::compaction), and lets a tier rewrite its objects and move.
+/// [compaction by key](crate::compaction) and placement, and lets a tier rewrite its objects and
+/// move.
 pub const FEATURE_LEVEL_MAX: u16 = 8;
 
 /// The maximum length of the list of removed nodes. Once it is full, every unused id below the

@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
 use crate::limits::LOG_NUMBER_BITS;
 
 macro_rules! number {
@@ -22,14 +24,17 @@ macro_rules! number {
 
 number!(
     /// A replica's id within its cluster, starting at 1. Zero means no node.
+    #[derive(Serialize, Deserialize)]
     NodeId(u16)
 );
 number!(
     /// A group's id, starting at 0. A group is one Multi-Paxos sequence with its own durable log.
+    #[derive(Serialize, Deserialize)]
     GroupId(u16)
 );
 number!(
     /// The version of a group's configuration. Epoch 0 has the cluster's founding members.
+    #[derive(Serialize, Deserialize)]
     Epoch(u32)
 );
 number!(
@@ -182,11 +187,33 @@ impl Incarnation {
         Incarnation(u128::from_be_bytes(bytes))
     }
 
+    /// Takes the place of `LEVEL_MARK` in an incarnation that also names a node.
+    const REPLICA_MARK: [u8; 6] = *b"place:";
+
+    /// Generates the incarnation of a replica that is created on a running `node`. It names that
+    /// node, so every configuration and handshake says where its replicas are.
+    #[doc(hidden)]
+    pub fn of_replica(random: u128, node: NodeId, level: u16) -> Incarnation {
+        let mut bytes = Incarnation::generate(random, level).0.to_be_bytes();
+        bytes[7..9].copy_from_slice(&node.0.to_be_bytes());
+        bytes[9..15].copy_from_slice(&Incarnation::REPLICA_MARK);
+        Incarnation(u128::from_be_bytes(bytes))
+    }
+
+    /// The node that was given to [`Incarnation::of_replica`]. Any other replica has its node's id.
+    #[doc(hidden)]
+    pub fn node(self) -> Option<NodeId> {
+        let bytes = self.0.to_be_bytes();
+        let node = NodeId(u16::from_be_bytes([bytes[7], bytes[8]]));
+        (bytes[9..15] == Incarnation::REPLICA_MARK).then_some(node)
+    }
+
     /// The highest feature level of the version that formatted the directory, or 0 if that version
     /// did not record it.
     pub fn formatted_level(self) -> u16 {
         let bytes = self.0.to_be_bytes();
-        if bytes[9..15] == Incarnation::LEVEL_MARK { bytes[15].into() } else { 0 }
+        let is_marked = bytes[9..15] == Incarnation::LEVEL_MARK || self.node().is_some();
+        if is_marked { bytes[15].into() } else { 0 }
     }
 }
 
@@ -195,6 +222,27 @@ impl fmt::Display for Incarnation {
         write!(f, "{:032x}", self.0)
     }
 }
+
+/// Serializes an id as hexadecimal text, because JSON and TOML have no numbers of 128 bits.
+macro_rules! as_hexadecimal {
+    ($name:ident) => {
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.collect_str(self)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let text = String::deserialize(deserializer)?;
+                u128::from_str_radix(&text, 16).map($name).map_err(de::Error::custom)
+            }
+        }
+    };
+}
+
+as_hexadecimal!(ClusterId);
+as_hexadecimal!(Incarnation);
 
 #[cfg(test)]
 mod tests {
@@ -206,6 +254,13 @@ mod tests {
         assert_eq!(Incarnation::generate(u128::MAX, 7).0.leading_ones(), 72);
         assert_eq!(Incarnation(0x6c65_7665_6c3a << 8 | 4).formatted_level(), 4);
         assert_eq!(Incarnation(u128::MAX).formatted_level(), 0);
+    }
+
+    #[test]
+    fn only_a_replicas_incarnation_names_a_node() {
+        let replica = Incarnation::of_replica(u128::MAX, NodeId(300), 8);
+        assert_eq!((replica.node(), replica.formatted_level()), (Some(NodeId(300)), 8));
+        assert_eq!(Incarnation::generate(u128::MAX, 8).node(), None);
     }
 
     #[test]

@@ -55,6 +55,8 @@ mod kind;
 pub mod kv;
 mod limits;
 mod messages;
+#[doc(hidden)]
+pub mod placement;
 mod producer;
 mod quota;
 mod records;

@@ -7,17 +7,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use loggos_base::limits::MIB;
-use loggos_base::{BlockPool, ClusterId, Founding, GroupId, Instant};
+use loggos_base::memory::BUFFER_BYTES_MAX;
+use loggos_base::{BlockPool, ClusterId, Founding, GroupId, Instant, NodeId};
 use loggos_io::tier::TierPort;
 use loggos_log::{Identity, RECYCLE_BYTES_MAX, SCRUB_BYTES_PER_S};
 use loggos_node::node::{Node, NodeOptions, TieringOptions};
+use loggos_node::placement::{Board, Keeper};
 use loggos_node::scheduler::ThreadLayout;
 use loggos_node::server::{AccessOptions, ConnectionLimits, KeyMemory, Server};
 use loggos_node::wire::status::{IoBackend, ResourceStatus};
+use loggos_placement::agent::AgentOptions;
 use loggos_security::TlsOptions;
 use loggos_sys::shared::{DirLock, DirectStorage, Waker, random_u128};
 use loggos_sys::uring::UringOptions;
 
+use crate::agent::AgentThread;
 use crate::memory::MemoryBudget;
 use crate::pipes::Pipes;
 use crate::{BackendOptions, RunError};
@@ -32,11 +36,15 @@ pub type Bind<'a> = dyn FnMut(SocketAddr) -> io::Result<SocketAddr> + 'a;
 
 /// The hooks that the program running a node must provide.
 pub trait Host: Send + Sync {
-    /// Opens the node's port. `node` is the replica of group 0.
+    /// Opens the node's port. `members` are the known nodes and their addresses.
     ///
     /// # Errors
     /// When no address can be bound.
-    fn listen(&self, node: &Node, bind: &mut Bind<'_>) -> Result<SocketAddr, RunError>;
+    fn listen(
+        &self,
+        members: &[(NodeId, String)],
+        bind: &mut Bind<'_>,
+    ) -> Result<SocketAddr, RunError>;
 
     /// Connects a group to the workers of its tier. It is called on the group's thread.
     fn tier_port(&self, cache_bytes: usize, waker: Waker) -> Box<dyn TierPort>;
@@ -71,6 +79,9 @@ pub struct NodePlan {
     pub tls: Option<TlsOptions>,
     pub resources: fn() -> ResourceStatus,
     pub pipes: Pipes,
+    /// Addresses that override the recorded ones.
+    pub addresses: Vec<(NodeId, String)>,
+    pub agent: AgentOptions,
     pub host: Box<dyn Host>,
 }
 
@@ -79,10 +90,13 @@ pub(crate) type Opened = Result<(Node, DirectStorage), RunError>;
 
 /// The state shared by all threads of a node.
 pub(crate) struct Assembly {
+    /// This is dropped before `plan`, which holds the directory's lock.
+    pub agent: AgentThread,
+    pub board: Board,
     pub plan: NodePlan,
     pub layout: ThreadLayout,
     /// One for each serving thread.
-    pub wakers: Vec<OnceLock<Waker>>,
+    pub wakers: Arc<[OnceLock<Waker>]>,
     memory: MemoryBudget,
     key_memory: KeyMemory,
     /// A random cluster id, used if this node founds the cluster.
@@ -107,9 +121,20 @@ impl Assembly {
             tracing::warn!(clients_max, "many groups share a core, so each accepts fewer clients");
         }
         let memory = MemoryBudget::new(plan.memory_bytes, group_count);
+        // Connections may also ask for the control group.
+        plan.tls.iter_mut().for_each(|tls| tls.group_count += 1);
+        let mut storage = DirectStorage::new(&plan.data).map_err(RunError::setup)?;
+        let keeper =
+            Keeper::open(&mut storage, &plan.identity, plan.addresses.clone(), BUFFER_BYTES_MAX);
+        let keeper = keeper.map_err(RunError::setup)?;
+        let wakers: Arc<[OnceLock<Waker>]> = vec![OnceLock::new(); layout.threads().into()].into();
+        let (board, threads) = (keeper.board().clone(), wakers.clone());
+        board.on_change(move || threads.iter().filter_map(OnceLock::get).for_each(Waker::nudge));
         Ok(Assembly {
+            agent: AgentThread::new(keeper),
+            board,
             plan,
-            wakers: vec![OnceLock::new(); layout.threads().into()],
+            wakers,
             layout,
             memory,
             key_memory: KeyMemory::new(memory.key_bytes, group_count),
@@ -139,26 +164,28 @@ impl Assembly {
     }
 
     /// Opens the group's log, which may block for minutes.
-    pub(crate) fn open(&self, group: GroupId) -> Opened {
+    pub(crate) fn open(&self, group: GroupId, replica: &Identity) -> Opened {
         self.plan.host.on_thread_start();
         let mut files = DirectStorage::new(&self.plan.data).map_err(RunError::setup)?;
-        let node = Node::open(&mut files, self.options(group)?);
+        let node = Node::open(&mut files, self.options(group, replica)?);
         Ok((node.map_err(|failure| RunError::Group(group, failure))?, files))
     }
 
-    fn options(&self, group: GroupId) -> Result<NodeOptions, RunError> {
+    fn options(&self, group: GroupId, replica: &Identity) -> Result<NodeOptions, RunError> {
         let (plan, groups) = (&self.plan, self.plan.identity.group_count);
         let share = |bytes: u64| bytes / u64::from(groups);
         let pool = BlockPool::new(POOL_IDLE_BYTES_MAX / usize::from(groups));
         let seed = random_u128().map_err(RunError::setup)? as u64;
-        let mut options = NodeOptions::of_disk(&plan.identity, group, pool, seed);
-        options.identity.founding = self.founding.get().cloned();
+        let mut options = NodeOptions::of_disk(replica, group, pool, seed);
+        options.identity.founding = replica.founding.as_ref().or(self.founding.get()).cloned();
+        options.new_addresses.clone_from(&plan.addresses);
         options.fresh_cluster = self.fresh_cluster;
         options.spreads_leaders = groups > 1;
         options.cache_bytes_max = self.memory.slot_cache_bytes;
         options.compaction_slack_bytes = share(plan.compaction_slack_bytes);
         options.log.held_bytes_max = share(plan.held_bytes);
-        options.log.preallocate_bytes = share(plan.preallocate_bytes);
+        options.log.preallocate_bytes =
+            if group.0 < groups { share(plan.preallocate_bytes) } else { 0 };
         options.log.preallocate_pause *= groups.into();
         options.log.recycle_bytes_max = share(RECYCLE_BYTES_MAX);
         options.log.scrub_bytes_per_s = share(SCRUB_BYTES_PER_S);
@@ -170,7 +197,9 @@ impl Assembly {
     pub(crate) fn server(self: &Arc<Self>, mut node: Node, now: Instant, waker: Waker) -> Server {
         let (plan, memory) = (&self.plan, self.memory);
         node.set_index_cache_bytes(memory.index_cache_bytes);
-        if plan.identity.group_count > GROUPS_WITH_SPARES_MAX {
+        // The control group keeps its spares, so that hosts can still join once the disks are full.
+        let holds_logs = node.options().group.0 < plan.identity.group_count;
+        if holds_logs && plan.identity.group_count > GROUPS_WITH_SPARES_MAX {
             node.defer_spare_segments();
         }
         let tiering = TieringOptions { round_bytes: memory.tier_round_bytes, ..Default::default() };
@@ -185,9 +214,14 @@ impl Assembly {
             }
         });
         server.set_read_cache_bytes(memory.read_cache_bytes);
-        server.limit_keys(self.key_memory.clone());
-        let members = plan.identity.members.len();
-        server.limit_connections(ConnectionLimits::within(plan.group_connections_max, members));
+        if holds_logs {
+            server.limit_keys(self.key_memory.clone());
+        }
+        server.limit_connections(self.connection_limits());
         server
+    }
+
+    pub(crate) fn connection_limits(&self) -> ConnectionLimits {
+        ConnectionLimits::within(self.plan.group_connections_max, self.plan.identity.members.len())
     }
 }

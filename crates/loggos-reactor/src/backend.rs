@@ -43,6 +43,9 @@ pub(crate) trait Backend: Io + Sized {
 
     /// Takes over the files of a log that another thread has opened.
     fn adopt_files(&mut self, files: DirectStorage);
+
+    /// Closes the files of a log that has ended.
+    fn close_folder(&mut self, folder: &str);
 }
 
 impl Backend for Uring {
@@ -72,6 +75,10 @@ impl Backend for Uring {
     fn adopt_files(&mut self, files: DirectStorage) {
         Uring::adopt_files(self, files);
     }
+
+    fn close_folder(&mut self, folder: &str) {
+        Uring::close_folder(self, folder);
+    }
 }
 
 impl Backend for Posix {
@@ -97,5 +104,9 @@ impl Backend for Posix {
 
     fn adopt_files(&mut self, files: DirectStorage) {
         Posix::adopt_files(self, files);
+    }
+
+    fn close_folder(&mut self, folder: &str) {
+        Posix::close_folder(self, folder);
     }
 }

@@ -9,6 +9,7 @@
 
 #![allow(missing_docs, reason = "most items are public only for the other internal crates")]
 
+mod agent;
 mod assembly;
 mod backend;
 mod error;

@@ -1,16 +1,17 @@
 //! A serving thread. It opens its groups' logs on helper threads, and then runs their servers.
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use loggos_base::GroupId;
+use loggos_base::{GroupId, NodeId};
 use loggos_io::{Channel, Net, Wait};
+use loggos_log::{DataDir, Identity};
 use loggos_node::node::NodeFailure;
+use loggos_node::placement::{Lane, LaneStep, Service};
 use loggos_node::scheduler::Scheduler;
-use loggos_node::server::{Server, Turn};
+use loggos_node::server::Turn;
 use loggos_security::{Secured, TlsLayer};
 use loggos_sys::shared::{DrainStatus, MigrationEndpoint, Offloaded, Waker};
 use tracing::{error, info, warn};
@@ -65,8 +66,12 @@ pub(crate) fn run<B: Backend>(
     drop(progress.send(Progress::Ended(thread, result)));
 }
 
-/// A group's server and pipes, once its log is open, and the encryption of its connections.
-type Group<C> = (Option<Box<Server>>, Option<ServedPipes>, TlsLayer<C>);
+struct Group<C> {
+    lane: Lane,
+    /// Only a replica has pipes.
+    pipes: Option<ServedPipes>,
+    tls: TlsLayer<C>,
+}
 
 struct Worker<'a, B: Backend> {
     assembly: Arc<Assembly>,
@@ -75,8 +80,11 @@ struct Worker<'a, B: Backend> {
     scheduler: Scheduler<B::Chunk>,
     /// The groups, ordered by their index on this thread.
     groups: Vec<Group<B::Chunk>>,
-    unopened: VecDeque<GroupId>,
-    opening: Vec<Offloaded<Opened>>,
+    opening: Vec<(GroupId, Offloaded<Opened>)>,
+    /// The board's generation at which every lane was last found settled.
+    settled_at: Option<u64>,
+    /// The address at which the node listens, until the node has been reported as ready.
+    unannounced: Option<SocketAddr>,
     waker: Waker,
     io: B,
 }
@@ -95,13 +103,13 @@ impl<'a, B: Backend> Worker<'a, B> {
         {
             warn!(core, thread, "failed to pin a thread to its core; it will run on any core");
         }
-        let unopened = VecDeque::from_iter(layout.groups_of(thread));
+        let groups = layout.groups_of(thread);
         let (io, waker, drain_status) = B::start(BackendSetup {
             data: &plan.data,
             lock: &plan.lock,
             options: plan.backend.clone(),
-            groups: unopened.len(),
-            connections_max: plan.group_connections_max * unopened.len(),
+            groups: groups.len(),
+            connections_max: plan.group_connections_max * groups.len(),
             endpoint,
         })?;
         wakers[usize::from(thread)].get_or_init(|| waker.clone());
@@ -116,8 +124,15 @@ impl<'a, B: Backend> Worker<'a, B> {
             progress,
             thread,
             scheduler: Scheduler::new(layout.clone(), thread),
-            groups: unopened.iter().map(|group| (None, None, tls.for_group(*group))).collect(),
-            unopened,
+            groups: groups
+                .map(|group| Group {
+                    lane: Lane::new(group, assembly.board.clone()),
+                    pipes: None,
+                    tls: tls.for_group(group),
+                })
+                .collect(),
+            settled_at: None,
+            unannounced: None,
             opening: Vec::new(),
             waker,
             io,
@@ -128,44 +143,56 @@ impl<'a, B: Backend> Worker<'a, B> {
     fn serve(&mut self) -> Result<(), RunError> {
         let (mut events, mut socket_events) = (Vec::new(), Vec::new());
         while !self.scheduler.has_stopped() && !self.assembly.has_failed() {
-            if self.unopened.len() + self.opening.len() > 0 && !self.scheduler.is_stopping() {
-                self.open_groups()?;
+            if self.settled_at != Some(self.assembly.board.generation())
+                && !self.scheduler.is_stopping()
+            {
+                self.review_lanes()?;
             }
-            let Worker { assembly, scheduler, groups, io, thread, .. } = self;
+            let Worker { assembly, scheduler, groups, io, thread, settled_at, .. } = self;
             scheduler
                 .collect(io)
                 .map_err(|why| failed(GroupId(*thread), NodeFailure::Ring(why)))?;
             let now = io.now();
-            for (group, (_, pipes, _)) in assembly.layout.groups_of(*thread).zip(&*groups) {
+            for Group { lane, pipes, .. } in &*groups {
                 if pipes.as_ref().is_some_and(ServedPipes::need_turn) {
-                    scheduler.schedule(group, now, Wait::No, false);
+                    scheduler.schedule(lane.group, now, Wait::No, false);
                 }
             }
             while let Some(group) = scheduler.next_ready(now) {
-                let (server, served, tls) = &mut groups[assembly.layout.index_of(group)];
-                let (server, pipes) =
-                    server.as_mut().zip(served.as_mut()).expect("the group is serving");
+                let Group { lane, pipes, tls } = &mut groups[assembly.layout.index_of(group)];
                 let mut own = scheduler.io_of(group, io);
                 let mut secured = Secured::new(&mut own, tls);
-                let mut piped =
-                    Piped { io: &mut secured, pipes, socket_events: &mut socket_events };
-                let turn = server.turn(&mut piped, Wait::No, &mut events);
-                if turn.map_err(|failure| failed(group, failure))? == Turn::Stop {
-                    info!(%group, "stopping");
-                    scheduler.stop(group);
-                    *served = None;
-                    scheduler.connections(group).for_each(|conn| Net::close(io, conn));
-                } else {
-                    let wait = if pipes.need_turn() {
-                        Wait::No
-                    } else {
-                        tls.limit_wait(now, server.wait(now))
-                    };
-                    scheduler.schedule(group, now, wait, server.awaits_threads());
+                let (turn, wait, awaits_threads) = match (&mut lane.service, &mut *pipes) {
+                    (Service::Replica(server), Some(pipes)) => {
+                        let mut piped =
+                            Piped { io: &mut secured, pipes, socket_events: &mut socket_events };
+                        let turn = server.turn(&mut piped, Wait::No, &mut events);
+                        let is_due = turn.is_err() || pipes.need_turn();
+                        let wait = if is_due { Wait::No } else { server.wait(now) };
+                        (turn, wait, server.awaits_threads())
+                    }
+                    (Service::Forwarder(forwarder), _) => {
+                        (forwarder.turn(&mut secured), forwarder.wait(now), false)
+                    }
+                    _ => unreachable!("the group is serving"),
+                };
+                match turn {
+                    Ok(Turn::Continue) => {
+                        scheduler.schedule(group, now, tls.limit_wait(now, wait), awaits_threads);
+                    }
+                    Err(failure) if !lane.survives(&failure) => return Err(failed(group, failure)),
+                    Err(_) if !scheduler.is_stopping() => *settled_at = None,
+                    Ok(Turn::Stop) | Err(_) => {
+                        if pipes.take().is_some() {
+                            info!(%group, "stopping");
+                        }
+                        scheduler.stop(group);
+                        scheduler.connections(group).for_each(|conn| Net::close(io, conn));
+                    }
                 }
             }
         }
-        match self.unopened.len() + self.opening.len() {
+        match self.groups.iter().filter(|group| !group.lane.is_settled()).count() {
             0 => {}
             opening => {
                 info!(opening, "exiting while some groups are still opening their logs")
@@ -174,49 +201,108 @@ impl<'a, B: Backend> Worker<'a, B> {
         Ok(())
     }
 
-    /// Starts the groups whose logs are open, and begins to open the next ones.
+    /// Starts the replicas whose logs are open, and does what each lane asks for.
     #[cold]
-    fn open_groups(&mut self) -> Result<(), RunError> {
-        while let Some(at) = self.opening.iter().position(Offloaded::is_done) {
-            let opened = self.opening.remove(at).join();
-            self.start_group(opened)?;
+    fn review_lanes(&mut self) -> Result<(), RunError> {
+        let Assembly { board, agent, plan, .. } = &*self.assembly;
+        let generation = board.generation();
+        if board.is_placed() {
+            agent.start(plan)?;
         }
-        while self.opening.len() < OPENING_MAX
-            && let Some(&group) = self.unopened.front()
-            && self.assembly.may_open(group)
-        {
-            self.unopened.pop_front();
-            let (name, assembly) = (format!("loggos-open-{group}"), self.assembly.clone());
-            let open = move || assembly.open(group);
-            #[allow(unsafe_code)]
-            // SAFETY: a freshly opened replica holds only memory and files, so it is not tied to
-            // the thread that built it.
-            let opening = unsafe { Offloaded::start(name, self.waker.clone(), open) };
-            self.opening.push(opening.map_err(RunError::Thread)?);
+        if let Some(group) = board.map().and_then(|_| self.scheduler.add_control_group()) {
+            let (lane, tls) =
+                (Lane::new(group, board.clone()), self.groups[0].tls.for_group(group));
+            self.groups.push(Group { lane, pipes: None, tls });
+        }
+        while let Some(at) = self.opening.iter().position(|(_, opening)| opening.is_done()) {
+            let (group, opening) = self.opening.remove(at);
+            self.start_replica(group, opening.join())?;
+        }
+        (0..self.groups.len()).try_for_each(|index| self.review_lane(index))?;
+        if let Some(address) = self.unannounced.take_if(|_| !self.assembly.board.is_opening()) {
+            drop(self.progress.send(Progress::Serving(Some(address))));
+        }
+        self.settled_at = self.groups.iter().all(|of| of.lane.is_settled()).then_some(generation);
+        Ok(())
+    }
+
+    fn review_lane(&mut self, index: usize) -> Result<(), RunError> {
+        let (assembly, group) = (self.assembly.clone(), self.groups[index].lane.group);
+        let may_open = self.opening.len() < OPENING_MAX && assembly.may_open(group);
+        while let Some(step) = self.groups[index].lane.review(may_open) {
+            match step {
+                LaneStep::Open(replica) => self.open(group, replica)?,
+                LaneStep::Forward => {
+                    let map = assembly.board.map();
+                    let nodes = map.iter().flat_map(|map| &map.nodes);
+                    let nodes = Vec::from_iter(nodes.map(|node| (node.id, node.address.clone())));
+                    let (access, limits) = (&assembly.plan.access, assembly.connection_limits());
+                    self.change_service(group, &nodes)?.lane.forward(access.clone(), limits);
+                }
+                LaneStep::CloseFiles => {
+                    self.io.close_folder(&DataDir::group_folder(group));
+                    self.groups[index].lane.on_files_closed();
+                }
+            }
         }
         Ok(())
     }
 
-    fn start_group(&mut self, opened: Opened) -> Result<(), RunError> {
-        let ((node, files), plan) = (opened?, &self.assembly.plan);
-        let group = node.options().group;
+    fn open(&mut self, group: GroupId, replica: Box<Identity>) -> Result<(), RunError> {
+        let (name, assembly) = (format!("loggos-open-{group}"), self.assembly.clone());
+        let open = move || assembly.open(group, &replica);
+        #[allow(unsafe_code)]
+        // SAFETY: a freshly opened replica holds only memory and files, so it is not tied to the
+        // thread that built it.
+        let opening = unsafe { Offloaded::start(name, self.waker.clone(), open) };
+        self.opening.push((group, opening.map_err(RunError::Thread)?));
+        Ok(())
+    }
+
+    fn start_replica(&mut self, group: GroupId, opened: Opened) -> Result<(), RunError> {
+        let lane = &mut self.groups[self.assembly.layout.index_of(group)].lane;
+        let (node, files) = match opened {
+            Err(error) if lane.survives_opening(&error) => return Ok(()),
+            opened => opened?,
+        };
         self.io.adopt_files(files);
-        // Listen only now. While the log was opening, connections were refused at once, so clients
-        // could try another node.
-        let listen = || plan.host.listen(&node, &mut |address| self.io.listen(address));
-        let address = (group == GroupId(0)).then(listen).transpose()?;
+        let (plan, members) = (&self.assembly.plan, node.identity().members.clone());
         let server = self.assembly.server(node, self.io.measure(), self.waker.clone());
         let channel =
             plan.tls.as_ref().map_or(Channel::Plain, |_| Channel::Node(plan.identity.node));
         let pipes = ServedPipes::start(&plan.pipes, group, channel, self.waker.clone());
-        let own = &mut self.groups[self.assembly.layout.index_of(group)];
-        (own.0, own.1) = (Some(Box::new(server)), Some(pipes));
+        let own = self.change_service(group, &members)?;
+        own.pipes = Some(pipes);
+        own.lane.serve(server);
+        Ok(())
+    }
+
+    /// Readies a group for its first or next service, which the caller must then install.
+    fn change_service(
+        &mut self,
+        group: GroupId,
+        members: &[(NodeId, String)],
+    ) -> Result<&mut Group<B::Chunk>, RunError> {
+        let (own, plan) =
+            (&mut self.groups[self.assembly.layout.index_of(group)], &self.assembly.plan);
         self.scheduler.start(group);
+        if !matches!(own.lane.service, Service::None) {
+            self.scheduler.disconnect(&mut self.io, group);
+            (own.pipes, own.tls) = (None, own.tls.for_group(group));
+            return Ok(own);
+        }
+        // Listen only now. While the log was opening, connections were refused at once, so clients
+        // could try another node.
+        let listen = || plan.host.listen(members, &mut |address| self.io.listen(address));
+        let address = (group == GroupId(0)).then(listen).transpose()?;
         let (cluster, node) = (&plan.identity.cluster, plan.identity.node);
         let listening = address.map(tracing::field::display);
         info!(%cluster, %node, %group, listening, io = plan.io.name(), "serving");
-        drop(self.progress.send(Progress::Serving(address)));
-        Ok(())
+        // A rolling restart must not go on while this node's replicas are still opening.
+        let is_ready = !self.assembly.board.is_opening();
+        self.unannounced = self.unannounced.or(address.filter(|_| !is_ready));
+        drop(self.progress.send(Progress::Serving(address.filter(|_| is_ready))));
+        Ok(own)
     }
 }
 

@@ -3,7 +3,7 @@
 //! The cluster tells the [`Checker`] of a group what every node applied, sent and recovered.
 //! Clients write what they saw into its history. The first violation ends the run.
 
-mod agreement;
+pub(super) mod agreement;
 mod backups;
 pub(super) mod bounds;
 mod catalog;

@@ -25,6 +25,7 @@ mod machines;
 mod model;
 pub mod mutants;
 pub mod parts;
+pub mod placement;
 mod plan;
 pub mod run;
 #[cfg(test)]

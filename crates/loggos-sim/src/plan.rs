@@ -113,11 +113,11 @@ pub struct Plan {
     pub tier: TierPlan,
 }
 
-fn pick<T: Copy>(rng: &mut Rng, values: &[T]) -> T {
+pub(crate) fn pick<T: Copy>(rng: &mut Rng, values: &[T]) -> T {
     values[rng.below(values.len() as u64) as usize]
 }
 
-fn millis(rng: &mut Rng, low: u64, high: u64) -> Duration {
+pub(crate) fn millis(rng: &mut Rng, low: u64, high: u64) -> Duration {
     rng.between(Duration::from_millis(low), Duration::from_millis(high))
 }
 

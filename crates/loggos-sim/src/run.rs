@@ -4,7 +4,10 @@
 //! like any other, provided that the build can catch panics.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+
+use loggos_mutants::Mutant;
 
 use super::checks::Violation;
 use super::parts::time::{self};
@@ -54,32 +57,69 @@ pub fn running() -> Option<u64> {
     RUNNING.get()
 }
 
-/// Runs a seed to its end or to the first violation.
-pub fn run(seed: u64, limits: &Limits) -> Report {
+/// Enables the mutant on this thread, in a build that has mutants.
+pub(crate) fn plant(_mutant: Option<Mutant>) {
     #[cfg(feature = "mutants")]
     {
-        loggos_mutants::plant(limits.mutant);
+        loggos_mutants::plant(_mutant);
         super::mutants::decorate_nodes();
     }
+}
+
+/// Runs the simulation of a seed, and turns a panic into a violation.
+pub(crate) fn catch_panic(
+    seed: u64,
+    simulate: impl FnOnce() -> Result<(), Violation>,
+) -> Result<(), Violation> {
+    RUNNING.set(Some(seed));
+    let caught = catch_unwind(AssertUnwindSafe(simulate));
+    RUNNING.set(None);
+    time::forget_of_thread();
+    caught.unwrap_or_else(|panic| {
+        let text = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or_else(|| panic.downcast_ref::<&str>().copied());
+        Err(Violation::new("panic", text.unwrap_or("without a message")))
+    })
+}
+
+/// Calls `visit` for `runs` seeds from `first` on, on several threads, until it returns false.
+pub(crate) fn for_each_seed(
+    first: u64,
+    runs: u64,
+    threads: usize,
+    visit: &(dyn Fn(u64) -> bool + Sync),
+) {
+    let (next, goes_on) = (AtomicU64::new(0), AtomicBool::new(true));
+    let worker = || {
+        while goes_on.load(Ordering::Relaxed) {
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            if index >= runs {
+                return;
+            }
+            goes_on.fetch_and(visit(first.wrapping_add(index)), Ordering::Relaxed);
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..threads.max(1) {
+            scope.spawn(worker);
+        }
+    });
+}
+
+/// Runs a seed to its end or to the first violation.
+pub fn run(seed: u64, limits: &Limits) -> Report {
+    plant(limits.mutant);
     run_plan(Plan::draw(seed, limits))
 }
 
 /// Runs a plan, which a test may have changed.
 pub fn run_plan(plan: Plan) -> Report {
     let seed = plan.seed;
-    RUNNING.set(Some(seed));
     let _span = tracing::info_span!("world", seed).entered();
     let mut simulator = Simulator::new(plan.clone());
-    let caught = catch_unwind(AssertUnwindSafe(|| simulator.run()));
-    RUNNING.set(None);
-    time::forget_of_thread();
-    let result = caught.unwrap_or_else(|panic| {
-        let text = panic
-            .downcast_ref::<String>()
-            .map(String::as_str)
-            .or_else(|| panic.downcast_ref::<&str>().copied());
-        Err(Violation::new("panic", text.unwrap_or("without a message")))
-    });
+    let result = catch_panic(seed, || simulator.run());
     let (progress_after, standstill) = (simulator.progress_after(), simulator.standstill());
     let cluster = simulator.cluster_mut();
     let (operations, slots) = (cluster.checkers().operations(), cluster.checkers().slots());

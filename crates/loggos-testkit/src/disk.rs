@@ -295,6 +295,19 @@ impl SimDisk {
         self.files.retain(|inode, _| kept.contains(inode));
     }
 
+    /// Closes every file in the folder.
+    ///
+    /// # Panics
+    /// When one of them is in use.
+    pub fn close_folder(&mut self, folder: &str) {
+        self.handles.retain(|_, Handle { name, in_flight, .. }| {
+            let stays = name.split('/').next() != Some(folder);
+            assert!(stays || *in_flight == 0, "a file in use is not closed: {name}");
+            stays
+        });
+        self.collect_garbage();
+    }
+
     fn assert_unused(&self) {
         assert!(self.handles.is_empty(), "the process is stopped first");
     }

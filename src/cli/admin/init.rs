@@ -3,8 +3,9 @@
 use loggos_client::{ClientError, ErrorCode};
 use serde_json::json;
 
-use crate::cli::args::InitArgs;
-use crate::cli::client::targets::connect_to_blank;
+use super::placement;
+use crate::cli::args::{InitArgs, PlacementSettingsArgs};
+use crate::cli::client::targets::{connect, connect_to_blank};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
@@ -12,9 +13,20 @@ use crate::cli::output::Output;
 /// try the next target when one does not respond.
 pub(crate) fn run(args: &InitArgs) -> Result<(), CliError> {
     let client = connect_to_blank(&args.target)?;
+    let mut level_max = args.feature_level_max.unwrap_or(0);
+    if let Some(replicas) = args.replicas {
+        let members = client.members().map_err(CliError::failed)?.len();
+        if members < usize::from(replicas) {
+            return Err(CliError::failed(format!(
+                "{replicas} replicas need {replicas} members, and there are {members}"
+            )));
+        }
+        // Founding then waits until every group has a leader, and has raised its level.
+        level_max = loggos_protocol::placement::FEATURE_LEVEL;
+    }
     let mut result = Err(ClientError::Unavailable { why: "no target was given".to_owned() });
     for target in &args.target.target {
-        let (target, level_max) = (target.to_string(), args.feature_level_max.unwrap_or(0));
+        let target = target.to_string();
         result = client.block_on(async |client| client.init_at_level(&target, level_max).await);
         if !matches!(result, Err(ClientError::Unavailable { .. })) {
             break;
@@ -30,6 +42,13 @@ pub(crate) fn run(args: &InitArgs) -> Result<(), CliError> {
         }
         other => CliError::failed(format!("the cluster is not founded: {other}")),
     })?;
+    if args.replicas.is_some() {
+        let settings = PlacementSettingsArgs { replicas: args.replicas, ..Default::default() };
+        let set = connect(&args.target).and_then(|client| placement::configure(&client, &settings));
+        set.map_err(|error| {
+            CliError::unknown(format!("the cluster is founded, but --replicas failed: {error}"))
+        })?;
+    }
     let mut output = Output::stdout();
     output.set_effect(format!("the cluster {cluster} is founded"));
     if args.json {

@@ -14,10 +14,12 @@ use loggos_kafka::operator::Operator;
 use loggos_log::{Identity, SUMMARY_FEATURE_LEVEL};
 use loggos_node::wire::status::{MemberRole, MemberStatus};
 use loggos_protocol::compaction;
+use loggos_protocol::placement::{ClusterMap, PlacedNode};
 use serde::Serialize;
 use tracing::{error, info, warn};
 
 use super::members::Member as NamedMember;
+use super::placement::{self, HOW_TO_JOIN, cached_map};
 use crate::cli::args::{ChangeArgs, ClusterCommand, MemberCommand};
 use crate::cli::client::confirm;
 use crate::cli::client::targets::connect;
@@ -38,6 +40,7 @@ const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A marker file created after joining. Without it, a restart would undo a later `member demote`.
 const JOINED: &str = "JOINED";
+const PLACED: &str = "placement is on, so --join-as cannot add this node";
 
 pub(crate) fn run(command: &MemberCommand) -> Result<(), CliError> {
     let votes = |promote: Option<u16>, demote: Option<u16>| {
@@ -72,12 +75,26 @@ pub(crate) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
         ClusterCommand::Set { tier, change, .. } if !tier.is_empty() => {
             super::tier::configure(tier, change)
         }
+        ClusterCommand::Set { placement: settings, change, .. } if !settings.is_empty() => {
+            let client = connect(&change.target)?;
+            if settings.replicas.is_some() && matches!(cached_map(&client), Ok(None)) {
+                announce_compaction(&client, "`loggos cluster upgrade --finalize`");
+            }
+            placement::print_settings(placement::configure(&client, settings)?, change.json)
+        }
         ClusterCommand::Set { accept_quorum, lease_ms, change: args, .. } => {
             let steps = [
                 accept_quorum.map(MemberChange::SetAcceptQuorum),
                 lease_ms.map(MemberChange::SetLease),
             ];
-            change(args, |_| Ok(steps.into_iter().flatten().collect()))
+            apply(args, |client| {
+                if accept_quorum.is_some() && matches!(cached_map(client), Ok(Some(_))) {
+                    return Err(CliError::failed(
+                        "placement is on, so every quorum is a majority: see --replicas",
+                    ));
+                }
+                Ok(steps.into_iter().flatten().collect())
+            })
         }
         ClusterCommand::ConfirmClock { target } => {
             let confirmed = connect(target)?.block_on(async |client| client.confirm_clock().await);
@@ -87,7 +104,7 @@ pub(crate) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
         }
         ClusterCommand::Upgrade { finalize: false, change: args } => {
             let client = connect(&args.target)?;
-            announce_compaction(&client);
+            announce_compaction(&client, "--finalize");
             list(&client, Output::stdout(), args.json)
         }
         ClusterCommand::Upgrade { finalize: true, change: args } => finalize(args),
@@ -97,10 +114,12 @@ pub(crate) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
 /// Raises the feature level, and starts the compaction of the topics that were announced before.
 fn finalize(args: &ChangeArgs) -> Result<(), CliError> {
     let mut topics = Vec::new();
-    change(args, |client| {
-        let level = Listing::ask(client)?.feature_level_max();
+    apply(args, |client| {
+        let listing = Listing::ask(client)?;
+        let level = listing.feature_level_max();
+        listing.check_placed_nodes(level)?;
         if level >= compaction::FEATURE_LEVEL {
-            topics = announce_compaction(client);
+            topics = announce_compaction(client, "--finalize");
         }
         if !topics.is_empty() && confirm::is_interactive() {
             confirm::ask("Finalize the upgrade?")?;
@@ -118,7 +137,7 @@ fn finalize(args: &ChangeArgs) -> Result<(), CliError> {
 }
 
 /// Names and returns the Kafka topics that `--finalize` begins to compact.
-fn announce_compaction(client: &Client) -> Vec<String> {
+fn announce_compaction(client: &Client, command: &str) -> Vec<String> {
     let found =
         client.block_on(async |client| Operator::new(client, None).await?.uncleaned_topics().await);
     let topics = found.unwrap_or_else(|error| {
@@ -129,7 +148,7 @@ fn announce_compaction(client: &Client) -> Vec<String> {
     });
     if !topics.is_empty() {
         note!(
-            "These Kafka topics have cleanup.policy=compact. After --finalize, they keep only the \
+            "These Kafka topics have cleanup.policy=compact. After {command}, they keep only the \
              latest record of each key: {}",
             topics.join(", ")
         );
@@ -148,7 +167,22 @@ fn identify(client: &Client, named: &NamedMember, role: MemberRole) -> Result<Me
     })
 }
 
+/// Like [`apply`], for the steps that placement rules out.
 fn change(
+    args: &ChangeArgs,
+    steps: impl FnOnce(&Client) -> Result<Vec<MemberChange>, CliError>,
+) -> Result<(), CliError> {
+    apply(args, |client| match cached_map(client) {
+        Ok(Some(_)) => Err(CliError::failed(
+            "placement is on, so the cluster chooses the members: add a node with `loggos serve \
+             --join`, remove one with `loggos host drain`, move a replica with `loggos group \
+             move`, or change addresses with `loggos serve --addresses`",
+        )),
+        _ => steps(client),
+    })
+}
+
+fn apply(
     args: &ChangeArgs,
     steps: impl FnOnce(&Client) -> Result<Vec<MemberChange>, CliError>,
 ) -> Result<(), CliError> {
@@ -188,7 +222,8 @@ fn warn_if_learner_votes(client: &Client, steps: &[MemberChange]) {
     }
 }
 
-/// What `member list --json` prints: the configuration of group 0.
+/// What `member list --json` prints: the configuration of group 0. With placement on, the members
+/// are all nodes of the map.
 #[derive(Debug, Serialize)]
 struct Listing {
     epoch: u32,
@@ -200,6 +235,9 @@ struct Listing {
     members: Vec<ListedMember>,
     /// Groups with other members or quorums: a change is under way, or was cut short.
     groups_differing: Vec<u16>,
+    /// The number of replicas of each group, if placement is on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replicas: Option<u8>,
     #[serde(skip)]
     highest_feature_level: u16,
     /// Whether the groups differ only in feature level. Groups raise their levels independently, so
@@ -223,7 +261,27 @@ struct ListedMember {
 impl Listing {
     fn ask(client: &Client) -> Result<Listing, CliError> {
         let status = client.cluster_status().map_err(CliError::failed)?;
-        Listing::of(&status).ok_or_else(|| CliError::failed("no member is reachable"))
+        let map = cached_map(client).unwrap_or_default();
+        Listing::of(&status, map.as_ref()).ok_or_else(|| CliError::failed("no member is reachable"))
+    }
+
+    /// A leader checks only its own group's members, but any node may get a replica later.
+    fn check_placed_nodes(&self, level: u16) -> Result<(), CliError> {
+        if self.replicas.is_none() || level <= self.feature_level {
+            return Ok(());
+        }
+        for ListedMember { node, feature_level_max, .. } in &self.members {
+            match feature_level_max {
+                Some(supported) if *supported < level => {
+                    return Err(CliError::failed(format!(
+                        "node {node} does not support feature level {level}: upgrade it first"
+                    )));
+                }
+                Some(_) => {}
+                None => warning!("node {node} has not reported its version: it must be upgraded"),
+            }
+        }
+        Ok(())
     }
 
     /// The highest feature level that any member knows.
@@ -231,12 +289,14 @@ impl Listing {
         self.members.iter().filter_map(|member| member.feature_level_max).max().unwrap_or(0)
     }
 
-    fn of(status: &ClusterStatus) -> Option<Listing> {
+    fn of(status: &ClusterStatus, map: Option<&ClusterMap>) -> Option<Listing> {
         let configuration = |group: &GroupStatus| {
             let newest = group.newest()?;
             let members = newest.members.iter().map(|of| (of.id, of.role, of.address.clone()));
+            // With placement on, each group has its own members and quorums.
+            let members = members.filter(|_| map.is_none());
             Some((
-                newest.accept_quorum,
+                map.is_none().then_some(newest.accept_quorum),
                 // Treat this level as 0, because a large group moves to it automatically.
                 if newest.feature_level == SUMMARY_FEATURE_LEVEL {
                     0
@@ -264,7 +324,13 @@ impl Listing {
                 .all(|group| without_level(group) == without_level(&status.first)),
             feature_level: groups.map(|of| of.feature_level).min()?,
             lease_ms: newest.lease_ms,
-            members: newest.members.iter().map(|member| ListedMember::of(member, status)).collect(),
+            members: match map {
+                Some(map) => {
+                    map.nodes.iter().map(|node| ListedMember::placed(node, map, status)).collect()
+                }
+                None => newest.members.iter().map(|of| ListedMember::of(of, status)).collect(),
+            },
+            replicas: map.map(|map| map.settings.replicas),
             groups_differing: status
                 .groups
                 .iter()
@@ -294,10 +360,13 @@ impl Listing {
         write_rows(&rows, &mut text);
         let Listing { epoch, accept_quorum, prepare_quorum, groups_differing, .. } = self;
         let voters = self.members.iter().filter(|of| of.role != MemberRole::Learner).count();
-        text.push_str(&format!(
-            "\nepoch {epoch}: an append needs {accept_quorum} of {voters} voters, an election \
-             {prepare_quorum}"
-        ));
+        text.push_str(&match self.replicas {
+            Some(count) => format!("\neach group has {count} replicas (see `loggos host list`)"),
+            None => format!(
+                "\nepoch {epoch}: an append needs {accept_quorum} of {voters} voters, an election \
+                 {prepare_quorum}"
+            ),
+        });
         text.push_str(&format!("; feature level {}", self.feature_level));
         text.extend(self.lease_ms.map(|ms| format!("; leases of {ms} ms")));
         let highest = self.highest_feature_level;
@@ -319,6 +388,15 @@ impl Listing {
 }
 
 impl ListedMember {
+    fn placed(node: &PlacedNode, map: &ClusterMap, cluster: &ClusterStatus) -> ListedMember {
+        let (id, address, role) = (node.id.0, node.address.clone(), MemberRole::Voter);
+        let member = MemberStatus { id, address, role, ..MemberStatus::default() };
+        let listed = ListedMember::of(&member, cluster);
+        // Only replicas report a status.
+        let is_empty = map.groups_on(node.id).all(|group| group == map.control_group());
+        if is_empty && !node.is_silent { ListedMember { state: "empty", ..listed } } else { listed }
+    }
+
     fn of(member: &MemberStatus, cluster: &ClusterStatus) -> ListedMember {
         let all = cluster.all_groups().iter().flat_map(|group| &group.nodes);
         let reports = all.filter(|report| report.node == member.id);
@@ -363,7 +441,7 @@ pub(crate) fn join_in_background(
     options: ClientOptions,
 ) -> Result<(), CliError> {
     let (identity, joined) = (identity.clone(), data.join(JOINED));
-    if joined.exists() {
+    if joined.exists() || identity.replicas.is_some() {
         info!("this node has already joined the cluster");
         return Ok(());
     }
@@ -375,6 +453,12 @@ pub(crate) fn join_in_background(
                         warn!(%error, "the next start will ask to join again");
                     }
                     return info!(role = join.role.name(), "this node is a member");
+                }
+                Err(ClientError::Options(PLACED)) => {
+                    note!("loggos: {PLACED}: {HOW_TO_JOIN}");
+                    crate::cli::stderr::flush();
+                    // The node is no member and never will be, so it has nothing to shut down.
+                    std::process::exit(Exit::Usage.code().into());
                 }
                 // The node itself may not listen yet.
                 Err(_) if attempt == 0 => {}
@@ -400,5 +484,12 @@ fn try_to_join(
         Some(old) => MemberChange::steps_to_replace(old, own),
         None => MemberChange::steps_to_add(own),
     };
-    client.change_members(&steps, ChangeOptions::default(), |_, _| {})
+    let changed = client.change_members(&steps, ChangeOptions::default(), |_, _| {});
+    changed.or_else(|error| match cached_map(&client) {
+        Ok(Some(map)) if map.nodes.iter().any(|of| of.incarnation == identity.incarnation) => {
+            Ok(())
+        }
+        Ok(Some(_)) => Err(ClientError::Options(PLACED)),
+        _ => Err(error),
+    })
 }

@@ -1,5 +1,7 @@
 //! `loggos status`: queries every member and prints the results in one table.
 
+mod placement;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
@@ -36,6 +38,9 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
                 .try_for_each(|group| output.write(stages(group).as_bytes()))?;
         } else {
             output.write(table(status).as_bytes())?;
+            if let Some(summary) = &health.placement {
+                output.write(placement::describe(summary).as_bytes())?;
+            }
             dangers.iter().try_for_each(|danger| output.line(&format!("\ndanger: {danger}")))?;
         }
         output.flush()
@@ -133,7 +138,8 @@ fn table(cluster: &ClusterStatus) -> String {
             ));
         }
     }
-    for (node, status) in answers(&groups[..groups.len().min(1)]) {
+    let mut seen = BTreeSet::new();
+    for (node, status) in answers(groups).filter(|(_, status)| seen.insert(status.node)) {
         if let Some(warning) =
             status.resources.certificate.as_ref().and_then(|of| of.warning.as_ref())
         {

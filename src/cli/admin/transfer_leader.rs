@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use loggos_base::{GroupId, NodeId};
 use loggos_client::blocking::Client;
 use loggos_node::wire::NodeStatus;
-use loggos_node::wire::status::RoleStatus;
+use loggos_node::wire::status::{MemberRole, RoleStatus};
 use serde_json::json;
 
 use crate::cli::args::TransferLeaderArgs;
@@ -20,14 +20,19 @@ const ASK_INTERVAL: Duration = Duration::from_millis(2);
 pub(crate) fn run(args: &TransferLeaderArgs) -> Result<(), CliError> {
     let client = connect(&args.target)?;
     let node = NodeId(args.node);
-    let members = client.members().map_err(CliError::usage)?;
+    let map =
+        client.block_on(async |client| client.cluster_map().await).map_err(CliError::usage)?;
+    let members: Vec<(NodeId, String)> = match &map {
+        Some(map) => map.nodes.iter().map(|of| (of.id, of.address.clone())).collect(),
+        None => client.members().map_err(CliError::usage)?,
+    };
     if members.iter().all(|(id, _)| *id != node) {
         let known: Vec<String> = members.iter().map(|(id, _)| id.to_string()).collect();
         let known = known.join(", ");
         return Err(CliError::usage(format!("there is no node {node}; the members are {known}")));
     }
     let count = client.group_count().map_err(CliError::usage)?;
-    let groups: Vec<GroupId> = match args.group {
+    let mut groups: Vec<GroupId> = match args.group {
         Some(group) if group >= count => {
             return Err(CliError::usage(format!(
                 "there is no group {group}: use 0 to {}",
@@ -37,6 +42,13 @@ pub(crate) fn run(args: &TransferLeaderArgs) -> Result<(), CliError> {
         Some(group) => vec![GroupId(group)],
         None => (0..count).map(GroupId).collect(),
     };
+    if map.is_some() {
+        groups = voted_in(&client, node, groups)?;
+    }
+    if groups.is_empty() {
+        let which = args.group.map_or("any group".to_owned(), |group| format!("group {group}"));
+        return Err(CliError::usage(format!("node {node} holds no voting replica of {which}")));
+    }
     let mut output = Output::stdout();
     for (transferred, group) in groups.into_iter().enumerate() {
         let start = Instant::now();
@@ -74,6 +86,22 @@ pub(crate) fn run(args: &TransferLeaderArgs) -> Result<(), CliError> {
         }
     }
     output.flush()
+}
+
+/// Those of the groups in which the node votes. They are asked, because the map may be outdated.
+fn voted_in(
+    client: &Client,
+    node: NodeId,
+    mut groups: Vec<GroupId>,
+) -> Result<Vec<GroupId>, CliError> {
+    let cluster = client.cluster_status().map_err(CliError::usage)?;
+    groups.retain(|group| {
+        let status = &cluster.all_groups()[usize::from(group.0)];
+        status.newest().map_or(status.quorum.to_start.contains(&node.0), |newest| {
+            newest.members.iter().any(|of| of.id == node.0 && of.role == MemberRole::Voter)
+        })
+    });
+    Ok(groups)
 }
 
 /// Polls until the node leads. The transfer has begun, so this needs only a few round trips.

@@ -66,6 +66,11 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "G", default_value_t = 1, conflicts_with = "target",
           value_parser = clap::value_parser!(u16).range(1..=GROUPS_MAX as i64))]
     pub groups: u16,
+    /// Turn placement on, with 3 or 5 replicas of each group, and wait until they are spread over
+    /// the nodes. Use a multiple of the cluster's size for --groups [default: every node holds
+    /// every group]
+    #[arg(long, value_name = "N", conflicts_with_all = ["target", "null", "accept_quorum"])]
+    pub replicas: Option<u8>,
     /// How many nodes of the embedded cluster must store an append, at least 2 [default: a
     /// majority]
     #[arg(long, value_name = "Q", conflicts_with_all = ["target", "null"],
@@ -326,6 +331,7 @@ impl BenchArgs {
     /// Exit 2 if any workload is invalid.
     pub(crate) fn workloads(&self) -> Result<Vec<Workload>, CliError> {
         self.check_protocol()?;
+        self.check_replicas()?;
         if matches!(self.payload, Payload::File(_)) && !self.hosts.hosts.is_empty() {
             return Err(CliError::usage("files are not sent to --hosts; use --payload json"));
         }
@@ -395,6 +401,23 @@ impl BenchArgs {
     fn connections_default(&self) -> usize {
         let logs = if self.protocol == Protocol::Native { 1 } else { self.logs };
         Workload::default().connections.max(self.groups.into()).max(self.agents.len()).max(logs)
+    }
+
+    fn check_replicas(&self) -> Result<(), CliError> {
+        let Some(replicas) = self.replicas.map(u16::from) else { return Ok(()) };
+        let smallest = match self.hosts.hosts.len() {
+            0 => self.local.iter().copied().min(),
+            count => self.hosts.sizes.iter().copied().min().or(Some(count as u16)),
+        };
+        if ![3, 5].contains(&replicas) {
+            Err(CliError::usage("--replicas must be 3 or 5"))
+        } else if smallest < Some(replicas) {
+            Err(CliError::usage(format!("--replicas {replicas} needs at least {replicas} nodes")))
+        } else if usize::from(self.groups) == GROUPS_MAX {
+            Err(CliError::usage(format!("--replicas allows at most {} groups", GROUPS_MAX - 1)))
+        } else {
+            Ok(())
+        }
     }
 
     /// Rejects flags that need the native protocol when another protocol is selected.

@@ -528,6 +528,11 @@ pub(crate) struct InitArgs {
     /// [default: 0; the first use of a level then raises it as far as the founders support]
     #[arg(long, value_name = "N")]
     pub feature_level_max: Option<u16>,
+    /// Also turn placement on with 3 or 5 replicas of each group, like `cluster set --replicas`.
+    /// This cannot be undone [default: every node holds every group]
+    #[arg(long, value_name = "N", value_parser = super::units::replicas,
+          conflicts_with = "feature_level_max")]
+    pub replicas: Option<u8>,
     /// Print one JSON object instead of text
     #[arg(long)]
     pub json: bool,

@@ -8,7 +8,10 @@ const HEADINGS: [(&str, &[&str]); 6] = [
         &["append", "read", "tail", "log", "trim", "kafka", "kv", "lock", "elect"],
     ),
     ("Commands to run a cluster", &["dev", "format", "serve", "init", "gateway"]),
-    ("Commands to operate it", &["status", "member", "cluster", "transfer-leader", "tier"]),
+    (
+        "Commands to operate it",
+        &["status", "member", "host", "group", "cluster", "transfer-leader", "tier"],
+    ),
     ("Commands for access", &["profile", "token", "cert", "audit"]),
     ("Commands to save and repair data", &["backup", "restore", "migrate", "recover", "inspect"]),
     ("Commands for tools", &["bench", "doctor", "sim", "generate"]),

@@ -9,7 +9,7 @@ use loggos_flags::{MILLISECOND, item, time_in};
 use loggos_node::wire::status::MemberRole;
 
 use super::units::seconds;
-use super::{TargetArgs, TierSettingsArgs};
+use super::{PlacementSettingsArgs, TargetArgs, TierSettingsArgs};
 use crate::cli::admin::members::{Member, MemberList};
 
 const MEMBER_EXAMPLES: &str = "Example, to replace the dead node 3 with a new host:
@@ -134,24 +134,32 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Sets how many voters must store an append and how long a leader lease lasts, or the tier
-    /// to which old records move
+    /// Sets how many voters must store an append and how long a leader lease lasts, the tier to
+    /// which old records move, or the placement of groups on hosts
     #[command(group(
         ArgGroup::new("tier_settings").args(TierSettingsArgs::IDS).multiple(true)
             .conflicts_with_all(["accept_quorum", "lease_ms", "if_epoch", "wait"])
+    ))]
+    #[command(group(
+        ArgGroup::new("placement_settings").args(PlacementSettingsArgs::IDS).multiple(true)
+            .conflicts_with_all(["accept_quorum", "lease_ms", "if_epoch", "wait"])
+            .conflicts_with_all(TierSettingsArgs::IDS)
     ))]
     Set {
         /// From 2 to the number of voters, or `majority`. The smaller it is, the more voters an
         /// election needs
         #[arg(long, value_name = "Q", value_parser = quorum,
-              required_unless_present_any = ["lease_ms", "tier_settings"])]
+              required_unless_present_any = ["lease_ms", "tier_settings", "placement_settings"])]
         accept_quorum: Option<u8>,
         /// The leader lease in ms, up to the initial value of 250. With 0, lease reads contact a
         /// quorum and do not rely on clocks
-        #[arg(long, value_name = "MS", value_parser = time_in::<u8>(MILLISECOND, 0..=250))]
+        #[arg(long, alias = "lease", value_name = "MS",
+              value_parser = time_in::<u8>(MILLISECOND, 0..=250))]
         lease_ms: Option<u8>,
         #[command(flatten)]
         tier: TierSettingsArgs,
+        #[command(flatten)]
+        placement: PlacementSettingsArgs,
         #[command(flatten)]
         change: ChangeArgs,
     },
@@ -176,6 +184,9 @@ pub(crate) enum ClusterCommand {
 
 const RECOVER_EXAMPLES: &str = "Example, if only node 1 of three survives (stop it first):
   loggos recover --data /var/lib/loggos --abandon-members 2,3
+With placement on, stop all survivors, and run each step on every one of them:
+  loggos recover --data /var/lib/loggos --inventory > n1.json
+  loggos recover --data /var/lib/loggos --plan n1.json,n4.json --abandon-members 2,3
 
 Acknowledged records may be lost. If a quorum can still run, use `loggos member replace` instead.";
 
@@ -187,14 +198,26 @@ pub(crate) struct RecoverArgs {
     #[arg(long, value_name = "DIR", required = true)]
     pub data: Vec<PathBuf>,
     /// The members that are permanently lost
-    #[arg(long, value_name = "N,…", required = true, value_delimiter = ',',
-          value_parser = item::<u16>)]
+    #[arg(long, value_name = "N,…", value_delimiter = ',', value_parser = item::<u16>,
+          required_unless_present_any = ["inventory", "plan"])]
     pub abandon_members: Vec<u16>,
+    /// With placement on: print what this survivor holds, for --plan
+    #[arg(long, conflicts_with_all =
+          ["abandon_members", "abandon_none", "plan", "survivors", "cluster_id"])]
+    pub inventory: bool,
+    /// With placement on: the inventories of all survivors, the same on every host. The plan is
+    /// only printed, unless --abandon-members names all other nodes
+    #[arg(long, value_name = "FILE,…", value_delimiter = ',', conflicts_with = "survivors")]
+    pub plan: Vec<PathBuf>,
+    /// Confirm a --plan in which every node survives, because only replicas were lost
+    #[arg(long, requires = "plan", conflicts_with = "abandon_members")]
+    pub abandon_none: bool,
     /// All survivors, if some are on other hosts [default: the nodes given with --data]
     #[arg(long, value_name = "N,…", value_delimiter = ',',
           value_parser = item::<u16>)]
     pub survivors: Vec<u16>,
-    /// The new cluster id that this command printed on the first host [default: a random one]
+    /// The new cluster id that this command printed on the first host [default: a random one; with
+    /// --plan, one that is derived from the inventories]
     #[arg(long, value_name = "ID", value_parser = cluster_id)]
     pub cluster_id: Option<ClusterId>,
     /// Only check, and report the positions

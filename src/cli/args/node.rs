@@ -20,10 +20,11 @@ use loggos_sys::uring::UringOptions;
 
 use super::super::error::CliError;
 use super::super::options::{
-    FormatOptions, GatewayAddresses, HELD_BYTES_DEFAULT, JoinOptions, SEGMENT_BYTES_MAX,
-    SEGMENT_BYTES_MIN, ServeOptions, segment_bytes_default,
+    FormatOptions, GatewayAddresses, HELD_BYTES_DEFAULT, JoinOptions, PlacementOptions,
+    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, ServeOptions, segment_bytes_default,
 };
 use super::PREALLOCATE_BYTES_MAX;
+use super::placement::label;
 use super::target::TargetParser;
 use super::units::{bytes_in, milliseconds};
 use crate::cli::addresses::listener;
@@ -126,6 +127,7 @@ fn scrub_days(text: &str) -> Result<f64, String> {
 
 const SERVE_EXAMPLES: &str = "Examples:
   loggos serve --data /var/lib/loggos
+  loggos serve --data /var/lib/loggos --join 10.0.0.1:7400 --listen 10.0.0.4:7400 --zone b
   LOGGOS_HTTP=127.0.0.1:8080 loggos serve --config /etc/loggos/loggos.toml --check";
 
 /// The flags of `loggos serve`.
@@ -209,6 +211,25 @@ pub(crate) struct ServeArgs {
     /// With --join-as: replace this member, like `member replace`
     #[arg(long, value_name = "N", requires = "join_as")]
     pub replaces: Option<u16>,
+    /// If --data is missing or empty, join the cluster at these addresses, which must have
+    /// placement on. Safe to pass at every start. With access tokens, it needs --root-token-file
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = TargetParser)]
+    pub join: Vec<HostPort>,
+    /// With --join: the address at which other nodes reach this one [default: that of --listen]
+    #[arg(long, value_name = "HOST:PORT", requires = "join")]
+    pub advertise: Option<HostPort>,
+    /// With --join: this node's number [default: the one in --tls-cert, or the next unused one]
+    #[arg(long, value_name = "N", requires = "join",
+          value_parser = clap::value_parser!(u16).range(1..))]
+    pub node: Option<u16>,
+    /// The name of this node's host. Placement keeps a group's replicas on different hosts
+    /// [default: the last one given, or the host in the node's address]
+    #[arg(long, value_name = "NAME", value_parser = label)]
+    pub host: Option<String>,
+    /// The zone or rack of this node's host. Placement spreads a group's replicas over the zones
+    /// [default: the last one given, or a zone for this host alone]
+    #[arg(long, value_name = "NAME", value_parser = label)]
+    pub zone: Option<String>,
     /// Verify every log entry before serving, instead of in the background afterwards
     #[arg(long)]
     pub verify_at_start: bool,
@@ -293,6 +314,13 @@ impl ServeArgs {
             join: self
                 .join_as
                 .map(|role| JoinOptions { role, replaces: self.replaces.map(NodeId) }),
+            placement: PlacementOptions {
+                join: self.join,
+                advertise: self.advertise,
+                node: self.node.map(NodeId),
+                host: self.host,
+                zone: self.zone,
+            },
             io: self.io,
             log_sync: self.log_sync.0,
             election_timeout: self.election_timeout,

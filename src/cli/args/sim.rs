@@ -10,6 +10,7 @@ use loggos_flags::{MILLISECOND, item, time_in};
 #[command(
     after_help = "Examples:\n  loggos sim --runs 1000\n  loggos sim --seed 42\n  loggos sim \
     --seed 42 --shrink\n  LOGGOS_LOG=debug loggos sim --seed 42 --nodes-max 3 --strikes-max 7\n  \
+    loggos sim --placement --runs 100\n  \
     loggos sim --datacentres 10,50,60\n  loggos sim --explore\n\nExits with 1 on a violation."
 )]
 pub(crate) struct SimArgs {
@@ -25,6 +26,12 @@ pub(crate) struct SimArgs {
     /// Continue until this many seeds have failed, and list them all
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub violations_max: usize,
+    /// Simulate clusters with placement on, in which nodes join and leave and replicas move
+    #[arg(long, conflicts_with_all = [
+        "history", "without", "only", "repeat", "focus", "shrink", "mutants", "nodes_max",
+        "clients_max", "operations_max", "strikes_max", "datacentres", "explore",
+    ])]
+    pub placement: bool,
     /// Print one JSON object instead of text
     #[arg(long)]
     pub json: bool,

@@ -63,6 +63,11 @@ pub(super) fn count(text: &str) -> Result<Limit, String> {
     limit(text, loggos_flags::number(text).ok(), "a whole number above 0")
 }
 
+/// The number of replicas of each group.
+pub(super) fn replicas(text: &str) -> Result<u8, &'static str> {
+    text.parse::<u8>().ok().filter(|count| matches!(count, 3 | 5)).ok_or("expected 3 or 5")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

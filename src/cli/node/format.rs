@@ -10,11 +10,12 @@ use loggos_base::{ClusterId, FEATURE_LEVEL_MAX, Founding, Incarnation, NodeId};
 use loggos_client::{ClientOptions, ReadLevel};
 use loggos_log::{DataDir, FormatRequest, Member};
 use loggos_node::wire::NodeStatus;
-use loggos_sys::shared::{DirectStorage, lock_data_dir, random_u128};
+use loggos_sys::shared::{DirLock, DirectStorage, lock_data_dir, random_u128};
 use loggos_sys::uring::host::require_real_disk;
 
 use super::ownership::OwnerGuard;
 use crate::cli::admin::members::{self, HostPort, MemberList};
+use crate::cli::admin::placement::{HOW_TO_JOIN, cached_map};
 use crate::cli::args::{FormatArgs, TargetArgs};
 use crate::cli::client::targets::connect;
 use crate::cli::error::CliError;
@@ -73,6 +74,9 @@ fn ask_cluster(
     let timeout = ClientOptions::default().operation_timeout;
     let credentials = args.credentials.clone();
     let client = connect(&TargetArgs { target: args.join.clone(), timeout, credentials })?;
+    if cached_map(&client).map_err(CliError::failed)?.is_some() {
+        return Err(CliError::failed(format!("placement is on, so {HOW_TO_JOIN}")));
+    }
     // After a linearizable read the node knows the newest members.
     client.tail(ReadLevel::ReadIndex).map_err(CliError::failed)?;
     let status = client.status().map_err(CliError::failed)?;
@@ -101,7 +105,7 @@ fn ask_cluster(
     Ok((options.validate().map_err(CliError::failed)?, founding))
 }
 
-fn founding_of(status: &NodeStatus) -> Option<Founding> {
+pub(super) fn founding_of(status: &NodeStatus) -> Option<Founding> {
     let number = |text: &str| u128::from_str_radix(text, 16).ok();
     let founders = status.founders.iter();
     let members = founders.map(|(node, at)| Some((NodeId(*node), Incarnation(number(at)?))));
@@ -114,10 +118,17 @@ pub(super) fn make_for_owner(
     options: &FormatOptions,
     founding: Option<Founding>,
 ) -> Result<(), CliError> {
-    let data = &options.data;
+    for_owner(&options.data, || make(options, founding))
+}
+
+/// Runs `create`, and gives what root has created to the owner of `data`, or of its parent.
+pub(super) fn for_owner(
+    data: &Path,
+    create: impl FnOnce() -> Result<(), CliError>,
+) -> Result<(), CliError> {
     let path = std::path::Path::new(".").join(data);
     let model = path.ancestors().find(|folder| folder.exists()).unwrap_or(&path);
-    make(options, founding)?;
+    create()?;
     let new_parents = path.ancestors().take_while(|folder| *folder != model).skip(1);
     for folder in [&*path].into_iter().chain(new_parents) {
         drop(OwnerGuard::to_owner_of(model, folder));
@@ -125,17 +136,21 @@ pub(super) fn make_for_owner(
     Ok(())
 }
 
+/// Creates the directory if needed, checks its disk, and locks it.
+pub(super) fn lock_new(data: &Path) -> Result<(DirectStorage, DirLock), CliError> {
+    make_folder(data).map_err(|error| CliError::file(data, error))?;
+    let filesystem = require_real_disk(data).map_err(CliError::usage)?;
+    if let Some(warning) = filesystem.warning() {
+        note!("warning: {}: {warning}", data.display());
+    }
+    let lock = lock_data_dir(data).map_err(CliError::usage)?;
+    Ok((DirectStorage::new(data).map_err(|error| CliError::file(data, error))?, lock))
+}
+
 /// Creates the directory if needed, and formats it.
 pub(crate) fn make(options: &FormatOptions, founding: Option<Founding>) -> Result<(), CliError> {
-    let data = options.data.display();
-    let cannot = |error: &dyn std::fmt::Display| CliError::usage(format!("{data}: {error}"));
-    make_folder(&options.data).map_err(|error| cannot(&error))?;
-    let filesystem = require_real_disk(&options.data).map_err(CliError::usage)?;
-    if let Some(warning) = filesystem.warning() {
-        note!("warning: {data}: {warning}");
-    }
-    let _lock = lock_data_dir(&options.data).map_err(CliError::usage)?;
-    let mut storage = DirectStorage::new(&options.data).map_err(|error| cannot(&error))?;
+    let cannot = |error: &dyn std::fmt::Display| CliError::file(&options.data, error);
+    let (mut storage, _lock) = lock_new(&options.data)?;
     let members = options.members.0.iter();
     let random = random_u128().map_err(|error| cannot(&error))?;
     let request = FormatRequest {

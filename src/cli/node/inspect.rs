@@ -22,6 +22,9 @@
 //!  "mended_at_start":[…]}
 //! ```
 //!
+//! With placement on, `identity` also has `"replicas":[{"group":0,"replica":4,"stage":"live"},…]`,
+//! and `groups` covers the live ones.
+//!
 //! `not_read` lists operating system errors (too many open files, no permission, an I/O error): the
 //! rest of that group was not checked. `sound` is true when nothing is damaged and everything was
 //! read.
@@ -343,7 +346,15 @@ fn write_text(out: &mut String, printed: &Printed<'_>) -> std::fmt::Result {
                 if id.cluster_id.is_empty() { "not yet founded" } else { &id.cluster_id };
             writeln!(out, "node {} of cluster {} ({cluster_id})", id.node, id.cluster)?;
             writeln!(out, "incarnation {}", id.incarnation)?;
-            writeln!(out, "members {}", id.members.join(", "))?;
+            if id.replicas.is_none() {
+                writeln!(out, "members {}", id.members.join(", "))?;
+            } else {
+                writeln!(out, "placement is on; the control group is group {}", id.group_count)?;
+            }
+            for held in id.replicas.iter().flatten() {
+                let stage = format!("{:?}", held.stage).to_lowercase();
+                writeln!(out, "replica {} of group {}: {stage}", held.replica, held.group)?;
+            }
         }
         None => writeln!(out, "the identity cannot be read")?,
     }

@@ -52,14 +52,17 @@ impl ListenAddress {
         options: &ServeOptions,
         identity: &Identity,
     ) -> Result<ListenAddress, CliError> {
+        let moved = options.address_of(identity.node).map(ToString::to_string);
+        ListenAddress::of_address(options, moved.as_deref().unwrap_or(identity.address()))
+    }
+
+    /// Like [`ListenAddress::of`], for a node that the others reach at `own`.
+    pub(crate) fn of_address(options: &ServeOptions, own: &str) -> Result<ListenAddress, CliError> {
         if let Some(told) = &options.listen {
             let addresses = told.resolve_all().map_err(CliError::usage)?;
             return Ok(ListenAddress::Fixed(told.clone(), addresses));
         }
-        let address = match options.address_of(identity.node) {
-            Some(new) => new.clone(),
-            None => identity.address().parse().map_err(CliError::usage)?,
-        };
+        let address: HostPort = own.parse().map_err(CliError::usage)?;
         Ok(match address.literal() {
             Some(literal) => ListenAddress::Fixed(address, vec![literal]),
             None => ListenAddress::Named(address),

@@ -17,7 +17,7 @@ use rustix::process::geteuid;
 const DEPTH_MAX: usize = 2;
 
 /// The names of the node's own entries in a data directory begin with one of these.
-const OWN_NAMES: [&[u8]; 5] = [b"identity", b"founding", b"JOINED", b"LOCK", b"group-"];
+const OWN_NAMES: [&[u8]; 6] = [b"identity", b"founding", b"map.", b"JOINED", b"LOCK", b"group-"];
 
 /// When dropped, gives root's files in a data directory to the user whose directory it is.
 pub(super) struct OwnerGuard {

@@ -6,6 +6,12 @@
 //!
 //! Guarantee: the decision is written only if it is valid for every directory. An abandoned member
 //! that comes back has the old cluster id, and is rejected.
+//!
+//! With placement on, no directory holds every group, so [`placed`] decides for each group.
+
+mod inventory;
+mod placed;
+mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -18,7 +24,7 @@ use loggos_log::{DataDir, Identity};
 use loggos_node::node::{Node, NodeOptions};
 use loggos_sys::posix::{Posix, PosixOptions};
 use loggos_sys::shared::{DirLock, lock_data_dir, random_u128};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::ownership::OwnerGuard;
@@ -37,7 +43,7 @@ const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was stil
     discard them. Once the survivors run, `loggos status` prints the command for that.";
 
 /// The positions of one log that a survivor knows to be chosen.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct LogPositions {
     name: String,
     node: u16,
@@ -48,7 +54,7 @@ struct LogPositions {
 }
 
 /// The positions from `first` to `last`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct PositionRange {
     first: u64,
     last: u64,
@@ -86,6 +92,54 @@ struct LostRange<'a> {
     positions: PositionRange,
 }
 
+/// The records that no copy has. `logs` must be sorted by name.
+fn lost_ranges<'a>(logs: &[&'a LogPositions]) -> Vec<LostRange<'a>> {
+    let lost = logs.chunk_by(|a, b| a.name == b.name).flat_map(|copies| {
+        let name = &copies[0].name;
+        lost_in_all(copies).into_iter().map(move |positions| LostRange { name, positions })
+    });
+    lost.collect()
+}
+
+fn positions_text(logs: &[&LogPositions], lost: &[LostRange<'_>]) -> String {
+    let mut rows = vec![["log", "node", "first", "tail"].map(str::to_owned)];
+    rows.extend(logs.iter().map(|LogPositions { name, node, first, tail, .. }| {
+        [name.clone(), node.to_string(), first.to_string(), tail.to_string()]
+    }));
+    let mut text = String::new();
+    write_rows(&rows, &mut text);
+    if !lost.is_empty() {
+        text.push_str("\nnone of these directories has the following records:\n");
+    }
+    for LostRange { name, positions: PositionRange { first, last } } in lost {
+        text.push_str(&format!("  positions {first} to {last} of the log {name:?}\n"));
+    }
+    text
+}
+
+fn positions_of(
+    node: &mut Node,
+    io: &mut Posix,
+    group: GroupId,
+) -> Result<Vec<LogPositions>, CliError> {
+    let gaps = node.find_gaps(io).map_err(CliError::failed)?;
+    let mut missing: BTreeMap<LogId, Vec<PositionRange>> = BTreeMap::new();
+    for (log, gap) in gaps.kept(node.machine().logs()) {
+        let gap = PositionRange { first: gap.start, last: gap.end - 1 };
+        missing.entry(log).or_default().push(gap);
+    }
+    // Log 0 exists in group 0 only.
+    let all = node.machine().logs().by_name_after("");
+    let all = all.filter(|(log, _)| *log != LogId(0) || group.0 == 0);
+    Ok(Vec::from_iter(all.map(|(id, log)| LogPositions {
+        name: log.config.name.clone(),
+        node: node.identity().own_node().0,
+        first: log.first.0,
+        tail: log.tail.0,
+        missing: missing.remove(&id).unwrap_or_default(),
+    })))
+}
+
 /// A data directory that is locked, and was read.
 struct Survivor {
     io: Posix,
@@ -105,6 +159,12 @@ impl Survivor {
         let mut io = Posix::new(Some(data), PosixOptions::default()).map_err(CliError::usage)?;
         let identity =
             DataDir::load(&mut io).map_err(|error| CliError::new(identity_exit(&error), error))?;
+        if identity.replicas.is_some() {
+            return Err(CliError::usage(
+                "placement is on, so run `loggos recover` with --inventory on every survivor, and \
+                 then with --plan; see `loggos recover --help`",
+            ));
+        }
         let _lock = lock_data_dir(data).map_err(CliError::usage)?;
         let blank = || CliError::failed("it is blank: abandon this member too");
         let founding = identity.founding.clone().ok_or_else(blank)?;
@@ -124,22 +184,7 @@ impl Survivor {
             );
             configurations.extend(node.held_configurations());
             is_witness |= node.identity().is_witness();
-            let gaps = node.find_gaps(&mut io).map_err(CliError::failed)?;
-            let mut missing: BTreeMap<LogId, Vec<PositionRange>> = BTreeMap::new();
-            for (log, gap) in gaps.kept(node.machine().logs()) {
-                let gap = PositionRange { first: gap.start, last: gap.end - 1 };
-                missing.entry(log).or_default().push(gap);
-            }
-            // Log 0 exists in group 0 only.
-            let all = node.machine().logs().by_name_after("");
-            let all = all.filter(|(log, _)| *log != LogId(0) || group.0 == 0);
-            logs.extend(all.map(|(id, log)| LogPositions {
-                name: log.config.name.clone(),
-                node: identity.node.0,
-                first: log.first.0,
-                tail: log.tail.0,
-                missing: missing.remove(&id).unwrap_or_default(),
-            }));
+            logs.extend(positions_of(&mut node, &mut io, group)?);
         }
         Ok(Survivor { io, _lock, identity, founding, members, configurations, is_witness, logs })
     }
@@ -148,6 +193,11 @@ impl Survivor {
 /// Checks the directories, writes the decision, and reports.
 pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
     let _owner_guards = Vec::from_iter(args.data.iter().map(|data| OwnerGuard::of_formatted(data)));
+    if args.inventory {
+        return placed::print_inventories(args);
+    } else if !args.plan.is_empty() {
+        return placed::run(args);
+    }
     let open = |data: &Path| {
         Survivor::open(data)
             .map_err(|error| CliError::new(error.exit, format!("{}: {error}", data.display())))
@@ -225,11 +275,7 @@ fn report(
 ) -> Result<(), CliError> {
     let mut logs: Vec<_> = here.iter().flat_map(|of| &of.logs).collect();
     logs.sort_by_key(|log| (&log.name, log.node));
-    let lost = logs.chunk_by(|a, b| a.name == b.name).flat_map(|copies| {
-        let name = &copies[0].name;
-        lost_in_all(copies).into_iter().map(|positions| LostRange { name, positions })
-    });
-    let lost = Vec::from_iter(lost);
+    let lost = lost_ranges(&logs);
     let mut output = Output::stdout();
     if !args.dry_run {
         output.set_effect(format!("the cluster's id is now {cluster}"));
@@ -238,19 +284,7 @@ fn report(
         let cluster_id = (!args.dry_run).then(|| cluster.to_string());
         output.json(&json!({ "cluster_id": cluster_id, "logs": logs, "lost": lost }))?;
     } else {
-        let mut rows = vec![["log", "node", "first", "tail"].map(str::to_owned)];
-        rows.extend(logs.iter().map(|LogPositions { name, node, first, tail, .. }| {
-            [name.clone(), node.to_string(), first.to_string(), tail.to_string()]
-        }));
-        let mut text = String::new();
-        write_rows(&rows, &mut text);
-        if !lost.is_empty() {
-            text.push_str("\nnone of these directories has the following records:\n");
-        }
-        for LostRange { name, positions: PositionRange { first, last } } in &lost {
-            text.push_str(&format!("  positions {first} to {last} of the log {name:?}\n"));
-        }
-        output.write(text.as_bytes())?;
+        output.write(positions_text(&logs, &lost).as_bytes())?;
     }
     output.flush()?;
     note!("{WARNING}");

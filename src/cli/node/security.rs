@@ -5,9 +5,8 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use loggos_base::{GroupId, Secret};
+use loggos_base::{GroupId, NodeId, Secret};
 use loggos_gateway::HttpsOptions;
-use loggos_log::Identity;
 use loggos_node::server::{AccessOptions, hash_secret};
 use loggos_security::{Credentials, Reloader, TlsMode, TlsOptions};
 use loggos_tls::{Certificates, Destination, TlsFiles};
@@ -130,12 +129,11 @@ impl NodeSecurity {
     /// Exit 2 when a file is wrong, or the other members would not accept the certificate.
     pub(crate) fn load(
         args: &NodeSecurityArgs,
-        identity: &Identity,
+        (cluster, node): (&str, NodeId),
         exposed: Option<String>,
     ) -> Result<NodeSecurity, CliError> {
-        let (cluster, own) =
-            (identity.cluster.clone(), args.tls_cert.clone().zip(args.tls_key.clone()));
-        let member = Destination::Member(cluster.clone(), identity.node);
+        let (cluster, own) = (cluster.to_owned(), args.tls_cert.clone().zip(args.tls_key.clone()));
+        let member = Destination::Member(cluster.clone(), node);
         let reloader =
             args.tls_ca.clone().map(|ca| Reloader::start(TlsFiles { ca, own }, Some(member)));
         let reloader = reloader.transpose().map_err(CliError::usage)?;

@@ -5,11 +5,14 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::path::Path;
 
-use loggos_base::GroupId;
+use loggos_base::{GroupId, NodeId};
 use loggos_io::tier::TierPort;
 use loggos_log::{DataDir, Identity as DiskIdentity, IdentityError, LogError};
-use loggos_node::node::{Node, NodeFailure, NodeOptions};
+use loggos_node::node::{NodeFailure, NodeOptions};
+use loggos_placement::agent::AgentOptions;
+use loggos_protocol::placement::ClusterMap;
 use loggos_reactor::{
     BackendOptions, Bind, FileBudget, Host, NodePlan, Pipes, RunError, RunningNode,
 };
@@ -22,10 +25,12 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing::{info, warn};
 
+use super::join::Joiner;
 use super::kafka::KafkaPort;
 use super::ownership::OwnerGuard;
 use super::security::NodeSecurity;
 use super::{backend, bootstrap, format, gateway, listen, resources};
+use crate::cli::admin::members::HostPort;
 use crate::cli::admin::membership;
 use crate::cli::args::NodeSecurityArgs;
 use crate::cli::error::{CliError, Exit};
@@ -39,16 +44,47 @@ pub(crate) fn check(
     settings: &str,
 ) -> Result<(), CliError> {
     options.init_file.as_deref().map(bootstrap::is_permitted).transpose()?;
-    if options.format.is_some() && bootstrap::is_unformatted(&options.data) {
+    if must_join(options) {
+        Joiner::new(options, security)?;
+        note!("the node has not joined yet, so its directory and the cluster were not checked");
+    } else if options.format.is_some() && bootstrap::is_unformatted(&options.data) {
         note!("the directory is not formatted yet, so it and the certificates were not checked");
     } else {
-        let (_, identity, _) = check_data(options)?;
+        let (mut storage, identity, _) = check_data(options)?;
+        DataDir::read_map(&mut storage, &identity).map_err(|error| unusable(options, &error))?;
         let listen = listen::ListenAddress::of(options, &identity)?;
-        NodeSecurity::load(security, &identity, exposed(options, &listen)?)?;
+        let member = (identity.cluster.as_str(), identity.node);
+        NodeSecurity::load(security, member, exposed(options, &listen)?)?;
     }
     let mut output = Output::stdout();
     output.write(settings.as_bytes())?;
     output.flush()
+}
+
+fn must_join(options: &ServeOptions) -> bool {
+    !options.placement.join.is_empty() && bootstrap::is_unformatted(&options.data)
+}
+
+/// The nodes and their addresses for the gateways: those of the map, or else the first members.
+fn known_nodes(
+    options: &ServeOptions,
+    identity: &DiskIdentity,
+    map: Option<ClusterMap>,
+) -> Vec<(NodeId, String)> {
+    let mut nodes: Vec<(NodeId, String)> = match map {
+        Some(map) => {
+            let others = map.nodes.into_iter().filter(|node| node.id != identity.node);
+            let own = (identity.node, identity.address().to_owned());
+            others.map(|node| (node.id, node.address)).chain([own]).collect()
+        }
+        None => identity.members.iter().map(|of| (of.node, of.address.clone())).collect(),
+    };
+    for (node, address) in &mut nodes {
+        if let Some(moved) = options.address_of(*node) {
+            *address = moved.to_string();
+        }
+    }
+    nodes
 }
 
 /// An address of the node that other hosts reach, if it has one.
@@ -61,7 +97,15 @@ fn exposed(
 }
 
 fn unusable(options: &ServeOptions, error: &IdentityError) -> CliError {
-    CliError::new(identity_exit(error), format!("{}: {error}", options.data.display()))
+    identity_error(&options.data, error)
+}
+
+pub(super) fn identity_error(data: &Path, error: &IdentityError) -> CliError {
+    let advice = match error {
+        IdentityError::MapDamaged(_) => "; if `loggos recover` was interrupted, repeat it instead",
+        _ => "",
+    };
+    CliError::new(identity_exit(error), format!("{}: {error}{advice}", data.display()))
 }
 
 /// Checks that the data directory is formatted and on a real disk. Returns its storage, its
@@ -81,11 +125,21 @@ fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u6
         .map_err(|error| CliError::usage(format!("{data} cannot be used: {error}")))?;
     let identity = DataDir::load(&mut storage).map_err(|error| unusable(options, &error))?;
     options.format.iter().for_each(|wanted| bootstrap::warn_of_differences(wanted, &identity));
+    if let Some(node) = options.placement.node.filter(|node| *node != identity.node) {
+        warning!("--node {node} has no effect: the directory belongs to node {}", identity.node);
+    }
+    if options.placement.advertise.as_ref().is_some_and(|at| at.to_string() != identity.address()) {
+        warning!("--advertise has no effect: the node's address is {}", identity.address());
+    }
     Ok((storage, identity, filesystem.free_bytes))
 }
 
 /// Runs the node until a signal asks it to stop.
 pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result<(), CliError> {
+    if must_join(options) {
+        options.init_file.as_deref().map(bootstrap::is_permitted).transpose()?;
+        Joiner::new(options, security)?.join()?;
+    }
     if let Some(new) = options.format.as_ref().filter(|new| bootstrap::is_unformatted(&new.data)) {
         format::make_for_owner(new, None)?;
         info!(data = %new.data.display(), "formatted the data directory");
@@ -98,14 +152,17 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     }
     let lock = lock_data_dir(&options.data).map_err(CliError::usage)?;
     let identity = DataDir::open(&mut storage).map_err(|error| unusable(options, &error))?;
+    let map = DataDir::open_map(&mut storage, &identity);
+    let nodes = known_nodes(options, &identity, map.map_err(|error| unusable(options, &error))?);
     resources::watch_disk(options.data.clone()).map_err(CliError::failed)?;
     let listen = listen::ListenAddress::of(options, &identity)?;
-    let security = NodeSecurity::load(security, &identity, exposed(options, &listen)?)?;
+    let member = (identity.cluster.as_str(), identity.node);
+    let security = NodeSecurity::load(security, member, exposed(options, &listen)?)?;
     let reloader = security.reloader().cloned();
     reloader.iter().for_each(|reloader| resources::watch_certificates(reloader.certificates()));
     let http = gateway::listen(&options.gateways)?;
-    let own = identity.members.iter().find(|member| member.node == identity.node);
-    let own = options.address_of(identity.node).cloned().or_else(|| own?.address.parse().ok());
+    let own = nodes.iter().find(|(node, _)| *node == identity.node);
+    let own = own.and_then(|(_, address)| address.parse::<HostPort>().ok());
     let own_address = own.as_ref().map(ToString::to_string);
     let kafka = KafkaPort::bind(&options.kafka, Some((identity.node, own)))?;
     let io = backend::choose(options.io, |why| warn!("{why}"));
@@ -114,12 +171,7 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     let of_http = if http.is_empty() { 0 } else { loggos_gateway::CONNECTIONS_MAX };
     let files = FileBudget::claim(&identity, of_http as u64 + of_kafka).map_err(CliError::usage)?;
     let http_connections_max = of_http.min(gateway::connections_within(files.files));
-    let others =
-        identity.members.iter().filter(|member| member.node != identity.node).map(|other| {
-            options
-                .address_of(other.node)
-                .map_or_else(|| other.address.clone(), ToString::to_string)
-        });
+    let others = nodes.into_iter().filter(|(node, _)| *node != identity.node).map(|(_, at)| at);
     let pipes = Pipes::default();
     let gateways = gateway::start_beside_node(
         http,
@@ -144,6 +196,12 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
     let scheme = if security.https().is_some() { "https" } else { "http" };
     let plan = NodePlan {
         pipes,
+        addresses: options.addresses.iter().map(|of| (of.node, of.address.to_string())).collect(),
+        agent: AgentOptions {
+            client: security.credentials().client_options(),
+            host: options.placement.host.clone(),
+            zone: options.placement.zone.clone(),
+        },
         data: options.data.clone(),
         tls: security.tls(GroupId(0), identity.group_count),
         identity,
@@ -248,9 +306,13 @@ struct Process {
 }
 
 impl Host for Process {
-    fn listen(&self, node: &Node, bind: &mut Bind<'_>) -> Result<SocketAddr, RunError> {
+    fn listen(
+        &self,
+        members: &[(NodeId, String)],
+        bind: &mut Bind<'_>,
+    ) -> Result<SocketAddr, RunError> {
         for moved in &self.options.addresses {
-            if node.identity().members.iter().all(|(member, _)| *member != moved.node) {
+            if members.iter().all(|(member, _)| *member != moved.node) {
                 warning!("--addresses names node {}, which is not a known member", moved.node);
             }
         }
@@ -269,9 +331,6 @@ impl Host for Process {
         node.paxos.priority = options.priority.unwrap_or(0);
         node.spreads_leaders &= options.priority.is_none();
         node.clock_jump_hold = options.clock_jump_hold;
-        let moved =
-            options.addresses.iter().map(|member| (member.node, member.address.to_string()));
-        node.new_addresses = moved.collect();
         node.etcd_url = options.etcd_advertised.as_ref().map(|at| format!("{scheme}://{at}"));
         node.log.verify_at_start = options.verify_at_start;
         node.log.scrub_interval = options.scrub_interval;
@@ -302,7 +361,9 @@ pub(crate) fn describe(failure: &NodeFailure) -> CliError {
 /// The exit code of a data directory whose identity cannot be used.
 pub(crate) fn identity_exit(error: &IdentityError) -> Exit {
     match error {
-        IdentityError::Damaged(_) | IdentityError::FoundingDamaged(_) => Exit::Corrupt,
+        IdentityError::Damaged(_)
+        | IdentityError::FoundingDamaged(_)
+        | IdentityError::MapDamaged(_) => Exit::Corrupt,
         IdentityError::Io { source, .. } => io_exit(source),
         IdentityError::Log(error) => open_exit(error),
         IdentityError::OtherVersion { .. } => Exit::NewerVersion,

@@ -45,6 +45,7 @@ use loggos_loadgen::run::{RunOptions, RunResult};
 use loggos_loadgen::worker_pool::WorkerPoolError;
 use loggos_loadgen::workload::Workload;
 use loggos_node::wire::status::{IoBackend, StageStatus};
+use loggos_protocol::placement::NodeState;
 use loggos_security::Credentials;
 use loggos_sys::uring::baseline::HardwareBaseline;
 use loggos_sys::uring::host::{filesystem_of, probe, require_real_disk};
@@ -269,7 +270,11 @@ impl Bench<'_> {
 
     fn run_load(&self, workload: &Workload) -> Result<Measured, CliError> {
         let client = self.client.as_ref();
-        let nodes = client.and_then(|client| client.members().ok()).map_or(0, |all| all.len());
+        let map = client.and_then(|client| client.block_on(async |of| of.recent_map().await));
+        let nodes = match &map {
+            Some(map) => map.nodes.iter().filter(|node| node.state != NodeState::Drained).count(),
+            None => client.and_then(|client| client.members().ok()).map_or(0, |all| all.len()),
+        };
         let groups = client.map_or(Ok(0), Client::group_count).map_err(CliError::failed)?;
         let mut watch = Watch::new(client, groups, self.target.cluster(), workload);
         let run = self.generate(workload, &mut watch);
@@ -307,6 +312,7 @@ impl Bench<'_> {
             is_null,
             nodes,
             groups,
+            replicas: map.map(|map| map.settings.replicas),
             batching,
             stages,
             io,
@@ -342,6 +348,7 @@ impl Bench<'_> {
             cluster: ClusterReport {
                 nodes,
                 groups: measured.groups.into(),
+                replicas: measured.replicas,
                 local,
                 durability,
                 preallocate_bytes,
@@ -365,7 +372,7 @@ impl Bench<'_> {
                     shared_bytes_per_s: floor.shared.durable_bytes_per_s,
                     ..BaselineReport::default()
                 };
-                parts.of_cluster(nodes)
+                parts.of_cluster(measured.replicas.map_or(nodes, usize::from))
             }),
             resources: ResourcesReport::new(
                 measured.server_cpu_s,
@@ -517,6 +524,7 @@ struct Measured {
     /// The number of members, if a node reported it.
     nodes: usize,
     groups: u16,
+    replicas: Option<u8>,
     batching: Option<BatchingReport>,
     stages: Option<Vec<StageStatus>>,
     /// The I/O backend of the first group's leader.

@@ -22,6 +22,7 @@ use loggos_sim::{Finding, Focus, Limits, Report, Summary, run_seeds};
 
 mod datacentres;
 mod hunt;
+mod placement;
 mod shrink;
 
 const RUNS_DEFAULT: u64 = 100;
@@ -51,7 +52,10 @@ pub(crate) fn run(args: &SimArgs) -> Result<(), CliError> {
     let runs = args.runs.unwrap_or(if args.seed.is_some() { 1 } else { RUNS_DEFAULT });
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = args.threads.unwrap_or(cores);
-    report_panics();
+    if args.placement {
+        return placement::run(args, &limits, (first, runs), threads);
+    }
+    report_panics("");
     let bar = progress_bar(runs, first);
     let began = Instant::now();
     let told = Mutex::new(BTreeSet::new());
@@ -142,12 +146,14 @@ fn focus_of(name: &str) -> Result<Focus, CliError> {
 }
 
 /// Installs a panic hook that reports the seed if panics abort. Caught panics become violations.
-fn report_panics() {
+/// `flags` are added to the command that replays the seed.
+fn report_panics(flags: &'static str) {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         match loggos_sim::run::running() {
             Some(seed) if cfg!(panic = "abort") => {
-                note!("loggos: seed {seed} panics: {info}\nreplay: loggos sim --seed {seed}");
+                note!("loggos: seed {seed} panics: {info}");
+                note!("replay: loggos sim{flags} --seed {seed}");
                 crate::cli::stderr::flush();
                 std::process::exit(i32::from(Exit::Found.code()));
             }

@@ -57,6 +57,7 @@ struct Host {
 pub(super) struct Cluster {
     pub nodes: u8,
     groups: Option<u16>,
+    pub replicas: Option<u8>,
     local: bool,
     durability: String,
     io: Option<String>,
@@ -168,6 +169,7 @@ impl Run {
             Some(format!("{} B records", load.record_bytes)),
             above(1, Some(load.records_per_append), "records per append"),
             above(1, cluster.groups.map(u32::from), "groups"),
+            above(0, cluster.replicas.map(u32::from), "replicas"),
             above(1, load.logs, "logs"),
             above(0, load.follow, "subscribers"),
             load.payload.as_ref().map(|payload| format!("{payload} payload")),
@@ -182,7 +184,7 @@ impl Run {
             (cluster.tokens == Some(true)).then(|| "tokens".to_owned()),
             cluster
                 .accept_quorum
-                .filter(|size| *size != cluster.nodes / 2 + 1)
+                .filter(|size| *size != cluster.replicas.unwrap_or(cluster.nodes) / 2 + 1)
                 .map(|size| format!("quorum {size}")),
             cluster.io.as_ref().map(|io| format!("io {io}")),
             (cluster.durability == DURABILITY_NULL).then(|| "null server".to_owned()),

@@ -72,9 +72,11 @@ fn by_size(rows: &[&Row], unit: &'static str) -> Vec<Plot> {
         latency.push(line("p50", &|row| row.latencies_us()[P50]));
         latency.push(line("p99", &|row| row.latencies_us()[P99]));
     }
+    let is_placed = rows.iter().any(|row| row.runs[0].cluster.replicas.is_some());
+    let x_title = if is_placed { "hosts" } else { "nodes" };
     let plot = |title: &str, y_axis, lines| {
         let x_axis = XAxis::Names(sizes.iter().map(u8::to_string).collect());
-        Plot { title: title.to_owned(), x_title: "nodes", x_axis, y_axis, lines }
+        Plot { title: title.to_owned(), x_title, x_axis, y_axis, lines }
     };
     vec![
         plot("Throughput by cluster size", YAxis::Rate(unit), throughput),

@@ -9,6 +9,7 @@ use super::host::Host;
 use super::supervisor::{NODE_DATA, Outcome};
 use super::usage::{self, Job, Sample, ServerUsage};
 use crate::comparison::reports_in;
+use crate::placement::wait_until_settled;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -93,6 +94,17 @@ impl Deployment<'_> {
     /// round-robin, starting with the first member.
     pub fn found(&self) -> Result<(), HostError> {
         self.explain(self.start_nodes().and_then(|()| self.configure()))
+    }
+
+    /// Turns placement on in a founded cluster, and waits until the groups and leaders are spread.
+    pub fn place(&self, replicas: u8) -> Result<(), HostError> {
+        let session = &self.loaders[0].session;
+        let status = || -> Result<Value, HostError> {
+            serde_json::from_str(&self.ask(&["status", "--json"])?)
+                .map_err(|why| session.error(why))
+        };
+        let set = self.ask(&["cluster", "set", &format!("--replicas={replicas}")]);
+        self.explain(set.and_then(|_| wait_until_settled(status, |why| session.error(why))))
     }
 
     /// Runs `loggos bench` with `flags` against the cluster, and returns its reports.

@@ -4,6 +4,8 @@
 //! Members that are down are reported separately, by [`crate::QuorumStatus`].
 
 mod catalogs;
+mod placement;
+mod summary;
 
 use std::fmt;
 
@@ -11,6 +13,8 @@ use loggos_protocol::tier::TierStatus;
 use loggos_protocol::{LimitStatus, LostRecords, NodeStatus, RoleStatus};
 use serde::{Serialize, Serializer};
 
+#[doc(hidden)]
+pub use self::summary::{GroupSummary, MoveSummary, NodeSummary, PlacementSummary};
 use crate::admin::cluster_status::ClusterStatus;
 use crate::admin::quorum_status::{is_cut_off, reached_limit};
 use crate::client::Client;
@@ -39,6 +43,14 @@ pub enum DangerKind {
     Tier,
     /// An internal log of the Kafka or the S2 gateway is unusable, or has a retention policy.
     Catalog,
+    /// With placement on, a group has fewer voters than the cluster's number of replicas.
+    TooFewVoters,
+    /// With placement on, a move that a group needs cannot start or continue.
+    MoveBlocked,
+    /// With placement on, a node that is not drained does not answer.
+    NodeSilent,
+    /// With placement on, the control group has no quorum or no leader.
+    ControlGroup,
 }
 
 impl DangerKind {
@@ -54,6 +66,10 @@ impl DangerKind {
         DangerKind::ClockJump,
         DangerKind::Tier,
         DangerKind::Catalog,
+        DangerKind::TooFewVoters,
+        DangerKind::MoveBlocked,
+        DangerKind::NodeSilent,
+        DangerKind::ControlGroup,
     ];
 
     /// The name in JSON and in metrics.
@@ -69,6 +85,10 @@ impl DangerKind {
             DangerKind::ClockJump => "clock_jump",
             DangerKind::Tier => "tier",
             DangerKind::Catalog => "catalog",
+            DangerKind::TooFewVoters => "too_few_voters",
+            DangerKind::MoveBlocked => "move_blocked",
+            DangerKind::NodeSilent => "node_silent",
+            DangerKind::ControlGroup => "control_group",
         }
     }
 }
@@ -180,6 +200,10 @@ pub struct ClusterHealth {
     pub status: ClusterStatus,
     /// Empty if all is well.
     pub dangers: Vec<Danger>,
+    /// `None` while placement is off.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub placement: Option<PlacementSummary>,
 }
 
 /// # For operators: cluster health
@@ -195,7 +219,12 @@ impl Client {
         if status.all_groups().iter().all(|group| group.leader.is_some()) {
             dangers.extend(catalogs::dangers(self).await);
         }
-        ClusterHealth { status, dangers }
+        let map = self.known_map();
+        if let Some(map) = &map {
+            dangers.retain(|danger| !danger.is_part_of_move(map));
+            dangers.extend(Box::pin(placement::dangers(self, map, &status)).await);
+        }
+        ClusterHealth { status, dangers, placement: map.as_deref().map(PlacementSummary::of) }
     }
 }
 

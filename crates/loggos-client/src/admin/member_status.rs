@@ -12,12 +12,17 @@ use crate::network::link::Link;
 use crate::network::route::{Race, Route};
 use crate::network::session::{NoAnswer, Operation, Reply, Session};
 
-/// Asks the node of `session` for its status, without retrying.
+/// Asks the node of `session` for its own status, without retrying.
 pub(crate) async fn ask_status(
     session: &Session,
     deadline: Instant,
 ) -> Result<NodeStatus, ClientError> {
     match session.call(Operation::Status, deadline).await {
+        // A node without the group relays the connection, and puts its own id into the handshake.
+        Ok(Reply::Status(status)) if status.node != session.welcome.node.0 => {
+            let why = format!("{} serves no replica of group {}", session.target, status.group);
+            Err(ClientError::Unavailable { why })
+        }
         Ok(Reply::Status(status)) => Ok(*status),
         Ok(Reply::Failed { code, text, .. }) => Err(ClientError::Server { code, text }),
         Ok(other) => Err(ClientError::BadAnswer {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_protocol::placement::{self, PlacementRequest};
 use loggos_protocol::{
     AccessRequest, Epoch, ErrorCode, FenceToken, GroupId, Incarnation, LogStatus, Member,
     MemberChange, MemberRole, NodeId, NodeStatus, Position, ReadLevel, Secret, StoredToken, Token,
@@ -31,6 +32,8 @@ const SILENCE_MAX: Duration = Duration::from_millis(750);
 /// The longer timeout that applies behind a NAT, where a relay is tried only after the member's
 /// advertised address.
 const RELAYED_SILENCE_MAX: Duration = Duration::from_secs(2);
+/// How often a listing at one slot starts again after an interruption.
+const LISTING_RESTARTS_MAX: usize = 8;
 /// The pause before a leader is asked again.
 const ASK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -102,7 +105,7 @@ impl Client {
     /// and does not retry.
     ///
     /// # Errors
-    /// [`ClientError`]
+    /// [`ClientError`], also when placement is on and the node holds no replica of the group.
     pub async fn status_of(&self, target: &str) -> Result<NodeStatus, ClientError> {
         let deadline = self.deadline();
         let session = self.link().open(target, deadline).await?;
@@ -117,7 +120,13 @@ impl Client {
     pub async fn status_of_member(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
         let deadline = self.deadline();
         let known = &self.link().session(deadline).await?.welcome;
-        let Some((_, address)) = known.members.iter().find(|(member, _)| *member == node) else {
+        let mut members = known.members.clone();
+        if members.iter().all(|(member, _)| *member != node) {
+            // The node may have become a member since the handshake.
+            let current = self.status().await?.members;
+            members = current.into_iter().map(|of| (NodeId(of.id), of.address)).collect();
+        }
+        let Some((_, address)) = members.iter().find(|(member, _)| *member == node) else {
             let text = format!("there is no node {node}");
             return Err(ClientError::Server { code: ErrorCode::BadRequest, text });
         };
@@ -125,7 +134,8 @@ impl Client {
         status.map_err(|why| ClientError::Unavailable { why: format!("node {node}: {why}") })
     }
 
-    /// The members and their addresses, as reported by the connected node.
+    /// The members and their addresses, as reported by the connected node. With placement on, these
+    /// are the nodes of the client's group and other nodes, up to 15 in all.
     ///
     /// # Errors
     /// [`ClientError`] when no node can be reached.
@@ -191,9 +201,46 @@ impl Client {
     /// Queries all members in parallel for the status of each group. Members that do not reply
     /// within 750 ms (2 s behind a NAT), directly or through another one, are reported as silent.
     ///
+    /// With placement on, each group lists only its own members, which have 2 s to reply. The new
+    /// replica of a move is omitted until it replies or votes.
+    ///
     /// # Errors
     /// [`ClientError`] when no member can be reached.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, ClientError> {
+        let mut status = ClusterStatus::default();
+        if self.known_map().is_some() {
+            self.recent_map().await;
+        } else {
+            status = self.ask_all_members().await?;
+            Box::pin(self.look_for_map(&status)).await;
+        }
+        let Some((map, known)) = self.known_map().zip(self.link().addresses.welcome()) else {
+            return Ok(status);
+        };
+        let homes = Vec::from_iter((0..map.control_group().0).map(GroupId));
+        Ok(ClusterStatus::of_answers(self.ask_groups(&known, &map, &homes).await))
+    }
+
+    /// Fetches the map, if there is one, from a member that has just answered. The connected node
+    /// may be paused, and must not delay the status of a cluster without placement.
+    async fn look_for_map(&self, status: &ClusterStatus) {
+        let newest = status.first.newest();
+        if newest.is_some_and(|of| of.feature_level < placement::FEATURE_LEVEL) {
+            return;
+        }
+        let node = newest.map(|of| of.node);
+        if let Some(member) = status.first.nodes.iter().find(|of| Some(of.node) == node) {
+            let (first, asked) = (self.of_group(GroupId(0)), PlacementRequest::Map { after: None });
+            let map = first.ask_map_of((NodeId(member.node), &member.address), asked);
+            if let Ok(Ok(_)) = timeout(RELAYED_SILENCE_MAX, map).await {
+                return;
+            }
+        }
+        self.recent_map().await;
+    }
+
+    /// The status of a cluster in which every member holds every group.
+    async fn ask_all_members(&self) -> Result<ClusterStatus, ClientError> {
         let welcome = self.link().session(self.deadline()).await?.welcome.clone();
         let status = self.ask_members(&welcome, welcome.members.clone()).await?;
         // The members, and even all of their addresses, may have changed since the handshake.
@@ -270,12 +317,23 @@ impl Client {
     /// listing reflects everything acknowledged before the call.
     ///
     /// # Errors
-    /// [`ClientError`], including when the connection is lost between pages.
+    /// [`ClientError`], including when the connection is repeatedly lost between pages.
     pub async fn list_logs_at_one_slot(&self) -> Result<Vec<LogStatus>, ClientError> {
         let (mut all, level) = (Vec::<LogStatus>::new(), ReadLevel::ReadIndex);
+        let mut restarts = 0;
         loop {
             let after = all.last().map(|log| log.name.clone()).unwrap_or_default();
-            match self.ask(&Operation::ListLogs { after, logs_max: u32::MAX, level }).await? {
+            let page = self.ask(&Operation::ListLogs { after, logs_max: u32::MAX, level }).await;
+            // A node keeps the listing for one connection, which ends if its replica moves away.
+            if matches!(page, Err(ClientError::Server { code: ErrorCode::BadRequest, .. }))
+                && !all.is_empty()
+                && restarts < LISTING_RESTARTS_MAX
+            {
+                all.clear();
+                restarts += 1;
+                continue;
+            }
+            match page? {
                 (Reply::Logs(logs), _) if logs.is_empty() => return Ok(all),
                 (Reply::Logs(logs), _) => all.extend(logs),
                 (other, target) => return Err(bad_answer(target, &other)),
@@ -613,9 +671,19 @@ impl Client {
 
     /// Whether every group has reached the feature level.
     pub(crate) async fn has_feature_level(&self, level: u16) -> Result<bool, ClientError> {
-        for group in (0..self.group_count().await?).map(GroupId) {
-            if self.of_group(group).status().await?.feature_level < level {
+        let count = self.group_count().await?;
+        for group in (0..count).map(GroupId) {
+            // Placement implies its level in every group, even in one that is down.
+            if level <= placement::FEATURE_LEVEL && self.known_map().is_some() {
+                break;
+            }
+            let client = self.of_group(group);
+            let found = client.status().await?.feature_level;
+            if found < level {
                 return Ok(false);
+            }
+            if group == GroupId(0) && count > 1 && found >= placement::FEATURE_LEVEL {
+                _ = Box::pin(client.cluster_map_after(None)).await;
             }
         }
         Ok(true)

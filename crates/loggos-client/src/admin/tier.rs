@@ -20,6 +20,8 @@ pub use loggos_protocol::tier::{
     TieredLog, Verified,
 };
 
+use std::collections::BTreeSet;
+
 use loggos_protocol::tier::{FEATURE_LEVEL, REWRITE_FEATURE_LEVEL, TierReply, TierRequest};
 use loggos_protocol::{ErrorCode, GroupId, LogId, MemberRole, NodeId, NodeStatus, Position};
 
@@ -144,15 +146,24 @@ impl Tier {
 
     /// Has every member that keeps records check a store.
     async fn check_members(&self, check: TierRequest) -> Result<(), ClientError> {
-        for member in self.storing_members().await? {
-            self.ask_member(member, check.clone()).await?;
+        let is_placed = self.client.cluster_map().await?.is_some();
+        let groups = if is_placed { self.groups().await? } else { vec![self.clone()] };
+        let mut checked = BTreeSet::new();
+        for group in groups {
+            for member in group.storing_members(is_placed).await? {
+                if checked.insert(member) {
+                    group.ask_member(member, check.clone()).await?;
+                }
+            }
         }
         Ok(())
     }
 
-    async fn storing_members(&self) -> Result<Vec<NodeId>, ClientError> {
+    /// With placement on, a learner is arriving or leaving, and may serve no clients.
+    async fn storing_members(&self, is_placed: bool) -> Result<Vec<NodeId>, ClientError> {
         let members = self.client.status().await?.members.into_iter();
-        Ok(members.filter(|of| of.role != MemberRole::Witness).map(|of| NodeId(of.id)).collect())
+        let omitted = if is_placed { MemberRole::Learner } else { MemberRole::Witness };
+        Ok(members.filter(|of| of.role != omitted).map(|of| NodeId(of.id)).collect())
     }
 
     async fn url(&self) -> Result<String, ClientError> {

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use loggos_protocol::{ClusterId, NodeId, RefuseReason, Welcome};
+use loggos_protocol::placement::{ClusterMap, NODES_MAX};
+use loggos_protocol::{ClusterId, MEMBERS_MAX, NodeId, RefuseReason, Welcome};
 use tokio::time::Instant;
 
 use crate::network::handshake::OpenError;
@@ -38,6 +39,10 @@ struct Known {
     /// The cluster that this client is bound to: the first one that reported a leader or returned a
     /// position.
     cluster: Option<ClusterId>,
+    /// The newest map that a call has fetched. Routing never depends on it.
+    map: Option<Arc<ClusterMap>>,
+    /// The most recent handshake reply, from any group.
+    welcome: Option<Welcome>,
 }
 
 fn address_in(list: &[(NodeId, String)], node: NodeId) -> Option<&String> {
@@ -96,16 +101,43 @@ impl AddressBook {
     pub(crate) fn learn(&self, route: &Route, welcome: &Welcome) {
         self.learn_members(&welcome.members);
         self.learn_route(route, welcome.node);
+        self.known().welcome = Some(welcome.clone());
+    }
+
+    pub(crate) fn welcome(&self) -> Option<Welcome> {
+        self.known().welcome.clone()
+    }
+
+    pub(crate) fn map(&self) -> Option<Arc<ClusterMap>> {
+        self.known().map.clone()
+    }
+
+    /// Keeps the map, unless it is older than the known one or belongs to another cluster.
+    pub(crate) fn learn_map(&self, map: &ClusterMap) {
+        let mut known = self.known();
+        let is_newer =
+            |old: &Arc<ClusterMap>| old.cluster != map.cluster || old.version < map.version;
+        if known.cluster.is_none_or(|own| own == map.cluster)
+            && known.map.as_ref().is_none_or(is_newer)
+        {
+            known.map = Some(Arc::new(map.clone()));
+        }
     }
 
     fn learn_members(&self, new: &[(NodeId, String)]) {
         let mut known = self.known();
         let Known { members, reached, relayed_until, .. } = &mut *known;
+        // A full list may be incomplete: with placement on, other groups may use further nodes.
+        let is_omitted = |(node, address): &&(NodeId, String)| {
+            new.len() == MEMBERS_MAX && new.iter().all(|(id, at)| id != node && at != address)
+        };
+        let all = new.iter().chain(members.iter().filter(is_omitted));
+        let new = Vec::from_iter(all.take(NODES_MAX).cloned());
         let stays =
-            |node| address_in(new, node).is_some_and(|now| address_in(members, node) == Some(now));
+            |node| address_in(&new, node).is_some_and(|now| address_in(members, node) == Some(now));
         reached.retain(|(node, _)| stays(*node));
         relayed_until.retain(|node, _| stays(*node));
-        *members = new.to_vec();
+        *members = new;
     }
 
     /// Records that `node` was reached through `route`.
@@ -141,9 +173,11 @@ impl AddressBook {
         reached.into_iter().chain(own).cloned().collect()
     }
 
-    /// The routes to `node`, the best first.
+    /// The routes to `node`, the best first. A node that has joined since the last handshake has
+    /// none. The next handshake supplies its address, whereas a relay would be kept indefinitely.
     pub(crate) fn routes_to(&self, node: NodeId) -> Vec<Route> {
-        self.routes(node, self.of(node))
+        let direct = self.of(node);
+        if direct.is_empty() { Vec::new() } else { self.routes(node, direct) }
     }
 
     /// Like `routes_to`, but the caller supplies the member's advertised address, which may be
@@ -215,6 +249,18 @@ mod tests {
         assert_eq!(book.routes_to(node), [relayed.clone(), direct("two"), guess.clone()]);
         book.learn_route(&guess, node);
         assert_eq!(book.routes_to(node), [direct("b"), direct("two"), relayed]);
+    }
+
+    #[test]
+    fn only_a_list_with_room_proves_that_a_node_has_left() {
+        let nodes = Vec::from_iter((1..=16).map(|id| (NodeId(id), format!("host-{id}"))));
+        let (book, route) = (AddressBook::new(Vec::new()), Route::Any("host-2".to_owned()));
+        book.learn(&route, &welcome_of(2, None, &nodes[..15]));
+        assert!(book.routes_to(NodeId(16)).is_empty());
+        book.learn(&route, &welcome_of(2, None, &nodes[1..]));
+        assert_eq!([book.of(NodeId(1)), book.of(NodeId(16))], [["host-1"], ["host-16"]]);
+        book.learn(&route, &welcome_of(2, None, &nodes[1..15]));
+        assert!(book.of(NodeId(1)).is_empty());
     }
 
     #[test]

@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use loggos_protocol::kv::{self, Encoded};
+use loggos_protocol::placement::{PlacementEnvelope, PlacementReply, PlacementRequest};
 use loggos_protocol::tier::{TierEnvelope, TierMaintenance, TierReply, TierRequest};
 use loggos_protocol::{
     AccessRequest, AppendConditions, ClusterId, Compression, Epoch, ErrorCode, FenceToken,
@@ -70,6 +71,7 @@ pub(crate) enum Operation {
     Access(AccessRequest),
     Tier(Box<TierRequest>),
     Compaction(CompactionRequest),
+    Placement(Box<PlacementRequest>),
     Restore(Bytes),
     /// An encoded key space query if a read level is given, and an encoded change otherwise.
     Keys(Option<ReadLevel>, Bytes),
@@ -169,6 +171,7 @@ pub(crate) enum Reply {
     Status(Box<NodeStatus>),
     Tier(TierReply),
     Compacted(CompactedLogs),
+    Placement(Box<PlacementReply>),
     SessionOpened(SessionId),
     LogCreated(LogId),
     Trimmed(Position),
@@ -694,6 +697,9 @@ impl Task {
             Operation::Compaction(asked) => {
                 connection.json_request(reply, CompactionRequest::KIND, &asked)
             }
+            Operation::Placement(asked) => {
+                connection.json_request(reply, PlacementRequest::KIND, &asked)
+            }
             Operation::Access(asked) => connection.access(reply, &asked),
             Operation::Abandon(slot) => connection.abandon(reply, slot),
             Operation::ConfirmClock => connection.confirm_clock(reply),
@@ -784,6 +790,12 @@ fn answer_of(response: &Response<'_>, delivery: Delivery<'_>) -> Reply {
             match serde_json::from_slice(json) {
                 Ok(logs) => Reply::Compacted(logs),
                 Err(error) => Reply::Bad(format!("the list of compacted logs: {error}")),
+            }
+        }
+        Response::StatusReply { json, .. } if json.starts_with(PlacementEnvelope::PREFIX) => {
+            match serde_json::from_slice(json) {
+                Ok(PlacementEnvelope { placement }) => Reply::Placement(Box::new(placement)),
+                Err(error) => Reply::Bad(format!("the reply about placement: {error}")),
             }
         }
         Response::StatusReply { json, .. } => match serde_json::from_slice(json) {

@@ -11,13 +11,15 @@ use loggos_protocol::tier::TierRequest;
 use loggos_protocol::{ErrorCode, NodeId, Welcome};
 use tokio::time::{Instant, timeout_at};
 
-use crate::admin::member_status::member_session;
+use crate::admin::member_status::{ask_status, member_session};
 use crate::network::link::Link;
 use crate::network::session::{Operation, Reply};
 
 /// The total time limit for asking the other members. Their downloads continue after it expires, so
 /// a retry benefits from them.
 const DETOUR_TIME_MAX: Duration = Duration::from_secs(2);
+/// With placement on, a handshake that lists more nodes may include some without the group.
+const REPLICAS_MIN: usize = 3;
 /// A node answers within this time, even if its store does not.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
 
@@ -46,7 +48,14 @@ impl Link {
             return None;
         }
         let deadline = deadline.min(Instant::now() + DETOUR_TIME_MAX);
-        let others = Vec::from_iter(known.members.iter().filter(|(node, _)| *node != known.node));
+        let mut members = known.members.clone();
+        if members.len() > REPLICAS_MIN
+            && let Some(session) = self.live_session()
+            && let Ok(status) = ask_status(&session, deadline).await
+        {
+            members = status.members.into_iter().map(|of| (NodeId(of.id), of.address)).collect();
+        }
+        let others = Vec::from_iter(members.iter().filter(|(node, _)| *node != known.node));
         let first = self.detours.first.load(Ordering::Relaxed);
         for turn in (first..first + others.len()).take_while(|_| Instant::now() < deadline) {
             let (node, address) = others[turn % others.len()];

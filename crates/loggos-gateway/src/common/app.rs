@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use loggos_client::health::ClusterHealth;
 use loggos_client::tier::TierStatus;
-use loggos_client::{Client, ClientOptions, ClusterStatus, Compression, LogId};
+use loggos_client::{
+    Client, ClientOptions, ClusterStatus, Compression, GroupId, LogId, NodeId, NodeStatus,
+};
 use loggos_gateway_common::kafka::group_report::{self, GroupReport};
 use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::time::{Instant, timeout};
@@ -57,6 +59,7 @@ pub(crate) struct App {
     health: tokio::sync::Mutex<Option<(Arc<ClusterStatus>, Arc<ClusterHealth>)>>,
     tier_reports: tokio::sync::Mutex<Option<(Instant, Arc<[TierStatus]>)>>,
     cluster_id: OnceCell<u64>,
+    own_id: OnceCell<NodeId>,
     request_permits: Arc<Semaphore>,
     follower_permits: Arc<Semaphore>,
     body_permits: Semaphore,
@@ -91,6 +94,7 @@ impl App {
             health: tokio::sync::Mutex::default(),
             tier_reports: tokio::sync::Mutex::default(),
             cluster_id: OnceCell::new(),
+            own_id: OnceCell::new(),
             request_permits: Arc::new(Semaphore::new(factor * REQUESTS_MAX)),
             follower_permits: Arc::new(Semaphore::new(factor * SUBSCRIBERS_MAX)),
             body_permits: Semaphore::new(BODIES_BYTES_MAX),
@@ -110,6 +114,28 @@ impl App {
     /// Returns a client for status requests, which works even before the cluster is founded.
     pub(crate) async fn observer(&self) -> Result<Client, ApiError> {
         Ok(self.observer.client().await?)
+    }
+
+    /// The id of the gateway's own node, if it has one.
+    pub(crate) async fn own_id(&self) -> Result<Option<NodeId>, ApiError> {
+        let Some(own) = &self.options.own_node else { return Ok(None) };
+        if !self.own_id.initialized() {
+            _ = self.own_id.set(self.observer().await?.node_at(own).await?);
+        }
+        Ok(self.own_id.get().copied())
+    }
+
+    /// The status of the group's replica on the gateway's own node. Returns `None` if the gateway
+    /// is standalone, or if placement is on and the node serves no such replica.
+    pub(crate) async fn own_status(&self, group: GroupId) -> Result<Option<NodeStatus>, ApiError> {
+        let Some((node, own)) = self.own_id().await?.zip(self.options.own_node.as_deref()) else {
+            return Ok(None);
+        };
+        let client = self.observer().await?.of_group(group);
+        let Some(replica) = Box::pin(client.open_replica(node, own)).await? else {
+            return Ok(None);
+        };
+        Ok(Some(replica.status().await?))
     }
 
     /// Returns the cluster's status, which is cached briefly so that callers share one query.

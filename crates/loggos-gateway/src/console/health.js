@@ -7,7 +7,7 @@ const TIER_LAG_MS_WARNING = 600_000;
 
 export const groupsOf = status => status.groups ?? [{ ...status, group: 0 }];
 
-function* nodeProblems(status, where) {
+function* nodeProblems(status, where, isArriving) {
   const { damage, snapshot, space_held: held, state } = status;
   if (status.role === "blank") yield ["bad", "is blank. Run “loggos init” once all members run"];
   if (status.disk_full) yield ["bad", `has a full disk${where} and rejects appends`];
@@ -22,7 +22,7 @@ function* nodeProblems(status, where) {
     const found = `found damage in ${integer(damage.found)} places${where}`;
     yield ["warn", `${found}. No repair is pending, but check its disk`];
   }
-  if (snapshot) {
+  if (snapshot && !isArriving) {
     const missing = integer(snapshot.missing_slots);
     yield ["warn", `is receiving a snapshot${where}: ${missing} slots left`];
   }
@@ -54,8 +54,9 @@ export function problems(cluster) {
       found.set(`${votes}. See “loggos status”`, "bad");
     }
     for (const { node, error, status } of nodes) {
+      const isArriving = cluster.placement?.moves.some(of => of.group === group && of.to === node);
       const ofNode = status
-        ? nodeProblems(status, where)
+        ? nodeProblems(status, where, isArriving)
         : [[quorum.state === "lost" ? "bad" : "warn", `does not respond: ${error}`]];
       for (const [level, text] of ofNode) found.set(`Node ${node} ${text}`, level);
     }
@@ -64,9 +65,12 @@ export function problems(cluster) {
   if (ofTier) found.set(ofTier, "warn");
   // The other kinds are described above.
   const kinds = ["catalog", "clock_jump", "cut_off", "disk_stalled", "memory_full"];
+  // Appends go on despite these.
+  const warnings = ["control_group", "move_blocked", "node_silent", "too_few_voters"];
   for (const { kind, node, text } of cluster.dangers ?? []) {
-    if (kinds.includes(kind) || (kind === "tier" && !ofTier)) {
-      found.set(`${node == null ? "Danger" : `Node ${node}`}: ${text}`, "bad");
+    const level = warnings.includes(kind) ? "warn" : "bad";
+    if (level === "warn" || kinds.includes(kind) || (kind === "tier" && !ofTier)) {
+      found.set(`${node == null ? "Danger" : `Node ${node}`}: ${text}`, level);
     }
   }
   const all = [...found].map(([text, level]) => ({ level, text }));

@@ -4,6 +4,7 @@ import { div, element, figures, hint, span, table } from "./dom.js";
 import { MISSING, bytes, duration, integer } from "./format.js";
 import { groupsOf, problems } from "./health.js";
 import { historyCharts } from "./history.js";
+import { placementSections } from "./placement.js";
 
 const LAG_SLOTS_WARNING = 1000;
 const COLUMNS = {
@@ -63,9 +64,11 @@ function currentFigures(before, groups) {
   const total = name => sum(changes.map(change => change[name]));
   const leaders = [...new Set(groups.flatMap(group => group.leader ?? []))];
   const lags = groups.flatMap(group => group.nodes.map(node => node.lag ?? 0));
+  const members = groups.flatMap(group => group.nodes);
+  const count = some => new Set(some.map(({ node }) => node)).size;
   return figures({
     Leader: leaders.length ? `node ${leaders.join(", ")}` : "none",
-    "Members up": `${statusesOf(groups[0]).length} of ${groups[0].nodes.length}`,
+    "Members up": `${count(members.filter(({ status }) => status))} of ${count(members)}`,
     "Records/s": changes.length ? integer(Math.round(total("rate"))) : MISSING,
     "Mean commit": total("commits") > 0
       ? duration(total("commitsUs") / total("commits") / 1e6)
@@ -113,6 +116,7 @@ export function overviewView(_route, signal) {
       element("h2", {}, groups.length > 1 ? `Members of group ${group.group}` : "Members"),
       table(COLUMNS, group.nodes.map(node => memberRow(group, node))),
     ]), identity(groups));
+    if (status.placement) members.prepend(...placementSections(status.placement, groups));
     before = groups;
   }, { signal });
   return [summary, historyCharts(signal), members];

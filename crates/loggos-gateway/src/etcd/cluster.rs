@@ -1,7 +1,8 @@
 //! etcd's service `Cluster`, and the parts of `Auth` needed to present an access token.
 //!
 //! A member's id is its node's id, and its peer URL is the node's address. This gateway stands in
-//! for the members that do not serve the etcd API themselves.
+//! for the members that do not serve the etcd API themselves. With placement on, the members are
+//! the nodes that hold the key space's group.
 
 use std::sync::Arc;
 

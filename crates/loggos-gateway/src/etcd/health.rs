@@ -11,8 +11,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::{StreamExt, stream};
-use loggos_client::ReadLevel;
 use loggos_client::kv::{AlarmKind, DEFAULT_SPACE, KeySpace};
+use loggos_client::{GroupId, ReadLevel};
 use serde_json::json;
 use tokio::time::timeout;
 use tonic::Status;
@@ -48,7 +48,14 @@ impl Check {
             match self {
                 Check::QuorumRead => crate::common::cluster::check_ready(app).await,
                 // A node that waits for `init` is alive too.
-                Check::LocalRead => Ok(app.observer().await?.status().await.map(drop)?),
+                Check::LocalRead => {
+                    let client = app.observer().await?;
+                    // With placement on, the nodes of group 0 may all be down while this one runs.
+                    if app.options.own_node.is_some() && client.known_map().is_some() {
+                        return app.own_status(GroupId(0)).await.map(drop);
+                    }
+                    Ok(client.status().await.map(drop)?)
+                }
                 Check::NoAlarm(kind) => {
                     let space = KeySpace::open(&app.client().await?, DEFAULT_SPACE).await?;
                     let active = alarms::active(&space.with_level(ReadLevel::Local)).await?.value;

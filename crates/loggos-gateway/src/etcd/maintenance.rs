@@ -13,8 +13,8 @@ const SIZE_MIN: u64 = 4096;
 
 pub(super) async fn status(at: Context, _: Empty) -> Result<StatusResponse, EtcdError> {
     let Replied { header, value } = at.latest_status().await?;
-    let node = match &at.port.app.options.own_node {
-        Some(own) => at.space.client().status_of(own).await?,
+    let node = match at.port.app.own_status(at.space.client().log().group()).await? {
+        Some(own) => own,
         None => at.space.client().status().await?,
     };
     let mut errors = Vec::from_iter(node.leader.is_none().then(|| NO_LEADER.to_owned()));

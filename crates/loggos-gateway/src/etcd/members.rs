@@ -3,8 +3,8 @@
 //! Every node reports its own URL in its status. The gateway collects the URLs in the background
 //! and remembers them, so that it can list a member that is down, even without a quorum.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -23,7 +23,6 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Members {
     app: Arc<App>,
-    own_id: OnceLock<u16>,
     /// The members that have answered. `None` for one that does not serve the etcd API.
     urls: Mutex<BTreeMap<u16, Option<String>>>,
 }
@@ -36,22 +35,16 @@ fn with_host(url: &str, address: &str) -> String {
 
 impl Members {
     pub(super) fn new(app: Arc<App>) -> Members {
-        Members { app, own_id: OnceLock::new(), urls: Mutex::default() }
+        Members { app, urls: Mutex::default() }
     }
 
     fn urls(&self) -> MutexGuard<'_, BTreeMap<u16, Option<String>>> {
         self.urls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Fetches the status of `member`, or of the gateway's own node for `None`, and caches its URL.
-    async fn status_of(&self, member: Option<u16>) -> Option<NodeStatus> {
-        let ask = async {
-            let client = self.app.observer().await.ok()?;
-            match member {
-                Some(id) => client.status_of_member(NodeId(id)).await.ok(),
-                None => client.status_of(self.app.options.own_node.as_ref()?).await.ok(),
-            }
-        };
+    /// Fetches the status of a member, and caches its URL.
+    async fn status_of(&self, id: u16) -> Option<NodeStatus> {
+        let ask = async { self.app.observer().await.ok()?.status_of_node(NodeId(id)).await.ok() };
         let status = timeout(STATUS_TIME_MAX, Box::pin(ask)).await.ok()??;
         self.urls().insert(status.node, status.etcd_url.clone());
         Some(status)
@@ -60,16 +53,16 @@ impl Members {
     /// The id of the gateway's node, if it has one. It is 0 until that node has started.
     pub(super) async fn own_id(&self) -> Option<u16> {
         self.app.options.own_node.as_ref()?;
-        if let Some(id) = self.own_id.get() {
-            return Some(*id);
+        match timeout(STATUS_TIME_MAX, self.app.own_id()).await {
+            Ok(Ok(Some(NodeId(id)))) => Some(id),
+            _ => Some(0),
         }
-        Some(self.status_of(None).await.map_or(0, |own| *self.own_id.get_or_init(|| own.node)))
     }
 
     /// Asks the connected members whose URLs are not known yet.
     pub(super) async fn discover(&self, members: &[MemberStatus]) {
         let is_new = |of: &&MemberStatus| of.connected && !self.urls().contains_key(&of.id);
-        join_all(members.iter().filter(is_new).map(|member| self.status_of(Some(member.id)))).await;
+        join_all(members.iter().filter(is_new).map(|member| self.status_of(member.id))).await;
     }
 
     /// The URL of a member. `None` if it is known to have none, so that a gateway must stand in.
@@ -92,7 +85,14 @@ impl Members {
                 self.discover(&members).await;
             } else {
                 refresh_at = Instant::now() + REFRESH_INTERVAL;
-                join_all(members.iter().map(|member| self.status_of(Some(member.id)))).await;
+                let mut ids = BTreeSet::from_iter(members.iter().map(|member| member.id));
+                // With placement on, a key space's members need not be those of group 0.
+                if let Ok(client) = self.app.observer().await
+                    && let Some(map) = client.recent_map().await
+                {
+                    ids.extend(map.nodes.iter().map(|node| node.id.0));
+                }
+                join_all(ids.into_iter().map(|id| self.status_of(id))).await;
             }
             let knows_all = !members.is_empty()
                 && members.iter().all(|member| self.urls().contains_key(&member.id));

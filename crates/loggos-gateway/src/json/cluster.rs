@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
-use loggos_client::health::ClusterHealth;
+use loggos_client::health::{ClusterHealth, PlacementSummary};
 use loggos_client::{Client, ClusterStatus, MemberChange, MemberRole, NodeId};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -32,6 +32,30 @@ const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 ))]
 pub(crate) async fn status(State(app): State<Arc<App>>) -> Result<Json<ClusterHealth>, ApiError> {
     Ok(Json(Arc::unwrap_or_clone(app.cluster_health().await?)))
+}
+
+#[derive(Serialize)]
+pub(crate) struct PlacementPage {
+    placement: Option<PlacementSummary>,
+}
+
+/// Returns the nodes with their hosts and zones, the nodes of each group, and the pending moves.
+///
+/// `placement` is null while placement is off.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v1/cluster/placement", tag = "cluster",
+    responses((status = 200, description = "OK", body = Object)),
+))]
+pub(crate) async fn placement(
+    State(app): State<Arc<App>>,
+    _: NoQuery,
+) -> Result<Json<PlacementPage>, ApiError> {
+    let client = app.observer().await?;
+    let map = match client.known_map() {
+        Some(_) => client.recent_map().await,
+        None => client.cluster_map().await?.map(Arc::new),
+    };
+    Ok(Json(PlacementPage { placement: map.as_deref().map(PlacementSummary::of) }))
 }
 
 /// Streams the status every second as Server-Sent Events.

@@ -7,6 +7,7 @@ mod compaction;
 mod dangers;
 mod kafka_groups;
 mod nodes;
+mod placement;
 mod samples;
 mod tier;
 
@@ -16,8 +17,10 @@ use std::time::Duration;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dangers::Dangers;
+use loggos_client::health::PlacementSummary;
 use loggos_client::tier::TierStatus;
 use loggos_client::{GroupId, NodeStatus, ReadLevel};
+use loggos_protocol::placement::ClusterMap;
 use nodes::Nodes;
 use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -26,12 +29,15 @@ use tier::TierReports;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::compaction::CompactedLogs;
+use self::placement::Placement;
 use crate::common::app::App;
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::request_caller::Caller;
 
 /// How long the gateway's own node may take to answer a scrape.
 const OWN_NODE_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a scrape waits for a newer map before it uses the known one.
+const MAP_TIME_MAX: Duration = Duration::from_millis(500);
 /// How long a scrape waits for Kafka's consumer groups before it omits them.
 const KAFKA_GROUPS_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -45,7 +51,15 @@ const KAFKA_GROUPS_TIME_MAX: Duration = Duration::from_secs(3);
 pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
     let app = &caller.app;
     let mut registry = Registry::with_prefix("loggos");
-    let nodes = statuses(app).await;
+    let Nodes { replicas: nodes, mut idle } = statuses(app).await;
+    let has_answers = !idle.is_empty() || nodes.iter().any(|(_, status)| status.is_some());
+    let map = if has_answers { recent_map(app).await } else { None };
+    if let Some(map) = &map {
+        let (summary, own) = (PlacementSummary::of(map), app.own_id().await?);
+        let empty = summary.nodes.iter().filter(|node| own.is_none() && node.replicas == 0);
+        idle.extend(empty.map(|node| (node.address.clone(), !node.silent)));
+        registry.register_collector(Box::new(Placement { summary, own }));
+    }
     let tier = tier_reports(app, &nodes).await.unwrap_or_default();
     // Consumer groups and logs belong to the whole cluster, so only one node reports them.
     let leads = |status: &NodeStatus| status.group == 0 && status.leader == Some(status.node);
@@ -63,8 +77,9 @@ pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
         kafka_groups::register(&mut registry, visible.collect());
     }
     let answered = Vec::from_iter(nodes.iter().filter_map(|(_, status)| status.as_ref()));
-    registry.register_collector(Box::new(Dangers::find(app, &answered, &tier).await));
-    registry.register_collector(Box::new(Nodes(nodes)));
+    let dangers = Dangers::find(app, &answered, &tier, map.as_deref()).await;
+    registry.register_collector(Box::new(dangers));
+    registry.register_collector(Box::new(Nodes { replicas: nodes, idle }));
     registry.register_collector(Box::new(TierReports(tier)));
     if let Some(expiry) = app.options.https.as_ref().and_then(|https| https.certificates.expiry()) {
         let help = "When the gateway's first certificate expires, since 1970";
@@ -103,24 +118,36 @@ async fn tier_reports(
     }
 }
 
-/// Returns each node's status for each group, or `None` if the node does not respond.
-async fn statuses(app: &App) -> Vec<(String, Option<NodeStatus>)> {
+async fn recent_map(app: &App) -> Option<Arc<ClusterMap>> {
+    let client = app.observer().await.ok()?;
+    _ = timeout(MAP_TIME_MAX, client.recent_map()).await;
+    client.known_map()
+}
+
+/// Queries the replicas that this gateway reports.
+async fn statuses(app: &App) -> Nodes {
+    let mut found = Nodes::default();
     let Some(own) = &app.options.own_node else {
-        let Ok(status) = app.cluster_status().await else { return Vec::new() };
+        let Ok(status) = app.cluster_status().await else { return found };
         let nodes = status.all_groups().iter().flat_map(|group| &group.nodes);
-        return nodes.map(|node| (node.address.clone(), node.status.clone())).collect();
+        found.replicas.extend(nodes.map(|node| (node.address.clone(), node.status.clone())));
+        return found;
     };
     let deadline = Instant::now() + OWN_NODE_TIME_MAX;
     let asked = timeout_at(deadline, async {
         let client = app.observer().await?;
-        let mut groups = Vec::new();
+        let mut groups = Vec::<NodeStatus>::new();
         for group in (0..client.group_count().await?).map(GroupId) {
-            groups.push(client.of_group(group).status_of(own).await?);
+            groups.extend(app.own_status(group).await?);
         }
         Ok::<_, ApiError>(groups)
     });
     match asked.await {
-        Ok(Ok(groups)) => groups.into_iter().map(|status| (own.clone(), Some(status))).collect(),
-        _ => vec![(own.clone(), None)],
+        Ok(Ok(groups)) if groups.is_empty() => found.idle.push((own.clone(), true)),
+        Ok(Ok(groups)) => {
+            found.replicas.extend(groups.into_iter().map(|of| (own.clone(), Some(of))))
+        }
+        _ => found.replicas.push((own.clone(), None)),
     }
+    found
 }

@@ -46,6 +46,7 @@ pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
         ("/api/v1/cluster/status", get(cluster::status)),
         ("/api/v1/cluster/events", get(cluster::events)),
         ("/api/v1/cluster/history", get(cluster::history)),
+        ("/api/v1/cluster/placement", get(cluster::placement)),
         ("/api/v1/cluster/tier", get(tier::show)),
         ("/api/v1/cluster/add-node", post(cluster::add_node)),
         ("/api/v1/cluster/remove-node", post(cluster::remove_node)),

@@ -37,7 +37,7 @@ pub(super) fn write_brokers(
 ) {
     out.structs(brokers, |out, broker| {
         write_broker(out, Some(broker), listener);
-        out.since(rack_since, |out| out.nullable_string(None));
+        out.since(rack_since, |out| out.nullable_string(broker.rack.as_deref()));
     });
 }
 

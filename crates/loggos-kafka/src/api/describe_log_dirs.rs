@@ -52,7 +52,7 @@ impl DescribeLogDirs {
 
 /// The size and the free space of the disk, if this broker is part of a node.
 async fn disk_bytes(caller: &Caller) -> Option<[i64; 2]> {
-    let status = caller.app.client.status_of_member(caller.app.options.own_node?).await.ok()?;
+    let status = caller.app.client.status_of_node(caller.app.options.own_node?).await.ok()?;
     Some([status.resources.disk_bytes? as i64, status.resources.disk_free_bytes? as i64])
 }
 

@@ -2,6 +2,7 @@
 //! group.
 
 use loggos_client::{GroupId, NodeId};
+use loggos_protocol::placement::{ClusterMap, PlacedNode};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,9 @@ pub(crate) struct Broker {
     /// The advertised addresses of the broker's additional listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_addresses: Vec<(String, u16)>,
+    /// The zone of the broker's node. It comes from the map, and not from the registry.
+    #[serde(skip)]
+    pub rack: Option<String>,
 }
 
 /// A hash that must stay the same in every release, so that gateways agree during an upgrade.
@@ -34,7 +38,7 @@ impl Broker {
     pub(super) fn new(node: Option<NodeId>, (host, port): (String, u16)) -> Broker {
         let hash = stable_hash(&format!("{host}:{port}")).rem_euclid(STANDALONE_ID_MIN);
         let id = node.map_or(STANDALONE_ID_MIN + hash, |node| node.0.into());
-        Broker { id, host, port, more_addresses: Vec::new() }
+        Broker { id, host, port, more_addresses: Vec::new(), rack: None }
     }
 
     /// The address of the listener with this index, or of the first if the broker has too few.
@@ -45,6 +49,22 @@ impl Broker {
 
     pub(super) fn is_standalone(&self) -> bool {
         self.id >= STANDALONE_ID_MIN
+    }
+
+    pub(super) fn node_in<'a>(&self, map: &'a ClusterMap) -> Option<&'a PlacedNode> {
+        map.node(NodeId(u16::try_from(self.id).ok()?))
+    }
+
+    pub(super) fn set_rack(&mut self, map: &ClusterMap) {
+        self.rack = self.node_in(map).and_then(|node| node.zone.clone());
+    }
+
+    /// Whether the broker's node is silent or has left. An id that the map has yet to assign
+    /// belongs to a standalone gateway, or to a node that has joined since.
+    pub(super) fn is_gone(&self, map: &ClusterMap) -> bool {
+        let is_assigned = self.id < i32::from(map.next_node.0)
+            && map.skipped.iter().all(|id| i32::from(id.0) != self.id);
+        self.node_in(map).map_or(is_assigned, |node| node.is_silent)
     }
 }
 
@@ -69,6 +89,8 @@ pub(crate) struct Cluster {
     pub controller: i32,
     /// The view of each Paxos group, with `leader` replaced by the id of the chosen broker.
     pub groups: Vec<GroupView>,
+    members: Vec<i32>,
+    replication_factor: usize,
 }
 
 impl Cluster {
@@ -81,17 +103,28 @@ impl Cluster {
         brokers.retain(|broker| broker.id != own.id && (leads(broker.id) || !is_down(broker.id)));
         brokers.insert(brokers.partition_point(|broker| broker.id < own.id), own.clone());
         let controller = groups.first().and_then(|view| view.leader).unwrap_or(own.id);
-        Cluster { brokers, controller, groups }
+        let GroupView { members, replicas, .. } = groups.first().cloned().unwrap_or_default();
+        Cluster { brokers, controller, groups, members, replication_factor: replicas.len() }
+    }
+
+    /// With placement on, no single group knows all nodes. A broker that leads a group stays listed
+    /// in any case, because the map may be outdated.
+    pub(super) fn apply_map(&mut self, own: i32, map: &ClusterMap) {
+        let leads = |id| self.groups.iter().any(|view| view.leader == Some(id));
+        self.brokers.retain(|broker| broker.id == own || leads(broker.id) || !broker.is_gone(map));
+        self.brokers.iter_mut().for_each(|broker| broker.set_rack(map));
+        self.members = map.nodes.iter().map(|node| i32::from(node.id.0)).collect();
+        self.replication_factor = map.settings.replicas.into();
     }
 
     /// How many copies of each record there are.
     pub(crate) fn replication_factor(&self) -> usize {
-        self.groups.first().map_or(0, |view| view.replicas.len())
+        self.replication_factor
     }
 
     /// The ids of all nodes, including those that are down or have no gateway.
     pub(crate) fn members(&self) -> &[i32] {
-        self.groups.first().map_or(&[], |view| &view.members)
+        &self.members
     }
 
     /// Whether a node or a running gateway has this id.
@@ -108,6 +141,21 @@ mod tests {
         let groups = vec![GroupView { leader, ..GroupView::default() }; 64];
         let cluster = Cluster::new(&brokers[0], brokers.to_vec(), groups);
         cluster.groups.iter().map(|view| view.leader).collect()
+    }
+
+    #[test]
+    fn the_map_adds_racks_and_hides_nodes_that_are_gone_unless_they_lead() {
+        let brokers = [1, 2, 3, 4, 5].map(|id| Broker::new(Some(NodeId(id)), (String::new(), id)));
+        let nodes = [1, 2, 3].map(|id| {
+            let zone = Some(format!("z{id}"));
+            PlacedNode { id: NodeId(id), zone, is_silent: id > 1, ..Default::default() }
+        });
+        let map = ClusterMap { nodes: nodes.to_vec(), next_node: NodeId(5), ..Default::default() };
+        let groups = vec![GroupView { leader: Some(2), ..GroupView::default() }];
+        let mut cluster = Cluster::new(&brokers[0], brokers.to_vec(), groups);
+        cluster.apply_map(1, &map);
+        let listed = Vec::from_iter(cluster.brokers.iter().map(|of| (of.id, of.rack.as_deref())));
+        assert_eq!(listed, [(1, Some("z1")), (2, Some("z2")), (5, None)]);
     }
 
     #[test]

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use loggos_client::{Client, ClientError};
-use tokio::time::Instant;
+use loggos_client::{Client, ClientError, GroupId};
+use tokio::time::{Instant, timeout};
 
 use super::cluster::choose;
-use super::leaders::FAILOVER_POLL_INTERVAL;
+use super::leaders::{FAILOVER_POLL_INTERVAL, POLL_INTERVAL};
 use super::registry::Registry;
 use super::{Brokers, GroupView};
 use crate::epoch_clock::epoch_min;
@@ -15,6 +15,10 @@ use crate::leadership::Leadership;
 
 /// How often to re-read a Paxos group's leader epoch while no change of leader is pending.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// With placement on, the interval for the epochs of other brokers: while clients ask for leaders,
+/// and while nothing happens.
+const DEMANDED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The longest pause between two attempts to begin or to learn a new epoch.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 
@@ -31,8 +35,14 @@ pub(super) async fn maintain(
     loop {
         let has_epochs = views.borrow_and_update()[usize::from(group.0)].has_epochs;
         let named = brokers.leader_of(group).map(|broker| broker.id);
-        let (should_lead, is_due) =
-            (named == Some(brokers.own.id), checked_at.elapsed() >= CHECK_INTERVAL);
+        let should_lead = named == Some(brokers.own.id);
+        let is_placed_elsewhere = !should_lead && client.known_map().is_some();
+        let interval = if is_placed_elsewhere {
+            placed_interval(brokers, group, checked_at)
+        } else {
+            CHECK_INTERVAL
+        };
+        let is_due = checked_at.elapsed() >= interval;
         let has_moved = named.is_some() && named != leadership.latest().map(|claim| claim.broker);
         let result = match has_epochs {
             true if should_lead && !leadership.is_held() => {
@@ -44,17 +54,33 @@ pub(super) async fn maintain(
         };
         if let Err(error) = result {
             tracing::debug!(%group, %error, "cannot update a Kafka leader epoch");
+            brokers.doubts.add(group);
         }
         if is_due {
             checked_at = Instant::now();
         }
         tokio::time::sleep(pause).await;
         let is_pending = has_epochs && (has_moved || (should_lead && !leadership.is_held()));
-        pause =
-            if is_pending { (pause * 3 / 2).min(RETRY_PAUSE_MAX) } else { FAILOVER_POLL_INTERVAL };
+        let pause_max = if is_placed_elsewhere { POLL_INTERVAL } else { RETRY_PAUSE_MAX };
+        pause = if is_pending { (pause * 3 / 2).min(pause_max) } else { FAILOVER_POLL_INTERVAL };
         if !(has_epochs && has_moved) {
-            _ = views.changed().await;
+            _ = timeout(POLL_INTERVAL, views.changed()).await;
         }
+    }
+}
+
+/// With placement on, the epoch is the cheap way to notice that a remote group has a new leader.
+fn placed_interval(brokers: &Brokers, group: GroupId, checked_at: Instant) -> Duration {
+    let map = brokers.client.known_map();
+    let preferred = map.and_then(|map| Some(i32::from(map.group(group)?.leader.0)));
+    let views = brokers.groups.borrow();
+    let view = &views[usize::from(group.0)];
+    if !view.members.contains(&brokers.own.id) && *brokers.demanded_at.borrow() > Some(checked_at) {
+        DEMANDED_CHECK_INTERVAL
+    } else if view.leader == preferred {
+        IDLE_CHECK_INTERVAL
+    } else {
+        CHECK_INTERVAL
     }
 }
 

@@ -9,14 +9,14 @@ use loggos_protocol::MemberStatus;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval while a group has no leader, once [`FAILOVER_TIME_MAX`] has passed.
-const OUTAGE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const OUTAGE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A crashed leader is usually replaced well within this time.
 const FAILOVER_TIME_MAX: Duration = Duration::from_millis(500);
 /// The time limit of the read that detects an isolated node.
-const READ_TIME_MAX: Duration = Duration::from_secs(3);
+pub(super) const READ_TIME_MAX: Duration = Duration::from_secs(3);
 /// A member that its leader has not heard from for this long counts as down.
 const SILENCE_MS_MAX: u64 = 1000;
 
@@ -56,17 +56,26 @@ impl GroupView {
         }
     }
 
+    /// The view with placement on, where a learner is a replica that is arriving or leaving.
+    pub(super) fn of_voters(status: &NodeStatus) -> GroupView {
+        let voters = status.members.iter().filter(|member| member.role == MemberRole::Voter);
+        let members = Vec::from_iter(voters.map(|member| i32::from(member.id)));
+        let mut view = GroupView::of(status);
+        view.down.retain(|id| members.contains(id));
+        GroupView { replicas: members.clone(), members, has_epochs: true, ..view }
+    }
+
     /// Whether the leader has just been lost, so that its successor is worth waiting for.
     pub(super) fn is_failing_over(&self) -> bool {
         self.leader_lost_at.is_some_and(|at| at.elapsed() < FAILOVER_TIME_MAX)
     }
 
-    fn note_leader_lost(&mut self) {
+    pub(super) fn note_leader_lost(&mut self) {
         self.leader_lost_at.get_or_insert_with(Instant::now);
     }
 
     /// Takes over a member's report. `None` means that no member has answered.
-    fn update(&mut self, report: Option<GroupView>) {
+    pub(super) fn update(&mut self, report: Option<GroupView>) {
         match report {
             Some(report) => *self = GroupView { leader_lost_at: self.leader_lost_at, ..report },
             None => self.leader = None,
@@ -115,6 +124,15 @@ mod tests {
 
     fn report(leader: Option<i32>, down: &[i32]) -> Option<GroupView> {
         Some(GroupView { leader, down: down.to_vec(), ..GroupView::default() })
+    }
+
+    #[test]
+    fn the_learner_of_a_move_is_neither_a_replica_nor_down() {
+        let members = [(1, MemberRole::Voter), (4, MemberRole::Learner)]
+            .map(|(id, role)| MemberStatus { id, role, ..Default::default() })
+            .to_vec();
+        let view = GroupView::of_voters(&NodeStatus { members, ..Default::default() });
+        assert_eq!((view.replicas, view.down), (vec![1], vec![1]));
     }
 
     #[test]

@@ -79,10 +79,18 @@ impl Registry {
         Ok(())
     }
 
-    /// Removes every other broker that does not answer within its `timeout`.
-    pub(super) async fn check_liveness(&self, timeout: &(impl Fn(&Broker) -> Duration + Sync)) {
+    /// Removes every other broker that does not answer within its `timeout`. The brokers with the
+    /// ids in `exempt` are not called.
+    pub(super) async fn check_liveness(
+        &self,
+        exempt: &[i32],
+        timeout: &(impl Fn(&Broker) -> Duration + Sync),
+    ) {
         let others = self.table.cached().without(&self.own.broker.id.to_string());
-        let calls = Vec::from_iter(others.iter().map(|(key, row)| self.call(key, row, timeout)));
+        let mut calls = Vec::new();
+        for (key, row) in others.iter().filter(|(_, row)| !exempt.contains(&row.value.broker.id)) {
+            calls.push(self.call(key, row, timeout));
+        }
         for error in join_all(calls).await.into_iter().filter_map(Result::err) {
             tracing::debug!(%error, "cannot check whether a Kafka broker is alive");
         }

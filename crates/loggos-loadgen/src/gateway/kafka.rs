@@ -3,8 +3,11 @@
 mod connection;
 mod producer;
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use loggos_base::GroupId;
 use loggos_kafka::Code;
 use loggos_kafka::wire::{Decoded, Reader};
 use loggos_security::Credentials;
@@ -22,21 +25,61 @@ const NO_REPLICA: i32 = -1;
 const LATEST_OFFSET: i64 = -1;
 const DEFAULT_REPLICATION: i16 = -1;
 const FETCH_BYTES_MAX: i32 = 1 << 20;
+/// Beyond this many topics, plain names hash evenly enough.
+const SPREAD_TOPICS_MAX: usize = 256;
+
+/// Returns a name for topic `index` of `count`. The topics spread evenly over any number of groups
+/// that divides `count`, since a Kafka client cannot ask for that number.
+pub(super) fn topic_name(index: usize, count: usize) -> String {
+    let name = format!("bench-{index:04}");
+    if count > SPREAD_TOPICS_MAX {
+        return name;
+    }
+    let place = |topic: &str| {
+        usize::from(GroupId::of_log_name(&format!("kafka/{topic}/0"), count as u16).0)
+    };
+    let wanted = (place("bench-0000") + index) % count;
+    let more = (0u32..).map(|more| format!("{name}-{more}"));
+    let mut names = std::iter::once(name.clone()).chain(more);
+    names.find(|name| place(name) == wanted).expect("names spread over the groups")
+}
+
+fn address_of((_, host, port): &(i32, String, i32)) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Topic {
     bootstrap: String,
+    /// The brokers of the last Metadata response, in case the first one is drained and stopped.
+    brokers: Arc<Mutex<Vec<String>>>,
     credentials: Credentials,
     name: String,
 }
 
 impl Topic {
     pub(super) fn new(bootstrap: &str, credentials: &Credentials, name: String) -> Topic {
-        Topic { bootstrap: bootstrap.to_owned(), credentials: credentials.clone(), name }
+        Topic {
+            bootstrap: bootstrap.to_owned(),
+            brokers: Arc::default(),
+            credentials: credentials.clone(),
+            name,
+        }
+    }
+
+    fn brokers(&self) -> MutexGuard<'_, Vec<String>> {
+        self.brokers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn connect_to_leader(&self) -> Result<Connection, GatewayError> {
-        let mut connection = Connection::open(&self.bootstrap, &self.credentials).await?;
+        let others = self.brokers().clone();
+        let mut opened = Connection::open(&self.bootstrap, &self.credentials).await;
+        for other in &others {
+            if opened.is_err() {
+                opened = Connection::open(other, &self.credentials).await;
+            }
+        }
+        let mut connection = opened?;
         connection.send(METADATA, |out| out.array([&self.name], |out, name| out.string(name)));
         let mut response = connection.receive().await?;
         let brokers = response.array(|of| Ok((of.i32()?, of.string()?, of.i32()?)))?;
@@ -47,12 +90,11 @@ impl Topic {
             let (_replicas, _in_sync) = (of.array(Reader::i32)?, of.array(Reader::i32)?);
             Ok((partition, leader))
         })?;
-        let Some((_, host, port)) = brokers.iter().find(|of| leaders.contains(&(0, of.0))) else {
+        let Some(leader) = brokers.iter().find(|of| leaders.contains(&(0, of.0))) else {
             return Err(GatewayError::Kafka(Code::LeaderNotAvailable.into(), "no leader".into()));
         };
-        let address =
-            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        Connection::open(&address, &self.credentials).await
+        *self.brokers() = brokers.iter().map(address_of).collect();
+        Connection::open(&address_of(leader), &self.credentials).await
     }
 }
 

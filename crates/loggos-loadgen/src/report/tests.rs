@@ -33,6 +33,7 @@ fn report() -> Report {
         cluster: ClusterReport {
             nodes: 3,
             groups: 1,
+            replicas: None,
             local: true,
             durability: "fsync",
             preallocate_bytes: Some(0),

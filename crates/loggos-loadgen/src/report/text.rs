@@ -60,6 +60,9 @@ impl Report {
             cluster.io.map_or(String::new(), |io| format!("io {}, ", io.name())),
             cluster.durability
         )?;
+        if let Some(replicas) = cluster.replicas {
+            write!(out, ", {replicas} replicas of each group")?;
+        }
         match cluster.preallocate_bytes {
             None | Some(0) => writeln!(out),
             Some(ahead) => writeln!(out, ", {} of log preallocated on each", bytes(ahead as f64)),

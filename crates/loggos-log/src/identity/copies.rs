@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::{IdentityError, io_error};
 
 /// The size limit of a text file.
-const TEXT_BYTES_MAX: usize = 64 * 1024;
+const TEXT_BYTES_MAX: usize = 128 * 1024;
 /// The prefix of the first line, which holds the checksum.
 const CHECKSUM_PREFIX: &str = "# checksum ";
 
@@ -57,7 +57,9 @@ impl BadCopy {
 
 fn reason(error: &IdentityError) -> String {
     match error {
-        IdentityError::Damaged(why) | IdentityError::FoundingDamaged(why) => why.clone(),
+        IdentityError::Damaged(why)
+        | IdentityError::FoundingDamaged(why)
+        | IdentityError::MapDamaged(why) => why.clone(),
         other => other.to_string(),
     }
 }

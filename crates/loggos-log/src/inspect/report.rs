@@ -9,6 +9,7 @@ use loggos_base::{Ballot, GroupId, Slot};
 use serde::Serialize;
 
 use crate::error::Damage;
+use crate::identity::inventory::{ReplicaStage, StoredReplica};
 use crate::identity::{Identity, Member};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -39,11 +40,27 @@ pub struct IdentityReport {
     pub members: Vec<String>,
     pub group_count: u16,
     pub segment_bytes: u64,
+    /// The directory's inventory, if placement is on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<Vec<ReplicaReport>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct ReplicaReport {
+    pub group: u16,
+    /// The replica's id within its group, which its ballots carry.
+    pub replica: u16,
+    pub stage: ReplicaStage,
 }
 
 impl From<&Identity> for IdentityReport {
     fn from(identity: &Identity) -> IdentityReport {
         let member = |m: &Member| format!("{}={}", m.node, m.address);
+        let replica = |of: &StoredReplica| ReplicaReport {
+            group: of.group.0,
+            replica: of.id.0,
+            stage: of.stage,
+        };
         IdentityReport {
             cluster: identity.cluster.clone(),
             cluster_id: identity
@@ -55,6 +72,7 @@ impl From<&Identity> for IdentityReport {
             members: identity.members.iter().map(member).collect(),
             group_count: identity.group_count,
             segment_bytes: identity.segment_bytes,
+            replicas: identity.replicas.as_ref().map(|all| all.iter().map(replica).collect()),
         }
     }
 }

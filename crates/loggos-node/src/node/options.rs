@@ -8,6 +8,7 @@ use loggos_base::sectors::value_bytes_max;
 use loggos_base::{BlockPool, ClusterId, GroupId, NodeId};
 use loggos_log::{Identity, LogOptions, Reachability};
 use loggos_paxos::{Config, ConfigError};
+use loggos_protocol::placement::ClusterMap;
 use loggos_protocol::{FenceGuard, ProducerBatch};
 use loggos_state::{
     BATCH_HEADER_SIZE, LOGS_MAX, Relocation, STATE_HASH_INTERVAL, SessionLimits, command_size_max,
@@ -180,7 +181,8 @@ impl NodeOptions {
     }
 
     /// The address that the operator has given for this member, if any.
-    pub(crate) fn new_address_of(&self, node: NodeId) -> Option<&String> {
+    pub(crate) fn new_address_of(&self, replica: NodeId) -> Option<&String> {
+        let node = self.identity.node_of(replica);
         self.new_addresses.iter().find(|(id, _)| *id == node).map(|(_, address)| address)
     }
 
@@ -191,15 +193,25 @@ impl NodeOptions {
         self.identity.members.iter().map(reached).collect()
     }
 
+    /// Like [`NodeOptions::addresses`], with the ids of the members' nodes.
+    pub(crate) fn node_addresses(&self) -> Vec<(NodeId, String)> {
+        let mut nodes = self.addresses();
+        nodes.iter_mut().for_each(|(id, _)| *id = self.identity.node_of(*id));
+        nodes.sort_unstable();
+        nodes
+    }
+
     /// Whether this is group 0 of a blank node, whose first slot decides the founding.
     pub(super) fn is_founding_group(&self) -> bool {
         self.group == GroupId(0) && self.identity.is_blank()
     }
 
     /// This replica's priority for the leadership. It is 0 if the node cannot use the tier's store.
-    pub(super) fn priority(&self, lacks_store: bool) -> u8 {
+    pub(super) fn priority(&self, lacks_store: bool, map: Option<&ClusterMap>) -> u8 {
         if lacks_store {
             0
+        } else if let Some(placement) = map.and_then(|map| map.group(self.group)) {
+            u8::from(placement.leader == self.identity.own_node())
         } else if self.spreads_leaders {
             u8::from(self.identity.preferred_leader(self.group) == Some(self.identity.node))
         } else {

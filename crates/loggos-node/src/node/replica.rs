@@ -24,6 +24,7 @@ mod tier;
 mod turn;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use tracing::{info, warn};
 
@@ -54,6 +55,7 @@ use loggos_paxos::{
     ConfigError, Core, Effect, Effects, Input, Message, Outgoing, PersistId, Role, SnapshotMessage,
     Write, membership_of,
 };
+use loggos_protocol::placement::ClusterMap;
 use loggos_state::{COMMAND_HEADER_SIZE, SlotStateHash, stated_counts};
 
 use change_planner::ChangeTimers;
@@ -74,6 +76,8 @@ pub struct Node {
     peers: Peers,
     founding: ClusterFounding,
     member_file: MemberFile,
+    /// The node's cached map. `None` while placement is off.
+    map: Option<Arc<ClusterMap>>,
     proposer: Proposer,
     room: QuorumRoom,
     /// Set when a peer sends an entry too large for the local segments. The node must then stop.
@@ -133,6 +137,7 @@ impl Node {
             role: core.role(),
             writes: PendingWrites::new(core.epoch()),
             member_file,
+            map: None,
             core,
             log,
             applier,
@@ -517,7 +522,7 @@ impl Node {
         info!(?role, ballot = %self.core.promised(), chosen = %self.core.chosen(), "role");
         self.upkeep.request();
         let hint = match role {
-            Role::Follower { leader } => leader,
+            Role::Follower { leader } => self.identity().hint(leader),
             Role::Candidate | Role::Leader => None,
         };
         if role == Role::Candidate {

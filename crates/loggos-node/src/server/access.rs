@@ -11,6 +11,7 @@ use std::time::Duration;
 use loggos_base::{Action, LogId, Quota, Secret, Token};
 use loggos_io::Channel;
 use loggos_protocol::compaction::CompactionRequest;
+use loggos_protocol::placement::PlacementRequest;
 use loggos_protocol::tier::TierRequest;
 use loggos_state::{Logs, SecretHash, Tokens};
 use ring::digest::{SHA256, digest};
@@ -55,7 +56,11 @@ impl AccessOptions {
                 (RefuseReason::TlsRequired, "this node accepts only TLS: use --tls-ca".to_owned())
             }
             (Channel::Plain, HelloRole::Peer { .. }) => return None,
-            (_, HelloRole::Peer { node, .. }) if channel != Channel::Node(*node) => {
+            (_, HelloRole::Peer { node, standing, .. }) => {
+                let node = standing.incarnation.node().unwrap_or(*node);
+                if channel == Channel::Node(node) {
+                    return None;
+                }
                 let text = format!("its certificate is not that of node {node} of this cluster");
                 (RefuseReason::WrongCertificate, text)
             }
@@ -133,7 +138,10 @@ pub(super) fn check_request(
         // Checked in `keys.rs`, which decodes the name of the key space.
         Request::ChangeKeys { .. } | Request::QueryKeys { .. } => return Ok(()),
         // Their handlers check these after decoding.
-        Request::Access { asked: [TierRequest::KIND | CompactionRequest::KIND, ..], .. } => {
+        Request::Access {
+            asked: [TierRequest::KIND | CompactionRequest::KIND | PlacementRequest::KIND, ..],
+            ..
+        } => {
             return Ok(());
         }
         Request::Tail { .. }

@@ -125,8 +125,10 @@ pub(super) struct AuditLog {
 
 impl AuditLog {
     pub(super) fn new(node: &Node) -> AuditLog {
+        // No name hashes to the control group, unless it is counted.
+        let group = node.options().group;
         AuditLog {
-            name: Token::audit_log(node.options().group, node.identity().group_count),
+            name: Token::audit_log(group, node.identity().group_count.max(group.0 + 1)),
             log: None,
         }
     }

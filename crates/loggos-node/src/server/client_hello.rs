@@ -13,7 +13,7 @@ use super::error::refusal;
 use crate::wire::{FrameEncoder, Hello, HelloReply, RefuseReason};
 
 /// A client that waits for the reply to its hello.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ClientHello {
     pub hello: Hello,
     pub codecs: Codecs,

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use loggos_base::TokenId;
+use loggos_base::{GroupId, TokenId};
 use loggos_protocol::LimitStatus;
 use loggos_protocol::kv::{Change, Op, SpaceChange, SpaceRequest, Txn};
 
@@ -39,6 +39,10 @@ impl KeyMemory {
             own.store(bytes, Ordering::Relaxed);
         }
         node.load().set_lacks_key_memory(self.used_bytes() >= self.bytes_max);
+    }
+
+    pub(super) fn release(&self, group: GroupId) {
+        self.used[usize::from(group.0)].store(0, Ordering::Relaxed);
     }
 
     /// Whether keys use so little of their budget that the record caches may borrow from it.

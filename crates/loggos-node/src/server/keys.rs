@@ -108,7 +108,7 @@ pub(super) fn check_query(
 
 /// Queues an encoded reply of a key space.
 pub(super) fn respond(node: &Node, clients: &mut Clients, (conn, request): Asker, reply: &[u8]) {
-    let (term, leader) = (node.core().promised().round, node.core().leader());
+    let (term, leader) = (node.core().promised().round, node.leading_node());
     clients.respond(conn, &Response::Keys { request, term, leader, reply });
 }
 

@@ -28,8 +28,10 @@ impl LogNumbers {
 
     /// The number within this group; `None` if the log belongs to another group.
     fn within_group(self, log: LogId) -> Option<LogId> {
-        // `default` is log 0 of group 0. In the other groups there is no log 0.
-        let exists = log == LogId(0) || log.within_group().0 > 0;
+        // `default` is log 0 of group 0. Log 0 of the control group holds the map, and the other
+        // groups have none.
+        let exists =
+            log == LogId(0) || log.within_group().0 > 0 || self.group.0 == self.group_count;
         (log.group() == self.group && exists).then_some(log.within_group())
     }
 

@@ -32,6 +32,8 @@ pub(super) enum AwaitingReadIndex {
     Tier { conn: ConnId, request: RequestId, asked: Box<TierRequest> },
     /// A request about compaction by key.
     Compaction { conn: ConnId, request: RequestId, asked: CompactionRequest },
+    /// The members of the group and their progress.
+    Describe { conn: ConnId, request: RequestId },
     /// A query of a key space.
     Keys { conn: ConnId, request: RequestId, query: Box<QueryRequest> },
     /// A membership change, which must be based on the newest configuration.
@@ -46,6 +48,7 @@ impl AwaitingReadIndex {
             AwaitingReadIndex::Read(read, _) => (read.conn, read.request),
             AwaitingReadIndex::Tail { conn, request, .. }
             | AwaitingReadIndex::Change { conn, request, .. }
+            | AwaitingReadIndex::Describe { conn, request }
             | AwaitingReadIndex::Held { conn, request, .. }
             | AwaitingReadIndex::FindLog { conn, request, .. }
             | AwaitingReadIndex::Tokens { conn, request, .. }

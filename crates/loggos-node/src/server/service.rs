@@ -6,10 +6,12 @@
 
 mod compaction;
 mod input;
+mod placement;
 mod requests;
 mod spanning_runs;
 mod tier;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tracing::{debug, info};
@@ -24,11 +26,14 @@ use super::read_index::ReadIndexWaits;
 use super::reads::{Backend, ReadService};
 use super::relays::Relays;
 use super::shutdown::{Shutdown, StopStage};
-use super::{AccessOptions, ConnectionLimits, Gauges, KeyMemory, ServerCounters, ServerLimits};
+use super::{
+    AccessOptions, Board, ConnectionLimits, Gauges, KeyMemory, ServerCounters, ServerLimits,
+};
 use crate::node::{CommitStage, Node, NodeFailure, Reply};
 use crate::wire::status::ResourceStatus;
-use loggos_base::{BlockPool, FairQueue, Founding, Instant};
+use loggos_base::{BlockPool, FairQueue, Founding, Instant, NodeId};
 use loggos_io::{ConnId, Event, Io, Net, Wait};
+use loggos_protocol::placement::NodeReport;
 
 /// The longest sleep of the loop when no deadline is due.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
@@ -39,6 +44,9 @@ pub struct Server {
     numbers: LogNumbers,
     clients: Clients,
     relays: Relays,
+    board: Option<Board>,
+    /// In the control group: the last report of each node, and when it arrived.
+    reports: BTreeMap<NodeId, (NodeReport, Instant)>,
     authorizer: Authorizer,
     reads: ReadService,
     keys: KeyService,
@@ -111,6 +119,8 @@ impl Server {
             node,
             numbers,
             relays: Relays::default(),
+            board: None,
+            reports: BTreeMap::new(),
             reads: ReadService::default(),
             keys: KeyService::default(),
             key_memory: None,
@@ -332,6 +342,7 @@ impl Server {
                 }
             }
             Event::LookedUp { lookup, addresses } => {
+                self.relays.on_looked_up(io, lookup, addresses.as_deref().unwrap_or_default());
                 self.node.peers_mut().on_looked_up(io, lookup, addresses)
             }
             Event::Woken => {}
@@ -398,6 +409,8 @@ impl Server {
         }
         self.answer_delayed(io);
         self.clients.expire_handshakes(io);
+        // Keepalives wake a replica often enough for these timeouts.
+        self.relays.expire_attempts(io);
         self.node.load().set_client_count(self.clients.admission().clients());
         self.node.update_room(io.now());
         if !self.backpressured.is_empty() {

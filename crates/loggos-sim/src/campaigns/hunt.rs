@@ -12,6 +12,7 @@ use loggos_mutants::{Mutant, hits, plant};
 use crate::explore::explore;
 use crate::explore::mutants::bounds;
 use crate::parts::fault_class::{Fault, FaultSet};
+use crate::placement;
 use crate::plan::{Focus, Limits};
 use crate::run::run;
 
@@ -142,14 +143,18 @@ pub fn hunt(mutant: Mutant, first: u64, budget: u64, limits: &Limits) -> Hunt {
         limits.repeated = FaultSet::NONE.with(Fault::LeftBehind).with(Fault::TieringStruck);
     }
     let budget = if bounds(mutant).is_some() { budget.min(SEEDS_BEFORE_EXPLORER) } else { budget };
+    let violation_of = |seed: u64, limits: &Limits| match mutant.family() {
+        16 => placement::run(seed, limits.mutant).failures.remove(&seed).map(|(found, _)| found),
+        _ => run(seed, limits).violation.map(|finding| finding.violation),
+    };
     for seed in first..first.saturating_add(budget) {
-        let report = run(seed, &limits);
+        let violation = violation_of(seed, &limits);
         hunt.seeds += 1;
         hunt.decisions += hits();
-        if let Some(finding) = report.violation {
-            let control = run(seed, &Limits { mutant: None, ..limits.clone() });
-            assert!(control.violation.is_none(), "seed {seed} ({focus:?}) fails without a mutant");
-            hunt.caught = Some(Detection::Seed(seed, finding.violation.to_string()));
+        if let Some(violation) = violation {
+            let control = violation_of(seed, &Limits { mutant: None, ..limits.clone() });
+            assert!(control.is_none(), "seed {seed} ({focus:?}) fails without a mutant");
+            hunt.caught = Some(Detection::Seed(seed, violation.to_string()));
             break;
         }
     }

@@ -5,13 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::spread::Spread;
 use crate::checks::Violation;
 use crate::parts::coverage::Coverage;
 use crate::plan::Limits;
-use crate::run::{Report, run};
+use crate::run::{Report, for_each_seed, run};
 
 /// Totals over many runs.
 #[derive(Debug, Default)]
@@ -71,26 +70,13 @@ pub fn run_seeds(
     limits: &Limits,
     tick: &(dyn Fn(&Summary) + Sync),
 ) -> Summary {
-    let next = AtomicU64::new(0);
-    let failed = AtomicBool::new(false);
     let summary = Mutex::new(Summary::default());
-    let worker = || {
-        while !failed.load(Ordering::Relaxed) {
-            let index = next.fetch_add(1, Ordering::Relaxed);
-            if index >= runs {
-                return;
-            }
-            let report = run(first.wrapping_add(index), limits);
-            let mut summary = summary.lock().expect("no worker panics while it adds");
-            summary.add(report);
-            failed.fetch_or(summary.violations.len() >= violations_max, Ordering::Relaxed);
-            tick(&summary);
-        }
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..threads.max(1) {
-            scope.spawn(worker);
-        }
+    for_each_seed(first, runs, threads, &|seed| {
+        let report = run(seed, limits);
+        let mut summary = summary.lock().expect("no worker panics while it adds");
+        summary.add(report);
+        tick(&summary);
+        summary.violations.len() < violations_max
     });
     summary.into_inner().expect("no worker panics while it adds")
 }

@@ -23,20 +23,20 @@ struct Truth {
 }
 
 /// The first applied value of each slot, starting at slot 1.
-pub(super) struct Agreement {
+pub(crate) struct Agreement {
     truth: Vec<Truth>,
     /// The last slot each node applied since it started.
     applied: Vec<Slot>,
 }
 
 impl Agreement {
-    pub(super) fn new(nodes: usize) -> Agreement {
+    pub(crate) fn new(nodes: usize) -> Agreement {
         let applied = vec![Slot::NONE; nodes];
         Agreement { truth: Vec::new(), applied }
     }
 
     /// Records a restart from the checkpoint at `slot` (0 if there is none).
-    pub(super) fn restarted(&mut self, node: NodeId, slot: Slot) {
+    pub(crate) fn restarted(&mut self, node: NodeId, slot: Slot) {
         self.applied[usize::from(node.0) - 1] = slot;
     }
 
@@ -44,7 +44,7 @@ impl Agreement {
     ///
     /// # Errors
     /// When it had applied the slot.
-    pub(super) fn installed(&mut self, node: NodeId, slot: Slot) -> Result<(), Violation> {
+    pub(crate) fn installed(&mut self, node: NodeId, slot: Slot) -> Result<(), Violation> {
         let last = &mut self.applied[usize::from(node.0) - 1];
         if slot <= *last {
             let text = format!("node {node} installs the snapshot of slot {slot} after {last}");
@@ -74,7 +74,7 @@ impl Agreement {
     ///
     /// # Errors
     /// When it differs from what another replica has applied, or passes a gap.
-    pub(super) fn applied(
+    pub(crate) fn applied(
         &mut self,
         node: NodeId,
         applied: &AppliedSlot,

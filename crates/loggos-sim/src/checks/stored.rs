@@ -40,7 +40,7 @@ pub(crate) fn check_log_start(node: &Node, chosen: Slot) -> Result<(), Violation
 ///
 /// # Errors
 /// When it does not find a record.
-pub(super) fn check(
+pub(crate) fn check(
     node: &Node,
     logs: impl Iterator<Item = LogId>,
     coverage: &mut Coverage,

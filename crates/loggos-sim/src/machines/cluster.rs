@@ -9,7 +9,7 @@ mod active_faults;
 mod checkers;
 mod client_checks;
 mod clients;
-mod deliveries;
+pub(crate) mod deliveries;
 mod env;
 pub(crate) mod event;
 mod holdings;

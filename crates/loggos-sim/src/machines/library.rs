@@ -12,7 +12,7 @@ mod changelogs;
 mod consumer_groups;
 mod keys;
 mod many_logs;
-mod network;
+pub(crate) mod network;
 mod producer;
 mod restores;
 mod workload;

@@ -221,6 +221,11 @@ impl Posix {
         self.storage.adopt_all(files);
     }
 
+    /// Closes the files of the log in this folder, once its operations have completed.
+    pub fn close_folder(&mut self, folder: &str) {
+        self.storage.close_folder(folder);
+    }
+
     /// A handle that wakes this loop from other threads.
     pub fn waker(&self) -> Waker {
         self.waker.clone()

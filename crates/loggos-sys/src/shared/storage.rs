@@ -129,6 +129,15 @@ impl DirectStorage {
         self.files.sort_by_key(|open| open.id);
     }
 
+    /// Closes the files of a log that has ended, which must have no operations in flight.
+    pub(crate) fn close_folder(&mut self, folder: &str) {
+        self.adopted_logs -= 1;
+        let is_inside = |open: &mut OpenFile| open.name.split('/').next() == Some(folder);
+        for open in self.files.extract_if(.., is_inside) {
+            assert_eq!(open.inflight, 0, "a file in use is not closed");
+        }
+    }
+
     /// Updates the name of an open file after a rename, for use in messages. A file that the rename
     /// replaced keeps its old name.
     pub(crate) fn renamed(&mut self, from: &str, to: &str) {

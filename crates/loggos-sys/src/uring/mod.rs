@@ -206,6 +206,11 @@ impl Uring {
         self.storage.adopt_all(files);
     }
 
+    /// Closes the files of the log in this folder, once its operations have completed.
+    pub fn close_folder(&mut self, folder: &str) {
+        self.storage.close_folder(folder);
+    }
+
     /// Scales the limit on kernel worker threads to the number of logs, so that one log's slow
     /// operation does not delay another log's writes.
     ///

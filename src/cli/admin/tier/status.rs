@@ -63,7 +63,13 @@ async fn ask_replicas(client: &loggos_client::Client) -> Result<Vec<TierStatus>,
         let tier = client.of_group(GroupId(number)).tier();
         for member in &group.nodes {
             match member.status {
-                Some(_) => replicas.push(tier.status_of_member(NodeId(member.node)).await?),
+                Some(_) => match tier.status_of_member(NodeId(member.node)).await {
+                    // The replica may have moved away in the meantime.
+                    Err(error) if client.known_map().is_some() => {
+                        warning!("group {number}: {error}")
+                    }
+                    report => replicas.push(report?),
+                },
                 None => warning!("node {} does not answer for group {number}", member.node),
             }
         }

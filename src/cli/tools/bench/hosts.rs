@@ -83,6 +83,7 @@ fn sizes(args: &BenchArgs) -> Vec<usize> {
     match &args.hosts.sizes[..] {
         [] => SIZES
             .into_iter()
+            .filter(|size| *size >= args.replicas.map_or(1, u16::from))
             .map(usize::from)
             .filter(|size| *size <= args.hosts.hosts.len())
             .collect(),
@@ -143,6 +144,7 @@ fn plan(args: &BenchArgs, workloads: &[Workload]) -> Vec<Step> {
         preallocate_bytes,
         data
     ]);
+    let placed = args.replicas.map(|count| format!(" --replicas={count}")).unwrap_or_default();
     let mut steps = Vec::new();
     for (round, flags) in rounds {
         for size in sizes(args) {
@@ -150,7 +152,7 @@ fn plan(args: &BenchArgs, workloads: &[Workload]) -> Vec<Step> {
             steps.push(Step {
                 size,
                 flags: flags.clone(),
-                key: format!("{title} {setup} {}", flags.join(" ")),
+                key: format!("{title} {setup} {}{placed}", flags.join(" ")),
                 title,
             });
         }
@@ -277,7 +279,8 @@ fn measure(
         members.ok_or_else(|| CliError::failed("too few hosts are left for this step"))?;
     let cluster = Deployment { setup: setup(args, members), members: members.to_vec(), loaders };
     let flags = [&step.flags[..], &[format!("--logs={}", workloads[0].logs)]].concat();
-    let measured = cluster.found().and_then(|()| cluster.measure(&flags));
+    let place = |()| args.replicas.map_or(Ok(()), |replicas| cluster.place(replicas));
+    let measured = cluster.found().and_then(place).and_then(|()| cluster.measure(&flags));
     let mut reports = measured.map_err(CliError::failed)?.reports;
     if let Some(flags) = higher_rates(&flags, &reports, earlier) {
         reports.extend(cluster.measure(&flags).map_err(CliError::failed)?.reports);

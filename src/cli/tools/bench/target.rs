@@ -1,16 +1,19 @@
 //! Starts or locates the cluster that `loggos bench` measures.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use loggos_base::GroupId;
+use loggos_bench::placement::wait_until_settled;
 use loggos_client::blocking::Client;
 use loggos_loadgen::gateway::Protocol;
 use loggos_loadgen::local::{LEADER_TIMEOUT, LocalCluster, LocalError, LocalOptions};
 use loggos_loadgen::null::NullProcess;
 use loggos_loadgen::report::bytes;
 use loggos_node::wire::status::IoBackend;
+use loggos_placement::operator::turn_on;
+use loggos_protocol::placement::Settings;
 use loggos_sys::uring::host::filesystem_of;
 
 use super::STATUS_TIMEOUT;
@@ -119,11 +122,32 @@ fn start_cluster(
         tls: args.local_tls,
         tokens: args.local_tokens,
     };
-    let cluster = LocalCluster::start(&options, stop).map_err(|error| describe_local(&error))?;
-    if groups > 1 {
+    let mut cluster =
+        LocalCluster::start(&options, stop).map_err(|error| describe_local(&error))?;
+    if let Some(replicas) = args.replicas {
+        place(&mut cluster, replicas, stop)?;
+    } else if groups > 1 {
         spread_leaders(&cluster, groups)?;
     }
     Ok(cluster)
+}
+
+/// Turns placement on, and waits until the groups and their leaders are spread.
+fn place(cluster: &mut LocalCluster, replicas: u8, stop: &AtomicBool) -> Result<(), CliError> {
+    note!("placing {replicas} replicas of each group …");
+    let client = Client::connect(cluster.addresses(), cluster.credentials().client_options());
+    let client = client.map_err(CliError::failed)?;
+    let settings = Settings { replicas, ..Settings::default() };
+    client.block_on(async |client| turn_on(client, settings).await).map_err(CliError::failed)?;
+    let status = || {
+        let is_stopped = stop.load(Ordering::Relaxed);
+        let runs = if is_stopped { Err(LocalError::Interrupted) } else { cluster.check() };
+        runs.map_err(|error| describe_local(&error))?;
+        let status = client.cluster_status().map_err(CliError::failed)?;
+        let health = client.block_on(async |client| client.health(status).await);
+        serde_json::to_value(health).map_err(CliError::failed)
+    };
+    wait_until_settled(status, CliError::failed)
 }
 
 /// Moves each group to its preferred leader now. The groups would otherwise rebalance by themselves

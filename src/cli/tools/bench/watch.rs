@@ -8,13 +8,15 @@ use std::io::IsTerminal;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use loggos_base::GroupId;
-use loggos_client::NodeStatus;
 use loggos_client::blocking::Client;
+use loggos_client::health::PlacementSummary;
+use loggos_client::{ClientError, NodeId, NodeStatus};
 use loggos_loadgen::local::{LocalCluster, Usage};
 use loggos_loadgen::report::{BatchingReport, count};
 use loggos_loadgen::run::{Live, Observer};
 use loggos_loadgen::workload::Workload;
 use loggos_node::wire::status::BatchingStatus;
+use tokio::task::JoinSet;
 
 use super::steal::StealTime;
 use crate::cli::stderr::progress_target;
@@ -90,8 +92,10 @@ impl<'a> Watch<'a> {
 
     fn counters(&self) -> Option<Counters> {
         let client = self.client?;
-        let groups = (0..self.groups).map(|group| client.of_group(GroupId(group)));
-        let leaders: Result<Vec<_>, _> = groups.map(|client| client.status()).collect();
+        let leaders = client.block_on(async |client| {
+            let groups = (0..self.groups).map(|group| client.of_group(GroupId(group)));
+            ask_all(groups.map(|client| async move { client.status().await })).await
+        });
         let leaders = leaders.map_err(|error| {
             tracing::warn!(%error, "failed to read a leader's counters");
         });
@@ -105,13 +109,35 @@ impl<'a> Watch<'a> {
     /// The resource usage that the members report, or `None` unless all of them respond.
     fn usage_elsewhere(&self) -> Option<Usage> {
         let (client, mut usage) = (self.client?, Usage::default());
-        for (node, _) in client.members().ok()? {
-            let resources = client.status_of_member(node).ok()?.resources;
+        let nodes: Vec<NodeId> = match client.block_on(async |client| client.known_map()) {
+            Some(map) => {
+                let nodes = PlacementSummary::of(&map).nodes.into_iter();
+                nodes.filter(|of| of.replicas > 0).map(|of| of.node).collect()
+            }
+            None => client.members().ok()?.into_iter().map(|(node, _)| node).collect(),
+        };
+        let statuses = client.block_on(async |client| {
+            let nodes = nodes.iter().map(|node| (client.clone(), *node));
+            ask_all(nodes.map(|(client, node)| async move { client.status_of_node(node).await }))
+                .await
+        });
+        for NodeStatus { resources, .. } in statuses.ok()? {
             usage.cpu_s += resources.cpu_us as f64 / 1e6;
             usage.rss_bytes_max = usage.rss_bytes_max.max(resources.rss_bytes_max);
         }
         Some(usage)
     }
+}
+
+/// Asks concurrently, because each request may queue behind the load. Sorts by group.
+async fn ask_all<F>(requests: impl Iterator<Item = F>) -> Result<Vec<NodeStatus>, ClientError>
+where
+    F: Future<Output = Result<NodeStatus, ClientError>> + Send + 'static,
+{
+    let answers = JoinSet::from_iter(requests).join_all().await;
+    let mut statuses = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
+    statuses.sort_by_key(|status| status.group);
+    Ok(statuses)
 }
 
 impl Observer for Watch<'_> {

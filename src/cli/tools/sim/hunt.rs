@@ -45,7 +45,7 @@ pub(super) fn hunt_mutants(args: &SimArgs, limits: &Limits) -> Result<(), CliErr
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = args.threads.unwrap_or(cores).min(mutants.len());
     let first = args.seed.unwrap_or(1);
-    super::report_panics();
+    super::report_panics("");
     let target = crate::cli::stderr::progress_target();
     let bar = ProgressBar::with_draw_target(Some(mutants.len() as u64), target);
     let hunts = hunt_all(&mutants, first, args.budget, threads, limits, &|hunt| {

@@ -42,7 +42,9 @@ impl Source {
         let mut reports = Vec::new();
         for group in &self.groups {
             match self.ask(*group).await {
-                Some(report) if report.settings.is_some() => reports.push(report),
+                // The replica has just moved away, and the node has relayed the request.
+                Some((node, report)) if report.node != node.0 => {}
+                Some((_, report)) if report.settings.is_some() => reports.push(report),
                 Some(_) => return Some(reports),
                 None => break,
             }
@@ -50,7 +52,7 @@ impl Source {
         (!reports.is_empty()).then_some(reports)
     }
 
-    async fn ask(&self, group: GroupId) -> Option<TierStatus> {
+    async fn ask(&self, group: GroupId) -> Option<(NodeId, TierStatus)> {
         let client = self.tier.client.of_group(group);
         let (link, address) = (client.link(), self.address.as_str());
         let session = match &self.member {
@@ -61,7 +63,7 @@ impl Source {
         };
         let request = TierRequest::Status { is_linearizable: false };
         match session.call(Operation::Tier(Box::new(request)), self.deadline).await {
-            Ok(Reply::Tier(TierReply::Status(status))) => Some(*status),
+            Ok(Reply::Tier(TierReply::Status(status))) => Some((session.welcome.node, *status)),
             _ => None,
         }
     }
@@ -90,7 +92,9 @@ impl Tier {
     pub async fn reports(&self, cluster: &ClusterStatus) -> Vec<TierStatus> {
         let deadline = Instant::now() + TIME_MAX;
         let Ok(session) = self.client.link().session(deadline).await else { return Vec::new() };
-        let mut members = Vec::from_iter(&cluster.first.nodes);
+        let mut members = Vec::from_iter(cluster.all_groups().iter().flat_map(|of| &of.nodes));
+        members.sort_by_key(|member| member.node);
+        members.dedup_by_key(|member| member.node);
         members.sort_by_key(|member| member.lag);
         let mut sources = Vec::new();
         for member in members {

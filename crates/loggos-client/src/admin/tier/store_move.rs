@@ -1,6 +1,7 @@
 //! Moves a tier that holds records to a copy of its store. No group switches before all have
 //! verified the copy, so a bad copy does not leave the groups in different stores.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use loggos_protocol::tier::{MOVE_FEATURE_LEVEL, TierReply, TierRequest, URL_IN_USE};
@@ -99,11 +100,13 @@ impl Tier {
         pending: &[(Tier, String)],
         url: &str,
     ) -> Result<(), ClientError> {
-        let members = self.storing_members().await?;
-        for (index, (group, old_url)) in pending.iter().enumerate() {
-            // A store that hangs makes each check wait, so check each URL in only one group.
-            let is_checked = pending[..index].iter().any(|(_, earlier)| earlier == old_url);
-            for &member in members.iter().filter(|_| !is_checked) {
+        let is_placed = self.client.cluster_map().await?.is_some();
+        let mut checked = BTreeSet::new();
+        for (group, old_url) in pending {
+            // A store that hangs makes each check wait, so each node checks each URL only once.
+            let mut members = group.storing_members(is_placed).await?;
+            members.retain(|member| checked.insert((*member, old_url.clone())));
+            for member in members {
                 if group.ask_member(member, TierRequest::Recognize(old_url.clone())).await.is_ok() {
                     return Err(refused(&format!(
                         "node {member} can still use {old_url}: to lose no records, take that \

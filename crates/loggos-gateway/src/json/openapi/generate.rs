@@ -23,7 +23,7 @@ use crate::monitoring::metrics;
         cluster::health, cluster::ready, cluster::version, metrics::scrape, super::document,
         keys::propose, keys::compare_and_set, keys::delete,
         keys::query, keys::range, keys::spaces, keys::watch,
-        kafka::list, kafka::topics, tier::show,
+        kafka::list, kafka::topics, tier::show, cluster::placement,
     ),
     components(schemas(ErrorBody)),
     servers((url = "/")),

@@ -11,9 +11,13 @@ use prometheus_client::metrics::MetricType;
 
 use super::samples::{Labels, Sample, with, write};
 
-/// Each node's address, with its status for one group, if it answered.
-#[derive(Debug)]
-pub(super) struct Nodes(pub(super) Vec<(String, Option<NodeStatus>)>);
+#[derive(Debug, Default)]
+pub(super) struct Nodes {
+    /// Each node's address, with its status for one group, if it answered.
+    pub(super) replicas: Vec<(String, Option<NodeStatus>)>,
+    /// The address of each node that holds no replica, and whether the node runs.
+    pub(super) idle: Vec<(String, bool)>,
+}
 
 /// Extracts a metric's value from a node's status for one group.
 type OfGroup = fn(&NodeStatus) -> Option<f64>;
@@ -157,7 +161,7 @@ fn of_group(status: &NodeStatus) -> Labels {
 impl Nodes {
     /// One status for each group that answered.
     fn groups(&self) -> impl Iterator<Item = &NodeStatus> {
-        self.0.iter().filter_map(|(_, status)| status.as_ref())
+        self.replicas.iter().filter_map(|(_, status)| status.as_ref())
     }
 
     /// One status for each process.
@@ -169,11 +173,11 @@ impl Nodes {
     /// Whether each node responds. The label is the address, as a silent node reports no id.
     fn up(&self) -> Vec<Sample> {
         let mut seen = BTreeSet::new();
-        let nodes = self.0.iter().filter(|(address, _)| seen.insert(address));
-        nodes
-            .map(|(address, status)| {
-                (vec![("address", address.clone())], u8::from(status.is_some()).into())
-            })
+        let replicas = self.replicas.iter().map(|(address, status)| (address, status.is_some()));
+        let all = Vec::from_iter(replicas.chain(self.idle.iter().map(|(at, runs)| (at, *runs))));
+        let addresses = all.iter().map(|(address, _)| *address).filter(|at| seen.insert(*at));
+        addresses
+            .map(|at| (vec![("address", at.clone())], u8::from(all.contains(&(at, true))).into()))
             .collect()
     }
 

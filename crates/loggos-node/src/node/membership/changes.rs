@@ -59,6 +59,8 @@ pub enum ChangeRefusal {
     Silent(NodeId),
     #[error("node {0} does not support that feature level: upgrade it first")]
     OldVersion(NodeId),
+    #[error("node {0} cannot use the tier's store: check its mounts and credentials")]
+    NoStore(NodeId),
     #[error(
         "only {answering} of the voters would be reachable, but {needed} are needed: start the \
          others first"
@@ -180,6 +182,26 @@ pub(crate) fn next_step(
         }
         (None, None) => Err(ChangeRefusal::LastVoter),
     }
+}
+
+/// Applies the extra rules of placement. Replica ids only grow, so a node can tell that its replica
+/// will never be a member. And removing an id that was never added retires it, which cancels a move:
+/// for that, the id is treated as a learner's.
+pub(crate) fn prepare_for_move(
+    current: &mut Configuration,
+    change: &MemberChange,
+) -> Result<(), ChangeRefusal> {
+    let is_unused = |id: NodeId| current.next_node().is_some_and(|next| id >= next);
+    match change {
+        MemberChange::Add(new) if current.member(new.node).is_none() && !is_unused(new.node) => {
+            return Err(ChangeRefusal::IdUsed(new.node));
+        }
+        MemberChange::Remove(id) if is_unused(*id) => {
+            current.members.push(Member { node: *id, votes: false, ..current.members[0].clone() });
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Applies `change` to the configuration, without advancing the epoch.

@@ -148,6 +148,30 @@ impl NodeIdentity {
         }
     }
 
+    /// The node that holds a replica. The two ids differ only with placement on. Everything that
+    /// clients, operators and certificates see must be translated with this.
+    pub fn node_of(&self, replica: NodeId) -> NodeId {
+        let is_own = replica == self.node;
+        let incarnation =
+            if is_own { Some(self.incarnation) } else { self.incarnation_of(replica) };
+        incarnation.and_then(Incarnation::node).unwrap_or(replica)
+    }
+
+    /// The node to name as the leader. A replica that is no longer a member has none.
+    pub(crate) fn hint(&self, leader: Option<NodeId>) -> Option<NodeId> {
+        leader.filter(|id| self.is_member(*id)).map(|id| self.node_of(id))
+    }
+
+    /// The node that holds this replica.
+    pub fn own_node(&self) -> NodeId {
+        self.node_of(self.node)
+    }
+
+    /// The member that `node` holds.
+    pub(crate) fn replica_on(&self, node: NodeId) -> Option<NodeId> {
+        self.members.iter().map(|(id, _)| *id).find(|id| self.node_of(*id) == node)
+    }
+
     /// Whether this node is a witness, which keeps records only until the full voters have them.
     pub fn is_witness(&self) -> bool {
         self.own_member().is_some_and(|member| member.is_witness)

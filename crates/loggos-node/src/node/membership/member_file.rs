@@ -17,6 +17,8 @@ pub(crate) struct MemberFile {
     due_at: Option<Instant>,
     /// Whether the operator has given new addresses, and the confirmation has not been logged yet.
     awaits_addresses: bool,
+    /// With placement on, the file belongs to the [`Keeper`](crate::placement::Keeper).
+    pub is_placed: bool,
 }
 
 fn reachability(identity: &NodeIdentity) -> Reachability {
@@ -34,7 +36,7 @@ impl MemberFile {
         let written =
             options.reachability.clone().unwrap_or_else(|| reachability(&options.identity));
         let awaits_addresses = !options.new_addresses.is_empty();
-        MemberFile { written, due_at: None, awaits_addresses }
+        MemberFile { written, due_at: None, awaits_addresses, is_placed: false }
     }
 
     pub(crate) fn on_members_changed(&mut self, identity: &NodeIdentity) {
@@ -57,10 +59,11 @@ impl MemberFile {
         if durable_epoch < identity.epoch() || identity.is_blank() {
             return Ok(());
         }
-        if group == GroupId(0) {
+        let writes = group == GroupId(0) && !self.is_placed;
+        if writes {
             self.write_if_due(io, identity)?;
         }
-        let is_written = group != GroupId(0) || self.due_at.is_none();
+        let is_written = !writes || self.due_at.is_none();
         if self.awaits_addresses && is_written && options.addresses() == identity.members {
             self.awaits_addresses = false;
             info!(%group, "the new addresses are recorded");

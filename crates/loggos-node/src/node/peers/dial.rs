@@ -63,6 +63,8 @@ enum Dial {
 #[derive(Debug)]
 pub(crate) struct Outbound {
     id: NodeId,
+    /// The node that holds the member, and whose certificate it must present.
+    pub(super) node: NodeId,
     /// `host:port`, from the member list.
     address: String,
     /// The parsed address, if it is a literal that needs no lookup.
@@ -98,6 +100,7 @@ impl Outbound {
     pub(crate) fn new(id: NodeId, address: String) -> Outbound {
         Outbound {
             id,
+            node: id,
             literal: address.parse().ok(),
             address,
             lookup: None,
@@ -321,7 +324,7 @@ impl Outbound {
     fn start_dial<I: Io>(&mut self, io: &mut I) {
         let now = io.now();
         if let Some(address) = self.untried.pop_front().or(self.literal) {
-            let conn = io.connect_member(address, self.id);
+            let conn = io.connect_member(address, self.node);
             self.dialled = Some(address);
             self.dial = Dial::Connecting { conn, since: now };
             return;

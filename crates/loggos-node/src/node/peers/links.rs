@@ -129,6 +129,7 @@ impl Peers {
                 outbound.push(Outbound::new(*id, address.clone()));
             }
         }
+        outbound.iter_mut().for_each(|peer| peer.node = identity.node_of(peer.id()));
         self.coverage.set_members(outbound.iter().map(Outbound::id));
         self.durability.retain(|node| identity.is_member(node));
         self.announced_levels.retain(|node, _| identity.is_member(*node));

@@ -34,10 +34,10 @@ impl AppendGate<'_> {
 
     /// The error that a follower returns for a leader-only request.
     pub(crate) fn not_leader(&self) -> Rejection {
-        Rejection::NotLeader { hint: self.core.leader() }
+        not_leader(self.options, self.core)
     }
 
-    pub(super) fn check_leader(&self) -> Result<(), Rejection> {
+    pub(crate) fn check_leader(&self) -> Result<(), Rejection> {
         if self.role == Role::Leader { Ok(()) } else { Err(self.not_leader()) }
     }
 
@@ -85,7 +85,7 @@ impl AppendGate<'_> {
     #[inline(always)]
     pub(super) fn check_admission(&self, frees_space: bool) -> Result<(), Rejection> {
         if !self.takes_appends() {
-            return Err(Rejection::NotLeader { hint: self.core.leader() });
+            return Err(not_leader(self.options, self.core));
         }
         let may_use_reserve = frees_space && self.log.has_reserve();
         if !self.log.admits_appends() && !may_use_reserve {
@@ -126,6 +126,7 @@ impl AppendGate<'_> {
         let own = self.options.log.huge_value_bytes_max().is_none().then_some(self.core.id());
         let is_small = |id: &NodeId| self.room.with_small_segments.contains(id);
         own.or_else(|| self.core.config().members.iter().copied().find(is_small))
+            .map(|id| self.options.identity.node_of(id))
     }
 
     /// Whether too few members to form an accept quorum have memory for more keys.
@@ -133,6 +134,11 @@ impl AppendGate<'_> {
     pub(crate) fn quorum_lacks_key_memory(&self) -> bool {
         self.room.lacks_key_memory()
     }
+}
+
+#[cold]
+pub(super) fn not_leader(options: &NodeOptions, core: &Core<Batch>) -> Rejection {
+    Rejection::NotLeader { hint: options.identity.hint(core.leader()) }
 }
 
 /// The rejection of a command for which there is no disk space. Clients retry if only this

@@ -7,11 +7,12 @@ use loggos_base::limits::MIB;
 use loggos_base::{Batch, Configuration, Epoch, FEATURE_LEVEL_MAX, Instant, MemberChange, NodeId};
 use loggos_log::Log;
 use loggos_paxos::{Core, Role};
+use loggos_protocol::placement::{GroupState, ReplicaProgress};
 use loggos_state::StateMachine;
 
 use super::kept_slots::KeptSlots;
 use crate::node::membership::changes::{
-    ChangeRefusal, ChangeStep, MemberProgress, is_established, next_step,
+    ChangeRefusal, ChangeStep, MemberProgress, is_established, next_step, prepare_for_move,
 };
 use crate::node::peers::links::Peers;
 use crate::node::{NodeOptions, Rejection};
@@ -62,6 +63,7 @@ pub(super) struct ChangePlanner<'a> {
     pub(super) peers: &'a Peers,
     pub(super) kept_slots: KeptSlots<'a>,
     pub(super) role: Role,
+    pub(super) is_placed: bool,
 }
 
 impl ChangePlanner<'_> {
@@ -72,9 +74,9 @@ impl ChangePlanner<'_> {
         change: &MemberChange,
         if_epoch: Option<Epoch>,
     ) -> Result<ChangeStep, Rejection> {
-        let current = self.options.identity.newest_configuration();
-        if self.role != Role::Leader || current.epoch != self.machine.epoch() {
-            return Err(Rejection::NotLeader { hint: self.core.leader() });
+        let mut current = self.led_configuration()?;
+        if self.is_placed {
+            prepare_for_move(&mut current, change).map_err(Rejection::Change)?;
         }
         if let MemberChange::SetAddress(node, address) = change
             && self.options.new_address_of(*node).is_some_and(|given| given != address)
@@ -84,6 +86,39 @@ impl ChangePlanner<'_> {
         let progress = |node| self.progress_of(now, node);
         let step = next_step(&current, (change, if_epoch), self.core.id(), &progress);
         step.map_err(Rejection::Change)
+    }
+
+    /// The configuration in force, if this replica leads it.
+    fn led_configuration(&self) -> Result<Configuration, Rejection> {
+        let identity = &self.options.identity;
+        if self.role != Role::Leader || identity.epoch() != self.machine.epoch() {
+            return Err(super::append_gate::not_leader(self.options, self.core));
+        }
+        Ok(identity.newest_configuration())
+    }
+
+    pub(super) fn describe(&self, now: Instant) -> Result<GroupState, Rejection> {
+        let (current, identity) = (self.led_configuration()?, &self.options.identity);
+        let progress = |replica| self.progress_of(now, replica);
+        let members = current.members.iter().map(|member| ReplicaProgress {
+            id: member.node,
+            node: identity.node_of(member.node),
+            incarnation: member.incarnation,
+            votes: member.votes,
+            answers: progress(member.node).answers,
+            is_refused: self.peers.refusal(member.node).is_some(),
+            holds_all: progress(member.node).held >= current.epoch,
+        });
+        Ok(GroupState {
+            cluster: identity.cluster_id().unwrap_or_default(),
+            epoch: current.epoch,
+            is_established: is_established(&current, &progress),
+            leader: self.core.id(),
+            members: members.collect(),
+            next_id: current.next_node().unwrap_or(NodeId(u16::MAX)),
+            bytes: self.log.sealed_bytes(),
+            segment_bytes: self.options.log.segment_bytes,
+        })
     }
 
     /// The next step in writing [`NodeOptions::new_addresses`] to the configuration. An address is

@@ -5,20 +5,23 @@
 //! determines which peers the node talks to. A node that was down can therefore catch up from
 //! members that joined in the meantime.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_base::{
     Batch, Configuration, Epoch, FEATURE_LEVEL_MAX, Founding, GroupId, Instant, MemberChange,
+    NodeId,
 };
 use loggos_io::Io;
 use loggos_log::SUMMARY_FEATURE_LEVEL;
 use loggos_paxos::Input;
+use loggos_protocol::placement::{ClusterMap, GroupState};
 use loggos_state::{CommandKind, configuration_of};
 use tracing::info;
 
 use super::Node;
 use super::change_planner::{AddressStep, ChangePlanner};
-use crate::node::membership::changes::ChangeStep;
+use crate::node::membership::changes::{ChangeRefusal, ChangeStep};
 use crate::node::membership::founding::{FOUNDING_SLOT, value_of};
 use crate::node::{NodeFailure, Rejection, RequestHandle};
 use crate::wire::{Hello, HelloRole};
@@ -107,6 +110,14 @@ impl Node {
         if_epoch: Option<Epoch>,
     ) -> Result<ChangeStep, Rejection> {
         let step = self.planner().next_step(now, change, if_epoch)?;
+        if let MemberChange::SetVotes { promote: Some(id), .. } = *change
+            && matches!(step, ChangeStep::Propose(_) | ChangeStep::Transfer(_))
+            && self.map.is_some()
+            && self.peers.resources(id).is_some_and(|peer| peer.lacks_store)
+            && !self.room.lacks_store()
+        {
+            return Err(Rejection::Change(ChangeRefusal::NoStore(self.identity().node_of(id))));
+        }
         match &step {
             ChangeStep::Done => {}
             ChangeStep::Transfer(to) => self.step(now, Input::TransferTo(*to)),
@@ -204,7 +215,8 @@ impl Node {
     fn planner(&self) -> ChangePlanner<'_> {
         let Node { options, core, log, peers, .. } = self;
         let (machine, kept_slots) = (self.machine(), self.kept_slots());
-        ChangePlanner { options, core, log, machine, peers, kept_slots, role: self.role }
+        let (role, is_placed) = (self.role, self.map.is_some());
+        ChangePlanner { options, core, log, machine, peers, kept_slots, role, is_placed }
     }
 
     // ---- every member follows ---------------------------------------------------------------
@@ -252,7 +264,43 @@ impl Node {
         self.checkpoints.set_members(identity.node, &members);
         self.log.set_has_peers(identity.has_had_peers());
         self.member_file.on_members_changed(identity);
-        self.core.set_priority(self.options.priority(self.room.lacks_store()));
+        self.update_priority();
+    }
+
+    fn update_priority(&mut self) {
+        self.core.set_priority(self.options.priority(self.room.lacks_store(), self.map.as_deref()));
+    }
+
+    // ---- placement --------------------------------------------------------------------------
+
+    pub(crate) fn set_map(&mut self, map: Arc<ClusterMap>) {
+        (self.map, self.member_file.is_placed) = (Some(map), true);
+        self.update_priority();
+    }
+
+    pub(crate) fn map(&self) -> Option<&ClusterMap> {
+        self.map.as_deref()
+    }
+
+    /// The node that holds the leader, if that is known.
+    pub(crate) fn leading_node(&self) -> Option<NodeId> {
+        self.identity().hint(self.core.leader())
+    }
+
+    /// Whether this replica was created by a move and has yet to apply its own addition. Its access
+    /// tokens are missing or long outdated until then.
+    pub(crate) fn is_newcomer(&self) -> bool {
+        let own = self.machine().configuration().and_then(|known| known.member(self.core.id()));
+        self.identity().incarnation.node().is_some() && own.is_none()
+    }
+
+    /// The group's members and their progress. The caller must first confirm a read.
+    pub(crate) fn describe(&mut self, now: Instant) -> Result<GroupState, Rejection> {
+        let state = self.planner().describe(now)?;
+        if state.members.iter().any(|of| of.votes && of.answers && !of.holds_all) {
+            self.establish_epoch(now);
+        }
+        Ok(state)
     }
 }
 

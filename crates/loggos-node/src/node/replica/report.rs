@@ -1,6 +1,6 @@
 //! The status and counters that a replica reports to operators. They never affect behaviour.
 
-use loggos_base::{Batch, FEATURE_LEVEL_MAX, Instant, LogId, NodeId};
+use loggos_base::{Batch, FEATURE_LEVEL_MAX, Instant, LogId};
 use loggos_log::{Log, LogStats};
 use loggos_paxos::{Core, Role};
 use loggos_protocol::{ClockStatus, LimitStatus};
@@ -50,7 +50,7 @@ impl NodeReport<'_> {
             cluster: identity.cluster_name.clone(),
             cluster_id: identity.cluster_id().map(|id| id.to_string()),
             incarnation: identity.incarnation.to_string(),
-            node: identity.node.0,
+            node: identity.own_node().0,
             group: self.options.group.0,
             role: match core.role {
                 _ if self.options.identity.is_blank() => RoleStatus::Blank,
@@ -58,8 +58,11 @@ impl NodeReport<'_> {
                 Role::Candidate => RoleStatus::Candidate,
                 Role::Follower { .. } => RoleStatus::Follower,
             },
-            leader: core.leader.map(|NodeId(id)| id),
-            ballot: BallotStatus { round: core.promised.round, node: core.promised.node.0 },
+            leader: identity.hint(core.leader).map(|node| node.0),
+            ballot: BallotStatus {
+                round: core.promised.round,
+                node: identity.node_of(core.promised.node).0,
+            },
             priority: self.core.config().priority,
             vote_lost: !self.core.has_vote(),
             chosen: core.chosen.0,
@@ -179,7 +182,11 @@ impl NodeReport<'_> {
         let held = self.log.stats().held_segments;
         let (node, covered) = self.peers.coverage().last().filter(|_| held > 0)?;
         let bytes = held * self.options.log.segment_bytes;
-        Some(SpaceHeldStatus { by: node.0, from_slot: covered.next().0, bytes })
+        Some(SpaceHeldStatus {
+            by: self.options.identity.node_of(node).0,
+            from_slot: covered.next().0,
+            bytes,
+        })
     }
 
     fn damage_status(&self) -> DamageStatus {
@@ -232,7 +239,7 @@ impl NodeReport<'_> {
             let role = self.options.identity.role_of(*id).unwrap_or_default();
             if *id == identity.node {
                 return MemberStatus {
-                    id: id.0,
+                    id: identity.node_of(*id).0,
                     address: address.clone(),
                     role,
                     connected: true,
@@ -244,7 +251,7 @@ impl NodeReport<'_> {
             let peer = core.peers.iter().find(|peer| peer.id == *id);
             let last_contact = peer.and_then(|peer| peer.last_contact);
             MemberStatus {
-                id: id.0,
+                id: identity.node_of(*id).0,
                 address: address.clone(),
                 role,
                 connected: self.peers.is_connected(*id),
@@ -253,7 +260,9 @@ impl NodeReport<'_> {
                 chosen: last_contact.and(peer).map(|peer| peer.chosen.0),
             }
         });
-        members.collect()
+        let mut members = Vec::from_iter(members);
+        members.sort_unstable_by_key(|member| member.id);
+        members
     }
 
     fn state_status(&self) -> StateStatus {
@@ -263,7 +272,10 @@ impl NodeReport<'_> {
             slot: hash.slot.0,
             hash: format!("{:016x}", hash.hash),
             differs: differing
-                .map(|(node, slot)| StateDiffers { node: node.0, slot: slot.0 })
+                .map(|(node, slot)| StateDiffers {
+                    node: self.options.identity.node_of(*node).0,
+                    slot: slot.0,
+                })
                 .collect(),
         }
     }

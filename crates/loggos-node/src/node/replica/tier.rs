@@ -30,7 +30,7 @@ impl Node {
     /// The tier's settings, and this replica's upload progress and errors.
     pub fn tier_status(&self, now: Instant) -> TierStatus {
         let (tier, mut status) = (self.machine().tier(), TierStatus::default());
-        (status.node, status.group) = (self.options.identity.node.0, self.options.group.0);
+        (status.node, status.group) = (self.options.identity.own_node().0, self.options.group.0);
         status.settings = tier.map(|tier| tier.settings().clone());
         status.has_objects = tier.is_some_and(|tier| !tier.root().is_empty());
         status.progress = self.runs_tiering().then(|| self.proposer.tiering.progress(now));
@@ -82,6 +82,7 @@ impl Node {
             has_heads: self.feature_level() >= self.proposer.tiering.options.heads_feature_level,
             may_rewrite: self.feature_level()
                 >= self.proposer.tiering.options.rewrite_feature_level,
+            map: self.map.as_deref(),
             link: &mut self.tier,
             tiering: &mut self.proposer.tiering,
             options: &self.options,
@@ -100,6 +101,7 @@ pub(crate) struct TierDriver<'a> {
     runs_tiering: bool,
     has_heads: bool,
     may_rewrite: bool,
+    map: Option<&'a loggos_protocol::placement::ClusterMap>,
     link: &'a mut Option<TierLink>,
     tiering: &'a mut Tiering,
     options: &'a NodeOptions,
@@ -138,7 +140,7 @@ impl<'a> TierDriver<'a> {
     pub(crate) fn into_leading(self) -> Result<&'a mut Tiering, Rejection> {
         self.runs_tiering
             .then_some(self.tiering)
-            .ok_or(Rejection::NotLeader { hint: self.core.leader() })
+            .ok_or(super::append_gate::not_leader(self.options, self.core))
     }
 
     /// Whether recording new addresses must wait. A cluster at new addresses may be a copy, so it
@@ -219,8 +221,13 @@ impl<'a> TierDriver<'a> {
                 tiering.advance(io, at);
             }
         }
-        if self.room.set_lacks_store(tiering.monitor.lacks_store()) {
-            self.core.set_priority(self.options.priority(self.room.lacks_store()));
+        // The new replica of a move must prove its access before it gets a vote.
+        let is_unproved = self.map.is_some()
+            && machine.tier().is_some()
+            && options.identity.own_member().is_none_or(|own| !own.votes)
+            && !tiering.monitor.has_reached_store();
+        if self.room.set_lacks_store(tiering.monitor.lacks_store() || is_unproved) {
+            self.core.set_priority(self.options.priority(self.room.lacks_store(), self.map));
         }
         let must_transfer =
             runs_tiering && tiering.monitor.take_transfer() && self.room.lacks_store();

@@ -47,6 +47,11 @@ impl StoreMonitor {
         self.failures.max(self.write_failures) >= FAILURES_MIN
     }
 
+    /// Whether the last probe has succeeded.
+    pub(crate) fn has_reached_store(&self) -> bool {
+        self.probed_at.is_some() && self.failures == 0
+    }
+
     /// Whether the leader should now try to transfer the leadership. If so, the count restarts.
     pub(crate) fn take_transfer(&mut self) -> bool {
         let is_due = self.probes_without_store >= PROBES_BEFORE_TRANSFER;

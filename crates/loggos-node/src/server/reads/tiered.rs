@@ -77,7 +77,7 @@ impl ReadService {
             Ok(_) => unreachable!("a read returns records"),
             Err(error) => {
                 let is_outage = error.kind == TierErrorKind::Unavailable;
-                let error = RequestError::from(error).with_leader(at.node.core().leader());
+                let error = RequestError::from(error).with_leader(at.node.leading_node());
                 // Fail the queued reads too. If each waited for its own timeout, their clients
                 // would consider the node dead.
                 while is_outage && let Some(queued) = self.tiered.queued.pop() {

@@ -8,6 +8,8 @@
 //! on a connection without a backlog goes first, so light traffic does not wait behind bulk data.
 //! While the tier limits appends, the turns go by connection instead.
 
+use std::net::{IpAddr, SocketAddr};
+
 use loggos_base::limits::KIB;
 use loggos_base::{GroupId, NodeId, Quota};
 use loggos_io::{Channel, ConnId, Io, Net, Source};
@@ -54,7 +56,7 @@ impl Server {
     /// Called when bytes have arrived on a connection that is not a peer's.
     pub(super) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
         self.close_invalid(io);
-        let may_migrate = self.node.identity().group_count > 1;
+        let may_migrate = self.node.identity().group_count > 1 || self.node.map().is_some();
         let (admitted, limit) =
             (self.node.gate().admitted_bytes(), self.node.gate().admitted_bytes_max());
         let rest = match self.clients.on_received(conn, bytes, may_migrate) {
@@ -271,12 +273,17 @@ impl Server {
         }
         let HelloRole::Peer { node, standing, feature_level_max, .. } = hello.role else {
             let (from, subject) = (self.clients.address(conn), io.client_name(conn));
-            let from = (from, routing.origin.is_some() && self.node.peers().has_peer_at(from.ip()));
+            let from = (from, routing.origin.is_some() && has_node_at(&self.node, from.ip()));
             let client =
                 ClientHello::new((hello, codecs, routing), from, io.channel(conn), subject);
             self.clients.on_hello(conn, &client);
             if let Some(refused) = options.check_channel(client.channel(), &HelloRole::Client) {
                 return self.refuse(io, conn, &refused);
+            }
+            if let Some(map) = self.node.map().filter(|_| self.must_forward(&client)) {
+                let own = self.node.identity().own_node();
+                self.relays.forward(io, &mut self.clients, (conn, &client), (own, map));
+                return HandshakeOutcome::Stays;
             }
             let is_unknown = || self.authorizer.authenticate(&self.node, &client).is_none();
             if options.requires_token() && client.has_credentials() && is_unknown() {
@@ -288,11 +295,27 @@ impl Server {
         };
         self.node.learn_members(io.now(), &hello);
         let reply = hello_reply(&self.node, &hello);
-        self.clients.reply_to_handshake(io, conn, &reply);
+        match reply {
+            // Every move causes these, so they are not worth a warning.
+            HelloReply::Refused {
+                reason: RefuseReason::NotMember | RefuseReason::Removed, ..
+            } if self.node.map().is_some() => self.clients.reply_quietly(io, conn, &reply),
+            _ => self.clients.reply_to_handshake(io, conn, &reply),
+        }
         match reply {
             HelloReply::Welcome(_) => HandshakeOutcome::Peer((node, standing, feature_level_max)),
             HelloReply::Refused { .. } => HandshakeOutcome::Stays,
         }
+    }
+
+    /// Whether the client needs another replica, because this one is still new. Clients that ask for
+    /// this very node and need no stored token, such as `status`, are served.
+    fn must_forward(&self, client: &ClientHello) -> bool {
+        let identity = self.node.identity();
+        let needs_no_table = !client.has_credentials()
+            || self.authorizer.authenticate(&self.node, client) == Some(Principal::Root);
+        let is_wanted = client.to == Some(identity.own_node()) && !client.is_relayed;
+        self.node.is_newcomer() && !(is_wanted && needs_no_table && identity.is_admitted())
     }
 
     fn refuse<I: Io>(&mut self, io: &mut I, conn: ConnId, reply: &HelloReply) -> HandshakeOutcome {
@@ -322,7 +345,7 @@ impl Server {
             None if principal == Principal::Root => Quota::default(),
             _ => token.map(|token| token.quota).unwrap_or_default().or(options.quota),
         };
-        let onward = client.to.filter(|to| *to != node.identity().node);
+        let onward = client.to.filter(|to| *to != node.identity().own_node());
         let relayed = self.relays.connections() + usize::from(onward.is_some());
         let reply = match hello_reply(node, &client.hello) {
             welcome @ HelloReply::Welcome(_) => {
@@ -347,7 +370,8 @@ impl Server {
 
     /// Whether `group` is another of this node's groups, on this thread or on another.
     fn is_other_group(&self, group: GroupId) -> bool {
-        group != self.node.options().group && group.0 < self.node.identity().group_count
+        let count = self.node.identity().group_count + u16::from(self.node.map().is_some());
+        group != self.node.options().group && group.0 < count
     }
 
     /// Returns a refusal if the handshake is for another group that cannot take the connection now.
@@ -365,7 +389,8 @@ impl Server {
             // The other groups open once the cluster is founded.
             return Some(refusal(RefuseReason::NotFounded, self.node.identity().not_founded()));
         }
-        if hello.role != HelloRole::Client || Net::is_served(io, hello.group) {
+        let may_wait = hello.role != HelloRole::Client && self.node.map().is_none();
+        if may_wait || Net::is_served(io, hello.group) {
             // A TLS session cannot move between threads, so the client must select its group with
             // ALPN. If it did, it connected just before the group was ready.
             let text = format!("under TLS, name the group by ALPN: loggos/{}", hello.group);
@@ -377,14 +402,22 @@ impl Server {
     }
 }
 
+/// Whether a node of the cluster is known to run on `host`.
+fn has_node_at(node: &Node, host: IpAddr) -> bool {
+    let listed = node.map().into_iter().flat_map(|map| &map.nodes);
+    let mut addresses = listed.filter_map(|other| other.address.parse::<SocketAddr>().ok());
+    node.peers().has_peer_at(host) || addresses.any(|at| at.ip() == host.to_canonical())
+}
+
 /// Welcomes or refuses the client or peer that has sent `hello`.
 fn hello_reply(node: &Node, hello: &Hello) -> HelloReply {
     let options = node.options();
     let append_bytes_max = options.large_append_bytes_max() as u32;
     let limits = Limits { append_bytes_max, ..Limits::default() };
-    let mut reply = options.identity.reply_to(hello, options.group, node.core().leader(), limits);
+    let mut reply = options.identity.reply_to(hello, options.group, node.leading_node(), limits);
     let HelloReply::Welcome(welcome) = &mut reply else { return reply };
-    welcome.members = options.addresses();
+    (welcome.node, welcome.members) = (options.identity.own_node(), options.node_addresses());
+    node.map().inspect(|map| map.fill_members(&mut welcome.members));
     if let HelloRole::Peer { node: peer, standing, .. } = &hello.role {
         let durability = node.peers().durability();
         if let Err((reason, text)) = durability.check(*peer, standing) {

@@ -9,6 +9,7 @@ use loggos_base::{
 };
 use loggos_io::{ConnId, Io};
 use loggos_protocol::compaction::CompactionRequest;
+use loggos_protocol::placement::PlacementRequest;
 use loggos_protocol::tier::TierRequest;
 use loggos_protocol::{ClockStatus, LimitStatus, RECORD_BYTES_MAX, has_block_header, spanning};
 use loggos_state::{Command, CommandKind, CommandOutcome, LogState};
@@ -136,6 +137,11 @@ impl Server {
             Request::Access { asked: [CompactionRequest::KIND, json @ ..], .. } => {
                 self.on_compaction_request(io, caller.handle, json)
             }
+            Request::Access { asked: [PlacementRequest::KIND, json @ ..], .. } => {
+                if let Err(error) = self.on_placement_request(io, caller, json) {
+                    self.clients.fail(conn, id, error);
+                }
+            }
             Request::Access { asked, .. } => {
                 self.on_access(io, caller, AccessRequest::decode(asked)?)
             }
@@ -169,6 +175,10 @@ impl Server {
             },
             Request::ChangeMembers { request, if_epoch, change } => {
                 let change = MemberChange::decode(change)?;
+                if let Err(error) = self.check_manual_change(&change) {
+                    self.clients.fail(conn, id, error);
+                    return Ok(());
+                }
                 let waiting = AwaitingReadIndex::Change { conn, request, change, if_epoch };
                 self.await_read_index(io, ReadLevel::ReadIndex, waiting);
             }
@@ -203,7 +213,7 @@ impl Server {
             && self.node.identity().is_witness()
         {
             let error = RequestError::new(ErrorCode::Unavailable, "a witness serves no records");
-            return Err(error.with_leader(self.node.core().leader()));
+            return Err(error.with_leader(self.node.leading_node()));
         }
         // The state machine refuses appends to other groups' logs: see `LogNumbers::for_append`.
         if !matches!(request, Request::Append { .. }) {
@@ -225,7 +235,11 @@ impl Server {
     }
 
     /// Checks the request against its client's token, and writes it to the audit log.
-    fn authorize(&mut self, caller: Caller, request: &Request<'_>) -> Result<(), RequestError> {
+    pub(super) fn authorize(
+        &mut self,
+        caller: Caller,
+        request: &Request<'_>,
+    ) -> Result<(), RequestError> {
         let Server { node, clients, authorizer, .. } = self;
         let token = authorizer.token_of(node, caller.principal)?;
         token.map_or(Ok(()), |token| check_request(token, node.machine().logs(), request))?;
@@ -406,15 +420,19 @@ impl Server {
                 self.node.restore(now, handle, &values)
             }
             Request::TransferLeadership { node, .. } => {
-                let role = self.node.identity().role_of(node);
+                let replica = self.node.identity().replica_on(node).unwrap_or_default();
+                let role = self.node.identity().role_of(replica);
                 if role != Some(MemberRole::Voter) {
                     let text = match role {
                         Some(role) => format!("node {node} is a {}, and cannot lead", role.name()),
+                        None if self.node.map().is_some() => {
+                            format!("node {node} holds no replica of this group")
+                        }
                         None => format!("there is no node {node}"),
                     };
                     return Err(RequestError::new(ErrorCode::BadRequest, text));
                 }
-                self.node.transfer(now, handle, node)
+                self.node.transfer(now, handle, replica)
             }
             _ => unreachable!("the caller serves every other request"),
         };
@@ -493,6 +511,9 @@ impl Server {
                 if let Err(error) = self.serve_compaction_request(caller, asked) {
                     self.clients.fail(conn, request, error);
                 }
+            }
+            AwaitingReadIndex::Describe { .. } => {
+                self.describe(io.now(), RequestHandle { conn, request: request.0 })
             }
             AwaitingReadIndex::Keys { query, .. } => {
                 let (keys, mut at) = self.keys();
@@ -708,18 +729,19 @@ impl Server {
                 let response = match result {
                     Ok(CommandOutcome::LogRefused) => Err(no_room_for_log(self.node.machine())),
                     Ok(outcome) => outcome_response(request, outcome, self.numbers),
-                    Err(failure) => Err(failure_error(failure, self.node.core().leader())),
+                    Err(failure) => Err(failure_error(failure, self.node.leading_node())),
                 };
                 (handle, response)
             }
             Reply::Transfer { handle, to, taken_over: true } => {
                 let request = RequestId(handle.request);
-                (handle, Ok(Response::LeadershipTransferred { request, node: to }))
+                let node = self.node.identity().node_of(to);
+                (handle, Ok(Response::LeadershipTransferred { request, node }))
             }
             Reply::Transfer { handle, to, taken_over: false } => {
-                let text = format!("node {to} has not taken over");
+                let text = format!("node {} has not taken over", self.node.identity().node_of(to));
                 let error = RequestError::new(ErrorCode::Unavailable, text);
-                (handle, Err(error.with_leader(self.node.core().leader())))
+                (handle, Err(error.with_leader(self.node.leading_node())))
             }
             Reply::Founded { handle, result } => {
                 let request = RequestId(handle.request);
@@ -742,7 +764,7 @@ impl Server {
         let (conn, request) = waiting.client();
         let text = "no leader has confirmed the read in time";
         let error = RequestError::new(ErrorCode::Unavailable, text);
-        self.clients.fail(conn, request, error.with_leader(self.node.core().leader()));
+        self.clients.fail(conn, request, error.with_leader(self.node.leading_node()));
     }
 }
 

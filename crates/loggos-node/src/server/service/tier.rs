@@ -323,7 +323,7 @@ impl Server {
             }
             Ok(_) => self.clients.respond(handle.conn, &Response::Done { request }),
             Err(error) => {
-                let error = RequestError::from(error).with_leader(self.node.core().leader());
+                let error = RequestError::from(error).with_leader(self.node.leading_node());
                 self.clients.fail(handle.conn, request, error);
             }
         }

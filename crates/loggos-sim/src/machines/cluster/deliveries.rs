@@ -7,7 +7,7 @@ use crate::parts::host::HostId;
 use crate::parts::time::Time;
 use crate::parts::trace::{Trace, digest};
 
-pub(super) fn record(trace: &mut Trace, now: Time, host: HostId, event: &Event<Chunk>) {
+pub(crate) fn record(trace: &mut Trace, now: Time, host: HostId, event: &Event<Chunk>) {
     let (what, numbers) = describe(event);
     trace.add(now, host, what, numbers);
     tracing::debug!(host = host.0, what, ?numbers, "delivered");

@@ -79,14 +79,14 @@ struct State {
 
 /// The network as one host sees it.
 #[derive(Debug)]
-pub(super) struct HostNet {
+pub(crate) struct HostNet {
     state: Mutex<State>,
     /// Notified when there are commands.
     wake: Arc<Notify>,
 }
 
 impl HostNet {
-    pub(super) fn new(host: HostId, wake: Arc<Notify>) -> HostNet {
+    pub(crate) fn new(host: HostId, wake: Arc<Notify>) -> HostNet {
         let state = State {
             host,
             commands: Vec::new(),
@@ -100,6 +100,14 @@ impl HostNet {
         HostNet { state: Mutex::new(state), wake }
     }
 
+    /// The network for the host's next process, which must not reuse the ids of connections.
+    pub(crate) fn successor(&self) -> HostNet {
+        let state = self.lock();
+        let next = HostNet::new(state.host, self.wake.clone());
+        next.lock().connections = state.connections;
+        next
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("one thread, which does not panic and go on")
     }
@@ -109,12 +117,12 @@ impl HostNet {
         self.lock().forwarded = target;
     }
 
-    pub(super) fn set_paused(&self, is_paused: bool) {
+    pub(crate) fn set_paused(&self, is_paused: bool) {
         self.lock().is_paused = is_paused;
         self.wake.notify_one();
     }
 
-    pub(super) fn take_commands(&self) -> Vec<NetCommand> {
+    pub(crate) fn take_commands(&self) -> Vec<NetCommand> {
         if self.lock().is_paused {
             return Vec::new();
         }
@@ -128,7 +136,7 @@ impl HostNet {
         commands.into_iter().map(command).collect()
     }
 
-    pub(super) fn on_event(&self, event: Event<Chunk>) {
+    pub(crate) fn on_event(&self, event: Event<Chunk>) {
         let mut state = self.lock();
         let State { ends, lookups, .. } = &mut *state;
         // Events of dropped connections are ignored.
@@ -201,7 +209,7 @@ impl HostNet {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct SimTransport {
+pub(crate) struct SimTransport {
     pub net: Arc<HostNet>,
     pub client_nonce: u128,
 }

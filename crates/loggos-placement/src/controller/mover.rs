@@ -1,0 +1,151 @@
+//! Watches one group, and carries out its move.
+//!
+//! No phase is stored: each step follows from the plan and the group's current members. A move ends
+//! with its id either voting or retired, so a deposed controller that reads the group's state finds
+//! nothing left to do, and a step from an older state fails its `if_epoch`.
+
+use std::time::Duration;
+
+use loggos_client::{Client, ClientError, ErrorCode, Member, MemberChange};
+use loggos_protocol::Incarnation;
+use loggos_protocol::placement::{GroupState, Move, ReplicaProgress};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use crate::describe;
+
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const MOVING_INTERVAL: Duration = Duration::from_millis(150);
+/// A few refusals in a row are normal, for example when the epoch has just changed.
+const PASSING_REFUSALS_MAX: u64 = 10;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Order {
+    pub plan: Move,
+    /// The incarnation and address of the new replica, once its node has reported it.
+    pub newcomer: Option<(Incarnation, String)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sighting {
+    /// The group's last known state, and when it was asked for.
+    pub state: Option<(GroupState, Instant)>,
+    /// Why the leader keeps refusing the next step.
+    pub refusal: Option<String>,
+}
+
+pub(super) async fn run(
+    client: Client,
+    mut orders: watch::Receiver<Option<Order>>,
+    sightings: watch::Sender<Sighting>,
+) {
+    let mut refusals = 0;
+    loop {
+        let (order, asked_at) = (orders.borrow_and_update().clone(), Instant::now());
+        if let Ok(state) = describe(&client, client.log().group()).await {
+            let mut refusal = None;
+            if let Some(step) = order.as_ref().and_then(|order| next_step(order, &state))
+                && let Err(ClientError::Server { code, text }) =
+                    client.step_move(&step, state.epoch).await
+            {
+                refusal =
+                    matches!(code, ErrorCode::BadRequest | ErrorCode::DiskFull).then_some(text);
+            }
+            refusals = if refusal.is_some() { refusals + 1 } else { 0 };
+            let refusal = refusal.filter(|_| refusals > PASSING_REFUSALS_MAX);
+            sightings.send_replace(Sighting { state: Some((state, asked_at)), refusal });
+        }
+        let pause = if order.is_some() { MOVING_INTERVAL } else { IDLE_INTERVAL };
+        if let Ok(Err(_)) = timeout(pause, orders.changed()).await {
+            return;
+        }
+    }
+}
+
+/// The replica that the move removes. A later one on the same node is none of its business.
+fn leaver<'a>(plan: &Move, state: &'a GroupState) -> Option<&'a ReplicaProgress> {
+    state.member_on(plan.from?).filter(|member| member.id < plan.id)
+}
+
+/// Whether the move's id votes or is retired. It cannot be cancelled or continued after that.
+fn is_decided(plan: &Move, state: &GroupState) -> bool {
+    state.member(plan.id).map_or(plan.id < state.next_id, |newcomer| newcomer.votes)
+}
+
+pub(super) fn is_over(plan: &Move, state: &GroupState) -> bool {
+    is_decided(plan, state)
+        && leaver(plan, state).is_none_or(|old| old.votes)
+        && state.is_established
+}
+
+/// The step to ask for now. `None` if the move must wait, or is over.
+fn next_step(Order { plan, newcomer }: &Order, state: &GroupState) -> Option<MemberChange> {
+    let old = leaver(plan, state);
+    if let Some(old) = old.filter(|old| !old.votes) {
+        // Until every voter that can has all records, the old replica is a useful copy.
+        let is_useful = old.answers
+            && state
+                .members
+                .iter()
+                .any(|member| member.votes && member.answers && !member.holds_all);
+        return (!is_useful || plan.is_cancelled).then_some(MemberChange::Remove(old.id));
+    }
+    if is_decided(plan, state) {
+        return None;
+    }
+    if plan.is_cancelled || plan.from.is_some() != old.is_some() {
+        return Some(MemberChange::Remove(plan.id));
+    }
+    let (promote, demote) = (plan.to.map(|_| plan.id), old.map(|old| old.id));
+    match plan.to.map(|node| state.member_on(node)) {
+        Some(None) => newcomer.clone().map(|(incarnation, address)| {
+            let (node, votes, is_witness) = (plan.id, false, false);
+            MemberChange::Add(Member { node, incarnation, votes, is_witness, address })
+        }),
+        Some(Some(other)) if other.id != plan.id => Some(MemberChange::Remove(plan.id)),
+        _ => Some(MemberChange::SetVotes { promote, demote }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_client::NodeId;
+    use loggos_protocol::placement::MoveReason;
+
+    use super::*;
+
+    /// The step of a move from node 1 to replica 4 on node 9. A member is (id, node, votes).
+    fn step(members: &[(u16, u16, bool)], next: u16, is_cancelled: bool) -> Option<MemberChange> {
+        let member = |&(id, node, votes)| {
+            let (id, node) = (NodeId(id), NodeId(node));
+            ReplicaProgress {
+                id,
+                node,
+                votes,
+                answers: true,
+                holds_all: true,
+                ..Default::default()
+            }
+        };
+        let (members, next_id) = (members.iter().map(member).collect(), NodeId(next));
+        let (from, to) = (Some(NodeId(1)), Some(NodeId(9)));
+        let plan = Move { id: NodeId(4), from, to, reason: MoveReason::Drain, is_cancelled };
+        let order = Order { plan, newcomer: Some((Incarnation(7), "h:1".to_owned())) };
+        next_step(&order, &GroupState { members, next_id, ..GroupState::default() })
+    }
+
+    #[test]
+    fn cancelling_retires_the_new_id_until_the_swap_and_finishes_the_move_after_it() {
+        let remove = |id| Some(MemberChange::Remove(NodeId(id)));
+        assert_eq!(step(&[(1, 1, true)], 4, true), remove(4));
+        assert_eq!(step(&[(1, 1, true), (4, 9, false)], 5, true), remove(4));
+        assert_eq!(step(&[(1, 1, false), (4, 9, true)], 5, true), remove(1));
+    }
+
+    #[test]
+    fn deposed_controller_cannot_continue_a_move_that_has_ended() {
+        assert!(matches!(step(&[(1, 1, true)], 4, false), Some(MemberChange::Add(_))));
+        assert_eq!(step(&[(1, 1, true)], 5, false), None, "it was cancelled");
+        assert_eq!(step(&[(4, 9, true), (5, 1, false)], 6, false), None, "it is moving back");
+    }
+}

@@ -1,0 +1,170 @@
+//! The planner alone, with moves that finish at once.
+
+use std::collections::BTreeSet;
+
+use loggos_protocol::placement::{Founder, PlacedNode, Seed, Settings};
+use loggos_protocol::{ClusterId, Incarnation};
+
+use super::*;
+
+const GB: u64 = 1 << 30;
+
+struct World {
+    map: ClusterMap,
+    facts: Facts,
+}
+
+impl World {
+    /// Three founders that hold everything. Each letter is the zone of a host, and `-` is none.
+    fn new(zones: &str, homes: u16) -> World {
+        let founder =
+            |id| Founder { node: NodeId(id), incarnation: Incarnation(1), address: String::new() };
+        let (founders, settings) = ((1..=3).map(founder).collect(), Settings::default());
+        let seed = Seed { cluster: ClusterId(1), settings, founders, next_node: NodeId(4) };
+        let map = ClusterMap { nodes: Vec::new(), ..ClusterMap::first(seed, homes) };
+        let group = GroupFacts { bytes: GB, is_whole: true, ..GroupFacts::default() };
+        let facts = Facts { groups: vec![Some(group); map.groups.len()], ..Facts::default() };
+        let mut world = World { map, facts };
+        zones.chars().for_each(|zone| world.join(zone));
+        world
+    }
+
+    fn settled(zones: &str, homes: u16) -> World {
+        let mut world = World::new(zones, homes);
+        world.settle();
+        world
+    }
+
+    fn join(&mut self, zone: char) {
+        let (id, zone) =
+            (NodeId(self.map.nodes.len() as u16 + 1), (zone != '-').then(|| zone.into()));
+        self.map.nodes.push(PlacedNode { id, host: format!("h{id}"), zone, ..Default::default() });
+        self.set_free(id.0, 10_000 * GB);
+    }
+
+    fn set_free(&mut self, node: u16, bytes: u64) {
+        let facts = NodeFacts { free_bytes: Some(bytes), ..NodeFacts::default() };
+        self.facts.nodes.insert(NodeId(node), facts);
+    }
+
+    fn silence(&mut self, node: u16, seconds: u64) {
+        self.map.nodes[usize::from(node) - 1].is_silent = true;
+        let facts = NodeFacts { silence: Duration::from_secs(seconds), ..NodeFacts::default() };
+        self.facts.nodes.insert(NodeId(node), facts);
+    }
+
+    /// Plans until nothing moves, and returns how many replicas of logs were copied.
+    fn settle(&mut self) -> usize {
+        let mut copies = 0;
+        for _ in 0..200 {
+            plan(&mut self.map, &self.facts);
+            let control = self.map.groups.len() - 1;
+            if self.map.groups.iter().all(|group| group.pending.is_none()) {
+                return copies;
+            }
+            for (index, group) in self.map.groups.iter_mut().enumerate() {
+                let Some(Move { from, to, .. }) = group.pending.take() else { continue };
+                group.nodes.retain(|node| Some(*node) != from);
+                group.nodes.extend(to);
+                copies += usize::from(to.is_some() && index != control);
+                self.facts.groups[index].iter_mut().for_each(|facts| facts.lost.clear());
+                for (id, node) in &mut self.facts.nodes {
+                    let bytes = |end| GB * u64::from(end == Some(*id));
+                    node.free_bytes = node.free_bytes.map(|free| free + bytes(from) - bytes(to));
+                }
+            }
+        }
+        panic!("the moves never end: {:?}", self.map);
+    }
+
+    /// The numbers of replicas and leaders on each node.
+    fn loads(&self) -> Vec<(usize, usize)> {
+        let homes = || self.map.groups.iter().rev().skip(1);
+        let load = |PlacedNode { id, .. }: &PlacedNode| {
+            let replicas = homes().filter(|group| group.nodes.contains(id)).count();
+            (replicas, homes().filter(|group| group.leader == *id).count())
+        };
+        self.map.nodes.iter().map(load).collect()
+    }
+
+    fn fewest<T: Ord>(&self, label: fn(&PlacedNode) -> T) -> usize {
+        let labels = |nodes: &[NodeId]| {
+            BTreeSet::from_iter(nodes.iter().map(|id| label(self.map.node(*id).unwrap()))).len()
+        };
+        self.map.groups.iter().map(|group| labels(&group.nodes)).min().unwrap()
+    }
+}
+
+#[test]
+fn hundred_hosts_with_1024_groups_end_within_a_tenth_of_even() {
+    for zones in ["-".repeat(100), "abc".repeat(33) + "a"] {
+        let loads = World::settled(&zones, 1024).loads();
+        let is_even = |count: usize, mean: f64| (count as f64 / mean - 1.0).abs() <= 0.1;
+        assert!(loads.iter().all(|of| is_even(of.0, 30.72) && is_even(of.1, 10.24)), "{loads:?}");
+    }
+}
+
+#[test]
+fn joining_host_gets_its_share_and_nothing_else_moves() {
+    let mut world = World::new("---", 36);
+    for hosts in 4..=12 {
+        world.join('-');
+        let copies = world.settle();
+        assert_eq!(copies, world.loads()[hosts - 1].0);
+        assert!(copies * hosts * 10 >= 108 * 9, "{:?}", world.loads());
+        let settled = world.map.clone();
+        plan(&mut world.map, &world.facts);
+        assert_eq!(world.map, settled);
+    }
+}
+
+#[test]
+fn groups_spread_over_zones_and_hosts() {
+    let world = World::settled("aaabbbccc", 18);
+    assert_eq!((world.loads(), world.fewest(|node| node.zone.clone())), (vec![(6, 2); 9], 3));
+    assert_eq!(world.map.groups[18].nodes.len(), 5);
+    assert_eq!(World::settled("aaabc", 2).map.groups[2].nodes.len(), 3);
+
+    let mut world = World::new("----", 8);
+    world.map.nodes[1].host = "h1".to_owned();
+    world.settle();
+    assert_eq!(world.fewest(|node| node.host.clone()), 3);
+}
+
+#[test]
+fn only_host_of_a_zone_is_repaired_but_cannot_be_drained() {
+    let mut world = World::settled("abca", 6);
+    let mut drained = world.map.clone();
+    drained.nodes[2].state = NodeState::Draining;
+    assert!(check_drains(&drained, &world.facts).unwrap_err().contains("zone"));
+    world.silence(3, 599);
+    assert_eq!(world.settle(), 0);
+    world.silence(3, 600);
+    assert_eq!((world.settle(), world.loads()[2]), (6, (0, 0)));
+}
+
+#[test]
+fn repair_waits_for_a_silent_zone_until_its_hosts_are_drained() {
+    let mut world = World::settled("abcabc", 6);
+    [3, 6].into_iter().for_each(|node| world.silence(node, 9000));
+    assert_eq!(world.settle(), 0);
+    assert!(world.map.groups[0].obstacle.as_ref().unwrap().contains("zone c"));
+    [2, 5].into_iter().for_each(|index| world.map.nodes[index].state = NodeState::Draining);
+    assert_eq!(world.settle(), 6);
+}
+
+#[test]
+fn lost_replica_is_rebuilt_in_place_without_a_spare_host() {
+    let mut world = World::new("---", 3);
+    world.facts.groups[1].as_mut().unwrap().lost.push(NodeId(2));
+    assert_eq!((world.settle(), world.loads()), (1, vec![(3, 1); 3]));
+}
+
+#[test]
+fn full_disk_is_relieved_and_not_filled_again() {
+    let mut world = World::settled("----", 32);
+    world.set_free(1, 0);
+    let before = world.loads()[0].0;
+    world.settle();
+    assert_eq!(world.loads()[0].0, before - 3);
+}

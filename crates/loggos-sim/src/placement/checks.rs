@@ -1,0 +1,283 @@
+//! The safety checks of replicas and maps:
+//!
+//! - All replicas that a group has ever had apply the same value in each slot.
+//! - A replica's id and incarnation belong together, and a lost or retired one never runs again.
+//! - No host has two voters of a group, and a retired id never becomes a member.
+//! - A replica gets its tombstone before it loses files, and only once its group has retired it and
+//!   a quorum of the voters would restart with every retained record from before that.
+//! - Each version of the map has one content, and its routes are true and never go back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use loggos_base::{Configuration, GroupId, Incarnation, Member, NodeId, Slot};
+use loggos_log::{ReplicaStage, StoredReplica};
+use loggos_node::node::{AppliedSlot, Node};
+use loggos_protocol::placement::{ClusterMap, MoveReason};
+use loggos_state::configuration_of;
+
+use super::counts::{Count, Journal};
+use super::plan::{NODES_MAX, Plan, address};
+use crate::checks::Violation;
+use crate::checks::agreement::Agreement;
+
+/// Returns a violation of the named check unless the condition holds.
+macro_rules! ensure {
+    ($holds:expr, $check:literal, $($text:tt)+) => {{
+        let holds: bool = $holds;
+        if !holds {
+            return Err($crate::checks::Violation::new($check, format!($($text)+)));
+        }
+    }};
+}
+pub(super) use ensure;
+
+pub(super) fn node_of(member: &Member) -> NodeId {
+    member.incarnation.node().unwrap_or(member.node)
+}
+
+/// The nodes that hold the voters, sorted.
+pub(super) fn voting_nodes(configuration: &Configuration) -> Vec<NodeId> {
+    BTreeSet::from_iter(configuration.voters().map(node_of)).into_iter().collect()
+}
+
+fn has_retired(configuration: &Configuration, id: NodeId) -> bool {
+    configuration.member(id).is_none() && Some(id) < configuration.next_node()
+}
+
+pub(super) struct GroupHistory {
+    /// Keyed by node, which holds one replica at a time.
+    agreement: Agreement,
+    /// Every chosen configuration with its slot, beginning with the founders.
+    configurations: Vec<(Slot, Configuration)>,
+    /// No earlier slot has retained records.
+    first_needed: Slot,
+    /// The incarnation and node of every replica that has run.
+    replicas: BTreeMap<NodeId, (Incarnation, NodeId)>,
+    /// The replicas whose files the simulator has destroyed.
+    pub lost: BTreeSet<NodeId>,
+    retired: BTreeSet<NodeId>,
+    deleted: BTreeSet<NodeId>,
+}
+
+impl GroupHistory {
+    pub(super) fn newest(&self) -> &Configuration {
+        &self.configurations.last().expect("the founders are the first").1
+    }
+
+    /// Whether a replica of the group has ever run on the node.
+    pub(super) fn has_run_on(&self, node: NodeId) -> bool {
+        self.replicas.values().any(|(_, holder)| *holder == node)
+    }
+}
+
+pub(super) struct Checker {
+    plan: Plan,
+    /// Indexed by group. The control group is the last.
+    pub groups: Vec<GroupHistory>,
+    /// The versions of the map that nodes have seen.
+    maps: BTreeMap<u64, Arc<ClusterMap>>,
+    pub journal: Journal,
+}
+
+impl Checker {
+    pub(super) fn new(plan: Plan) -> Checker {
+        let founder = |node| {
+            let (incarnation, address) = (plan.incarnation(node), address(node));
+            Member { node, incarnation, votes: true, is_witness: false, address }
+        };
+        let members = plan.founder_ids().map(founder).collect();
+        let founders = Configuration { members, ..Configuration::default() };
+        let groups = (0..=plan.groups).map(|_| GroupHistory {
+            agreement: Agreement::new(NODES_MAX.into()),
+            configurations: vec![(Slot::NONE, founders.clone())],
+            first_needed: Slot::NONE,
+            replicas: BTreeMap::new(),
+            lost: BTreeSet::new(),
+            retired: BTreeSet::new(),
+            deleted: BTreeSet::new(),
+        });
+        let (groups, maps) = (groups.collect(), BTreeMap::new());
+        Checker { plan, groups, maps, journal: Journal::default() }
+    }
+
+    pub(super) fn group(&self, group: GroupId) -> &GroupHistory {
+        &self.groups[usize::from(group.0)]
+    }
+
+    /// The newest map that any node has seen.
+    pub(super) fn map(&self) -> Option<Arc<ClusterMap>> {
+        self.maps.values().next_back().cloned()
+    }
+
+    pub(super) fn on_opened(&mut self, replica: &mut Node) -> Result<(), Violation> {
+        let (group, identity) = (replica.options().group, replica.identity());
+        let (id, incarnation, node) = (identity.node, identity.incarnation, identity.own_node());
+        let history = &mut self.groups[usize::from(group.0)];
+        let name = format!("replica {id} of group {group} on node {node}");
+        let is_gone = history.lost.contains(&id) || history.retired.contains(&id);
+        ensure!(!is_gone, "identity", "{name} runs, although that id was lost or retired");
+        for (other, (known, holder)) in &history.replicas {
+            let is_distinct = (*other == id) == (*known == incarnation);
+            ensure!(is_distinct, "identity", "{name} clashes with {other} on node {holder}");
+        }
+        if !history.replicas.contains_key(&id) && history.has_run_on(node) {
+            self.journal.count(Count::MovedBack);
+        }
+        history.replicas.insert(id, (incarnation, node));
+        let mut replayed = Vec::new();
+        replica.audit_mut().take_applied(&mut replayed);
+        let checkpoint = Slot(replica.watermarks().applied.0 - replayed.len() as u64);
+        history.agreement.restarted(node, checkpoint);
+        self.check_applied(replica, &replayed)
+    }
+
+    pub(super) fn on_turn(&mut self, replica: &mut Node) -> Result<(), Violation> {
+        let mut applied = Vec::new();
+        replica.audit_mut().take_applied(&mut applied);
+        self.check_applied(replica, &applied)
+    }
+
+    fn check_applied(&mut self, replica: &mut Node, all: &[AppliedSlot]) -> Result<(), Violation> {
+        let (group, node) = (replica.options().group, replica.identity().own_node());
+        let index = usize::from(group.0);
+        let named = |of: Violation| Violation::new(of.check, format!("group {group}: {}", of.text));
+        let mut installed = replica.audit_mut().take_installed().into_iter().peekable();
+        for applied in all.iter().map(Some).chain([None]) {
+            let (history, next) = (&mut self.groups[index], applied.map(|of| of.slot));
+            while let Some((slot, _)) = installed.next_if(|of| of.0 < next.unwrap_or(Slot::MAX)) {
+                self.journal.count(Count::SnapshotInstalled);
+                history.agreement.installed(node, slot).map_err(named)?;
+            }
+            if let Some(applied) = applied
+                && history.agreement.applied(node, applied).map_err(named)?
+            {
+                history.first_needed = replica.machine().first_needed_slot();
+                if let Some(chosen) = configuration_of(applied.batch.value())
+                    && chosen.epoch > history.newest().epoch
+                {
+                    self.on_configured(group, applied.slot, chosen).map_err(named)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn on_configured(
+        &mut self,
+        group: GroupId,
+        slot: Slot,
+        chosen: Configuration,
+    ) -> Result<(), Violation> {
+        let (history, epoch) = (&mut self.groups[usize::from(group.0)], chosen.epoch);
+        let name =
+            |of: &Member| format!("{} {} on node {}", of.role().name(), of.node, node_of(of));
+        let members = Vec::from_iter(chosen.members.iter().map(name)).join(", ");
+        self.journal.note(Count::Configured, format!("group {group}, epoch {epoch}: {members}"));
+        for Member { node: id, votes, .. } in &chosen.members {
+            let was_retired = history.configurations.iter().any(|(_, of)| has_retired(of, *id));
+            ensure!(!was_retired, "identity", "the retired id {id} is a member in epoch {epoch}");
+            if *votes && history.newest().voters().all(|voter| voter.node != *id) {
+                self.journal.count(Count::Moved);
+            }
+        }
+        let hosts = BTreeSet::from_iter(chosen.voters().map(|of| self.plan.host(node_of(of))));
+        ensure!(hosts.len() == chosen.voters().count(), "hosts", "voters share a host: {members}");
+        history.configurations.push((slot, chosen));
+        Ok(())
+    }
+
+    /// Checks an entry of a node's inventory. `restart` opens a node's replica of the same group
+    /// from its durable data.
+    pub(super) fn on_stored(
+        &mut self,
+        &StoredReplica { group, id, stage, .. }: &StoredReplica,
+        has_files: bool,
+        restart: &dyn Fn(NodeId) -> Result<Node, String>,
+    ) -> Result<(), Violation> {
+        let history = &mut self.groups[usize::from(group.0)];
+        let name = format!("replica {id} of group {group}");
+        if matches!(stage, ReplicaStage::Creating | ReplicaStage::Live) {
+            let may_be_empty = stage == ReplicaStage::Creating || history.lost.contains(&id);
+            ensure!(has_files || may_be_empty, "deletion", "{name} is gone without a tombstone");
+            return Ok(());
+        }
+        if history.retired.insert(id) {
+            self.journal.note(Count::Retired, &name);
+            check_proof(history, id, restart)
+                .map_err(|why| Violation::new("deletion", format!("{name} is deleted, {why}")))?;
+        }
+        if stage == ReplicaStage::Deleted {
+            ensure!(!has_files, "deletion", "{name} counts as deleted, but still has files");
+            if history.deleted.insert(id) {
+                self.journal.note(Count::Deleted, &name);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_map(&mut self, map: Arc<ClusterMap>) -> Result<(), Violation> {
+        let version = map.version;
+        if let Some(known) = self.maps.get(&version) {
+            ensure!(*known == map, "map", "version {version} is both {known:?} and {map:?}");
+            return Ok(());
+        }
+        let are_founders = map.founders.iter().map(|of| of.node).eq(self.plan.founder_ids());
+        ensure!(are_founders, "map", "version {version} has the founders {:?}", map.founders);
+        let earlier = self.maps.range(..version).next_back().map(|(_, map)| map);
+        let later = self.maps.range(version..).next().map(|(_, map)| map);
+        for (group, route) in map.placements() {
+            let [before, after] = [earlier, later].map(|map| map.and_then(|map| map.group(group)));
+            let is_ordered = before.is_none_or(|before| before.epoch <= route.epoch)
+                && after.is_none_or(|after| route.epoch <= after.epoch);
+            ensure!(is_ordered, "map", "group {group}'s route goes back near version {version}");
+            let mut chosen = self.group(group).configurations.iter().map(|(_, chosen)| chosen);
+            let is_true =
+                chosen.any(|of| of.epoch == route.epoch && voting_nodes(of) == route.nodes);
+            ensure!(is_true, "map", "group {group} never had the route {route:?}");
+            let known = before.and_then(|before| before.pending);
+            if let Some(plan) = route.pending.filter(|plan| Some(*plan) != known) {
+                let count = match plan.reason {
+                    _ if plan.is_cancelled => Count::MoveCancelled,
+                    MoveReason::Repair => Count::RepairPlanned,
+                    _ => Count::MovePlanned,
+                };
+                self.journal.note(count, format!("map {version}, group {group}: {plan:?}"));
+            }
+        }
+        self.maps.insert(version, map);
+        Ok(())
+    }
+}
+
+/// Checks that the group no longer needs a replica. The proof may come from any epoch since its
+/// retirement, and from voters that were destroyed afterwards.
+fn check_proof(
+    history: &GroupHistory,
+    id: NodeId,
+    restart: &dyn Fn(NodeId) -> Result<Node, String>,
+) -> Result<(), String> {
+    let first = history.configurations.iter().position(|(_, of)| has_retired(of, id));
+    let since = &history.configurations[first.ok_or("but its group has not retired it")?..];
+    let (slot, epoch) = (since[0].0, since[0].1.epoch);
+    let check_voter = |voter: &Member| -> Result<(), String> {
+        let replica = restart(node_of(voter))?;
+        let (found, held) = (replica.identity().node, replica.machine().epoch());
+        if found != voter.node || held < epoch {
+            return Err(format!("it would restart as replica {found} in epoch {held}"));
+        }
+        let missing = replica.kept_slots().first_missing_from(history.first_needed);
+        missing.filter(|at| *at <= slot).map_or(Ok(()), |at| Err(format!("it lacks slot {at}")))
+    };
+    let mut lacking = Vec::new();
+    for (_, chosen) in since.iter().rev() {
+        let intact = chosen.voters().filter(|voter| !history.lost.contains(&voter.node));
+        let failed =
+            Vec::from_iter(intact.filter_map(|of| Some((of.node, check_voter(of).err()?))));
+        if chosen.voters().count() - failed.len() >= chosen.accept_quorum() {
+            return Ok(());
+        }
+        lacking.extend(failed);
+    }
+    Err(format!("but no quorum durably holds the records before epoch {epoch}: {lacking:?}"))
+}

@@ -1,0 +1,81 @@
+//! Counts the notable events of a run, and lists the rarer ones for the report of a failure.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use crate::parts::fault_class::named;
+use crate::parts::time::{self, Time};
+
+named! {
+    /// An event that runs with placement should reach.
+    Count {
+        TurnedOn = "placement turned on",
+        TwoOperators = "two operators turned placement on at once",
+        TurnOnInterrupted = "turning placement on interrupted",
+        Joined = "node joined",
+        Drained = "drain requested",
+        Undrained = "undrain requested",
+        MoveRequested = "move requested",
+        CancelRequested = "cancellation requested",
+        RequestFailed = "operator's request refused or unanswered",
+        MovePlanned = "move planned",
+        RepairPlanned = "repair planned",
+        MoveCancelled = "move cancelled",
+        Configured = "configuration chosen",
+        Moved = "vote given to a new replica",
+        MovedBack = "replica created on a node that had one before",
+        SnapshotInstalled = "snapshot installed",
+        Retired = "tombstone checked against the voters' disks",
+        Deleted = "replica deleted",
+        Killed = "process killed",
+        PowerCut = "power cut",
+        KeeperInterrupted = "crash between the keeper's disk calls",
+        Paused = "process paused",
+        RivalController = "controller outlived its leadership",
+        Partitioned = "network partitioned",
+        ZoneOutage = "zone outage",
+        ControlOutage = "control group lost its quorum",
+        Destroyed = "node destroyed",
+        FolderLost = "replica's folder lost",
+        Healed = "all faults ended",
+        Appended = "append acknowledged",
+        Read = "record read",
+        Trimmed = "log trimmed",
+        HintChecked = "leader hint checked",
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counts(BTreeMap<Count, u64>);
+
+impl Counts {
+    pub fn get(&self, count: Count) -> u64 {
+        self.0.get(&count).copied().unwrap_or(0)
+    }
+
+    pub(super) fn merge(&mut self, other: &Counts) {
+        for (count, hits) in &other.0 {
+            *self.0.entry(*count).or_default() += hits;
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Journal {
+    pub counts: Counts,
+    pub lines: Vec<String>,
+}
+
+impl Journal {
+    pub(super) fn count(&mut self, count: Count) {
+        *self.counts.0.entry(count).or_default() += 1;
+    }
+
+    /// Counts an event and lists it.
+    pub(super) fn note(&mut self, count: Count, details: impl Display) {
+        self.count(count);
+        let (now, name) = (time::of_thread().unwrap_or(Time(0)), count.name());
+        tracing::info!("{name}: {details}");
+        self.lines.push(format!("  {now}  {name}: {details}"));
+    }
+}

@@ -1,0 +1,144 @@
+//! The sizes and settings that a seed draws, and the layout of the simulated hosts.
+
+use std::time::Duration;
+
+use loggos_base::limits::{BLOCK_SIZE, KIB, MIB};
+use loggos_base::rng::Rng;
+use loggos_base::{BlockPool, FEATURE_LEVEL_MAX, GroupId, Incarnation, NodeId};
+use loggos_log::{FormatRequest, Identity, Member, segment_bytes_min};
+use loggos_node::node::NodeOptions;
+use loggos_protocol::placement::Settings;
+
+use crate::machines::network::NetOptions;
+use crate::machines::node::{CLUSTER, draw_incarnation};
+use crate::parts::host::{HostId, address_of};
+use crate::plan::{Stream, millis, pick};
+
+pub(super) const NODES_MAX: u16 = 12;
+pub(super) const ZONES: u16 = 3;
+/// The network has an endpoint for each node, then one for each agent, and then the clients' one.
+pub(super) const CLIENT_ENDPOINT: HostId = HostId(2 * NODES_MAX);
+/// Half of an entry must hold the largest map.
+pub(super) const ENTRY_BYTES_MAX: usize = 16 * KIB;
+
+/// The endpoints of a node's serving threads and of its agent.
+pub(super) fn endpoints(node: NodeId) -> [HostId; 2] {
+    [HostId(node.0 - 1), HostId(NODES_MAX + node.0 - 1)]
+}
+
+pub(super) fn address(node: NodeId) -> String {
+    address_of(endpoints(node)[0]).to_string()
+}
+
+pub(super) fn zone(node: NodeId) -> String {
+    format!("zone-{}", node.0 % ZONES)
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Plan {
+    pub seed: u64,
+    pub founders: u16,
+    /// The number of nodes once all have joined.
+    pub nodes: u16,
+    /// The number of groups, without the control group.
+    pub groups: u16,
+    pub settings: Settings,
+    /// How long the operator and the faults go on.
+    pub duration: Duration,
+    /// The most crashes that are aimed at the keepers' disk calls.
+    pub keeper_crashes: u64,
+    has_shared_hosts: bool,
+    segment_bytes: u64,
+    held_segments: u64,
+    election_timeout: Duration,
+    latency_max: Duration,
+}
+
+impl Plan {
+    pub(super) fn draw(seed: u64) -> Plan {
+        let rng = &mut Stream::Plan.rng(seed);
+        let (founders, replicas) = pick(rng, &[(3, 3), (3, 3), (3, 3), (4, 3), (5, 3), (5, 5)]);
+        let repair_after_ms = pick(rng, &[2_000, 6_000, 12_000]);
+        Plan {
+            seed,
+            founders,
+            nodes: NODES_MAX.min(founders + pick(rng, &[0, 1, 2, 3, 3, 4, 6, 9])),
+            groups: pick(rng, &[1, 2, 2, 3, 4]),
+            settings: Settings { replicas, repair_after_ms, ..Settings::default() },
+            duration: millis(rng, 20_000, 50_000),
+            keeper_crashes: pick(rng, &[0, 2, 4, 8]),
+            has_shared_hosts: pick(rng, &[false, true]),
+            segment_bytes: segment_bytes_min(ENTRY_BYTES_MAX)
+                + pick(rng, &[12, 30, 60]) * BLOCK_SIZE as u64,
+            held_segments: pick(rng, &[0, 2, 1000]),
+            election_timeout: millis(rng, 450, 800),
+            latency_max: pick(rng, &[1, 3, 15].map(Duration::from_millis)),
+        }
+    }
+
+    pub(super) fn control_group(&self) -> GroupId {
+        GroupId(self.groups)
+    }
+
+    pub(super) fn founder_ids(&self) -> impl Iterator<Item = NodeId> + use<> {
+        (1..=self.founders).map(NodeId)
+    }
+
+    /// The node's host label. Nodes 7 to 9 may share the hosts of nodes 4 to 6.
+    pub(super) fn host(&self, NodeId(node): NodeId) -> String {
+        let is_second = self.has_shared_hosts && (7..=9).contains(&node);
+        format!("host-{}", if is_second { node - ZONES } else { node })
+    }
+
+    /// The incarnation of the node's data directory.
+    pub(super) fn incarnation(&self, node: NodeId) -> Incarnation {
+        let rng = &mut Rng::new(Stream::Node.seed(self.seed, node.0.into()));
+        Incarnation::generate(draw_incarnation(rng).0, FEATURE_LEVEL_MAX)
+    }
+
+    pub(super) fn format_request(&self, node: NodeId) -> FormatRequest {
+        let ids = if node.0 <= self.founders { self.founder_ids().collect() } else { vec![node] };
+        FormatRequest {
+            cluster: CLUSTER.to_owned(),
+            incarnation: self.incarnation(node),
+            node,
+            members: ids.into_iter().map(|node| Member { node, address: address(node) }).collect(),
+            group_count: self.groups,
+            segment_bytes: self.segment_bytes,
+            entry_bytes_max: ENTRY_BYTES_MAX,
+            preallocate_bytes: 0,
+        }
+    }
+
+    pub(super) fn options(&self, replica: &Identity, group: GroupId, seed: u64) -> NodeOptions {
+        let mut options = NodeOptions::of_disk(replica, group, BlockPool::new(2 * MIB), seed);
+        options.spreads_leaders = self.groups > 1;
+        options.paxos.election_timeout = self.election_timeout;
+        options.paxos.heartbeat_interval = self.election_timeout / 3;
+        options.log.entry_bytes_max = ENTRY_BYTES_MAX;
+        options.log.spare_segments = 1;
+        options.log.checkpoint_bytes_min = Some(32 * KIB as u64);
+        options.log.checkpoint_factor = 1;
+        options.log.held_bytes_max = self.held_segments * self.segment_bytes;
+        options.log.reads.chunk_bytes = 3 * BLOCK_SIZE;
+        options.append_bytes_max = ENTRY_BYTES_MAX / 2;
+        options.cache_bytes_max = 64 * KIB;
+        options.state_hash_interval = 16;
+        options
+    }
+
+    pub(super) fn network(&self) -> NetOptions {
+        NetOptions {
+            latency_min: self.latency_max / 10,
+            latency_max: self.latency_max,
+            chunk_max: 16 * KIB,
+            capacity: 256 * KIB,
+            send_timeout: Duration::from_secs(10),
+            loss_ppm: 0,
+            refuse_ppm: 0,
+            bytes_per_s: 0,
+            distance_max: Duration::ZERO,
+            flips_ppm: 0,
+        }
+    }
+}

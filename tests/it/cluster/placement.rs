@@ -1,0 +1,224 @@
+//! Placement with real processes: hosts join, are drained and are lost while clients append.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use loggos_client::blocking::Client;
+use loggos_client::{ClientOptions, GroupId, LogConfig, LogId, Position, ReadOptions, Secret};
+use serde_json::Value;
+
+use crate::harness::history::History;
+use crate::harness::{Cluster, paced_writer, patient_options, run, scratch_dir, secure, wait_for};
+
+const GROUPS: u16 = 4;
+
+fn placed() -> Cluster {
+    let cluster = Cluster::start_with(3, &["--groups", "4", "--segment-bytes", "4194304"], &[]);
+    wait_for("placement is on", || cluster.command("cluster set --replicas 3").ok());
+    cluster
+}
+
+fn listed(cluster: &Cluster, noun: &str, field: &str) -> Vec<Value> {
+    let text = cluster.command(&format!("{noun} list --json")).unwrap();
+    serde_json::from_str::<Value>(&text).unwrap()[field].as_array().unwrap().clone()
+}
+
+/// Waits until no move is pending, and the listed nodes have these numbers of replicas.
+fn wait_for_replicas(cluster: &Cluster, counts: &[u64]) {
+    wait_for(&format!("the nodes have {counts:?} replicas"), || {
+        let nodes = listed(cluster, "host", "nodes");
+        let is_reached = nodes.iter().map(|node| &node["replicas"]).eq(counts);
+        (is_reached && listed(cluster, "host", "moves").is_empty()).then_some(())
+    });
+}
+
+fn files_of(cluster: &Cluster, index: usize, group: u16) -> usize {
+    let folder = cluster.nodes[index].data.join(format!("group-{group:04}"));
+    std::fs::read_dir(folder).map_or(0, Iterator::count)
+}
+
+/// A writer for each group, of which no append may fail.
+struct Load {
+    logs: Vec<(LogId, Arc<History>)>,
+    writers: Vec<JoinHandle<Duration>>,
+    stop: Arc<AtomicBool>,
+}
+
+impl Load {
+    fn start(cluster: &Cluster) -> Load {
+        let client = cluster.client();
+        let mut load = Load { logs: Vec::new(), writers: Vec::new(), stop: Arc::default() };
+        for group in (0..GROUPS).map(GroupId) {
+            let mut names = (0..).map(|number| format!("log-{number}"));
+            let name = names.find(|name| GroupId::of_log_name(name, GROUPS) == group).unwrap();
+            let log = client.create_log(&LogConfig::named(&name)).unwrap();
+            let (history, pause) = (Arc::new(History::default()), Duration::from_millis(20));
+            load.logs.push((log, history.clone()));
+            load.writers.push(paced_writer(
+                0,
+                client.of_log(log),
+                history,
+                load.stop.clone(),
+                pause,
+            ));
+        }
+        load
+    }
+
+    fn stop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        self.writers.drain(..).for_each(|writer| _ = writer.join().unwrap());
+    }
+
+    fn check(&mut self, client: &Client) {
+        self.stop();
+        for (log, history) in &self.logs {
+            let batch = client.of_log(*log).read(Position(0), ReadOptions::default()).unwrap();
+            let mut records = Vec::from_iter(batch.iter().map(|record| record.bytes.to_vec()));
+            while (records.len() as u64) < batch.tail().0 {
+                let more = client
+                    .of_log(*log)
+                    .read(Position(records.len() as u64), ReadOptions::default());
+                records.extend(more.unwrap().iter().map(|record| record.bytes.to_vec()));
+            }
+            history.check(&records).unwrap();
+            assert!(!records.is_empty() && history.appends() == (records.len(), 0, 0));
+        }
+    }
+}
+
+#[test]
+fn cluster_grows_and_outlives_its_founders() {
+    let mut cluster = placed();
+    let mut load = Load::start(&cluster);
+    let refusal = cluster.command("host drain node-1").unwrap_err();
+    assert!(refusal.contains("add a host"), "{refusal}");
+    assert!(cluster.command("member remove 3").unwrap_err().contains("host drain"));
+
+    (0..3).for_each(|_| cluster.join());
+    let backup = scratch_dir();
+    let backup = backup.path().join("set").display().to_string();
+    cluster.command(&format!("backup --to {backup}")).unwrap();
+    wait_for_replicas(&cluster, &[2; 6]);
+    cluster.command("host drain node-1 node-2 node-3").unwrap();
+    assert!((0..3).all(|index| (0..=GROUPS).all(|group| files_of(&cluster, index, group) == 0)));
+
+    // A drained node only relays.
+    let options = ClientOptions { pin_to_targets: true, ..patient_options() };
+    load.check(&Client::connect([cluster.nodes[0].address.clone()], options).unwrap());
+    (0..6).for_each(|index| cluster.kill_node(index));
+    (3..6).for_each(|index| cluster.start_node(index));
+    wait_for_replicas(&cluster, &[4; 3]);
+    load.check(&cluster.client());
+
+    let restored = placed();
+    restored.command(&format!("restore --from {backup}")).unwrap();
+    assert_eq!(restored.command("log list").unwrap().matches("log-").count(), 4);
+}
+
+#[test]
+fn lost_host_and_lost_folder_are_repaired_without_an_operator() {
+    let mut cluster = placed();
+    let mut load = Load::start(&cluster);
+    cluster.join();
+    wait_for_replicas(&cluster, &[3; 4]);
+    cluster.command("cluster set --repair-after 10s").unwrap();
+    cluster.kill_node(0);
+    wait_for_replicas(&cluster, &[0, 4, 4, 4]);
+
+    cluster.kill_node(1);
+    std::fs::remove_dir_all(cluster.nodes[1].data.join("group-0000")).unwrap();
+    cluster.start_node(1);
+    wait_for("the folder is filled again", || (files_of(&cluster, 1, 0) > 0).then_some(()));
+    wait_for_replicas(&cluster, &[0, 4, 4, 4]);
+    // The group now needs the rebuilt replica for its quorum.
+    cluster.kill_node(2);
+    load.check(&cluster.client());
+}
+
+#[test]
+fn replica_moves_away_and_back_with_tls_and_forgets_no_revocation() {
+    let folder = scratch_dir();
+    let keys = secure::Keys::make(folder.path().join("keys"), "test", 4);
+    secure::choose(Some(&keys));
+    let mut cluster = placed();
+    let mut load = Load::start(&cluster);
+    let [kept, revoked] = ["kept", "revoked"].map(|name| {
+        let secret = cluster.command(&format!("token create {name} --allow read --log *")).unwrap();
+        ClientOptions { token: Secret::new(&secret), ..patient_options() }
+    });
+    cluster.command("cluster set --moves off").unwrap();
+    cluster.join();
+    cluster.command("group move 0 --from 1 --to 4 --no-wait").unwrap();
+    cluster.command("token revoke revoked").unwrap();
+    wait_for_replicas(&cluster, &[3, 4, 4, 1]);
+    cluster.command("group move 0 --from 2 --to 1").unwrap();
+    wait_for("replica 5 leads as node 1", || {
+        drop(cluster.client().transfer_leadership(loggos_client::NodeId(1)));
+        cluster.client().status().ok().filter(|status| status.leader == Some(1))
+    });
+    for address in cluster.addresses() {
+        load.check(&Client::connect([address.clone()], kept.clone()).unwrap());
+        let error = Client::connect([address], revoked.clone()).unwrap_err();
+        assert!(error.to_string().contains("revoked"), "{error}");
+    }
+}
+
+#[test]
+fn recover_forces_the_groups_that_lost_their_quorum_during_a_move() {
+    let mut cluster = placed();
+    let mut load = Load::start(&cluster);
+    cluster.command("cluster set --moves off").unwrap();
+    cluster.join();
+    cluster.command("group move 1 --from 1 --to 4").unwrap();
+    load.stop();
+    cluster.command("group move 2 --from 3 --to 4").unwrap();
+    cluster.command("group move 3 --from 2 --to 4 --no-wait").unwrap();
+    (0..4).for_each(|index| cluster.kill_node(index));
+
+    let recover = |index: usize, flags: &[&str]| {
+        let data = cluster.nodes[index].data.to_str().unwrap();
+        let output = run(&[&["recover", "--data", data], flags].concat());
+        assert!(output.status.success(), "{output:?}");
+        output.stdout
+    };
+    let inventories = [2, 3].map(|index| {
+        let file = cluster.dir.path().join(format!("{index}.json"));
+        std::fs::write(&file, recover(index, &["--inventory"])).unwrap();
+        file.display().to_string()
+    });
+    for index in [2, 3, 3] {
+        recover(index, &["--plan", &inventories.join(","), "--abandon-members", "1,2"]);
+    }
+    (2..4).for_each(|index| cluster.start_node(index));
+    load.check(&cluster.client());
+    cluster.join();
+    cluster.command("cluster set --moves on").unwrap();
+    wait_for_replicas(&cluster, &[4; 3]);
+    cluster.kill_node(3);
+    load.check(&cluster.client());
+}
+
+#[test]
+fn appends_and_restarts_need_no_control_group() {
+    let mut cluster = placed();
+    let mut load = Load::start(&cluster);
+    for index in 0..2 {
+        wait_for("the control group has a log", || {
+            (files_of(&cluster, index, GROUPS) > 0).then_some(())
+        });
+    }
+    (0..3).for_each(|index| cluster.kill_node(index));
+    for node in &cluster.nodes[..2] {
+        std::fs::remove_dir_all(node.data.join("group-0004")).unwrap();
+    }
+    (0..3).for_each(|index| cluster.start_node(index));
+    cluster.client().append(&["without the map"]).unwrap();
+    cluster.command("cluster set --moves off --timeout 2").unwrap_err();
+    load.check(&cluster.client());
+    cluster.kill_node(2);
+    let inspected = run(&["inspect", cluster.nodes[2].data.to_str().unwrap()]);
+    assert!(inspected.status.success(), "{inspected:?}");
+}
