@@ -34,6 +34,14 @@ groups:
           summary: "Data is lost, unreadable or endangered: {{ $labels.kind }}"
           description: "`loggos status` describes each danger."
 
+      - alert: LoggosPlacementStuck
+        expr: loggos_danger{kind=~"control_group|move_blocked|node_silent|too_few_voters"} > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Replicas cannot be placed or repaired: {{ $labels.kind }}"
+          description: "`loggos host list` names silent nodes, moves and their obstacles."
+
       - alert: LoggosDiskFilling
         expr: loggos_disk_free_bytes / loggos_disk_bytes < 0.1
         for: 10m

@@ -14,6 +14,7 @@ mod names;
 mod narrow_links;
 mod partitions;
 mod pauses;
+mod placement;
 mod power_cuts;
 mod repair;
 mod scrub;

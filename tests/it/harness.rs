@@ -6,6 +6,7 @@
 pub(crate) mod disk;
 pub(crate) mod history;
 pub(crate) mod http;
+pub(crate) mod load;
 pub(crate) mod loop_disk;
 pub(crate) mod netns;
 pub(crate) mod old_client;
@@ -38,7 +39,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::Value;
 
 pub(crate) use secure::{inherit, spawn};
-pub(crate) use settings::{number, scaled, skip};
+pub(crate) use settings::{number, scaled, seed_of_commit, skip};
 
 /// How long anything that must happen by itself may take: far above what it takes, so that a
 /// slow machine does not fail a test.
@@ -480,20 +481,36 @@ impl Cluster {
         self.nodes.len() - 1
     }
 
-    /// Starts a node that joins the cluster, which must have placement on.
-    pub(crate) fn join(&mut self) {
-        let (index, address, targets) = (self.nodes.len(), free_address(), self.targets());
-        let id = index as u16 + 1;
+    /// Adds a node that is neither formatted nor running. Returns its index.
+    pub(crate) fn add_node(&mut self) -> usize {
+        let (id, address) = (self.nodes.len() as u16 + 1, free_address());
         let [data, stderr] =
             ["", ".log"].map(|end| self.dir.path().join(format!("node-{id}{end}")));
-        self.nodes.push(NodeProcess {
-            id,
-            address: address.clone(),
-            data,
-            netns: None,
-            stderr,
-            child: None,
-        });
+        self.nodes.push(NodeProcess { id, address, data, netns: None, stderr, child: None });
+        self.nodes.len() - 1
+    }
+
+    /// Gives the address of a stopped node to a new one, and deletes the old node's messages.
+    pub(crate) fn replace_node(&mut self, index: usize, id: u16, data: PathBuf) {
+        let node = &mut self.nodes[index];
+        assert!(!node.is_running(), "node {} still runs", node.id);
+        // The old node may never have run.
+        drop(std::fs::remove_file(&node.stderr));
+        secure::replace_certificate(node.id, id);
+        node.stderr = self.dir.path().join(format!("node-{id}.log"));
+        (node.id, node.data) = (id, data);
+    }
+
+    /// The number of files that a node has for a group.
+    pub(crate) fn files_of(&self, index: usize, group: u16) -> usize {
+        let folder = self.nodes[index].data.join(format!("group-{group:04}"));
+        std::fs::read_dir(folder).map_or(0, Iterator::count)
+    }
+
+    /// Starts a node that joins the cluster, which must have placement on.
+    pub(crate) fn join(&mut self) {
+        let (targets, index) = (self.targets(), self.add_node());
+        let address = self.nodes[index].address.clone();
         self.start_node_with(index, &["--join", &targets, "--listen", &address]);
         self.nodes[index].wait_for_log("serving");
     }

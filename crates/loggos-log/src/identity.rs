@@ -83,7 +83,8 @@ pub struct Identity {
     pub founding: Option<Founding>,
     /// The members that the last `loggos recover` abandoned, and the survivors.
     pub abandonment: Abandonment,
-    /// The inventory, sorted by group. `None` while placement is off, and the node holds every group.
+    /// The inventory, sorted by group. `None` while placement is off, and the node holds every
+    /// group.
     pub replicas: Option<Vec<StoredReplica>>,
 }
 

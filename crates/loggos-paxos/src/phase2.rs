@@ -1,4 +1,5 @@
 //! Choosing values, and bringing them to every replica.
 
 pub(crate) mod catch_up;
+mod fetch_pace;
 pub(crate) mod replication;

@@ -1,5 +1,5 @@
-//! The task with which a node follows the map. It reports to the control group, creates the replicas
-//! that moves ask for, and deletes those that their groups have retired.
+//! The task with which a node follows the map. It reports to the control group, creates the
+//! replicas that moves ask for, and deletes those that their groups have retired.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use loggos_io::Storage;
 use loggos_log::IdentityError;
 use loggos_node::placement::Keeper;
 use loggos_protocol::placement::{
-    ClusterMap, LocalReplica, NodeReport, NodeState, PlacedNode, PlacementReply, PlacementRequest,
-    ReplicaCondition,
+    ClusterMap, LocalReplica, NODES_MAX, NodeReport, NodeState, PlacedNode, PlacementReply,
+    PlacementRequest, ReplicaCondition,
 };
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -147,8 +147,8 @@ impl<M: Machine> Agent<M> {
         Ok(())
     }
 
-    /// A drained node leaves the map once it is stopped. If it runs again, it comes back as drained,
-    /// so that an operator can put it to use.
+    /// A drained node leaves the map once it is stopped. If it runs again, it comes back as
+    /// drained, so that an operator can put it to use.
     async fn return_drained(&mut self, store: &MapStore) -> Result<(), ClientError> {
         self.warn_once(
             "this node was drained: to use it again, run `loggos host drain --cancel`".into(),
@@ -156,7 +156,9 @@ impl<M: Machine> Agent<M> {
         let own = self.keeper.board().identity();
         let node = PlacedNode::new(own.node, own.incarnation, own.address());
         let add = |map: &mut ClusterMap| {
-            if let Err(at) = map.nodes.binary_search_by_key(&node.id, |other| other.id) {
+            if let Err(at) = map.nodes.binary_search_by_key(&node.id, |other| other.id)
+                && map.nodes.len() < NODES_MAX
+            {
                 map.nodes.insert(at, PlacedNode { state: NodeState::Draining, ..node.clone() });
             }
             Ok(())

@@ -155,8 +155,8 @@ impl Controller {
         }
     }
 
-    /// A replica is lost if its node says so, or runs and keeps refusing the leader's handshake. The
-    /// latter happens when a disk is rolled back to a snapshot.
+    /// A replica is lost if its node says so, or runs and keeps refusing the leader's handshake.
+    /// The latter happens when a disk is rolled back to a snapshot.
     fn group_facts(&self, group: GroupId, state: &GroupState) -> GroupFacts {
         let repair_after = Duration::from_millis(self.map.settings.repair_after_ms).max(FRESH_FOR);
         let silent = || state.members.iter().filter(|member| !member.answers);

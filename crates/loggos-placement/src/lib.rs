@@ -1,8 +1,8 @@
 //! Places the replicas of a cluster's groups on its nodes.
 //!
 //! Every node runs an [`agent`], which follows the map. The agent beside the control group's leader
-//! also runs the controller, which asks the planner for moves and carries them out. [`operator`] has
-//! the changes that people ask for. All of them are clients of the cluster: appends, reads and
+//! also runs the controller, which asks the planner for moves and carries them out. [`operator`]
+//! has the changes that people ask for. All of them are clients of the cluster: appends, reads and
 //! elections never wait for them.
 //!
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.

@@ -166,8 +166,8 @@ impl MapStore {
         .await
     }
 
-    /// Adds a node to the map. `make` builds its entry for the id that it gets, which is `wanted` if
-    /// that is given. Returns that id and the map.
+    /// Adds a node to the map. `make` builds its entry for the id that it gets, which is `wanted`
+    /// if that is given. Returns that id and the map.
     ///
     /// # Errors
     /// When the id was used before, or the map is full.

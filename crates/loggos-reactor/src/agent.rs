@@ -1,15 +1,16 @@
 //! The thread of a node's placement agent. It exists only once placement is on.
 
+use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use loggos_io::Storage;
 use loggos_node::placement::Keeper;
-use loggos_placement::agent::{self, Machine};
+use loggos_placement::agent::{self, AgentOptions, Machine};
 use loggos_sys::shared::{DirectStorage, random_u128};
 use tokio::sync::oneshot;
 
-use crate::{NodePlan, RunError};
+use crate::RunError;
 
 struct RealMachine(DirectStorage);
 
@@ -39,12 +40,12 @@ impl AgentThread {
     }
 
     /// Starts the thread, unless it has been started.
-    pub(crate) fn start(&self, plan: &NodePlan) -> Result<(), RunError> {
+    pub(crate) fn start(&self, data: &Path, options: &AgentOptions) -> Result<(), RunError> {
         let keeper = self.keeper.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(keeper) = keeper else { return Ok(()) };
-        let machine = RealMachine(DirectStorage::new(&plan.data).map_err(RunError::setup)?);
+        let machine = RealMachine(DirectStorage::new(data).map_err(RunError::setup)?);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let (runtime, options) = (runtime.map_err(RunError::Thread)?, plan.agent.clone());
+        let (runtime, options) = (runtime.map_err(RunError::Thread)?, options.clone());
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name("loggos-agent".to_owned()).spawn(move || {
             runtime.spawn(agent::run(keeper, machine, options));

@@ -207,7 +207,7 @@ impl<'a, B: Backend> Worker<'a, B> {
         let Assembly { board, agent, plan, .. } = &*self.assembly;
         let generation = board.generation();
         if board.is_placed() {
-            agent.start(plan)?;
+            agent.start(&plan.data, &plan.agent)?;
         }
         if let Some(group) = board.map().and_then(|_| self.scheduler.add_control_group()) {
             let (lane, tls) =

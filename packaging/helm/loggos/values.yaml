@@ -6,6 +6,22 @@ imagePullSecrets: []
 members: 3
 groups: 1
 
+# Spreads the groups over any number of pods. The first `members` pods found the cluster, and the
+# others join it. Choose about two groups for each pod that you expect, and at most 63.
+placement:
+  # This cannot be undone.
+  enabled: false
+  # The StatefulSet's replica count, up to 128; 0 means `members`. Change it with `helm upgrade`,
+  # which drains pods before it removes them. `kubectl scale` does not, and can cost quorums.
+  pods: 0
+  # A node label to spread the pods over, such as topology.kubernetes.io/zone. A pod that has this
+  # label too uses its value as the zone.
+  zoneKey: ""
+  # The zone of each Kubernetes node, such as { worker-1: a }, if the pods lack that label.
+  zones: {}
+  # The ordinals of founding pods that have lost their volumes, and must join as new nodes.
+  rejoin: []
+
 storage:
   size: 20Gi
   # Empty for the default storage class.
@@ -23,7 +39,7 @@ tolerations: []
 seccompProfile:
   type: RuntimeDefault
 
-# A Secret with ca.pem, and node-N.pem and node-N.key for each member. It turns on TLS.
+# A Secret with ca.pem, and node-N.pem and node-N.key for each pod, from 1. It turns on TLS.
 tlsSecret: ""
 # A Secret with a single root token under the key "token". It turns on access tokens.
 rootTokenSecret: ""

@@ -1,18 +1,16 @@
 //! Placement with real processes: hosts join, are drained and are lost while clients append.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use loggos_client::blocking::Client;
-use loggos_client::{ClientOptions, GroupId, LogConfig, LogId, Position, ReadOptions, Secret};
+use loggos_client::{ClientOptions, Secret};
 use serde_json::Value;
 
-use crate::harness::history::History;
-use crate::harness::{Cluster, paced_writer, patient_options, run, scratch_dir, secure, wait_for};
+use crate::harness::load::Load;
+use crate::harness::{Cluster, patient_options, run, scratch_dir, secure, wait_for};
 
 const GROUPS: u16 = 4;
+const PAUSE: Duration = Duration::from_millis(20);
 
 fn placed() -> Cluster {
     let cluster = Cluster::start_with(3, &["--groups", "4", "--segment-bytes", "4194304"], &[]);
@@ -34,65 +32,10 @@ fn wait_for_replicas(cluster: &Cluster, counts: &[u64]) {
     });
 }
 
-fn files_of(cluster: &Cluster, index: usize, group: u16) -> usize {
-    let folder = cluster.nodes[index].data.join(format!("group-{group:04}"));
-    std::fs::read_dir(folder).map_or(0, Iterator::count)
-}
-
-/// A writer for each group, of which no append may fail.
-struct Load {
-    logs: Vec<(LogId, Arc<History>)>,
-    writers: Vec<JoinHandle<Duration>>,
-    stop: Arc<AtomicBool>,
-}
-
-impl Load {
-    fn start(cluster: &Cluster) -> Load {
-        let client = cluster.client();
-        let mut load = Load { logs: Vec::new(), writers: Vec::new(), stop: Arc::default() };
-        for group in (0..GROUPS).map(GroupId) {
-            let mut names = (0..).map(|number| format!("log-{number}"));
-            let name = names.find(|name| GroupId::of_log_name(name, GROUPS) == group).unwrap();
-            let log = client.create_log(&LogConfig::named(&name)).unwrap();
-            let (history, pause) = (Arc::new(History::default()), Duration::from_millis(20));
-            load.logs.push((log, history.clone()));
-            load.writers.push(paced_writer(
-                0,
-                client.of_log(log),
-                history,
-                load.stop.clone(),
-                pause,
-            ));
-        }
-        load
-    }
-
-    fn stop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.writers.drain(..).for_each(|writer| _ = writer.join().unwrap());
-    }
-
-    fn check(&mut self, client: &Client) {
-        self.stop();
-        for (log, history) in &self.logs {
-            let batch = client.of_log(*log).read(Position(0), ReadOptions::default()).unwrap();
-            let mut records = Vec::from_iter(batch.iter().map(|record| record.bytes.to_vec()));
-            while (records.len() as u64) < batch.tail().0 {
-                let more = client
-                    .of_log(*log)
-                    .read(Position(records.len() as u64), ReadOptions::default());
-                records.extend(more.unwrap().iter().map(|record| record.bytes.to_vec()));
-            }
-            history.check(&records).unwrap();
-            assert!(!records.is_empty() && history.appends() == (records.len(), 0, 0));
-        }
-    }
-}
-
 #[test]
 fn cluster_grows_and_outlives_its_founders() {
     let mut cluster = placed();
-    let mut load = Load::start(&cluster);
+    let mut load = Load::start(&cluster, "log", GROUPS, PAUSE);
     let refusal = cluster.command("host drain node-1").unwrap_err();
     assert!(refusal.contains("add a host"), "{refusal}");
     assert!(cluster.command("member remove 3").unwrap_err().contains("host drain"));
@@ -103,7 +46,7 @@ fn cluster_grows_and_outlives_its_founders() {
     cluster.command(&format!("backup --to {backup}")).unwrap();
     wait_for_replicas(&cluster, &[2; 6]);
     cluster.command("host drain node-1 node-2 node-3").unwrap();
-    assert!((0..3).all(|index| (0..=GROUPS).all(|group| files_of(&cluster, index, group) == 0)));
+    assert!((0..3).all(|index| (0..=GROUPS).all(|group| cluster.files_of(index, group) == 0)));
 
     // A drained node only relays.
     let options = ClientOptions { pin_to_targets: true, ..patient_options() };
@@ -121,7 +64,7 @@ fn cluster_grows_and_outlives_its_founders() {
 #[test]
 fn lost_host_and_lost_folder_are_repaired_without_an_operator() {
     let mut cluster = placed();
-    let mut load = Load::start(&cluster);
+    let mut load = Load::start(&cluster, "log", GROUPS, PAUSE);
     cluster.join();
     wait_for_replicas(&cluster, &[3; 4]);
     cluster.command("cluster set --repair-after 10s").unwrap();
@@ -131,7 +74,7 @@ fn lost_host_and_lost_folder_are_repaired_without_an_operator() {
     cluster.kill_node(1);
     std::fs::remove_dir_all(cluster.nodes[1].data.join("group-0000")).unwrap();
     cluster.start_node(1);
-    wait_for("the folder is filled again", || (files_of(&cluster, 1, 0) > 0).then_some(()));
+    wait_for("the folder is filled again", || (cluster.files_of(1, 0) > 0).then_some(()));
     wait_for_replicas(&cluster, &[0, 4, 4, 4]);
     // The group now needs the rebuilt replica for its quorum.
     cluster.kill_node(2);
@@ -144,7 +87,7 @@ fn replica_moves_away_and_back_with_tls_and_forgets_no_revocation() {
     let keys = secure::Keys::make(folder.path().join("keys"), "test", 4);
     secure::choose(Some(&keys));
     let mut cluster = placed();
-    let mut load = Load::start(&cluster);
+    let mut load = Load::start(&cluster, "log", GROUPS, PAUSE);
     let [kept, revoked] = ["kept", "revoked"].map(|name| {
         let secret = cluster.command(&format!("token create {name} --allow read --log *")).unwrap();
         ClientOptions { token: Secret::new(&secret), ..patient_options() }
@@ -169,7 +112,7 @@ fn replica_moves_away_and_back_with_tls_and_forgets_no_revocation() {
 #[test]
 fn recover_forces_the_groups_that_lost_their_quorum_during_a_move() {
     let mut cluster = placed();
-    let mut load = Load::start(&cluster);
+    let mut load = Load::start(&cluster, "log", GROUPS, PAUSE);
     cluster.command("cluster set --moves off").unwrap();
     cluster.join();
     cluster.command("group move 1 --from 1 --to 4").unwrap();
@@ -204,10 +147,10 @@ fn recover_forces_the_groups_that_lost_their_quorum_during_a_move() {
 #[test]
 fn appends_and_restarts_need_no_control_group() {
     let mut cluster = placed();
-    let mut load = Load::start(&cluster);
+    let mut load = Load::start(&cluster, "log", GROUPS, PAUSE);
     for index in 0..2 {
         wait_for("the control group has a log", || {
-            (files_of(&cluster, index, GROUPS) > 0).then_some(())
+            (cluster.files_of(index, GROUPS) > 0).then_some(())
         });
     }
     (0..3).for_each(|index| cluster.kill_node(index));

@@ -26,7 +26,7 @@ use loggos_client::{ClientOptions, ReadLevel, ReadOptions};
 use crate::harness;
 use crate::harness::disk::cache::{Loss, SECTOR};
 use crate::harness::disk::{Disk, Mains, available};
-use crate::harness::{Cluster, TEST_TIMEOUT, wait_for};
+use crate::harness::{Cluster, TEST_TIMEOUT, seed_of_commit, wait_for};
 
 /// Power cuts of an ordinary run.
 const SAMPLE: u64 = 15;
@@ -50,17 +50,6 @@ fn extent(salt: u64) -> (u64, u64) {
     let seed = harness::number("LOGGOS_POWER_SEED").unwrap_or_else(|| seed_of_commit() ^ salt);
     println!("{cuts} power cuts, LOGGOS_POWER_SEED={seed}");
     (cuts, seed)
-}
-
-/// Another one for each commit; outside a repository always the same.
-fn seed_of_commit() -> u64 {
-    let git = std::process::Command::new("git")
-        .args(["rev-parse", "HEAD"])
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .output();
-    let text = git.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-    let digits = text.unwrap_or_default();
-    u64::from_str_radix(digits.get(..8).unwrap_or("1"), 16).expect("a commit is hexadecimal")
 }
 
 /// A writer and its number of the append.

@@ -110,6 +110,8 @@ struct State {
     changes: u64,
     /// The count of changes at which the power goes.
     cut_at: Option<u64>,
+    /// Whether that cut spares the other disks.
+    is_cut_alone: bool,
     /// What open folders hold, as it was when they were opened.
     listings: HashMap<u64, Vec<(String, Ino)>>,
     next_handle: u64,
@@ -135,6 +137,7 @@ impl Disk {
             flushes: 0,
             changes: 0,
             cut_at: None,
+            is_cut_alone: false,
             listings: HashMap::new(),
             next_handle: 0,
         };
@@ -154,7 +157,19 @@ impl Disk {
     /// durable write is one change.
     pub(crate) fn cut_at_change(&self, count: u64) {
         let mut state = self.shared.lock();
-        state.cut_at = Some(state.changes + count);
+        (state.cut_at, state.is_cut_alone) = (Some(state.changes + count), false);
+    }
+
+    /// Like [`Disk::cut_at_change`], but the other disks keep their power.
+    pub(crate) fn cut_alone_at_change(&self, count: u64) {
+        let mut state = self.shared.lock();
+        (state.cut_at, state.is_cut_alone) = (Some(state.changes + count), true);
+    }
+
+    /// Cuts the power of only this disk, now.
+    pub(crate) fn cut_alone(&self) {
+        self.shared.lock().is_off = true;
+        self.shared.changed.notify_all();
     }
 
     /// Whether the power has gone, waiting for it at most so long.
@@ -208,8 +223,7 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         // What still waits must not hang: it would hold the mount.
-        self.shared.lock().is_off = true;
-        self.shared.changed.notify_all();
+        self.cut_alone();
         if let Err(error) = fuse::unmount(&self.mount_point) {
             eprintln!("{} stays mounted: {error}", self.mount_point.display());
         }
@@ -289,8 +303,13 @@ impl Shared {
     ) -> Result<MutexGuard<'a, State>, Errno> {
         state.changes += 1;
         if state.cut_at == Some(state.changes) {
-            drop(state);
-            self.mains.cut();
+            if state.is_cut_alone {
+                state.is_off = true;
+                self.changed.notify_all();
+            } else {
+                drop(state);
+                self.mains.cut();
+            }
             return Err(Errno::IO);
         }
         Ok(state)

@@ -39,7 +39,7 @@ const ALWAYS_PLAIN: [&str; 21] = [
     "without_io_uring",
 ];
 const CLUSTER: &str = "test";
-/// No test has a node with a higher id.
+/// A node with a higher id gets its certificate from [`replace_certificate`].
 const NODES_MAX: u16 = 20;
 
 /// A folder with an authority, certificates of nodes and a root token.
@@ -133,6 +133,19 @@ impl Keys {
 /// What the nodes, commands and clients that this thread starts from now on have. None: nothing.
 pub(crate) fn choose(keys: Option<&Keys>) {
     KEYS.set(keys.cloned());
+}
+
+/// Deletes one node's certificate and issues another's, except for those that all tests share.
+pub(super) fn replace_certificate(old: u16, new: u16) {
+    let Some(keys) = KEYS.with_borrow(Clone::clone) else { return };
+    if old > NODES_MAX {
+        for kind in ["pem", "key"] {
+            std::fs::remove_file(keys.file(&format!("node-{old}.{kind}"))).expect("it was issued");
+        }
+    }
+    if new > NODES_MAX {
+        keys.cert(&["node", &new.to_string(), "--host", "127.0.0.1"]);
+    }
 }
 
 /// Makes work for another thread use the keys of this one.

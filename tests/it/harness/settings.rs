@@ -16,6 +16,17 @@ pub(crate) fn scaled<T: TryFrom<u64>>(variable: &str, default: u64) -> T {
     T::try_from(count).unwrap_or_else(|_| panic!("{variable} is too large: {count}"))
 }
 
+/// A seed that differs for each commit, and is constant outside a repository.
+pub(crate) fn seed_of_commit() -> u64 {
+    let git = std::process::Command::new("git")
+        .args(["rev-parse", "HEAD"])
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output();
+    let text = git.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
+    let digits = text.unwrap_or_default();
+    u64::from_str_radix(digits.get(..8).unwrap_or("1"), 16).expect("a commit is hexadecimal")
+}
+
 /// Reports that the test cannot run on this host. In CI that is a failure.
 pub(crate) fn skip(why: &str) {
     assert!(!std::env::var("CI").is_ok_and(|ci| ci == "true"), "CI must run every test: {why}");

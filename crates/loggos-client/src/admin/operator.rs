@@ -456,6 +456,16 @@ impl Client {
             }
             _ => error,
         };
+        if let ([step @ MemberChange::RaiseFeatureLevel(_)], None, 2..) =
+            (steps, options.if_epoch, groups)
+        {
+            // Each group waits for a keepalive, which would add up to many seconds in turn.
+            for group in (0..groups).map(GroupId) {
+                let asked = self.of_group(group).ask_change(step, None).await;
+                let waiting = asked.map_err(|error| failed(has_proposed, error))?;
+                has_proposed |= waiting.is_some_and(|(is_proposed, _)| is_proposed);
+            }
+        }
         for step in steps {
             for group in (0..groups).map(GroupId) {
                 let client = self.of_group(group);

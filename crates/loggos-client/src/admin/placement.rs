@@ -79,8 +79,8 @@ impl Client {
         asked: PlacementRequest,
         unpack: fn(PlacementReply) -> Option<T>,
     ) -> Result<T, ClientError> {
-        match self.ask(&Operation::Placement(Box::new(asked))).await? {
-            (Reply::Placement(reply), target) => unpack(*reply)
+        match self.ask(&Operation::Placing(Box::new(asked))).await? {
+            (Reply::Placing(reply), target) => unpack(*reply)
                 .ok_or(ClientError::BadAnswer { target, why: "another kind of reply".to_owned() }),
             (other, target) => Err(bad_answer(target, &other)),
         }
@@ -96,11 +96,11 @@ impl Client {
         let deadline = self.deadline();
         let known = &self.link().session(deadline).await?.welcome;
         let session = member_session(self.link(), known, member, deadline).await.map_err(silent)?;
-        let reply = session.call(Operation::Placement(Box::new(asked)), deadline).await;
+        let reply = session.call(Operation::Placing(Box::new(asked)), deadline).await;
         match reply.map_err(|NoAnswer { why, .. }| silent(why))? {
             Reply::Failed { code, text, .. } => Err(ClientError::Server { code, text }),
             reply => {
-                if let Reply::Placement(found) = &reply
+                if let Reply::Placing(found) = &reply
                     && let PlacementReply::Map(map) = &**found
                 {
                     return Ok(map.clone().inspect(|map| self.link().addresses.learn_map(map)));
@@ -117,7 +117,7 @@ impl Client {
         if_epoch: Epoch,
     ) -> Result<(), ClientError> {
         let asked = PlacementRequest::Step { change: change.encode(), if_epoch };
-        self.ask(&Operation::Placement(Box::new(asked))).await.map(drop)
+        self.ask(&Operation::Placing(Box::new(asked))).await.map(drop)
     }
 
     /// Raises every group to the feature level of placement.

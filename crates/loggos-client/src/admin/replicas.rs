@@ -24,7 +24,7 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// How many groups one node is asked about at a time.
 const ASKED_MAX: usize = 8;
 
-type Answer = Result<NodeStatus, String>;
+type StatusReply = Result<NodeStatus, String>;
 
 /// A separate connection that stays with one replica, whichever one leads.
 #[doc(hidden)]
@@ -131,8 +131,8 @@ async fn ask_node(
     known: Welcome,
     member: (NodeId, String),
     groups: Vec<GroupId>,
-) -> Vec<(GroupId, Answer)> {
-    let mut answers = BTreeMap::<GroupId, Answer>::new();
+) -> Vec<(GroupId, StatusReply)> {
+    let mut answers = BTreeMap::<GroupId, StatusReply>::new();
     for chunk in groups.chunks(ASKED_MAX) {
         let mut asking = JoinSet::new();
         for &group in chunk {

@@ -71,7 +71,7 @@ pub(crate) enum Operation {
     Access(AccessRequest),
     Tier(Box<TierRequest>),
     Compaction(CompactionRequest),
-    Placement(Box<PlacementRequest>),
+    Placing(Box<PlacementRequest>),
     Restore(Bytes),
     /// An encoded key space query if a read level is given, and an encoded change otherwise.
     Keys(Option<ReadLevel>, Bytes),
@@ -171,7 +171,7 @@ pub(crate) enum Reply {
     Status(Box<NodeStatus>),
     Tier(TierReply),
     Compacted(CompactedLogs),
-    Placement(Box<PlacementReply>),
+    Placing(Box<PlacementReply>),
     SessionOpened(SessionId),
     LogCreated(LogId),
     Trimmed(Position),
@@ -697,7 +697,7 @@ impl Task {
             Operation::Compaction(asked) => {
                 connection.json_request(reply, CompactionRequest::KIND, &asked)
             }
-            Operation::Placement(asked) => {
+            Operation::Placing(asked) => {
                 connection.json_request(reply, PlacementRequest::KIND, &asked)
             }
             Operation::Access(asked) => connection.access(reply, &asked),
@@ -794,7 +794,7 @@ fn answer_of(response: &Response<'_>, delivery: Delivery<'_>) -> Reply {
         }
         Response::StatusReply { json, .. } if json.starts_with(PlacementEnvelope::PREFIX) => {
             match serde_json::from_slice(json) {
-                Ok(PlacementEnvelope { placement }) => Reply::Placement(Box::new(placement)),
+                Ok(PlacementEnvelope { placement }) => Reply::Placing(Box::new(placement)),
                 Err(error) => Reply::Bad(format!("the reply about placement: {error}")),
             }
         }

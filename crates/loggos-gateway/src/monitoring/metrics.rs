@@ -29,7 +29,7 @@ use tier::TierReports;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::compaction::CompactedLogs;
-use self::placement::Placement;
+use self::placement::PlacementMetrics;
 use crate::common::app::App;
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::request_caller::Caller;
@@ -58,7 +58,7 @@ pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
         let (summary, own) = (PlacementSummary::of(map), app.own_id().await?);
         let empty = summary.nodes.iter().filter(|node| own.is_none() && node.replicas == 0);
         idle.extend(empty.map(|node| (node.address.clone(), !node.silent)));
-        registry.register_collector(Box::new(Placement { summary, own }));
+        registry.register_collector(Box::new(PlacementMetrics { summary, own }));
     }
     let tier = tier_reports(app, &nodes).await.unwrap_or_default();
     // Consumer groups and logs belong to the whole cluster, so only one node reports them.

@@ -1,8 +1,9 @@
 //! The replicas that a directory holds once placement is on, and its cached map.
 //!
 //! The inventory is part of the identity file, so one write turns placement on and locks older
-//! versions out. An entry is written before its folder is filled or emptied. A crash therefore never
-//! leaves a partial log that counts as a replica, and files that no entry covers are never deleted.
+//! versions out. An entry is written before its folder is filled or emptied. A crash therefore
+//! never leaves a partial log that counts as a replica, and files that no entry covers are never
+//! deleted.
 
 use loggos_base::{Abandonment, BlockPool, Founding, GroupId, Incarnation, NodeId};
 use loggos_io::Storage;

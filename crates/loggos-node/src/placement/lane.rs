@@ -2,7 +2,8 @@
 //!
 //! The thread calls [`Lane::review`] whenever the board has changed or the lane is not settled, and
 //! carries out the steps. Guarantee: a replica's disk operations have all completed before its
-//! folder is emptied or opened again. A successor would otherwise take their completions for its own.
+//! folder is emptied or opened again. A successor would otherwise take their completions for its
+//! own.
 
 use loggos_base::{GroupId, NodeId};
 use loggos_log::Identity;

@@ -70,7 +70,8 @@ pub(super) struct Relays {
     /// The clients for which no replica has answered yet. They have no side until then.
     searches: BTreeMap<ConnId, Search>,
     search_count: usize,
-    /// The newest version of the map under which a client was relayed, and when that first happened.
+    /// The newest version of the map under which a client was relayed, and when that first
+    /// happened.
     map_seen: Option<(u64, Instant)>,
     /// The clients whose relays end at these times.
     temporary: VecDeque<(Instant, ConnId)>,
@@ -133,8 +134,9 @@ impl Relays {
         self.try_next(io, conn);
     }
 
-    /// After a move, a client may ask for a relay only because it lacks the new leader's address, and
-    /// would then load this node's link for ever. Closing the relay once makes it try the direct way.
+    /// After a move, a client may ask for a relay only because it lacks the new leader's address,
+    /// and would then load this node's link for ever. Closing the relay once makes it try the
+    /// direct way.
     fn limit_life(&mut self, now: Instant, conn: ConnId, map: &ClusterMap) {
         self.map_seen.take_if(|(version, _)| *version != map.version);
         let (_, since) = *self.map_seen.get_or_insert((map.version, now));

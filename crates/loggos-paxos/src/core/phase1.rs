@@ -14,7 +14,6 @@ use crate::interface::effect::{Effect, Effects};
 use crate::interface::message::{Message, Release};
 use crate::members::membership::Membership;
 use crate::phase1::transfer::TransferBackoff;
-use crate::phase2::catch_up::CatchUp;
 use crate::roles::candidacy::{Candidacy, Outcome};
 use crate::roles::replica::Replica;
 
@@ -263,7 +262,7 @@ impl<V: Value> Core<V> {
         }
         self.replica.view.set_members(epoch, members);
         self.replica.transfer_backoff = TransferBackoff::new(self.replica.view.member_count());
-        self.replica.catch_up = CatchUp::default();
+        self.replica.catch_up.restart();
         self.role.fetch_missing(None, &mut self.replica, fx);
     }
 }

@@ -77,6 +77,11 @@ impl<V: Value> Core<V> {
         }
     }
 
+    /// Sets whether this replica catches up gently, because no quorum waits for it.
+    pub fn set_catch_up_paced(&mut self, is_paced: bool) {
+        self.replica.catch_up.set_paced(is_paced);
+    }
+
     /// Reports which peers have no clients. They may learn a little later that a slot is chosen.
     pub fn set_peers_without_clients(&mut self, has_no_clients: impl Fn(NodeId) -> bool) {
         self.replica.view.set_peers_without_clients(has_no_clients);

@@ -14,9 +14,11 @@
 //! fetched. The same ratio applies to slot counts: `fetch_slots_max` is twice `window_slots_max`.
 
 use std::hash::{Hash, Hasher};
+use std::time::Duration;
 
 use loggos_base::{Instant, Slot};
 
+use super::fetch_pace::FetchPace;
 use crate::Value;
 use crate::durability::acceptor::Acceptor;
 use crate::fingerprint::StateFingerprint;
@@ -58,9 +60,26 @@ pub(crate) struct CatchUp {
     /// A slot that some peer has trimmed, and how many fetches of it from other peers have timed
     /// out.
     withheld: (Slot, u32),
+    /// Set while fetches must leave room for other traffic.
+    pace: Option<FetchPace>,
 }
 
 impl CatchUp {
+    /// Forgets everything about the peers, whose indices have changed.
+    pub(crate) fn restart(&mut self) {
+        *self = CatchUp { pace: self.pace.take(), ..CatchUp::default() };
+    }
+
+    pub(crate) fn set_paced(&mut self, is_paced: bool) {
+        self.pace = is_paced.then(|| self.pace.take().unwrap_or_default());
+    }
+
+    /// A paced fetch is repeated only after a long silence. Its slots are probably still queued,
+    /// and the peer would send them again.
+    fn timeout(&self, usual: Duration, config: &Config) -> Duration {
+        if self.pace.is_some() { usual.max(config.election_timeout) } else { usual }
+    }
+
     /// Fetches missing chosen slots, unless a fetch is outstanding. Asks `prefer` if it has them.
     pub(crate) fn start<V: Value>(
         &mut self,
@@ -98,9 +117,14 @@ impl CatchUp {
     ) {
         self.snapshot_source = None;
         let first = acceptor.chosen().next();
-        let last = known.min(self.last_wanted(acceptor, view.config()));
+        let mut last = known.min(self.last_wanted(acceptor, view.config()));
+        if let Some(pace) = &mut self.pace {
+            let chosen = acceptor.chosen();
+            last = Slot(chosen.0 + pace.next(view.now(), known, chosen.distance_to(last)));
+        }
         let doublings = unanswered.min(TIMEOUT_DOUBLINGS_MAX);
-        let deadline = view.now() + view.config().resend_timeout * (1 << doublings);
+        let deadline = view.now()
+            + self.timeout(view.config().resend_timeout * (1 << doublings), view.config());
         let (has_progressed, unanswered) = (false, unanswered + 1);
         self.fetch = Some(Fetch { peer, last, deadline, has_progressed, unanswered });
         view.send(peer, Message::Fetch { first, last }, fx);
@@ -146,10 +170,11 @@ impl CatchUp {
         view: &GroupView,
         fx: &mut Effects<V>,
     ) {
+        // The peer may send only part of the range, so use a shorter timeout than for its first
+        // reply before requesting the rest.
+        let silence = view.config().heartbeat_interval.min(view.config().resend_timeout);
+        let silence = self.timeout(silence, view.config());
         if let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.peer == peer) {
-            // The peer may send only part of the range, so use a shorter timeout than for its first
-            // reply before requesting the rest.
-            let silence = view.config().heartbeat_interval.min(view.config().resend_timeout);
             (fetch.has_progressed, fetch.unanswered) = (true, 0);
             fetch.deadline = view.now() + silence;
         }
@@ -167,7 +192,7 @@ impl CatchUp {
         let last_wanted = self.last_wanted(acceptor, view.config());
         let Some(fetch) = &mut self.fetch else { return };
         let awaited = acceptor.chosen().distance_to(fetch.last);
-        if !may_fetch(acceptor, view.config()) || awaited > slots / 2 {
+        if !may_fetch(acceptor, view.config()) || awaited > slots / 2 || self.pace.is_some() {
             return;
         }
         let (peer, first) = (fetch.peer, fetch.last.next());
@@ -293,7 +318,7 @@ fn learnt_bytes_max(config: &Config) -> usize {
 
 impl StateFingerprint for CatchUp {
     fn hash_state<H: Hasher>(&self, hasher: &mut H) {
-        let CatchUp { fetch, learnt_size: _, snapshot_source, withheld } = self;
+        let CatchUp { fetch, learnt_size: _, snapshot_source, withheld, pace: _ } = self;
         (snapshot_source, withheld).hash(hasher);
         fetch.is_some().hash(hasher);
         if let Some(fetch) = fetch {

@@ -160,7 +160,7 @@ pub struct ClusterMap {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<NodeId>,
     pub founders: Vec<Founder>,
-    /// Sorted by id.
+    /// All nodes, sorted by id.
     pub nodes: Vec<PlacedNode>,
     /// Indexed by group. The control group is the last.
     pub groups: Vec<GroupPlacement>,

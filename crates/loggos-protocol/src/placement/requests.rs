@@ -20,7 +20,7 @@ pub enum PlacementRequest {
     Step { change: Vec<u8>, if_epoch: Epoch },
     /// Leaves a node's report with the control group's leader, which keeps it in memory.
     Report(NodeReport),
-    /// Returns those reports.
+    /// Returns the last report of each node.
     Reports,
 }
 

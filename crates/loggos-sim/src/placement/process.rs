@@ -41,7 +41,7 @@ pub(super) struct Process {
     layout: ThreadLayout,
     /// One for each thread.
     schedulers: Vec<Scheduler<Chunk>>,
-    /// Indexed by group.
+    /// One entry for each group, in order.
     lanes: Vec<Lane>,
     /// The replicas whose logs are being opened, and when each will be ready.
     opening: Vec<(Time, GroupId, Box<Identity>)>,

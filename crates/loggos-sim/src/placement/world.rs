@@ -57,7 +57,7 @@ pub(super) struct World {
     /// The nodes that have been formatted.
     pub nodes: BTreeMap<NodeId, SimNode>,
     pub client_net: Arc<HostNet>,
-    /// Wakes the driver.
+    /// Wakes the driver at the scheduled time.
     pub wake: Arc<Notify>,
     pub checker: Checker,
     pub trace: Trace,

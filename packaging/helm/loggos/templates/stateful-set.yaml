@@ -1,11 +1,16 @@
+{{- include "loggos.checkPlacement" . }}
+{{- $placed := (.Values.placement).enabled -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ quote .Release.Name }}
   labels: {{ include "loggos.labels" . }}
+  {{- if $placed }}
+  annotations: { loggos/founders: {{ quote .Values.members }} }
+  {{- end }}
 spec:
   serviceName: {{ quote .Release.Name }}
-  replicas: {{ int .Values.members }}
+  replicas: {{ include "loggos.pods" . }}
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{ include "loggos.labels" . }}
@@ -35,6 +40,14 @@ spec:
               labelSelector:
                 matchLabels: {{ include "loggos.labels" $ }}
       {{- end }}
+      {{- if and $placed (.Values.placement).zoneKey }}
+      topologySpreadConstraints:
+        - topologyKey: {{ quote .Values.placement.zoneKey }}
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {{ include "loggos.labels" . }}
+      {{- end }}
       containers:
         - name: loggos
           image: {{ required "set image to a build of packaging/container/Containerfile" .Values.image | quote }}
@@ -46,6 +59,23 @@ spec:
               {{- if .Values.tlsSecret }}
               export LOGGOS_TLS_CERT=/tls/node-$node.pem LOGGOS_TLS_KEY=/tls/node-$node.key
               {{- end }}
+              {{- if $placed }}
+              # Loggos allows 63 bytes for the name of a host.
+              export LOGGOS_HOST="$NODE_NAME"
+              if [ ${#NODE_NAME} -gt 63 ]; then
+                LOGGOS_HOST=$(printf %.54s-%.8s "$NODE_NAME" "$(echo "$NODE_NAME" | sha256sum)")
+              fi
+              for pair in $ZONES; do
+                if [ "${pair%%=*}" = "$NODE_NAME" ]; then ZONE=${pair#*=}; fi
+              done
+              if [ -n "$ZONE" ]; then export LOGGOS_ZONE="$ZONE"; fi
+              if [ "$node" -gt {{ int .Values.members }} ] ||
+                echo "$REJOIN" | grep -qw "${HOSTNAME##*-}"; then
+                unset LOGGOS_FORMAT_CLUSTER LOGGOS_FORMAT_MEMBERS LOGGOS_FORMAT_GROUPS
+                exec loggos serve --join {{ include "loggos.targets" . }} \
+                  --advertise "$HOSTNAME.{{ .Release.Name }}.{{ .Release.Namespace }}.svc:7400" "$@"
+              fi
+              {{- end }}
               exec loggos serve --format-node "$node" "$@"
             - loggos
           args: {{ toJson .Values.extraArgs }}
@@ -56,6 +86,17 @@ spec:
             - { name: LOGGOS_FORMAT_CLUSTER, value: {{ quote .Release.Name }} }
             - { name: LOGGOS_FORMAT_MEMBERS, value: {{ include "loggos.members" . | quote }} }
             - { name: LOGGOS_FORMAT_GROUPS, value: {{ quote .Values.groups }} }
+            {{- if $placed }}
+            - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+            {{- with .Values.placement.zoneKey }}
+            - { name: ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['{{ . }}']" } } }
+            {{- end }}
+            {{- range list "zones" "rejoin" }}
+            - name: {{ upper . }}
+              valueFrom:
+                configMapKeyRef: { name: {{ $.Release.Name }}-placement, key: {{ . }} }
+            {{- end }}
+            {{- end }}
             - { name: LOGGOS_HTTP, value: "0.0.0.0:7480" }
             - { name: LOGGOS_ETCD, value: "0.0.0.0:2379" }
             {{- if (.Values.kafka).enabled }}

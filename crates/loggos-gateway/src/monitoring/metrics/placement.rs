@@ -11,13 +11,13 @@ use prometheus_client::metrics::MetricType;
 use super::samples::write;
 
 #[derive(Debug)]
-pub(super) struct Placement {
+pub(super) struct PlacementMetrics {
     pub(super) summary: PlacementSummary,
     /// The only node to report, or `None` for all.
     pub(super) own: Option<NodeId>,
 }
 
-impl Collector for Placement {
+impl Collector for PlacementMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let PlacementSummary { nodes, moves, .. } = &self.summary;
         let nodes = nodes.iter().filter(|of| self.own.is_none_or(|own| own == of.node));

@@ -185,8 +185,8 @@ pub(crate) fn next_step(
 }
 
 /// Applies the extra rules of placement. Replica ids only grow, so a node can tell that its replica
-/// will never be a member. And removing an id that was never added retires it, which cancels a move:
-/// for that, the id is treated as a learner's.
+/// will never be a member. And removing an id that was never added retires it, which cancels a
+/// move: for that, the id is treated as a learner's.
 pub(crate) fn prepare_for_move(
     current: &mut Configuration,
     change: &MemberChange,

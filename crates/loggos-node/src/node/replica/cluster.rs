@@ -24,6 +24,7 @@ use super::change_planner::{AddressStep, ChangePlanner};
 use crate::node::membership::changes::{ChangeRefusal, ChangeStep};
 use crate::node::membership::founding::{FOUNDING_SLOT, value_of};
 use crate::node::{NodeFailure, Rejection, RequestHandle};
+use crate::wire::status::MemberRole;
 use crate::wire::{Hello, HelloRole};
 
 impl Node {
@@ -264,18 +265,21 @@ impl Node {
         self.checkpoints.set_members(identity.node, &members);
         self.log.set_has_peers(identity.has_had_peers());
         self.member_file.on_members_changed(identity);
-        self.update_priority();
+        self.tune_core();
     }
 
-    fn update_priority(&mut self) {
+    fn tune_core(&mut self) {
         self.core.set_priority(self.options.priority(self.room.lacks_store(), self.map.as_deref()));
+        let identity = &self.options.identity;
+        let is_learner = identity.role_of(identity.node) == Some(MemberRole::Learner);
+        self.core.set_catch_up_paced(self.map.is_some() && is_learner);
     }
 
     // ---- placement --------------------------------------------------------------------------
 
     pub(crate) fn set_map(&mut self, map: Arc<ClusterMap>) {
         (self.map, self.member_file.is_placed) = (Some(map), true);
-        self.update_priority();
+        self.tune_core();
     }
 
     pub(crate) fn map(&self) -> Option<&ClusterMap> {

@@ -308,8 +308,8 @@ impl Server {
         }
     }
 
-    /// Whether the client needs another replica, because this one is still new. Clients that ask for
-    /// this very node and need no stored token, such as `status`, are served.
+    /// Whether the client needs another replica, because this one is still new. Clients that ask
+    /// for this very node and need no stored token, such as `status`, are served.
     fn must_forward(&self, client: &ClientHello) -> bool {
         let identity = self.node.identity();
         let needs_no_table = !client.has_credentials()
