@@ -150,9 +150,10 @@ impl<M: Machine> Agent<M> {
     /// A drained node leaves the map once it is stopped. If it runs again, it comes back as
     /// drained, so that an operator can put it to use.
     async fn return_drained(&mut self, store: &MapStore) -> Result<(), ClientError> {
-        self.warn_once(
-            "this node was drained: to use it again, run `loggos host drain --cancel`".into(),
-        );
+        self.warn_once(format!(
+            "this node was drained: to use it again, run `loggos host drain --cancel --node {}`",
+            self.node
+        ));
         let own = self.keeper.board().identity();
         let node = PlacedNode::new(own.node, own.incarnation, own.address());
         let add = |map: &mut ClusterMap| {

@@ -216,7 +216,10 @@ impl Controller {
         let has_space = report.is_none_or(|report| report.free_bytes > 2 * state.segment_bytes);
         let is_refused = self.movers[usize::from(group.0)].1.borrow().refusal.is_some();
         let is_copying = has_space && !is_refused && newcomer.is_some_and(|of| of.answers);
-        let has_failed = !is_copying && !self.timers.await_move(group, plan.id, &self.map.settings);
+        // Wait longer for a node that may only be restarting.
+        let limit =
+            Duration::from_millis(if is_refused { 0 } else { self.map.settings.repair_after_ms });
+        let has_failed = !is_copying && !self.timers.await_move(group, plan.id, limit);
         if has_failed && newcomer.is_none_or(|member| !member.votes) {
             plan.to.into_iter().for_each(|node| self.timers.avoid(node));
         }

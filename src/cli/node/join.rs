@@ -133,7 +133,7 @@ impl<'a> Joiner<'a> {
         // A predecessor at this address counts as silent a few seconds after it has stopped.
         let is_running = |of: &PlacedNode| of.address == address && !of.is_new && !of.is_silent;
         if let Some(other) = store.read().await?.nodes.into_iter().find(is_running) {
-            let why = format!("node {} still runs at {address}", other.id);
+            let why = format!("the map does not list node {} at {address} as silent yet", other.id);
             return Err(ClientError::Unavailable { why });
         }
         let entry = |id| {

@@ -129,7 +129,10 @@ fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u6
         warning!("--node {node} has no effect: the directory belongs to node {}", identity.node);
     }
     if options.placement.advertise.as_ref().is_some_and(|at| at.to_string() != identity.address()) {
-        warning!("--advertise has no effect: the node's address is {}", identity.address());
+        warning!(
+            "--advertise has no effect: the node's address is {}; use --addresses",
+            identity.address()
+        );
     }
     Ok((storage, identity, filesystem.free_bytes))
 }

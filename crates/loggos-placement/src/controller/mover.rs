@@ -30,7 +30,7 @@ pub(super) struct Order {
 pub(super) struct Sighting {
     /// The group's last known state, and when it was asked for.
     pub state: Option<(GroupState, Instant)>,
-    /// Why the leader keeps refusing the next step.
+    /// Why the leader keeps refusing the next step, or cannot take it.
     pub refusal: Option<String>,
 }
 
@@ -51,6 +51,7 @@ pub(super) async fn run(
                 refusal =
                     matches!(code, ErrorCode::BadRequest | ErrorCode::DiskFull).then_some(text);
             }
+            let refusal = refusal.or_else(|| unreachable_newcomer(order.as_ref()?, &state));
             refusals = if refusal.is_some() { refusals + 1 } else { 0 };
             let refusal = refusal.filter(|_| refusals > PASSING_REFUSALS_MAX);
             sightings.send_replace(Sighting { state: Some((state, asked_at)), refusal });
@@ -60,6 +61,12 @@ pub(super) async fn run(
             return;
         }
     }
+}
+
+fn unreachable_newcomer(order: &Order, state: &GroupState) -> Option<String> {
+    let node = state.member(order.plan.id).filter(|member| !member.answers)?.node;
+    let (_, address) = order.newcomer.as_ref()?;
+    Some(format!("node {node} runs, but the group's leader cannot reach it at {address}"))
 }
 
 /// The replica that the move removes. A later one on the same node is none of its business.

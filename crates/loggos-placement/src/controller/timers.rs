@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use loggos_client::{GroupId, NodeId};
-use loggos_protocol::placement::Settings;
 use tokio::time::Instant;
 
 /// The most time that one round counts for.
 const ROUND_MAX: Duration = Duration::from_secs(1);
-/// A stuck move is cancelled after the repair time, within these bounds.
+/// The bounds of the time after which a stuck move is cancelled.
 const STUCK_MIN: Duration = Duration::from_secs(15);
 const STUCK_MAX: Duration = Duration::from_secs(60);
 /// How long other nodes are preferred to one at which a move has failed.
@@ -77,8 +76,8 @@ impl Timers {
     }
 
     /// Notes that a move is stuck, and returns whether to keep waiting for it.
-    pub(super) fn await_move(&mut self, group: GroupId, id: NodeId, settings: &Settings) -> bool {
-        let limit = Duration::from_millis(settings.repair_after_ms).clamp(STUCK_MIN, STUCK_MAX);
+    pub(super) fn await_move(&mut self, group: GroupId, id: NodeId, limit: Duration) -> bool {
+        let limit = limit.clamp(STUCK_MIN, STUCK_MAX);
         self.wait(Awaited::Move(group, id)) < limit
     }
 

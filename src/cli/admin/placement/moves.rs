@@ -127,6 +127,9 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs) -> Result<(), CliEr
         if states.contains(&NodeState::Active) {
             return Err(CliError::unknown("another command has cancelled the drain"));
         } else if !states.contains(&NodeState::Draining) {
+            note!(
+                "Update the clients' targets first: idle clients and `loggos read` rely on them."
+            );
             return report(format!("drained: {named} can be stopped"));
         } else if args.no_wait {
             return report(format!("draining {named}: see `loggos host list`"));

@@ -338,7 +338,8 @@ impl Compaction {
         // While appends are refused, even a small gain is worth copying everything.
         let share = if log.refuses_appends() { needed / 16 } else { needed / 4 };
         let allowed = ((share + slack / 2).saturating_mul(excess) / 4).saturating_add(needed);
-        log.last_slot_beyond(allowed).max(self.abandoned.last().copied().unwrap_or_default())
+        let last = log.last_slot_beyond(allowed).min(self.cleaner.pass_limit());
+        last.max(self.abandoned.last().copied().unwrap_or_default())
     }
 
     fn pause(&mut self, now: Instant) -> CompactionStep {

@@ -298,8 +298,12 @@ impl Server {
         match reply {
             // Every move causes these, so they are not worth a warning.
             HelloReply::Refused {
-                reason: RefuseReason::NotMember | RefuseReason::Removed, ..
-            } if self.node.map().is_some() => self.clients.reply_quietly(io, conn, &reply),
+                reason: reason @ (RefuseReason::NotMember | RefuseReason::Removed),
+                ..
+            } if self.node.map().is_some() => {
+                let text = format!("replica {node} is not a member at the moment");
+                self.clients.reply_quietly(io, conn, &refusal(reason, text))
+            }
             _ => self.clients.reply_to_handshake(io, conn, &reply),
         }
         match reply {

@@ -18,7 +18,7 @@ mod sieve;
 use std::collections::BTreeMap;
 
 use loggos_base::records::RecordParts;
-use loggos_base::{Instant, LogId, Position};
+use loggos_base::{Instant, LogId, Position, Slot};
 use loggos_log::Log;
 use loggos_protocol::split_record;
 use loggos_state::{
@@ -166,6 +166,13 @@ impl Cleaner {
         self.reservation.count(now, logs, (clocks, &mut self.seen));
         let survivors = self.job.as_ref().map_or(0, |job| job.mapping.surviving_bytes());
         self.reservation.charge(bytes, log.append_room_bytes(), survivors);
+    }
+
+    /// The last slot that segment compaction should free on a tight disk. Copying a log that is
+    /// about to be cleaned would only use up the cleaning's room.
+    pub(super) fn pass_limit(&self) -> Slot {
+        let oldest = self.reservation.oldest_slot.filter(|_| self.surveys_to_skip == 0);
+        Slot(oldest.map_or(u64::MAX, |slot| slot.0.saturating_sub(1)))
     }
 
     pub(super) fn stop(&mut self) {

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use loggos_base::{Instant, LogId};
+use loggos_base::{Instant, LogId, Slot};
 use loggos_log::Log;
 use loggos_state::Logs;
 
@@ -24,8 +24,10 @@ const ROOM_PARTS: u64 = 8;
 pub(crate) struct Reservation {
     /// The cleaned bytes of all logs that are due or being swept, as of the last complete count.
     needed_bytes: u64,
-    /// The count in progress: the next log, and the sum of those before it.
-    counted: (LogId, u64),
+    /// The oldest slot that those logs need.
+    pub(super) oldest_slot: Option<Slot>,
+    /// The count in progress: the next log, and the results for those before it.
+    counted: (LogId, u64, Option<Slot>),
     count_at: Instant,
     /// How much clients may still append. `None` while there is enough room.
     allowance_bytes: Option<u64>,
@@ -45,7 +47,7 @@ impl Reservation {
 
     /// Gives the clients a new share of the room.
     pub(crate) fn renew(&mut self) {
-        self.allowance_bytes = None;
+        (self.allowance_bytes, self.oldest_slot) = (None, None);
     }
 
     pub(super) fn count(&mut self, now: Instant, logs: &Logs, at: (Clocks, &mut SeenTails)) {
@@ -53,18 +55,20 @@ impl Reservation {
             return;
         }
         self.count_at = now + STEP_PAUSE;
-        let ((clocks, seen), (first, mut bytes)) = (at, std::mem::take(&mut self.counted));
+        let ((clocks, seen), (first, mut bytes, mut oldest)) =
+            (at, std::mem::take(&mut self.counted));
         let mut rest = logs.cleanings().starting_at(first);
         for (log, cleaning) in rest.by_ref().take(LOGS_PER_STEP) {
             if cleaning.sweep_end().is_some()
                 || MappedLog::if_due(logs, log, cleaning, clocks, seen).is_some()
             {
                 bytes += logs.backlog(log).map_or(0, |backlog| backlog.cleaned_bytes);
+                oldest = logs.runs(log).map(|run| run.slot).chain(oldest).min();
             }
         }
         match rest.next() {
-            Some((next, _)) => self.counted = (next, bytes),
-            None => self.needed_bytes = bytes,
+            Some((next, _)) => self.counted = (next, bytes, oldest),
+            None => (self.needed_bytes, self.oldest_slot) = (bytes, oldest),
         }
     }
 
