@@ -18,7 +18,6 @@ use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::sectors::entry_size;
 
 use super::capacity::{Capacity, RoomLeft, entry_cost};
-use super::preallocate::headroom;
 use crate::{Log, layout_bytes_worst};
 
 /// The kinds of entry that a log has room for. Each level includes the ones before it.
@@ -91,17 +90,9 @@ impl Log {
         (!self.has_room()).then(|| left().saturating_sub(segment_bytes / 2))
     }
 
-    /// About how many more bytes of appends fit the disk.
-    pub fn append_room_bytes(&self) -> u64 {
-        let spares = self.capacity().possible_spares();
-        let usable = spares.saturating_sub(headroom(self.shared.index.segments().len()) + 1);
-        let bytes = usable.saturating_mul(self.shared.options.segment_bytes);
-        bytes.saturating_add(self.capacity().active_bytes_left())
-    }
-
     /// Whether the log is long enough that each member keeps headroom on a full disk.
     pub fn keeps_headroom(&self) -> bool {
-        headroom(self.shared.index.segments().len()) > 0
+        super::preallocate::headroom(self.shared.index.segments().len()) > 0
     }
 
     /// Whether the segments are large enough for huge entries.

@@ -93,8 +93,6 @@ pub enum Rejection {
     },
     /// The disk has no room for another segment.
     DiskFull,
-    /// The log is compacted by key, and its cleaning needs the remaining disk space.
-    CleaningBehind,
     /// A window or queue is full.
     Overloaded,
     /// The position is not stored on this replica.

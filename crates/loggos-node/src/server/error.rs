@@ -80,11 +80,6 @@ impl From<Rejection> for RequestError {
                 "the leader, or a member that it needs for a quorum, cannot write: its disk is \
                  full, or it has reached its limit of open files",
             ),
-            Rejection::CleaningBehind => RequestError::new(
-                ErrorCode::DiskFull,
-                "the leader's disk is nearly full, and compaction by key needs the rest: \
-                 compacted logs take appends again once it has caught up",
-            ),
             Rejection::Overloaded => {
                 RequestError::new(ErrorCode::Overloaded, "too many requests are in progress")
             }

@@ -4,10 +4,9 @@
 //! The server asks before it reads a client's input, and the node before it batches a command. The
 //! methods that every append calls are inlined, so that the view need not be built in memory.
 
-use loggos_base::{Batch, Instant, LogId, NodeId};
+use loggos_base::{Batch, Instant, NodeId};
 use loggos_log::Log;
 use loggos_paxos::{Core, Role};
-use loggos_state::Logs;
 
 use crate::node::commit::transfers::Transfers;
 use crate::node::proposer::Proposer;
@@ -92,18 +91,6 @@ impl AppendGate<'_> {
             return Err(no_room(self.room, self.core));
         }
         Ok(())
-    }
-
-    /// Checks that an append to `targets` takes no room that a cleaning needs.
-    #[cold]
-    pub(super) fn check_reservation(
-        logs: &Logs,
-        targets: &mut dyn Iterator<Item = LogId>,
-    ) -> Result<(), Rejection> {
-        match targets.filter_map(|log| logs.cleanings().get(log)?.settings).next() {
-            Some(_) => Err(Rejection::CleaningBehind),
-            None => Ok(()),
-        }
     }
 
     /// Checks that the disks have space for an oversized append. The usual admission check only

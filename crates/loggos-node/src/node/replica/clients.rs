@@ -9,7 +9,6 @@ use loggos_base::{Ballot, Batch, Instant, LogId, NodeId, Position, Slot, Span};
 use loggos_io::Io;
 use loggos_log::{Log, LogError};
 use loggos_paxos::{Core, Input, Role};
-use loggos_protocol::spanning;
 use loggos_state::{BatchView, Command, CommandKind, StateMachine};
 
 use super::Node;
@@ -103,9 +102,6 @@ impl Node {
         frees_space: bool,
     ) -> Result<(), Rejection> {
         self.gate().check_admission(frees_space)?;
-        if self.proposer.compaction.reserves_disk() && command.records > 0 {
-            AppendGate::check_reservation(self.machine().logs(), &mut [command.log].into_iter())?;
-        }
         if !self.proposer.appends.has_room_for(command) {
             return self.submit_to_next_batch(now, handle, command);
         }
@@ -122,10 +118,6 @@ impl Node {
         run: &Command<'_>,
     ) -> Result<(), Rejection> {
         self.gate().check_admission(false)?;
-        if self.proposer.compaction.reserves_disk() {
-            let parts = spanning::Part::all(&run.block[spanning::HEADER_SIZE..]);
-            AppendGate::check_reservation(self.machine().logs(), &mut parts.map(|part| part.log))?;
-        }
         if self.proposer.appends.try_push(now, handle, run) {
             return Ok(());
         }

@@ -129,8 +129,6 @@ pub(crate) struct Compaction {
     proposed: Slot,
     /// [`Log::appended_bytes`] after the last step, including the batch that it proposed.
     appended_bytes: u64,
-    /// [`Log::appended_bytes`] when the cleaner's reservation was last updated.
-    charged_bytes: u64,
     live_bytes: u64,
     measure_at: Instant,
     /// The bytes that the last complete pass wrote beyond its estimate, `live_bytes`. Without this
@@ -169,7 +167,6 @@ impl Compaction {
             resume_at: Instant::default(),
             proposed: Slot::NONE,
             appended_bytes: 0,
-            charged_bytes: 0,
             live_bytes: 0,
             measure_at: Instant::default(),
             overhead_bytes: 0,
@@ -192,12 +189,6 @@ impl Compaction {
     /// The disk space that compaction by key needs, if it is waiting for more than there is.
     pub(crate) fn cleaning_shortage(&self, log: &Log) -> Option<LimitStatus> {
         self.cleaner.budget.shortage().filter(|_| log.refuses_appends())
-    }
-
-    /// Whether the rest of the disk is reserved for cleaning, so that compacted logs must not grow.
-    #[inline]
-    pub(crate) fn reserves_disk(&self) -> bool {
-        self.cleaner.reservation.is_exhausted()
     }
 
     /// Called when this replica stops leading. The next leader resumes from the replicated state.
@@ -244,11 +235,6 @@ impl Compaction {
         if let Some(gaps) = lost.filter(|gaps| gaps.kept(machine.logs()).next().is_none()) {
             self.abandon(gaps.last_slot());
         }
-        let charged = std::mem::replace(&mut self.charged_bytes, log.appended_bytes());
-        if machine.logs().cleanings().count() > 0 {
-            let bytes = log.appended_bytes().saturating_sub(charged.max(self.appended_bytes));
-            self.cleaner.reserve(now, bytes, (machine.logs(), log), self.clocks);
-        }
         if now < self.resume_at || machine.applied() < self.proposed {
             return None;
         }
@@ -276,7 +262,6 @@ impl Compaction {
                         value = self.seal(now, next_slot, machine);
                         CompactionStep::Idle
                     }
-                    JobStep::Wait => self.pause(now),
                     JobStep::Scan(round) => CompactionStep::Scanning(round),
                     JobStep::Done => self.begin_measuring(now, machine, log),
                 }
@@ -330,16 +315,13 @@ impl Compaction {
 
     /// The last slot to free so that the log's wasted space falls below the threshold `excess`.
     fn last_slot_over(&self, excess: u64, live_bytes: u64, log: &Log) -> Slot {
-        // Dead slots must not take the room that the next cleaning needs.
-        let is_tight = log.is_space_short() || self.cleaner.reservation.is_watching();
-        let slack = if is_tight { self.slack_bytes_min } else { self.slack_bytes };
+        let slack = if log.is_space_short() { self.slack_bytes_min } else { self.slack_bytes };
         let has_overhead = live_bytes >= self.overhead_live_bytes_min;
         let needed = live_bytes + if has_overhead { self.overhead_bytes } else { 0 };
         // While appends are refused, even a small gain is worth copying everything.
         let share = if log.refuses_appends() { needed / 16 } else { needed / 4 };
         let allowed = ((share + slack / 2).saturating_mul(excess) / 4).saturating_add(needed);
-        let last = log.last_slot_beyond(allowed).min(self.cleaner.pass_limit());
-        last.max(self.abandoned.last().copied().unwrap_or_default())
+        log.last_slot_beyond(allowed).max(self.abandoned.last().copied().unwrap_or_default())
     }
 
     fn pause(&mut self, now: Instant) -> CompactionStep {
@@ -496,7 +478,6 @@ impl Compaction {
     fn end_early(&mut self, now: Instant, round: Round, why: &str) -> CompactionStep {
         debug!(slot = %round.cursor(), why, "the compaction waits");
         self.counters.waits += 1;
-        self.cleaner.reservation.renew();
         self.resume_at = now + self.interval;
         self.end_scan(round, true)
     }

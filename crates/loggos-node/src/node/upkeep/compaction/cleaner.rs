@@ -12,14 +12,12 @@ mod budget;
 mod chunks;
 mod key_table;
 mod mapping;
-mod reservation;
 mod sieve;
 
 use std::collections::BTreeMap;
 
 use loggos_base::records::RecordParts;
-use loggos_base::{Instant, LogId, Position, Slot};
-use loggos_log::Log;
+use loggos_base::{LogId, Position};
 use loggos_protocol::split_record;
 use loggos_state::{
     BatchBuilder, CleaningChange, Command, CommandKind, KeptRun, Logs, StateMachine,
@@ -31,7 +29,6 @@ use self::budget::Budget;
 use self::chunks::{CHUNK_BYTES, Chunks};
 use self::key_table::KeyTable;
 use self::mapping::{MappedLog, Mapping, SeenTails};
-use self::reservation::Reservation;
 use self::sieve::Sieve;
 use super::copies::Copies;
 use super::round::Round;
@@ -41,8 +38,6 @@ use crate::node::options::NodeOptions;
 const LOGS_MAX: usize = 1024;
 /// A job ends after this many rounds in a row have met an unreadable slot.
 const FAILURES_MAX: u32 = 5;
-/// How often in a row a job pauses for lack of room before it ends.
-const WAITS_MAX: u32 = 4;
 /// How many surveys are skipped after a job that has achieved nothing.
 const SURVEYS_SKIPPED: u32 = 10;
 /// The memory for key tables is divided among a node's groups, into at most this many parts.
@@ -70,8 +65,6 @@ pub(super) enum JobStep {
     Continue,
     /// Scan the round, pass it to [`Cleaner::sift`], and propose what is left in it.
     Scan(Round),
-    /// The disk is full, but a checkpoint may be about to free segments.
-    Wait,
     Done,
 }
 
@@ -99,7 +92,6 @@ struct Job {
     /// Commands that have yet to be proposed.
     commands: Vec<(LogId, CleaningChange)>,
     failures: u32,
-    waits: u32,
     /// The log that is being sifted. `sifted` has the round's finished logs and their total size.
     input: Option<Chunks>,
     sieve: Option<Sieve>,
@@ -114,12 +106,9 @@ pub(super) struct Cleaner {
     /// Survivors may be larger than their compressed batches, so a round's output has a limit.
     output_bytes_max: usize,
     pub budget: Budget,
-    pub reservation: Reservation,
     next_log: LogId,
     seen: SeenTails,
     surveys_to_skip: u32,
-    /// Whether the last job was stopped by a full disk.
-    lacked_room: bool,
     /// Whether each job takes only one log. Set after a failed job until every log has had its
     /// turn, so that one failing log does not block the others.
     takes_turns: bool,
@@ -135,11 +124,9 @@ impl Cleaner {
             append_bytes_max: options.append_bytes_max,
             output_bytes_max: 2 * options.compaction_round_bytes,
             budget: Budget::new(options.log.segment_bytes),
-            reservation: Reservation::default(),
             next_log: LogId(0),
             seen: SeenTails::new(),
             surveys_to_skip: 0,
-            lacked_room: false,
             takes_turns: false,
             job: None,
         }
@@ -155,28 +142,7 @@ impl Cleaner {
         }
     }
 
-    /// Updates the reservation, after clients have appended `bytes`.
-    pub(super) fn reserve(&mut self, now: Instant, bytes: u64, of: (&Logs, &Log), clocks: Clocks) {
-        let (logs, log) = of;
-        // Refusing appends does not help a cleaning that fails for another reason.
-        if (self.surveys_to_skip > 0 && !self.lacked_room) || !Reservation::may_matter(log) {
-            self.reservation = Reservation::default();
-            return;
-        }
-        self.reservation.count(now, logs, (clocks, &mut self.seen));
-        let survivors = self.job.as_ref().map_or(0, |job| job.mapping.surviving_bytes());
-        self.reservation.charge(bytes, log.append_room_bytes(), survivors);
-    }
-
-    /// The last slot that segment compaction should free on a tight disk. Copying a log that is
-    /// about to be cleaned would only use up the cleaning's room.
-    pub(super) fn pass_limit(&self) -> Slot {
-        let oldest = self.reservation.oldest_slot.filter(|_| self.surveys_to_skip == 0);
-        Slot(oldest.map_or(u64::MAX, |slot| slot.0.saturating_sub(1)))
-    }
-
     pub(super) fn stop(&mut self) {
-        self.reservation = Reservation::default();
         self.seen.clear();
         self.budget.forget_shortage();
         self.job = None;
@@ -235,7 +201,6 @@ impl Cleaner {
                 table: KeyTable::new(keys_max, self.secret),
                 commands: Vec::new(),
                 failures: 0,
-                waits: 0,
                 input: None,
                 sieve: None,
                 sifted: Default::default(),
@@ -259,18 +224,10 @@ impl Cleaner {
         job.mapping.logs.retain(|log, of| logs.cleanings().generation(*log) == of.generation);
         if job.mapping.logs.is_empty() {
             self.job = None;
-            if !self.lacked_room {
-                self.reservation.renew();
-            }
             return JobStep::Done;
         }
         let is_mapped = job.phase == Phase::Copying;
         let lacks_room = self.budget.stops(logs, &job.mapping, is_mapped);
-        job.waits = if lacks_room { job.waits + 1 } else { 0 };
-        if (1..=WAITS_MAX).contains(&job.waits) {
-            return JobStep::Wait;
-        }
-        self.lacked_room = lacks_room;
         if lacks_room || job.failures >= FAILURES_MAX {
             let why = if lacks_room { "the disks are too full" } else { "a slot cannot be read" };
             warn!(why, "compaction by key is postponed");
