@@ -216,11 +216,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = TargetParser)]
     pub join: Vec<HostPort>,
     /// With --join: the address at which other nodes reach this one [default: that of --listen]
-    #[arg(long, value_name = "HOST:PORT", requires = "join")]
+    #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<HostPort>,
     /// With --join: this node's number [default: the one in --tls-cert, or the next unused one]
-    #[arg(long, value_name = "N", requires = "join",
-          value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub node: Option<u16>,
     /// The name of this node's host. Placement keeps a group's replicas on different hosts
     /// [default: the last one given, or the host in the node's address]

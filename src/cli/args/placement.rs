@@ -156,7 +156,6 @@ mod tests {
             ("group move 1 --cancel", "--to 2"),
             ("serve --data d --host a", "--zone="),
             ("serve --data d --zone a", "--host a\u{7}"),
-            ("serve --data d", "--advertise a:1"),
             ("recover --data d --inventory", "--abandon-members 1"),
             ("recover --data d --plan a,b", "--survivors 1"),
         ] {
