@@ -100,9 +100,10 @@ fn a_preallocated_log_is_in_the_report() {
     let data = harness::scratch_dir();
     let data = data.path().to_str().expect("a plain path");
     let args = ["bench", "--local", "1", "--data", data, "--preallocate-bytes", "1"];
-    let report = &json_lines(&run(&[&args[..], &["--json"], &SHORT[..]].concat()))[0];
+    let args = [&args[..], &["--duration", "2", "--warmup", "0"]].concat();
+    let report = &json_lines(&run(&[&args[..], &["--json"]].concat()))[0];
     assert_eq!(number(report, "/cluster/preallocate_bytes"), 1.0, "{report}");
-    let text = stdout(&run(&[&args[..], &SHORT[..]].concat()));
+    let text = stdout(&run(&args));
     assert!(text.contains("1 B of log preallocated on each"), "{text}");
 }
 

@@ -126,7 +126,8 @@ fn commands_work_through_a_witness_or_a_follower() {
         assert_eq!(through(target, "kv get entry").unwrap().trim(), target);
         assert_eq!(through(target, "read").unwrap(), "first\n");
     }
-    let bench = "bench --json --duration 0.3 --warmup 0 --connections 1 --inflight 1 --follow 1";
+    // The session is opened within this time, which takes a durable write on all three members.
+    let bench = "bench --json --duration 3 --warmup 0 --connections 1 --inflight 1 --follow 1";
     let report: Value = serde_json::from_str(&through(&witness, bench).unwrap()).unwrap();
     assert!(
         through(&proxies.listen[1], "tail").unwrap().trim().parse::<u64>().unwrap() > 1,

@@ -521,13 +521,13 @@ fn s2_tokens_have_scopes_and_prefixes() {
 fn the_load_generator_speaks_tls_and_shows_tokens() {
     let folder = scratch_dir();
     for flags in [
-        "--groups 2 --follow 1",
-        "--protocol s2 --follow 1",
-        "--protocol http",
-        "--protocol kafka --follow 1",
+        "--duration 2 --groups 2 --follow 1",
+        "--duration 0.3 --protocol s2 --follow 1",
+        "--duration 0.3 --protocol http",
+        "--duration 0.3 --protocol kafka --follow 1",
     ] {
         let line = format!(
-            "bench --local 1 --local-tls --local-tokens --preallocate-bytes 0 --duration 0.3 \
+            "bench --local 1 --local-tls --local-tokens --preallocate-bytes 0 \
              --warmup 0 --connections 2 --inflight 2 --json --data {} {flags}",
             folder.path().display()
         );
