@@ -60,6 +60,8 @@ pub struct Backlog {
     /// The first uncleaned position.
     pub first: Position,
     pub cleaned_bytes: u64,
+    /// The current size of the records up to the end of the running sweep, or 0 without one.
+    pub sweep_bytes: u64,
     pub bytes: u64,
     /// The cumulative size at the tail, which only appends raise.
     pub appended_bytes: u64,
@@ -82,6 +84,11 @@ impl Cleaning {
     /// Where the running sweep ends.
     pub fn sweep_end(&self) -> Option<Position> {
         self.running.map(|sweep| sweep.end)
+    }
+
+    /// The cumulative size at the end of the running sweep.
+    pub(super) fn sweep_end_bytes(&self) -> Option<u64> {
+        self.running.map(|sweep| sweep.bytes)
     }
 
     /// The value that `purged` gets if a sweep begins at this log time. The last record always

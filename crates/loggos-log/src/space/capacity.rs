@@ -53,7 +53,7 @@ impl<'a> Capacity<'a> {
     }
 
     /// How many segments after the active one exist, or have space on the disk.
-    fn possible_spares(self) -> u64 {
+    pub(super) fn possible_spares(self) -> u64 {
         let active = self.shared.index.active().number;
         self.whole_spares().max(self.allocator.last_possible_segment().saturating_sub(active))
     }

@@ -10,7 +10,8 @@
 //! | all but a sixteenth | large values that were already proposed |
 //! | all of it | small values, such as trims |
 //!
-//! Before the reserve, a longer log has whole segments of *headroom* for segment compaction.
+//! Before the reserve, a longer log has whole segments of *headroom* for segment compaction, and
+//! for compaction by key ([`CleaningNeed`]).
 //!
 //! Sizes are in the bytes of [`entry_cost`].
 
@@ -18,7 +19,7 @@ use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::sectors::entry_size;
 
 use super::capacity::{Capacity, RoomLeft, entry_cost};
-use crate::{Log, layout_bytes_worst};
+use crate::{CleaningNeed, Log, layout_bytes_worst};
 
 /// The kinds of entry that a log has room for. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,6 +94,17 @@ impl Log {
     /// Whether the log is long enough that each member keeps headroom on a full disk.
     pub fn keeps_headroom(&self) -> bool {
         super::preallocate::headroom(self.shared.index.segments().len()) > 0
+    }
+
+    /// Reports the room that appends must leave to compaction by key.
+    pub fn set_cleaning_need(&mut self, need: CleaningNeed) {
+        self.allocator.cleaning_need = need;
+    }
+
+    /// Whether the disk is nearly full, but some of the room for compaction by key is left.
+    pub fn has_cleaning_room(&self) -> bool {
+        let kept = self.allocator.cleaning_segments();
+        kept > 0 && self.capacity().possible_spares() > self.allocator.headroom() - kept + 1
     }
 
     /// Whether the segments are large enough for huge entries.

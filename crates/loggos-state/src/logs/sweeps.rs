@@ -54,7 +54,9 @@ impl Logs {
         let [local, uncleaned, end] = self.cleaning_boundaries(log)?;
         let newest_ms = self.tails.get(log)?.timestamp_ms;
         let oldest_ms = uncleaned.timestamp_ms.max(self.timestamp_ms_min(log, uncleaned.position));
+        let sweep_end = self.cleanings.get(log)?.sweep_end_bytes().unwrap_or(0);
         Some(Backlog {
+            sweep_bytes: sweep_end.min(end.bytes).saturating_sub(local.bytes),
             first: uncleaned.position,
             cleaned_bytes: uncleaned.bytes.saturating_sub(local.bytes),
             bytes: end.bytes - uncleaned.bytes,

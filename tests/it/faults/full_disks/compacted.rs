@@ -54,6 +54,20 @@ fn disk_heals_although_its_oldest_segments_are_all_live() {
 }
 
 #[test]
+fn writer_that_outruns_later_cleanings_does_not_fill_the_disk_for_good() {
+    let Some(small) = OnSmallDisks::start(1, DISK_BYTES) else { return };
+    let client = small.cluster.default_client();
+    small.cluster.command("log set default --compact --compaction-lag-min 0").unwrap();
+    let other = client.create_log(&LogConfig::named("other")).unwrap();
+    // The first hundred keys are never replaced, so every cleaning copies five segments.
+    for number in 0..600 {
+        let updates = [0, 1, 2, 3].map(|part| update((number * 4 + part).min(100)));
+        wait_for("appends go on", || client.append(&updates).ok());
+        wait_for("the other log too", || client.of_log(other).append(&[NewRecord::new("")]).ok());
+    }
+}
+
+#[test]
 fn status_reports_a_cleaning_that_has_no_room() {
     fill_and_clean(std::convert::identity, |small| {
         wait_for("the status names the cleaning", || {

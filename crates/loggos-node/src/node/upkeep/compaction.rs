@@ -26,6 +26,7 @@
 //! nears twice its records' size. Except for a new leader's first two passes, a pass copies each
 //! record once, after at least a sixteenth of the retained bytes was appended or trimmed.
 
+mod census;
 mod cleaner;
 mod copies;
 mod credit;
@@ -36,6 +37,7 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
+use self::census::Census;
 pub(crate) use self::cleaner::Clocks;
 use self::cleaner::{Cleaner, JobStep};
 use self::credit::Credit;
@@ -119,6 +121,7 @@ pub(crate) struct Compaction {
     step: CompactionStep,
     pass: Option<Pass>,
     cleaner: Cleaner,
+    pub(crate) census: Census,
     /// The time for the cleaner's next step. It is set only if a log is compacted by key.
     pub(crate) clocks: Clocks,
     credit: Credit,
@@ -161,6 +164,7 @@ impl Compaction {
             step: CompactionStep::Idle,
             pass: None,
             cleaner: Cleaner::new(options),
+            census: Census::default(),
             clocks: Clocks::default(),
             credit: Credit::default(),
             scanned: Slot::NONE,
@@ -321,7 +325,17 @@ impl Compaction {
         // While appends are refused, even a small gain is worth copying everything.
         let share = if log.refuses_appends() { needed / 16 } else { needed / 4 };
         let allowed = ((share + slack / 2).saturating_mul(excess) / 4).saturating_add(needed);
-        log.last_slot_beyond(allowed).max(self.abandoned.last().copied().unwrap_or_default())
+        let limit = self.first_awaited(log).map_or(u64::MAX, |slot| slot.0.saturating_sub(1));
+        let last = log.last_slot_beyond(allowed).min(Slot(limit));
+        last.max(self.abandoned.last().copied().unwrap_or_default())
+    }
+
+    /// The slot from which a pass leaves a full disk to the cleaner. Copying a log that is about to
+    /// be cleaned would use up the room for its sweep.
+    fn first_awaited(&self, log: &Log) -> Option<Slot> {
+        self.census.first_awaited().filter(|_| {
+            log.refuses_appends() && log.has_cleaning_room() && !self.cleaner.is_postponed()
+        })
     }
 
     fn pause(&mut self, now: Instant) -> CompactionStep {
@@ -342,6 +356,11 @@ impl Compaction {
     /// machine ignores a pass's copies of a log that is being cleaned.
     fn begin_cleaning(&mut self, now: Instant, machine: &StateMachine, log: &Log) {
         self.cleaner.resume(machine.logs());
+        let (logs, is_awaited) = (machine.logs(), self.first_awaited(log).is_some());
+        if let Some(pass) = self.pass.as_mut().filter(|_| is_awaited) {
+            pass.moving
+                .retain(|log, _| logs.cleanings().get(*log).is_none() || !logs.can_sweep(*log));
+        }
         if !self.cleaner.has_job()
             && self.pass.is_none()
             && let Some((log, end)) = self.cleaner.survey(machine.logs(), self.clocks)

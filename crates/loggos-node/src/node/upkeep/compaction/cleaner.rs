@@ -28,6 +28,7 @@ use tracing::warn;
 use self::budget::Budget;
 use self::chunks::{CHUNK_BYTES, Chunks};
 use self::key_table::KeyTable;
+pub(super) use self::mapping::is_due_on_full_disk;
 use self::mapping::{MappedLog, Mapping, SeenTails};
 use self::sieve::Sieve;
 use super::copies::Copies;
@@ -136,6 +137,11 @@ impl Cleaner {
         self.job.is_some()
     }
 
+    /// Whether the last job achieved nothing, so that the next one is delayed.
+    pub(super) fn is_postponed(&self) -> bool {
+        self.surveys_to_skip > 0
+    }
+
     pub(super) fn note_written(&mut self, bytes: usize) {
         if let Some(job) = &self.job {
             self.budget.spend(bytes, job.round != RoundKind::Ordinary);
@@ -173,7 +179,14 @@ impl Cleaner {
             self.seen.retain(|log, _| logs.tail(*log).is_some());
         }
         for (count, (log, cleaning)) in logs.cleanings().starting_at(first).enumerate() {
-            let due = MappedLog::if_due(logs, log, cleaning, clocks, &mut self.seen);
+            let due = MappedLog::if_due(
+                logs,
+                log,
+                cleaning,
+                clocks,
+                &mut self.seen,
+                self.budget.is_disk_full(),
+            );
             if due.is_some() && !logs.can_sweep(log) {
                 return Some((log, logs.rest_of_lap(log)?.end));
             }

@@ -34,7 +34,12 @@ impl Budget {
 
     pub(crate) fn observe(&mut self, log: &Log) {
         self.full = log.refuses_appends().then(|| self.full.unwrap_or_default());
-        if let Some(full) = self.full.as_mut().filter(|full| !full.has_written) {
+        let Some(full) = &mut self.full else { return };
+        // The budget starts only once the room that appends have left for sweeps is used up.
+        if log.has_cleaning_room() {
+            *full = FullDisk::default();
+        }
+        if !full.has_written {
             full.room_bytes = log.room_for_copies().unwrap_or(0);
             full.keeps_headroom = log.keeps_headroom();
         }

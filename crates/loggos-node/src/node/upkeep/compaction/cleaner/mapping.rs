@@ -51,6 +51,7 @@ impl MappedLog {
         cleaning: &Cleaning,
         clocks: Clocks,
         seen: &mut SeenTails,
+        is_disk_full: bool,
     ) -> Option<MappedLog> {
         let (settings, tail) = (cleaning.settings?, logs.tail(log)?);
         let backlog @ Backlog { first, cleaned_bytes, oldest_ms, .. } = logs.backlog(log)?;
@@ -76,9 +77,14 @@ impl MappedLog {
         let has_share = percent < 100
             && (bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes))
                 || size_limit.is_some_and(is_near));
+        // There may be room for only one sweep, so it waits until it can take every record.
+        let frees_disk =
+            is_disk_full && backlog.newest_ms <= until_ms && is_due_on_full_disk(backlog, percent);
         let is_dirty = first < limit
             && oldest_ms <= until_ms
-            && (has_share || settings.lag_ms_max.is_some_and(|lag_ms| lag_ms <= age_ms));
+            && (has_share
+                || frees_disk
+                || settings.lag_ms_max.is_some_and(|lag_ms| lag_ms <= age_ms));
         let purges = cleaning.purgeable(tail, clocks.log_ms) > cleaning.purged
             && Some(first) > logs.first_local(log);
         let began_ms = clocks.day_ms.unwrap_or(backlog.newest_ms);
@@ -116,6 +122,12 @@ impl MappedLog {
         let run = logs.runs(log).find(|run| first < run.end.min(self.limit))?;
         Some(KeptRun { first, end: run.end.min(self.limit), slot: run.slot.max(self.slot), ..run })
     }
+}
+
+/// Whether a log has enough uncleaned records to be cleaned early, once appends are refused and it
+/// cannot reach its `uncleaned_percent`.
+pub(crate) fn is_due_on_full_disk(backlog: Backlog, uncleaned_percent: u128) -> bool {
+    uncleaned_percent < 100 && backlog.bytes > backlog.cleaned_bytes / 16
 }
 
 /// Whether a log should be cleaned early, because its retention would otherwise trim live keys to

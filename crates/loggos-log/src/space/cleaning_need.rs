@@ -1,0 +1,48 @@
+//! How much of the disk appends must leave to compaction by key.
+//!
+//! A sweep first copies the survivors of the previous one. Those lie among later appends, so it may
+//! free nothing until it has copied them all. If appends took that room, the disk would stay full.
+
+use super::preallocate::headroom;
+
+/// The segments that a compacted log needs besides its records: slack, and the reserve for trims.
+const OVERHEAD_SEGMENTS: u64 = 7;
+
+/// The totals over a group's logs that are compacted by key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CleaningNeed {
+    /// The size of the records that the last sweeps have kept.
+    pub cleaned_bytes: u64,
+    /// The room for the running sweeps and the next ones.
+    pub bytes: u64,
+}
+
+impl CleaningNeed {
+    /// How many segments to keep free in a log that has `used` segments, and space for `free` more.
+    /// A disk that cannot hold the cleaned records twice keeps none, because appends would then be
+    /// refused even after a cleaning.
+    pub(super) fn segments(self, used: usize, free: u64, segment_bytes: u64) -> u64 {
+        // The reserve for trims suffices for small sweeps.
+        if self.bytes <= segment_bytes / 4 || headroom(used) == 0 {
+            return 0;
+        }
+        let segments = |bytes: u64| (bytes + bytes / 8).div_ceil(segment_bytes) + 1;
+        let least = 2 * segments(self.cleaned_bytes) + headroom(used) + OVERHEAD_SEGMENTS;
+        if free.saturating_add(used as u64) >= least { segments(self.bytes) } else { 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn room_is_kept_only_where_a_cleaning_can_give_it_back() {
+        for (bytes, used, free, kept) in
+            [(25, 20, 8, 0), (800, 20, 8, 10), (800, 28, 0, 10), (800, 20, 7, 0), (200, 5, 99, 0)]
+        {
+            let need = CleaningNeed { cleaned_bytes: bytes, bytes };
+            assert_eq!(need.segments(used, free, 100), kept, "{bytes} {used} {free}");
+        }
+    }
+}
