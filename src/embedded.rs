@@ -88,6 +88,7 @@ impl EmbeddedOptions {
             pipes: Default::default(),
             data: self.data.clone(),
             group_connections_max: FileBudget::claim(&identity, 0)?.connections_per_group(0),
+            gateway_files: 0,
             identity,
             lock,
             io,

@@ -19,6 +19,14 @@ groups:
           summary: "Group {{ $labels.group }} has no leader, so it takes no appends"
           description: A majority of the members must run and reach each other. See `loggos status`.
 
+      - alert: LoggosGroupGone
+        expr: max by (group) (loggos_group_voters) unless on (group) loggos_leader
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No replica of group {{ $labels.group }} answers, so its logs are unavailable"
+          description: Start the group's nodes. `loggos status` names them.
+
       - alert: LoggosDiskFull
         expr: loggos_disk_full == 1
         labels: { severity: critical }

@@ -55,3 +55,14 @@ tests:
           - { labels: '{alertname="LoggosTierFailing",group="0"}', value: 1 }
           - { labels: '{alertname="LoggosTierBehind",group="1"}', value: 1 }
           - { labels: '{alertname="LoggosTierErrors",node="2"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - { series: 'loggos_group_voters{group="0"}', values: 3x5 }
+      - { series: 'loggos_group_voters{group="2"}', values: 3x5 }
+      - { series: 'loggos_leader{node="1",group="0"}', values: 1x5 }
+      - { series: 'loggos_leader{node="4",group="2"}', values: 1 stale }
+    promql_expr_test:
+      - expr: count by (alertname, group) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{ labels: '{alertname="LoggosGroupGone",group="2"}', value: 1 }]

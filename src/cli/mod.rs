@@ -151,7 +151,12 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
     done.map(|()| ExitCode::SUCCESS)
 }
 
-fn run_serve(args: ServeArgs, settings: &str) -> Result<(), CliError> {
+fn run_serve(mut args: ServeArgs, settings: &str) -> Result<(), CliError> {
+    match args.disk_index {
+        Some(index) => node::disks::select(&mut args, index)?,
+        None if args.data.len() > 1 => return node::disks::run(&args),
+        None => {}
+    }
     let security = args.security.clone();
     if args.check {
         return node::serve::check(&args.options()?, &security, settings);
@@ -160,7 +165,8 @@ fn run_serve(args: ServeArgs, settings: &str) -> Result<(), CliError> {
         process::follow_parent(parent, Signal::KILL)?;
     }
     ignore_hangups()?;
-    node::serve::run(&args.options()?, &security)
+    let on_ready: fn() = if args.supervisor.is_some() { node::disks::report_ready } else { || () };
+    node::serve::run(&args.options()?, &security, on_ready)
 }
 
 /// Ignores SIGHUP, so that a node or gateway survives losing its terminal, even during startup.

@@ -3,6 +3,7 @@
 pub(crate) mod backend;
 pub(crate) mod bootstrap;
 pub(crate) mod dev;
+pub(crate) mod disks;
 pub(crate) mod doctor;
 pub(crate) mod format;
 pub(crate) mod gateway;

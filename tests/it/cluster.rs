@@ -1,5 +1,6 @@
 //! Clusters in ordinary operation: members, leaders, sessions, and the life of the log.
 
+mod added_groups;
 mod admission;
 mod call_order;
 mod certificate_tokens;
@@ -25,6 +26,7 @@ mod small_logs;
 mod snapshots;
 mod space;
 mod spanning_runs;
+mod spread_logs;
 mod stored_data;
 pub(crate) mod tier;
 mod trims;

@@ -44,7 +44,7 @@ struct PoolInner {
     free: [RefCell<Vec<NonNull<u8>>>; CLASS_COUNT],
     /// The total size of the buffers in `free`.
     idle_bytes: Cell<usize>,
-    idle_bytes_max: usize,
+    idle_bytes_max: Cell<usize>,
     /// Bytes handed out and not yet returned.
     live_bytes: Cell<usize>,
 }
@@ -53,7 +53,7 @@ impl PoolInner {
     /// Frees idle buffers down to the limit, from the sizes that take the most memory. Otherwise
     /// the buffers of an earlier load could fill the pool, and the current load would reuse none.
     fn trim(&self) {
-        while self.idle_bytes.get() > self.idle_bytes_max {
+        while self.idle_bytes.get() > self.idle_bytes_max.get() {
             let fullest = (0..CLASS_COUNT)
                 .max_by_key(|class| self.free[*class].borrow().len() * size_of_class(*class));
             let class = fullest.expect("there are classes");
@@ -103,7 +103,7 @@ impl BlockPool {
         let inner = PoolInner {
             free: std::array::from_fn(|_| RefCell::default()),
             idle_bytes: Cell::new(0),
-            idle_bytes_max,
+            idle_bytes_max: Cell::new(idle_bytes_max),
             live_bytes: Cell::new(0),
         };
         BlockPool { inner: Rc::new(inner) }
@@ -156,6 +156,12 @@ impl BlockPool {
     /// Bytes handed out and not yet returned.
     pub fn live_bytes(&self) -> usize {
         self.inner.live_bytes.get()
+    }
+
+    /// Changes the limit of [`BlockPool::new`], and frees any excess.
+    pub fn set_idle_bytes_max(&self, bytes: usize) {
+        self.inner.idle_bytes_max.set(bytes);
+        self.inner.trim();
     }
 
     /// Bytes kept for reuse.
@@ -217,7 +223,7 @@ impl Drop for BlockBuf {
         let capacity = self.capacity();
         if let Some(pool) = self.pool.upgrade() {
             pool.live_bytes.set(pool.live_bytes.get() - capacity);
-            if capacity <= pool.idle_bytes_max {
+            if capacity <= pool.idle_bytes_max.get() {
                 pool.idle_bytes.set(pool.idle_bytes.get() + capacity);
                 pool.free[self.class as usize].borrow_mut().push(self.pointer);
                 return pool.trim();

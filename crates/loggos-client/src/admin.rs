@@ -6,10 +6,13 @@ pub mod compaction;
 #[doc(hidden)]
 pub mod copy;
 pub(crate) mod founding;
+mod groups;
 pub mod health;
 pub(crate) mod member_status;
 pub(crate) mod operator;
+mod own_logs;
 mod placement;
 pub(crate) mod quorum_status;
 pub(crate) mod replicas;
+mod settings;
 pub mod tier;

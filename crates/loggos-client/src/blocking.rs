@@ -153,6 +153,31 @@ impl Client {
         self.runtime.block_on(self.client.group_count())
     }
 
+    /// The blocking version of [`crate::Client::groups`].
+    ///
+    /// # Errors
+    /// The same as for the async method.
+    pub fn groups(&self) -> Result<Vec<GroupId>, ClientError> {
+        self.runtime.block_on(self.client.groups())
+    }
+
+    /// The blocking version of [`crate::Client::subscribe_group`].
+    ///
+    /// # Errors
+    /// The same as for the async method.
+    #[doc(hidden)]
+    pub fn subscribe_group(&self, group: GroupId) -> Result<(), ClientError> {
+        self.runtime.block_on(self.client.subscribe_group(group))
+    }
+
+    /// The blocking version of [`crate::Client::create_spread_log`].
+    ///
+    /// # Errors
+    /// The same as for the async method.
+    pub fn create_spread_log(&self, config: &LogConfig) -> Result<LogId, ClientError> {
+        self.runtime.block_on(self.client.create_spread_log(config))
+    }
+
     /// The blocking version of [`crate::Client::create_log`].
     ///
     /// # Errors

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use loggos_protocol::{
     APPEND_RECORDS_MAX, ClusterId, Compression, ErrorCode, FenceGuard, FenceToken, GROUPS_MAX,
     GroupId, HUGE_FEATURE_LEVEL, HUGE_RECORD_BYTES_MAX, LARGE_APPEND_BYTES_MAX, LogConfig, LogId,
-    LogStatus, Position, ProducerBatch, RECORD_BYTES_MAX, ReadLevel, Retention, is_huge_record,
-    push_record_parts,
+    LogStatus, Position, ProducerBatch, RECORD_BYTES_MAX, ReadLevel, RefuseReason, Retention,
+    is_huge_record, push_record_parts,
 };
 
 use crate::appending::appends::AppendRequest;
@@ -141,8 +141,33 @@ impl Client {
             return Err(ClientError::Options("at least one target is needed"));
         }
         let client = Client::unconnected(targets, options);
-        client.group_count().await?;
+        let homes = tokio::select! {
+            biased;
+            homes = client.group_count() => homes?,
+            Some(homes) = Box::pin(client.count_homes_elsewhere()) => homes,
+        };
+        client.inner.group_count.get_or_init(|| homes);
         Ok(client)
+    }
+
+    /// With placement on, all replicas of group 0 may be down while other groups work. Once a node
+    /// reports that, this fetches the map from any other group.
+    async fn count_homes_elsewhere(&self) -> Option<u16> {
+        self.link().unserved.notified().await;
+        sleep(self.inner.options.connect_timeout).await;
+        for group in 1..GROUPS_MAX as u16 {
+            let client = self.of_group(GroupId(group));
+            match client.link().try_targets(self.deadline()).await {
+                Err(Some(ClientError::Refused { reason: RefuseReason::NoSuchGroup, .. })) => break,
+                Err(_) => {}
+                Ok(()) => {
+                    if let Ok(Some(map)) = client.cluster_map().await {
+                        return Some(map.homes);
+                    }
+                }
+            }
+        }
+        None
     }
 
     /// A client of the cluster in `map`, which works even while no replica of group 0 answers.
@@ -228,7 +253,8 @@ impl Client {
         self.of_log(LogId::of_group(group, LogId(0)))
     }
 
-    /// How many groups the cluster has.
+    /// How many groups the cluster was formatted with. These are the *homes*, to which names are
+    /// hashed. [`Client::groups`] also lists the groups that were added later.
     ///
     /// # Errors
     /// [`ClientError`] when no node can be reached.

@@ -30,6 +30,9 @@ pub trait TierPort {
     fn poll(&mut self) -> Option<(JobId, TierResult)>;
 
     fn counters(&self) -> TierCounters;
+
+    /// Resizes the workers' caches from their next job on, if the port supports that.
+    fn set_cache_bytes(&mut self, _bytes: usize) {}
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

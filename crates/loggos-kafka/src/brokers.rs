@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use loggos_client::{Client, GroupId};
 use loggos_protocol::placement::NodeState;
-use loggos_protocol::{FenceGuard, HUGE_FEATURE_LEVEL};
+use loggos_protocol::{FenceGuard, GROUPS_MAX, HUGE_FEATURE_LEVEL};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -53,8 +53,9 @@ pub(crate) struct Brokers {
     own: Broker,
     client: Client,
     registry: OnceLock<Registry>,
-    /// The leader epoch state of each Paxos group. Set once the number of groups is known.
-    leaderships: OnceLock<Vec<Arc<Leadership>>>,
+    /// The leader epoch state of each Paxos group. Set once the group is known to hold logs.
+    leaderships: Box<[OnceLock<Arc<Leadership>>]>,
+    /// Indexed by Paxos group. A group without a leader epoch state keeps an empty view.
     groups: watch::Sender<Vec<GroupView>>,
     is_ready: watch::Sender<bool>,
     /// Signals that a client has asked for brokers.
@@ -76,7 +77,7 @@ impl Brokers {
             },
             client: client.clone(),
             registry: OnceLock::new(),
-            leaderships: OnceLock::new(),
+            leaderships: (0..GROUPS_MAX).map(|_| OnceLock::new()).collect(),
             groups: watch::Sender::default(),
             is_ready: watch::Sender::default(),
             demand: Notify::new(),
@@ -114,7 +115,18 @@ impl Brokers {
     /// This broker's leadership state for a Paxos group, or `None` while the group's state is
     /// unknown.
     pub(crate) fn leadership(&self, group: GroupId) -> Option<&Arc<Leadership>> {
-        self.leaderships.get()?.get(usize::from(group.0))
+        self.leaderships.get(usize::from(group.0))?.get()
+    }
+
+    /// Creates the view and the leadership state of a Paxos group, unless they exist.
+    fn add_group(&self, group: GroupId, homes: u16) -> &Leadership {
+        let index = usize::from(group.0);
+        self.leaderships[index].get_or_init(|| {
+            self.groups.send_modify(|views| {
+                views.resize_with(views.len().max(index + 1), GroupView::default);
+            });
+            Arc::new(Leadership::new(self.client.of_group(group), homes, self.own.id))
+        })
     }
 
     /// The latest known leader epoch of a Paxos group, with the broker that owns it.
@@ -174,7 +186,8 @@ impl Brokers {
         let claims = async {
             let mut views = self.groups.subscribe();
             _ = views.wait_for(|views| !views.iter().any(GroupView::is_failing_over)).await;
-            for (leadership, group) in self.leaderships.get().into_iter().flatten().zip(0..) {
+            for group in 0..GROUPS_MAX as u16 {
+                let Some(leadership) = self.leadership(GroupId(group)) else { continue };
                 let named = self.leader_of(GroupId(group));
                 if let Some(named) = named.filter(|_| leadership.latest().is_some()) {
                     leadership.wait_for_claim_of(named.id).await;
@@ -211,10 +224,11 @@ impl Brokers {
             sleep(RETRY_INTERVAL).await;
         };
         let registry = self.registry.get_or_init(|| registry);
-        self.groups.send_replace(vec![GroupView::default(); group_count.into()]);
-        let clients = || (0..group_count).map(|group| client.of_group(GroupId(group)));
-        let new = |client| Arc::new(Leadership::new(client, group_count, self.own.id));
-        let leaderships = self.leaderships.get_or_init(|| clients().map(new).collect());
+        let mut maintained = Vec::new();
+        for group in (0..group_count).map(GroupId) {
+            let leadership = self.add_group(group, group_count);
+            maintained.push(epochs::maintain(&self, registry, client.of_group(group), leadership));
+        }
         let take_part = async {
             let mut rows = registry.table.subscribe();
             tokio::select! {
@@ -229,12 +243,8 @@ impl Brokers {
                         () = placed::wait_for_placement(&client) => {}
                     }
                 }
-                placed::track(&self).await;
+                placed::track(&self, registry).await;
             };
-            let mut maintained = Vec::new();
-            for (client, leadership) in clients().zip(leaderships) {
-                maintained.push(epochs::maintain(&self, registry, client, leadership));
-            }
             tokio::join!(
                 tracking,
                 join_all(maintained),
@@ -281,7 +291,7 @@ impl Brokers {
     /// for minutes.
     async fn gather(&self, registry: &Registry) {
         let (mut groups, mut rows) = (self.groups.subscribe(), registry.table.subscribe());
-        _ = groups.wait_for(|groups| groups.iter().all(|view| !view.members.is_empty())).await;
+        _ = groups.wait_for(|views| self.knows_all_members(views)).await;
         _ = rows.wait_for(|rows| !rows.is_empty()).await;
         let GroupView { members: mut expected, down, .. } = groups.borrow()[0].clone();
         let mut time_max = GATHER_TIME_MAX;
@@ -295,6 +305,11 @@ impl Brokers {
         let all =
             rows.wait_for(|rows| expected.iter().all(|id| rows.contains_key(&id.to_string())));
         _ = timeout(time_max, all).await;
+    }
+
+    fn knows_all_members(&self, views: &[GroupView]) -> bool {
+        let mut groups = views.iter().zip(&self.leaderships);
+        groups.all(|(view, leadership)| leadership.get().is_none() || !view.members.is_empty())
     }
 
     fn answer_timeout(&self, broker: &Broker) -> Duration {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_client::{
-    AppendOptions, Client, ClientError, FenceGuard, FenceToken, GroupId, LogConfig, LogId,
+    AppendOptions, Client, ClientError, FenceGuard, FenceToken, GroupId, LogId, LogStatus,
     Position, ProduceError, ProducerBatch, ReadLevel,
 };
 use loggos_protocol::internal_logs::KAFKA_LEADERS_PREFIX;
@@ -80,9 +80,10 @@ pub struct Leadership {
 impl Leadership {
     /// Creates the state of `broker` for the Paxos group of `client`. The broker does not lead yet.
     pub fn new(client: Client, group_count: u16, broker: i32) -> Leadership {
+        let group = client.log().group();
         let log_name = (0..u32::MAX)
             .map(|number| format!("{KAFKA_LEADERS_PREFIX}{number}"))
-            .find(|name| GroupId::of_log_name(name, group_count) == client.log().group())
+            .find(|name| GroupId::of_log_name(name, group_count.max(group.0 + 1)) == group)
             .expect("names are spread over all groups");
         let (state, newcomers) = Default::default();
         Leadership { client, log_name, broker, state, newcomers }
@@ -113,10 +114,15 @@ impl Leadership {
         _ = self.state.subscribe().wait_for(has_claimed).await;
     }
 
+    /// Looks up the log of the epochs, with a linearizable read in this Paxos group alone.
+    pub(crate) async fn find_log(&self) -> Result<Option<LogStatus>, ClientError> {
+        self.client.find_own_log(&self.log_name).await
+    }
+
     /// Reads the current epoch from the cluster, and steps down if it is no longer this broker's.
     /// Returns the log whose fence stores the epoch, if that log exists.
     pub(crate) async fn refresh(&self) -> Result<Option<LogId>, ClientError> {
-        let found = self.client.find_log(&self.log_name, ReadLevel::ReadIndex).await?;
+        let found = self.find_log().await?;
         let current = found.map(|log| FenceGuard::new(LogId(log.log), FenceToken(log.fence)));
         self.state.send_modify(|state| {
             state.latest = current.and_then(|guard| Claim::of_fence(guard.token.0));
@@ -135,7 +141,7 @@ impl Leadership {
         let log = match self.refresh().await? {
             Some(_) if self.is_held() => return Ok(()),
             Some(log) => log,
-            None => self.client.create_log(&LogConfig::named(&self.log_name)).await?,
+            None => self.client.create_own_log(&self.log_name).await?,
         };
         let failed = |why| ClientError::Unavailable { why: format!("{}: {why}", self.log_name) };
         let next = self.latest().map_or(Some(1), |claim| claim.epoch.checked_add(1));

@@ -66,10 +66,12 @@ fn make_logs(options: &RunOptions) -> Result<Arc<[LogId]>, LogsError> {
         return Ok(Arc::new([client.create_log(&LogConfig::named(name))?]));
     }
     let group_count = client.group_count()?;
+    let has_added_groups = client.groups()?.len() > usize::from(group_count);
+    let create_log = if has_added_groups { Client::create_spread_log } else { Client::create_log };
     let create = |creator: usize| -> Result<Vec<(usize, LogId)>, ClientError> {
         let mine = (creator..count).step_by(CREATORS);
         mine.map(|index| {
-            Ok((index, client.create_log(&LogConfig::named(&log_name(index, group_count)))?))
+            Ok((index, create_log(&client, &LogConfig::named(&log_name(index, group_count)))?))
         })
         .collect()
     };

@@ -148,7 +148,6 @@ fn wanted_groups(
     let Some(identity) = identity else {
         return existing.iter().map(|group| (*group, None)).collect();
     };
-    // The control group follows the groups that hold logs.
-    let all = (0..=identity.group_count).map(GroupId);
+    let all = (0..loggos_base::limits::GROUPS_MAX as u16).map(GroupId);
     all.map(|group| (group, identity.of_replica(group))).filter(|(_, of)| of.is_some()).collect()
 }

@@ -273,6 +273,16 @@ impl Log {
         self.allocator.defers_spares = true;
     }
 
+    /// Adopts the options that are shares of the process's budgets.
+    pub fn set_budgets(&mut self, new: &LogOptions) {
+        let own = &mut self.shared.options;
+        own.held_bytes_max = new.held_bytes_max;
+        own.preallocate_bytes = new.preallocate_bytes;
+        own.preallocate_pause = new.preallocate_pause;
+        own.recycle_bytes_max = new.recycle_bytes_max;
+        own.scrub_bytes_per_s = new.scrub_bytes_per_s;
+    }
+
     /// Lets the log build record indexes. To be called before the first [`Log::submit`].
     pub fn set_record_parser(&mut self, parser: RecordParser) {
         self.scrubber.indexer.parser = Some(parser);

@@ -227,6 +227,13 @@ impl LogOptions {
         }
     }
 
+    /// Takes one of `parts` equal parts of the process's rates and of its recycled segments.
+    pub fn divide_among(&mut self, parts: u16) {
+        self.preallocate_pause = PREALLOCATE_PAUSE * u32::from(parts);
+        self.recycle_bytes_max = RECYCLE_BYTES_MAX / u64::from(parts);
+        self.scrub_bytes_per_s = SCRUB_BYTES_PER_S / u64::from(parts);
+    }
+
     /// Checks that the parameters fit together.
     pub fn validate(&self) -> Result<(), LogError> {
         let block = BLOCK_SIZE as u64;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use loggos_base::limits::KIB;
+use loggos_base::limits::{GROUPS_MAX, KIB};
 use loggos_base::{GroupId, IdMap, Instant};
 use loggos_io::{ConnId, Event, Io, LookupId, Net, Wait};
 use loggos_log::group_of_token;
@@ -35,16 +35,21 @@ const WAITING_BYTES_MAX: usize = 16 * KIB;
 pub struct ThreadLayout {
     threads: u16,
     group_count: u16,
-    /// Has an entry for the control group, too.
+    /// Has an entry for every possible group.
     is_serving: Arc<[AtomicBool]>,
 }
 
 impl ThreadLayout {
     pub fn new(group_count: u16, threads_max: usize) -> ThreadLayout {
+        ThreadLayout::with_spare_threads(group_count, threads_max.min(group_count.into()))
+    }
+
+    /// A layout in which threads may be left without a group until placement adds one.
+    pub fn with_spare_threads(group_count: u16, threads: usize) -> ThreadLayout {
         ThreadLayout {
-            threads: threads_max.clamp(1, group_count.into()) as u16,
+            threads: threads.clamp(1, GROUPS_MAX) as u16,
             group_count,
-            is_serving: (0..=group_count).map(|_| AtomicBool::new(false)).collect(),
+            is_serving: (0..GROUPS_MAX).map(|_| AtomicBool::new(false)).collect(),
         }
     }
 
@@ -136,11 +141,10 @@ impl<C: Deref<Target = [u8]>> Scheduler<C> {
         self.schedule(group, Instant::default(), Wait::No, false);
     }
 
-    /// Adds the control group and returns it, if it belongs on this thread and is not there yet.
-    pub fn add_control_group(&mut self) -> Option<GroupId> {
-        let group = GroupId(self.layout.group_count);
-        let is_due = self.layout.thread_of(group) == self.thread
-            && self.layout.index_of(group) == self.lanes.len();
+    /// Adds this thread's next group and returns it, if its id is below `count`.
+    pub fn add_group(&mut self, count: usize) -> Option<GroupId> {
+        let group = GroupId(self.thread + self.lanes.len() as u16 * self.layout.threads);
+        let is_due = usize::from(group.0) < count.min(GROUPS_MAX);
         self.lanes.extend(is_due.then(|| Lane::new(group)));
         is_due.then_some(group)
     }

@@ -1,16 +1,17 @@
 //! The task with which a node follows the map. It reports to the control group, creates the
-//! replicas that moves ask for, and deletes those that their groups have retired.
+//! replicas that moves and new groups ask for, and deletes those that their groups have retired.
 
 use std::time::Duration;
 
-use loggos_client::{Client, ClientError, ClientOptions, GroupId, NodeId};
+use loggos_client::{Client, ClientError, ClientOptions, NodeId};
 use loggos_io::Storage;
 use loggos_log::IdentityError;
 use loggos_node::placement::Keeper;
 use loggos_protocol::placement::{
-    ClusterMap, LocalReplica, NODES_MAX, NodeReport, NodeState, PlacedNode, PlacementReply,
-    PlacementRequest, ReplicaCondition,
+    ClusterMap, GroupStage, LocalReplica, NODES_MAX, NodeReport, NodeState, PlacedNode,
+    PlacementReply, PlacementRequest, ReplicaCondition,
 };
+use loggos_protocol::{FEATURE_LEVEL_MAX, Incarnation};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{debug, warn};
@@ -43,6 +44,7 @@ struct Agent<M> {
     machine: M,
     options: AgentOptions,
     node: NodeId,
+    founder_incarnation: Incarnation,
     /// The controller, while this node leads the control group.
     controller: JoinSet<()>,
     has_recorded_addresses: bool,
@@ -50,9 +52,11 @@ struct Agent<M> {
 }
 
 /// Runs until it is dropped. It must be started once the keeper's board says that placement is on.
-pub async fn run(keeper: Keeper, machine: impl Machine, options: AgentOptions) {
+pub async fn run(keeper: Keeper, mut machine: impl Machine, options: AgentOptions) {
+    let _courier = crate::courier::start(keeper.board(), &options.client);
     let mut agent = Agent {
         node: keeper.board().identity().node,
+        founder_incarnation: Incarnation::generate(machine.random(), FEATURE_LEVEL_MAX),
         keeper,
         machine,
         options,
@@ -111,14 +115,16 @@ impl<M: Machine> Agent<M> {
     /// Reports to the control group, fetches its map, and starts or stops the controller.
     async fn report(&mut self, client: &Client, map: &ClusterMap) -> Result<(), ClientError> {
         let (store, board) = (MapStore::new(client, map), self.keeper.board());
+        let missed = self.keeper.missed_founders(self.founder_incarnation);
         let report = NodeReport {
             node: self.node,
             incarnation: board.identity().incarnation,
+            founder_incarnation: self.founder_incarnation,
             host: self.options.host.clone(),
             zone: self.options.zone.clone(),
             free_bytes: self.machine.free_bytes(),
             replica_count: board.replicas().len(),
-            replicas: self.unsettled(map),
+            replicas: [self.unsettled(map), missed].concat(),
         };
         let unpack = |reply| match reply {
             PlacementReply::Reported { leader, version } => Some((leader, version)),
@@ -176,7 +182,8 @@ impl<M: Machine> Agent<M> {
             }
             _ => debug!(%error, "cannot report to the control group"),
         }
-        let group = GroupId((self.machine.random() % map.groups.len() as u128) as u16);
+        let groups = Vec::from_iter(map.log_groups().chain([map.control_group()]));
+        let group = groups[(self.machine.random() % groups.len() as u128) as usize];
         if let Ok(Some(newer)) = client.of_group(group).cluster_map_after(Some(map.version)).await {
             self.keeper.learn(newer);
         }
@@ -185,11 +192,17 @@ impl<M: Machine> Agent<M> {
     /// Asks the groups in which a replica may have to come or go, and acts on their answers.
     async fn tend_replicas(&mut self, client: &Client) {
         let Some(map) = self.keeper.board().map() else { return };
+        let incarnation = self.founder_incarnation;
+        self.on_disk(|keeper, storage| keeper.found(storage, incarnation));
         let (unsettled, mut asking) = (self.unsettled(&map), JoinSet::new());
-        for (group, placement) in map.placements() {
+        for (group, placement) in map.placements().filter(|(_, of)| of.stage.is_founded()) {
             let incoming = placement.pending.filter(|of| of.to == Some(self.node));
             let wanted = incoming.filter(|of| !of.is_cancelled).map(|of| of.id);
-            let may_be_retired = |of: &LocalReplica| of.group == group && Some(of.id) != wanted;
+            // Waiting for the leader of a new group would delay the creation of its founders.
+            let is_founder =
+                placement.stage == GroupStage::Founding && placement.nodes.contains(&self.node);
+            let may_be_retired =
+                |of: &LocalReplica| of.group == group && Some(of.id) != wanted && !is_founder;
             if wanted.is_some_and(|id| self.keeper.may_create(group, id))
                 || unsettled.iter().any(may_be_retired)
             {

@@ -3,6 +3,8 @@
 //! It keeps nothing that a successor would need. Two controllers may run at once: the map changes
 //! only by compare-and-swap, and each step of a move names the epoch that it was derived from.
 
+mod activation;
+mod catch_up;
 mod mover;
 mod timers;
 
@@ -11,7 +13,8 @@ use std::time::Duration;
 
 use loggos_client::{Client, ClientError, GroupId, NodeId, ReadLevel};
 use loggos_protocol::placement::{
-    ClusterMap, GroupState, LocalReplica, Move, MoveReason, NodeReport, NodeState, ReplicaCondition,
+    ClusterMap, GroupPlacement, GroupStage, GroupState, LocalReplica, Move, MoveReason, NodeReport,
+    NodeState, ReplicaCondition,
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -29,10 +32,14 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const FRESH_FOR: Duration = Duration::from_secs(5);
 
 struct Controller {
+    client: Client,
+    tasks: JoinSet<()>,
     store: MapStore,
     map: ClusterMap,
     /// The channels to and from each group's mover.
     movers: Vec<(watch::Sender<Option<Order>>, watch::Receiver<Sighting>)>,
+    /// The result of the last attempt to activate each subscribing group.
+    activations: BTreeMap<GroupId, watch::Receiver<Result<(), String>>>,
     reports: BTreeMap<NodeId, NodeReport>,
     timers: Timers,
 }
@@ -46,15 +53,10 @@ pub(crate) async fn run(client: Client, store: MapStore) {
     };
     let mut tasks = JoinSet::new();
     tasks.spawn(crate::operator::finish_turning_on(client.clone(), store.clone()));
-    let start_mover = |(group, _)| {
-        let (orders, sightings) = (watch::Sender::default(), watch::Sender::default());
-        let seen = sightings.subscribe();
-        tasks.spawn(mover::run(client.of_group(group), orders.subscribe(), sightings));
-        (orders, seen)
-    };
-    let movers = map.placements().map(start_mover).collect();
-    let (reports, timers) = (BTreeMap::new(), Timers::new());
-    let mut controller = Controller { store, map, movers, reports, timers };
+    let (movers, activations, reports) = Default::default();
+    let timers = Timers::new();
+    let mut controller =
+        Controller { client, tasks, store, map, movers, activations, reports, timers };
     loop {
         if let Err(error) = controller.round().await {
             debug!(%error, "the controller cannot use the control group");
@@ -69,13 +71,14 @@ impl Controller {
         if control.tail(ReadLevel::Lease).await?.0 != self.map.version {
             self.map = self.store.read().await?;
         }
+        self.update_tasks();
         let mut reports = self.store.reports().await?;
         reports.retain(|(_, age_ms)| Duration::from_millis(*age_ms) < FRESH_FOR);
         self.reports = reports.into_iter().map(|(report, _)| (report.node, report)).collect();
 
         let mut map = self.next_map();
         if map != self.map && self.store.write(&mut map).await? {
-            log_moves(&self.map, &map);
+            log_changes(&self.map, &map);
             self.map = map;
         }
         for ((group, placement), (orders, _)) in self.map.placements().zip(&self.movers) {
@@ -83,6 +86,32 @@ impl Controller {
             orders.send_if_modified(|known| std::mem::replace(known, order.clone()) != order);
         }
         Ok(())
+    }
+
+    /// Starts the tasks that the stored map calls for. A task ends when its channel is dropped.
+    fn update_tasks(&mut self) {
+        for (group, placement) in self.map.placements() {
+            let index = usize::from(group.0);
+            if index == self.movers.len() {
+                let (orders, sightings) = (watch::Sender::default(), watch::Sender::default());
+                let (seen, client) = (sightings.subscribe(), self.client.of_group(group));
+                self.tasks.spawn(mover::run(client, orders.subscribe(), sightings));
+                self.movers.push((orders, seen));
+            }
+            match placement.stage {
+                GroupStage::Founding => {}
+                GroupStage::Subscribing => {
+                    self.activations.entry(group).or_insert_with(|| {
+                        let waiting = "it waits for the cluster's tokens and settings";
+                        let (results, seen) = watch::channel(Err(waiting.to_owned()));
+                        self.tasks.spawn(activation::run(self.client.clone(), group, results));
+                        seen
+                    });
+                }
+                GroupStage::Active => _ = self.activations.remove(&group),
+                GroupStage::Abandoned => self.movers[index].0 = watch::Sender::default(),
+            }
+        }
     }
 
     fn next_map(&mut self) -> ClusterMap {
@@ -99,13 +128,49 @@ impl Controller {
             }
         }
         planner::plan(&mut map, &facts);
+        for (group, facts) in (0..).map(GroupId).zip(&facts.groups) {
+            self.advance_stage(&mut map, group, facts.as_ref());
+        }
+        planner::add_groups(&mut map, facts);
         map
+    }
+
+    /// Moves a new group to its next stage, or else says what it has long been waiting for.
+    fn advance_stage(&mut self, map: &mut ClusterMap, group: GroupId, facts: Option<&GroupFacts>) {
+        let observe = |node| (self.reports.get(&node), self.timers.silence_of(node));
+        let is_hopeless = facts.is_none() && activation::is_hopeless(map, group, observe);
+        let placement = &mut map.groups[usize::from(group.0)];
+        let is_whole = facts.is_some_and(|facts| facts.is_whole)
+            && placement.nodes.len() >= usize::from(map.settings.replicas);
+        let next = match placement.stage {
+            GroupStage::Active | GroupStage::Abandoned => return,
+            GroupStage::Founding if is_hopeless => Ok(GroupStage::Abandoned),
+            GroupStage::Founding if is_whole => Ok(GroupStage::Subscribing),
+            GroupStage::Founding => {
+                Err("some of its replicas do not run: see their nodes' logs".into())
+            }
+            GroupStage::Subscribing => {
+                self.activations[&group].borrow().clone().map(|()| GroupStage::Active)
+            }
+        };
+        match next {
+            Ok(stage @ GroupStage::Abandoned) => {
+                *placement = GroupPlacement { stage, ..GroupPlacement::default() }
+            }
+            Ok(stage) => {
+                placement.stage = stage;
+                placement.founders.iter_mut().for_each(|founder| founder.address.clear());
+            }
+            Err(_) if self.timers.await_activation(group) => {}
+            Err(why) => _ = placement.obstacle.get_or_insert(why),
+        }
     }
 
     /// The group's state if it is recent, and not older than the route in the map.
     fn state_of(&self, group: GroupId) -> Option<GroupState> {
         let (state, at) = self.movers[usize::from(group.0)].1.borrow().state.clone()?;
-        let is_current = at.elapsed() < FRESH_FOR && state.epoch >= self.map.group(group)?.epoch;
+        let placement = self.map.group(group).filter(|of| of.stage.is_founded())?;
+        let is_current = at.elapsed() < FRESH_FOR && state.epoch >= placement.epoch;
         is_current.then_some(state)
     }
 
@@ -151,6 +216,7 @@ impl Controller {
         NodeFacts {
             free_bytes: report.map(|report| report.free_bytes),
             silence: self.timers.silence_of(node),
+            founder_incarnation: report.map(|of| of.founder_incarnation).unwrap_or_default(),
             is_avoided: self.timers.avoids(node),
         }
     }
@@ -197,7 +263,7 @@ impl Controller {
             (placement.pending, placement.epoch) = (None, state.epoch);
             return;
         }
-        placement.obstacle.clone_from(&self.movers[index].1.borrow().refusal);
+        placement.obstacle.clone_from(&self.movers[index].1.borrow().obstacle);
         let has_failed = self.has_failed(group, &plan, state);
         let must_yield = plan.reason != MoveReason::Repair
             && planner::needs_repair_besides(map, facts, group, plan.from);
@@ -227,8 +293,11 @@ impl Controller {
     }
 }
 
-fn log_moves(before: &ClusterMap, after: &ClusterMap) {
+fn log_changes(before: &ClusterMap, after: &ClusterMap) {
     for ((group, now), earlier) in after.placements().zip(&before.groups) {
+        if now.stage != earlier.stage {
+            info!(%group, "a new group is {}", now.stage.name());
+        }
         if let Some(plan) = now.pending.filter(|_| now.pending != earlier.pending) {
             let (from, to) = (plan.from.map(|node| node.0), plan.to.map(|node| node.0));
             let verb = if plan.is_cancelled { "cancelling" } else { "starting" };

@@ -287,7 +287,7 @@ impl MapStore {
     /// yet to report to a new leader gets the benefit of the doubt.
     async fn facts(&self) -> Result<Facts, ClientError> {
         let (map, mut asking) = (self.read().await?, JoinSet::new());
-        for (group, _) in map.placements() {
+        for (group, _) in map.placements().filter(|(_, of)| of.stage.is_founded()) {
             let client = self.control.clone();
             asking.spawn(async move { (group, describe(&client, group).await) });
         }

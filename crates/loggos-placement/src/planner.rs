@@ -5,6 +5,7 @@
 //! relieve full disks, and even out the numbers of replicas. Guarantees: no move puts two voters on
 //! one host, and only a repair may narrow a group's spread over zones.
 
+mod growth;
 mod layout;
 mod leaders;
 #[cfg(test)]
@@ -15,8 +16,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use loggos_client::{GroupId, NodeId};
+use loggos_protocol::Incarnation;
 use loggos_protocol::placement::{ClusterMap, Move, MoveReason, NodeState};
 
+pub(crate) use self::growth::add_groups;
 use self::layout::Layout;
 
 /// The most replicas that are copied to one node at a time.
@@ -29,6 +32,7 @@ pub(crate) struct NodeFacts {
     pub silence: Duration,
     /// Whether a move to this node has failed lately.
     pub is_avoided: bool,
+    pub founder_incarnation: Incarnation,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -68,7 +72,9 @@ pub(crate) fn plan(map: &mut ClusterMap, facts: &Facts) {
     // Plan without the limit on copies first. Otherwise replicas would go to the second best node
     // while the best is busy, and would later move again.
     let mut proposals = Vec::new();
-    for (group, placement) in map.groups.iter_mut().enumerate() {
+    for (group, placement) in
+        map.groups.iter_mut().enumerate().filter(|(_, of)| of.stage.is_founded())
+    {
         let need = if placement.pending.is_some() { Ok(None) } else { need_of(&layout, group) };
         if placement.pending.is_none() {
             placement.obstacle = need.clone().err();

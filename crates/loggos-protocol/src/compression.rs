@@ -110,6 +110,19 @@ impl Codecs {
 
     const HUGE_RECORDS: u8 = 0x80;
     const IN_PROCESS: u8 = 0x40;
+    const ADDED_GROUPS: u8 = 0x20;
+
+    /// Adds the flag that the client's backups and restores cover the groups that placement adds.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_added_groups(self) -> Codecs {
+        Codecs(self.0 | Codecs::ADDED_GROUPS)
+    }
+
+    #[doc(hidden)]
+    pub fn has_added_groups(self) -> bool {
+        self.0 & Codecs::ADDED_GROUPS != 0
+    }
 
     /// Adds the flag that the client runs in the node's process, and does not verify the payload
     /// checksums of replies.

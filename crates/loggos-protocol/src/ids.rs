@@ -91,9 +91,9 @@ impl LogId {
 }
 
 impl GroupId {
-    /// The group that holds the named log in a cluster of `group_count` groups. It is a digest of
-    /// the name modulo the group count, so every client and node, of any version, can locate a log
-    /// by name.
+    /// The home of a name in a cluster of `group_count` groups. It is a digest of the name modulo
+    /// the group count, so every client and node, of any version, can look a log up by name. With
+    /// placement on, the log itself may be elsewhere: see [`LogId::group`].
     ///
     /// # Panics
     /// When there are no groups.

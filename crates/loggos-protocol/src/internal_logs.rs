@@ -24,6 +24,12 @@ pub const RESTORE_MARKER: &str = "loggos/restore-in-progress";
 /// `COVERED EFFECTS PARTS`. All parts but the first also append the first part's position.
 pub const SNAPSHOT_HEADER: &str = "loggos-snapshot";
 
+/// Whether each group has such a log for itself. In an added group, no home knows the log, and its
+/// name may also be in use in another group.
+pub fn is_per_group(name: &str) -> bool {
+    name.starts_with(crate::Token::AUDIT_PREFIX) || name.starts_with(KAFKA_LEADERS_PREFIX)
+}
+
 /// Whether the log is unusable after a trim unless it holds a snapshot of the trimmed records.
 pub fn needs_snapshot(name: &str) -> bool {
     matches!(name, KAFKA_TOPICS | KAFKA_BROKER_SETTINGS) || name.starts_with(KAFKA_BROKERS_PREFIX)

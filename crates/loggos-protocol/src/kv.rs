@@ -10,6 +10,7 @@ mod model;
 mod space_change;
 
 pub use codec::{Encoded, Reader};
+pub(crate) use codec::{encode_enums, encode_structs};
 pub use messages::{
     Change, ChangeRequest, EventPage, EventQuery, LeaseStatus, Once, Outcome, Query, QueryRequest,
     Rejection, Reply, Settings, SpaceStatus,

@@ -54,6 +54,8 @@ pub mod kafka_fields;
 mod kind;
 pub mod kv;
 mod limits;
+#[doc(hidden)]
+pub mod mail;
 mod messages;
 #[doc(hidden)]
 pub mod placement;

@@ -12,7 +12,8 @@ mod map;
 mod requests;
 
 pub use map::{
-    ClusterMap, Founder, GroupPlacement, Move, MoveReason, NodeState, PlacedNode, Seed, Settings,
+    ClusterMap, Founder, GroupPlacement, GroupStage, Move, MoveReason, NodeState, PlacedNode, Seed,
+    Settings,
 };
 pub use requests::{
     GroupState, LocalReplica, NodeReport, PlacementEnvelope, PlacementReply, PlacementRequest,

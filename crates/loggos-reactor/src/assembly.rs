@@ -4,27 +4,30 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
-use loggos_base::limits::MIB;
+use loggos_base::limits::{GROUPS_MAX, MIB};
 use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_base::{BlockPool, ClusterId, Founding, GroupId, Instant, NodeId};
 use loggos_io::tier::TierPort;
-use loggos_log::{Identity, RECYCLE_BYTES_MAX, SCRUB_BYTES_PER_S};
+use loggos_log::Identity;
 use loggos_node::node::{Node, NodeOptions, TieringOptions};
-use loggos_node::placement::{Board, Keeper};
+use loggos_node::placement::{Board, Keeper, Lane, Service};
 use loggos_node::scheduler::ThreadLayout;
 use loggos_node::server::{AccessOptions, ConnectionLimits, KeyMemory, Server};
 use loggos_node::wire::status::{IoBackend, ResourceStatus};
 use loggos_placement::agent::AgentOptions;
 use loggos_security::TlsOptions;
-use loggos_sys::shared::{DirLock, DirectStorage, Waker, random_u128};
+use loggos_sys::shared::{
+    DirLock, DirectStorage, MigrationEndpoint, Waker, migration_endpoints, random_u128,
+};
 use loggos_sys::uring::UringOptions;
 
 use crate::agent::AgentThread;
+use crate::division::{Division, FORWARDERS_PER_PART};
 use crate::memory::MemoryBudget;
 use crate::pipes::Pipes;
-use crate::{BackendOptions, RunError};
+use crate::{BackendOptions, RunError, files};
 
 /// The total size of the idle buffers that all groups keep for reuse.
 const POOL_IDLE_BYTES_MAX: usize = 32 * MIB;
@@ -72,8 +75,10 @@ pub struct NodePlan {
     /// The most bytes that the logs retain for members that are down.
     pub held_bytes: u64,
     pub compaction_slack_bytes: u64,
-    /// The connections that each group may hold.
+    /// The connections that each group may hold while placement is off.
     pub group_connections_max: usize,
+    /// The open files that are reserved for the gateways.
+    pub gateway_files: u64,
     pub access: AccessOptions,
     /// The TLS options of group 0. The other groups get a copy.
     pub tls: Option<TlsOptions>,
@@ -97,7 +102,8 @@ pub(crate) struct Assembly {
     pub layout: ThreadLayout,
     /// One for each serving thread.
     pub wakers: Arc<[OnceLock<Waker>]>,
-    memory: MemoryBudget,
+    /// The threads that have not been started, because they have no group yet.
+    pub unstarted: Mutex<Vec<(u16, MigrationEndpoint)>>,
     key_memory: KeyMemory,
     /// A random cluster id, used if this node founds the cluster.
     fresh_cluster: ClusterId,
@@ -112,7 +118,7 @@ impl Assembly {
             0 => std::thread::available_parallelism().map_or(1, usize::from),
             pinned => pinned,
         };
-        let layout = ThreadLayout::new(group_count, cores);
+        let layout = ThreadLayout::with_spare_threads(group_count, cores);
         let share_of_thread = UringOptions::CONNECTIONS_LIMIT / layout.groups_of(0).len();
         if share_of_thread < plan.group_connections_max {
             plan.group_connections_max = share_of_thread;
@@ -121,8 +127,9 @@ impl Assembly {
             tracing::warn!(clients_max, "many groups share a core, so each accepts fewer clients");
         }
         let memory = MemoryBudget::new(plan.memory_bytes, group_count);
-        // Connections may also ask for the control group.
-        plan.tls.iter_mut().for_each(|tls| tls.group_count += 1);
+        // Connections may also ask for the control group, and for added groups.
+        plan.tls.iter_mut().for_each(|tls| tls.group_count = GROUPS_MAX as u16);
+        let endpoints = migration_endpoints(layout.threads(), plan.group_connections_max);
         let mut storage = DirectStorage::new(&plan.data).map_err(RunError::setup)?;
         let keeper =
             Keeper::open(&mut storage, &plan.identity, plan.addresses.clone(), BUFFER_BYTES_MAX);
@@ -136,7 +143,7 @@ impl Assembly {
             plan,
             wakers,
             layout,
-            memory,
+            unstarted: Mutex::new((0..).zip(endpoints).collect()),
             key_memory: KeyMemory::new(memory.key_bytes, group_count),
             fresh_cluster: ClusterId(random_u128().map_err(RunError::setup)?),
             founding: founding.map(OnceLock::from).unwrap_or_default(),
@@ -173,33 +180,77 @@ impl Assembly {
 
     fn options(&self, group: GroupId, replica: &Identity) -> Result<NodeOptions, RunError> {
         let (plan, groups) = (&self.plan, self.plan.identity.group_count);
-        let share = |bytes: u64| bytes / u64::from(groups);
-        let pool = BlockPool::new(POOL_IDLE_BYTES_MAX / usize::from(groups));
         let seed = random_u128().map_err(RunError::setup)? as u64;
-        let mut options = NodeOptions::of_disk(replica, group, pool, seed);
+        let mut options = NodeOptions::of_disk(replica, group, BlockPool::new(0), seed);
         options.identity.founding = replica.founding.as_ref().or(self.founding.get()).cloned();
         options.new_addresses.clone_from(&plan.addresses);
         options.fresh_cluster = self.fresh_cluster;
         options.spreads_leaders = groups > 1;
-        options.cache_bytes_max = self.memory.slot_cache_bytes;
-        options.compaction_slack_bytes = share(plan.compaction_slack_bytes);
-        options.log.held_bytes_max = share(plan.held_bytes);
-        options.log.preallocate_bytes =
-            if group.0 < groups { share(plan.preallocate_bytes) } else { 0 };
-        options.log.preallocate_pause *= groups.into();
-        options.log.recycle_bytes_max = share(RECYCLE_BYTES_MAX);
-        options.log.scrub_bytes_per_s = share(SCRUB_BYTES_PER_S);
+        self.set_budgets(&mut options, self.parts(group));
         plan.host.configure(&mut options);
         Ok(options)
     }
 
+    /// The number by which the node's budgets are divided for this group.
+    fn parts(&self, group: GroupId) -> u16 {
+        Division::of(&self.board).map_or(self.plan.identity.group_count, |of| of.parts(group))
+    }
+
+    fn set_budgets(&self, options: &mut NodeOptions, parts: u16) {
+        let (plan, share) = (&self.plan, |bytes: u64| bytes / u64::from(parts));
+        let is_control = options.group.0 == plan.identity.group_count;
+        options.pool.set_idle_bytes_max(POOL_IDLE_BYTES_MAX / usize::from(parts));
+        options.cache_bytes_max = MemoryBudget::new(plan.memory_bytes, parts).slot_cache_bytes;
+        options.compaction_slack_bytes = share(plan.compaction_slack_bytes);
+        options.log.held_bytes_max = share(plan.held_bytes);
+        options.log.preallocate_bytes = if is_control { 0 } else { share(plan.preallocate_bytes) };
+        options.log.divide_among(parts);
+    }
+
+    fn limit_memory(&self, server: &mut Server, memory: MemoryBudget) {
+        server.node_mut().set_index_cache_bytes(memory.index_cache_bytes);
+        // Only the homes have key spaces.
+        if server.node().options().group.0 < self.plan.identity.group_count {
+            server.limit_keys(self.key_memory.with_limit(memory.key_bytes));
+        }
+        server.set_read_cache_bytes(memory.read_cache_bytes);
+    }
+
+    /// The connections that a replica may hold while placement is on.
+    pub(crate) fn connections_max(&self, division: Division) -> usize {
+        let (plan, parts) = (&self.plan, division.file_parts());
+        let on_thread = division.groups.div_ceil(self.layout.threads().into()).min(parts);
+        files::divide_again(parts, plan.identity.members.len(), plan.gateway_files)
+            .min(UringOptions::CONNECTIONS_LIMIT / on_thread)
+    }
+
+    /// Gives a running replica or forwarder its current share of each budget.
+    pub(crate) fn apply_division(&self, lane: &mut Lane, division: Division) {
+        let (parts, connections) = (division.parts(lane.group), self.connections_max(division));
+        let members = self.plan.identity.members.len();
+        match &mut lane.service {
+            Service::Replica(server) => {
+                let memory = MemoryBudget::new(self.plan.memory_bytes, parts);
+                server.node_mut().change_budgets(parts, |options| self.set_budgets(options, parts));
+                server.node_mut().set_tier_memory(memory.tier_cache_bytes, memory.tier_round_bytes);
+                self.limit_memory(server, memory);
+                server.limit_connections(ConnectionLimits::within(connections, members));
+            }
+            Service::Forwarder(forwarder) => {
+                let divisor = if lane.group == GroupId(0) { 1 } else { FORWARDERS_PER_PART };
+                forwarder.limit_connections(ConnectionLimits::within(connections / divisor, 1));
+            }
+            Service::None => {}
+        }
+    }
+
     /// Makes the server of an opened replica, on the thread that `waker` belongs to.
     pub(crate) fn server(self: &Arc<Self>, mut node: Node, now: Instant, waker: Waker) -> Server {
-        let (plan, memory) = (&self.plan, self.memory);
-        node.set_index_cache_bytes(memory.index_cache_bytes);
+        let (plan, group) = (&self.plan, node.options().group);
+        let memory = MemoryBudget::new(plan.memory_bytes, self.parts(group));
         // The control group keeps its spares, so that hosts can still join once the disks are full.
-        let holds_logs = node.options().group.0 < plan.identity.group_count;
-        if holds_logs && plan.identity.group_count > GROUPS_WITH_SPARES_MAX {
+        let homes = plan.identity.group_count;
+        if group.0 > homes || (group.0 < homes && homes > GROUPS_WITH_SPARES_MAX) {
             node.defer_spare_segments();
         }
         let tiering = TieringOptions { round_bytes: memory.tier_round_bytes, ..Default::default() };
@@ -213,10 +264,7 @@ impl Assembly {
                 assembly.nudge_threads();
             }
         });
-        server.set_read_cache_bytes(memory.read_cache_bytes);
-        if holds_logs {
-            server.limit_keys(self.key_memory.clone());
-        }
+        self.limit_memory(&mut server, memory);
         server.limit_connections(self.connection_limits());
         server
     }

@@ -37,7 +37,7 @@ pub(crate) struct BackendSetup<'a> {
     pub endpoint: MigrationEndpoint,
 }
 
-pub(crate) trait Backend: Io + Sized {
+pub(crate) trait Backend: Io + Sized + 'static {
     /// Creates the backend for the calling thread.
     fn start(setup: BackendSetup<'_>) -> Result<(Self, Waker, DrainStatus), RunError>;
 
@@ -46,6 +46,9 @@ pub(crate) trait Backend: Io + Sized {
 
     /// Closes the files of a log that has ended.
     fn close_folder(&mut self, folder: &str);
+
+    /// Makes room for this many logs and connections.
+    fn grow(&mut self, logs: usize, connections: usize) -> Result<(), RunError>;
 }
 
 impl Backend for Uring {
@@ -79,6 +82,11 @@ impl Backend for Uring {
     fn close_folder(&mut self, folder: &str) {
         Uring::close_folder(self, folder);
     }
+
+    fn grow(&mut self, logs: usize, connections: usize) -> Result<(), RunError> {
+        self.allow_connections(connections);
+        self.set_log_count(logs).map_err(RunError::setup)
+    }
 }
 
 impl Backend for Posix {
@@ -108,5 +116,10 @@ impl Backend for Posix {
 
     fn close_folder(&mut self, folder: &str) {
         Posix::close_folder(self, folder);
+    }
+
+    fn grow(&mut self, logs: usize, connections: usize) -> Result<(), RunError> {
+        self.allow_connections(connections);
+        self.set_log_count(logs).map_err(RunError::setup)
     }
 }

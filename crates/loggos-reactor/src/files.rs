@@ -31,15 +31,8 @@ impl FileBudget {
     /// When there are too few files to serve at all.
     pub fn claim(node: &Identity, of_gateways: u64) -> Result<FileBudget, RunError> {
         let (groups, members) = (usize::from(node.group_count), node.members.len());
-        let (limit, wanted) = (getrlimit(Resource::Nofile), files_wanted(groups) + of_gateways);
-        let mut files = limit.current.unwrap_or(u64::MAX);
-        if files < wanted {
-            let raised = wanted.min(limit.maximum.unwrap_or(u64::MAX));
-            match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), ..limit }) {
-                Ok(()) => files = raised,
-                Err(error) => warn!(%error, "failed to raise the limit of open files"),
-            }
-        }
+        let wanted = files_wanted(groups) + of_gateways;
+        let files = raise_limit(wanted);
         let least = files_least(groups, members);
         if files < least {
             return Err(RunError::Setup(format!(
@@ -69,6 +62,27 @@ impl FileBudget {
         }
         connections_max
     }
+}
+
+/// Raises the limit on open files towards `wanted`, and returns the resulting limit.
+fn raise_limit(wanted: u64) -> u64 {
+    let limit = getrlimit(Resource::Nofile);
+    let mut files = limit.current.unwrap_or(u64::MAX);
+    let raised = wanted.min(limit.maximum.unwrap_or(u64::MAX));
+    if files < raised {
+        match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), ..limit }) {
+            Ok(()) => files = raised,
+            Err(error) => warn!(%error, "failed to raise the limit of open files"),
+        }
+    }
+    files
+}
+
+/// Claims files for a new number of groups, and returns the connections that each may hold. However
+/// low the limit is, each group admits a client.
+pub(crate) fn divide_again(groups: usize, members: usize, of_gateways: u64) -> usize {
+    let files = raise_limit(files_wanted(groups) + of_gateways).saturating_sub(of_gateways);
+    connections_within(files.max(files_least(groups, members)) - OVERHEAD_FILES, groups)
 }
 
 /// The minimum number of open files with which a node can serve a client. Each group needs

@@ -12,6 +12,7 @@
 mod agent;
 mod assembly;
 mod backend;
+mod division;
 mod error;
 mod files;
 mod memory;
@@ -23,6 +24,6 @@ pub use assembly::{Bind, Host, NodePlan};
 pub use backend::BackendOptions;
 pub use error::RunError;
 pub use files::{FileBudget, files_wanted};
-pub use memory::MEMORY_BYTES_MIN;
+pub use memory::{MEMORY_BYTES_MIN, available_bytes};
 pub use pipes::Pipes;
 pub use supervisor::{RunningNode, Stopper};

@@ -61,7 +61,8 @@ impl MemoryBudget {
     }
 }
 
-fn available_bytes() -> u64 {
+/// The memory that the process may use: its cgroup's limit, or else the host's memory.
+pub fn available_bytes() -> u64 {
     let host = rustix::system::sysinfo();
     let host_bytes = host.totalram * u64::from(host.mem_unit);
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use loggos_node::wire::status::IoBackend;
 use loggos_sys::posix::Posix;
-use loggos_sys::shared::migration_endpoints;
 use loggos_sys::uring::Uring;
 
 use crate::assembly::Assembly;
@@ -63,20 +62,14 @@ impl RunningNode {
     /// # Errors
     /// When a thread cannot be started.
     pub fn start(plan: NodePlan) -> Result<RunningNode, RunError> {
-        let run = match plan.io {
-            IoBackend::Posix => worker::run::<Posix>,
-            _ => worker::run::<Uring>,
+        let start_threads = match plan.io {
+            IoBackend::Posix => worker::start_threads::<Posix>,
+            _ => worker::start_threads::<Uring>,
         };
         let assembly = Arc::new(Assembly::new(plan)?);
-        let mut node = RunningNode::new(assembly.layout.threads(), STOP_MAX);
+        let mut node = RunningNode::new(1, STOP_MAX);
         node.assembly = Arc::downgrade(&assembly);
-        let endpoints = migration_endpoints(node.threads_left, assembly.plan.group_connections_max);
-        for (thread, endpoint) in (0..).zip(endpoints) {
-            let (shared, progress) = (assembly.clone(), node.progress.clone());
-            let builder = std::thread::Builder::new().name(format!("loggos-group-{thread}"));
-            let spawned = builder.spawn(move || run(shared, thread, endpoint, &progress));
-            spawned.inspect_err(|_| assembly.fail()).map_err(RunError::Thread)?;
-        }
+        start_threads(&assembly, assembly.plan.identity.group_count.into(), &node.progress)?;
         Ok(node)
     }
 
@@ -102,6 +95,7 @@ impl RunningNode {
             let report = self.reports.recv_timeout(left.unwrap_or(Duration::MAX));
             match report.map_err(|_| self.hung())? {
                 Progress::Serving(address) => return Ok(Some(address)),
+                Progress::ThreadAdded => self.threads_left += 1,
                 Progress::Running(thread) => {
                     if self.stop_at.is_some() {
                         thread.waker.wake();

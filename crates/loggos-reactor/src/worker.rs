@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::mpsc::Sender;
+use std::sync::{Arc, PoisonError};
 
 use loggos_base::{GroupId, NodeId};
 use loggos_io::{Channel, Net, Wait};
@@ -19,12 +19,15 @@ use tracing::{error, info, warn};
 use crate::RunError;
 use crate::assembly::{Assembly, Opened};
 use crate::backend::{Backend, BackendSetup};
+use crate::division::Division;
 use crate::pipes::{Piped, ServedPipes};
 
 /// How many logs of one thread are opened at a time.
 const OPENING_MAX: usize = 4;
 
 pub(crate) enum Progress {
+    /// A thread besides the first is about to start.
+    ThreadAdded,
     Running(Running),
     /// A group has begun to serve. Group 0 also listens at this address.
     Serving(Option<SocketAddr>),
@@ -41,9 +44,29 @@ pub(crate) struct Running {
     pub drain_status: DrainStatus,
 }
 
+/// Starts the threads of the first `groups` groups, unless they have been started.
+pub(crate) fn start_threads<B: Backend>(
+    assembly: &Arc<Assembly>,
+    groups: usize,
+    progress: &Sender<Progress>,
+) -> Result<(), RunError> {
+    let mut unstarted = assembly.unstarted.lock().unwrap_or_else(PoisonError::into_inner);
+    let due = unstarted.partition_point(|(thread, _)| usize::from(*thread) < groups);
+    for (thread, endpoint) in unstarted.drain(..due) {
+        if thread > 0 {
+            drop(progress.send(Progress::ThreadAdded));
+        }
+        let (shared, progress) = (assembly.clone(), progress.clone());
+        let builder = std::thread::Builder::new().name(format!("loggos-group-{thread}"));
+        let spawned = builder.spawn(move || run::<B>(shared, thread, endpoint, &progress));
+        spawned.inspect_err(|_| assembly.fail()).map_err(RunError::Thread)?;
+    }
+    Ok(())
+}
+
 /// The main function of a serving thread. Send errors on `progress` are ignored, because the
 /// supervisor stops listening once the node has failed.
-pub(crate) fn run<B: Backend>(
+fn run<B: Backend>(
     assembly: Arc<Assembly>,
     thread: u16,
     endpoint: MigrationEndpoint,
@@ -71,6 +94,8 @@ struct Group<C> {
     /// Only a replica has pipes.
     pipes: Option<ServedPipes>,
     tls: TlsLayer<C>,
+    /// The division of the budgets that the current service has been given.
+    division: Option<Division>,
 }
 
 struct Worker<'a, B: Backend> {
@@ -80,6 +105,8 @@ struct Worker<'a, B: Backend> {
     scheduler: Scheduler<B::Chunk>,
     /// The groups, ordered by their index on this thread.
     groups: Vec<Group<B::Chunk>>,
+    /// The layer from which those of this thread's groups are made.
+    tls: TlsLayer<B::Chunk>,
     opening: Vec<(GroupId, Offloaded<Opened>)>,
     /// The board's generation at which every lane was last found settled.
     settled_at: Option<u64>,
@@ -108,8 +135,8 @@ impl<'a, B: Backend> Worker<'a, B> {
             data: &plan.data,
             lock: &plan.lock,
             options: plan.backend.clone(),
-            groups: groups.len(),
-            connections_max: plan.group_connections_max * groups.len(),
+            groups: groups.len().max(1),
+            connections_max: plan.group_connections_max * groups.len().max(1),
             endpoint,
         })?;
         wakers[usize::from(thread)].get_or_init(|| waker.clone());
@@ -129,8 +156,10 @@ impl<'a, B: Backend> Worker<'a, B> {
                     lane: Lane::new(group, assembly.board.clone()),
                     pipes: None,
                     tls: tls.for_group(group),
+                    division: None,
                 })
                 .collect(),
+            tls,
             settled_at: None,
             unannounced: None,
             opening: Vec::new(),
@@ -159,7 +188,7 @@ impl<'a, B: Backend> Worker<'a, B> {
                 }
             }
             while let Some(group) = scheduler.next_ready(now) {
-                let Group { lane, pipes, tls } = &mut groups[assembly.layout.index_of(group)];
+                let Group { lane, pipes, tls, .. } = &mut groups[assembly.layout.index_of(group)];
                 let mut own = scheduler.io_of(group, io);
                 let mut secured = Secured::new(&mut own, tls);
                 let (turn, wait, awaits_threads) = match (&mut lane.service, &mut *pipes) {
@@ -209,21 +238,40 @@ impl<'a, B: Backend> Worker<'a, B> {
         if board.is_placed() {
             agent.start(&plan.data, &plan.agent)?;
         }
-        if let Some(group) = board.map().and_then(|_| self.scheduler.add_control_group()) {
-            let (lane, tls) =
-                (Lane::new(group, board.clone()), self.groups[0].tls.for_group(group));
-            self.groups.push(Group { lane, pipes: None, tls });
+        let division = Division::of(board);
+        let group_count = division.map_or(0, |division| division.groups);
+        start_threads::<B>(&self.assembly, group_count, self.progress)?;
+        while let Some(group) = self.scheduler.add_group(group_count) {
+            let (lane, tls) = (Lane::new(group, board.clone()), self.tls.for_group(group));
+            self.groups.push(Group { lane, pipes: None, tls, division: None });
         }
         while let Some(at) = self.opening.iter().position(|(_, opening)| opening.is_done()) {
             let (group, opening) = self.opening.remove(at);
             self.start_replica(group, opening.join())?;
         }
         (0..self.groups.len()).try_for_each(|index| self.review_lane(index))?;
+        division.into_iter().for_each(|division| self.divide_budgets(division));
         if let Some(address) = self.unannounced.take_if(|_| !self.assembly.board.is_opening()) {
             drop(self.progress.send(Progress::Serving(Some(address))));
         }
         self.settled_at = self.groups.iter().all(|of| of.lane.is_settled()).then_some(generation);
         Ok(())
+    }
+
+    fn divide_budgets(&mut self, division: Division) {
+        if self.groups.iter().all(|group| group.division == Some(division)) {
+            return;
+        }
+        let connections = self.assembly.connections_max(division) * self.groups.len();
+        let logs = self.groups.iter().filter(|group| group.pipes.is_some()).count();
+        if let Err(error) = self.io.grow(logs.max(1), connections) {
+            warn!(%error, "failed to add disk workers, so commits may be slower");
+        }
+        for group in &mut self.groups {
+            if group.division.replace(division) != Some(division) {
+                self.assembly.apply_division(&mut group.lane, division);
+            }
+        }
     }
 
     fn review_lane(&mut self, index: usize) -> Result<(), RunError> {
@@ -286,6 +334,7 @@ impl<'a, B: Backend> Worker<'a, B> {
         let (own, plan) =
             (&mut self.groups[self.assembly.layout.index_of(group)], &self.assembly.plan);
         self.scheduler.start(group);
+        own.division = None;
         if !matches!(own.lane.service, Service::None) {
             self.scheduler.disconnect(&mut self.io, group);
             (own.pipes, own.tls) = (None, own.tls.for_group(group));

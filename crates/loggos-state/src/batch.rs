@@ -36,6 +36,7 @@
 //! still accept and store such a value, because values are opaque to the protocol.
 
 use loggos_protocol::kv::{ChangeRequest, SpaceRequest};
+use loggos_protocol::mail::MailCommand;
 use loggos_protocol::spanning::{self, Part};
 use loggos_protocol::{FenceGuard, ProducerBatch};
 
@@ -100,7 +101,7 @@ pub enum CommandKind {
     Trim = 7,
     /// Sets its log's retention; the block holds a [`loggos_base::Retention`]. From feature level 6
     /// on, a longer block holds a change to the tier (`tier_change.rs`), and from level 8 on also
-    /// one to compaction by key (`cleaning_change.rs`).
+    /// one to compaction by key (`cleaning_change.rs`) or a [`MailCommand`].
     SetRetention = 8,
     /// Copies retained records into this slot, so that their old slots can be freed
     /// (`relocation.rs`). A batch of relocations contains no other commands, and is sorted by log.
@@ -210,6 +211,11 @@ impl<'a> Command<'a> {
         Relocation::decode(block?, self.records)
     }
 
+    /// The decoded change to the mail between groups, if the command is one.
+    pub fn mail(&self) -> Option<MailCommand> {
+        MailCommand::from_block((self.kind == CommandKind::SetRetention).then_some(self.block)?)
+    }
+
     /// The command with the fields that its kind does not use set to zero.
     fn canonical(&self) -> Command<'a> {
         let none = AppendConditions::default();
@@ -251,6 +257,7 @@ impl<'a> Command<'a> {
                 self.block.len() == Retention::ENCODED_SIZE
                     || TierChange::of(self).is_some()
                     || CleaningChange::decode(self.block).is_some()
+                    || self.mail().is_some()
             }
             CommandKind::Relocate => self.relocation().is_some(),
             CommandKind::CreateToken => StoredToken::decode(self.block).is_some(),

@@ -3,17 +3,19 @@
 //! The node takes checkpoints this way, because encoding tens of thousands of logs and sessions at
 //! once would block a group's thread for longer than a commit takes. Before each slot, the logs and
 //! sessions that it may change are encoded out of turn and put aside. Unchanged data is never
-//! copied, and there is no cost between checkpoints. Key spaces and producers are encoded from
-//! clones.
+//! copied, and there is no cost between checkpoints. Key spaces, producers and pointers are encoded
+//! from clones.
 //!
 //! Guarantee: the bytes are the same however they were sliced, and whatever was applied meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use loggos_base::{LogId, SessionConfig, SessionId};
+use loggos_protocol::mail::{MailChange, Message};
 
 use super::batch::{BatchView, CommandKind};
 use super::kv::KeysEncoding;
+use super::mail::{Mail, PointersEncoding};
 use super::producers::ProducersEncoding;
 use super::snapshot::{Encoder, Parts};
 use super::state::StateMachine;
@@ -75,6 +77,7 @@ pub struct StateEncoding {
     logs: Table<LogId>,
     sessions: Table<SessionId>,
     keys: Option<KeysEncoding>,
+    pointers: Option<PointersEncoding>,
 }
 
 impl StateEncoding {
@@ -94,6 +97,7 @@ impl StateEncoding {
             logs: Table::new(|head| logs.encode_head(head)),
             sessions: Table::new(|head| sessions.encode_head(head)),
             keys: keys.map(|keys| keys.begin_encoding()),
+            pointers: machine.mail().map(|mail| mail.pointers().begin_encoding()),
         }
     }
 
@@ -118,6 +122,13 @@ impl StateEncoding {
                     self.logs.preserve(eviction.log, |log, out| logs.encode(log, out));
                 }
             }
+            if let Some(MailChange::Receive(parcel, _)) = command.mail().map(|mail| mail.change) {
+                for message in parcel.messages {
+                    if let Message::NameTaken(_, log) = message {
+                        self.logs.preserve(log, |log, out| logs.encode(log, out));
+                    }
+                }
+            }
             if command.kind == CommandKind::OpenSession {
                 let config = SessionConfig::decode(command.block);
                 let found = config.and_then(|config| sessions.of_nonce(config.nonce));
@@ -139,6 +150,10 @@ impl StateEncoding {
             && self.logs.advance(out, until, |log, out| logs.encode(log, out))
             && self.sessions.advance(out, until, |id, out| sessions.encode(id, out))
             && self.keys.as_mut().is_none_or(|keys| out.put_with(|out| keys.advance(out, until)));
+        self.keys.take_if(|_| is_done);
+        let pointers = self.pointers.as_mut();
+        let is_done =
+            is_done && pointers.is_none_or(|rows| out.put_with(|out| rows.advance(out, until)));
         is_done.then(|| std::mem::take(out).end())
     }
 }
@@ -152,6 +167,7 @@ impl StateMachine {
             + self.session_table().encoded_bytes()
             + keys
             + self.producers().encoded_bytes_max()
+            + self.mail().map_or(0, Mail::encoded_bytes_estimate)
     }
 
     /// An approximate upper bound on the size of [`StateMachine::encode`]'s result. Takes constant

@@ -34,7 +34,7 @@ pub(super) struct StateHash {
     hashes: VecDeque<SlotStateHash>,
 }
 
-fn mix(hash: u64, number: u64) -> u64 {
+pub(super) fn mix(hash: u64, number: u64) -> u64 {
     let mixed = (hash ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed ^ mixed >> 29
 }

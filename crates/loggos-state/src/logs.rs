@@ -262,6 +262,13 @@ impl Logs {
         Some((self.last, true))
     }
 
+    /// Gives an existing log a valid name that no other log has.
+    pub(super) fn rename(&mut self, log: LogId, name: &str) {
+        let config = &mut self.settings.get_mut(&log).expect("the log exists").config;
+        self.by_name.remove(&std::mem::replace(&mut config.name, name.to_owned()));
+        self.by_name.insert(name.to_owned(), log);
+    }
+
     /// Deletes a log. Returns whether it existed and may be deleted.
     pub(super) fn delete(&mut self, log: LogId) -> bool {
         if log == LogId(0) {

@@ -1,6 +1,6 @@
 //! The outcome of a command, which is returned to its sender and is the same on every replica.
 
-use loggos_base::{Checksum, Epoch, FenceToken, LogId, Position, Sequence, SessionId};
+use loggos_base::{Checksum, Epoch, FenceToken, GroupId, LogId, Position, Sequence, SessionId};
 use loggos_protocol::ProducerRejection;
 
 use super::tokens::TokenOutcome;
@@ -74,6 +74,18 @@ pub enum TierOutcome {
     Stale,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MailOutcome {
+    /// Holds a digest of the resulting outboxes and table sizes, for the state hash.
+    Done(u32),
+    /// The name is reserved, and this group is asked to create the log.
+    Reserved(GroupId),
+    /// No log was created, because the name is reserved or points to a log already.
+    HasPointer,
+    /// Nothing was created, because the outbox for this group is full.
+    Full(GroupId),
+}
+
 pub(super) type AppendResult = Result<PositionRange, AppendRejection>;
 
 /// The outcome of a command. There is one for each command, in the batch's order.
@@ -121,6 +133,7 @@ pub enum CommandOutcome {
     /// The group's time was set to the timestamp of the command's batch.
     TimeReset,
     Tier(TierOutcome),
+    Mail(MailOutcome),
     /// The outcome of a command that copies records for segment compaction.
     Relocated {
         /// Whether the copies were accepted, so that the records' old slots are no longer needed.
@@ -140,6 +153,13 @@ impl From<AppendResult> for CommandOutcome {
 }
 
 impl CommandOutcome {
+    pub(super) fn of_creation(made: Option<(LogId, bool)>) -> CommandOutcome {
+        made.map_or(CommandOutcome::LogRefused, |(log, created)| CommandOutcome::LogCreated {
+            log,
+            created,
+        })
+    }
+
     /// A unique pair of numbers for each outcome, for the state hash.
     pub(super) fn numbers(&self) -> [u64; 2] {
         let of_append = |result: AppendResult| {
@@ -169,6 +189,10 @@ impl CommandOutcome {
             CommandOutcome::KeysChanged(reply) => other(14, u64::from(reply.0)),
             CommandOutcome::Ticked(counts) => other(15, u64::from(counts)),
             CommandOutcome::Tier(outcome) => other(17, outcome as u64),
+            CommandOutcome::Mail(MailOutcome::Done(digest)) => other(19, u64::from(digest)),
+            CommandOutcome::Mail(MailOutcome::Reserved(group)) => other(20, u64::from(group.0)),
+            CommandOutcome::Mail(MailOutcome::HasPointer) => other(21, 0),
+            CommandOutcome::Mail(MailOutcome::Full(group)) => other(22, u64::from(group.0)),
             CommandOutcome::TimeReset => other(16, 0),
             CommandOutcome::Relocated { is_taken } => other(10, u64::from(is_taken)),
         }

@@ -9,6 +9,7 @@
 //!      hash:     u64, u32 hashes, each u64 slot, u64 hash
 //!      tokens:   from version 5 on: u64 last number, u32 how many, by name: u64 number, u16
 //!                size, the hash of the secret, the token
+//!      mail:     from version 13 on: its era, subscribers and outboxes (`mail.rs`)
 //!      from version 11 on: u8 the version of its tier, or 8 without one
 //!      tier:     from version 9 on: its settings and the root of its manifest (`tier.rs`)
 //!      from version 8 on: u8 whether it has keys, and the
@@ -28,6 +29,7 @@
 //!                remembered results, each u32 kind, u32, u64; if bit 30 of the window is set,
 //!                u32 spanning runs, each u64 sequence, u32 parts, and a result for each
 //!      keys:     from version 6 on: the key spaces (`kv.rs`)
+//!      pointers: from version 13 on: by name (`mail/pointers.rs`)
 //!      u32 checksum of everything before
 //! ```
 //!
@@ -39,7 +41,7 @@ use loggos_base::{Checksum, Configuration, RunningChecksum};
 use loggos_protocol::kv::Reader;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
-const VERSION: u16 = Parts::Cleaning as u16;
+const VERSION: u16 = Parts::Mail as u16;
 /// The oldest readable format version. It only lacks support for relocated records.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
@@ -70,6 +72,8 @@ pub(super) enum Parts {
     SpanningRuns = 11,
     /// Adds compaction by key, and more settings of the tier. Always used from feature level 8 on.
     Cleaning = 12,
+    /// Adds outboxes and pointers. Used only once the group has sent or received mail.
+    Mail = 13,
 }
 
 impl Parts {
@@ -211,7 +215,8 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Checksum);
         }
         match version {
-            VERSION => head.parts = Parts::Cleaning,
+            VERSION => head.parts = Parts::Mail,
+            version if version == Parts::Cleaning as u16 => head.parts = Parts::Cleaning,
             version if version == Parts::SpanningRuns as u16 => head.parts = Parts::SpanningRuns,
             version if version == Parts::Lineage as u16 => head.parts = Parts::Lineage,
             version if version == Parts::Tier as u16 => head.parts = Parts::Tier,

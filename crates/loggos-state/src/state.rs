@@ -9,10 +9,11 @@ mod spanning_runs;
 use std::collections::VecDeque;
 
 use loggos_base::{
-    Action, Checksum, Configuration, Epoch, FEATURE_LEVEL_MAX, LogConfig, LogId, Position,
-    Retention, SessionConfig, SessionId, Slot, SlotLayout, TokenId,
+    Action, Checksum, Configuration, Epoch, FEATURE_LEVEL_MAX, GroupId, LogConfig, LogId, Position,
+    Retention, SessionConfig, SessionId, Slot, SlotLayout, Token, TokenId,
 };
 use loggos_protocol::kv::EXTENDED_FEATURE_LEVEL;
+use loggos_protocol::mail::{MailChange, MailCommand};
 use loggos_protocol::sparse::SparseBlock;
 use loggos_protocol::{
     FenceGuard, ProducerBatch, ProducerRejection, compaction, has_block_header, spanning,
@@ -23,7 +24,8 @@ use super::cleaning_change::CleaningChange;
 use super::hash::{SlotStateHash, StateHash};
 use super::kv::{KeySpaces, Tick};
 use super::logs::{Logs, plain_bytes};
-use super::outcome::{AppendRejection, AppendResult, CommandOutcome};
+use super::mail::{Mail, Pointer, Tables};
+use super::outcome::{AppendRejection, AppendResult, CommandOutcome, MailOutcome};
 use super::producers::Producers;
 use super::sessions::{DuplicateCheck, SessionCounters, SessionLimits, Sessions};
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
@@ -48,6 +50,7 @@ pub struct StateMachine {
     tokens: Tokens,
     keys: KeySpaces,
     tier: Option<Tier>,
+    mail: Option<Box<Mail>>,
 }
 
 impl StateMachine {
@@ -109,6 +112,25 @@ impl StateMachine {
     /// Whether a further log can be created.
     pub fn has_room_for_log(&self) -> bool {
         !self.logs.is_full(self.feature_level())
+    }
+
+    /// Whether a further name of this home can get a log in another group.
+    pub fn has_room_for_pointer(&self) -> bool {
+        self.mail().is_none_or(|mail| mail.has_room_for_pointer(&self.logs, self.feature_level()))
+    }
+
+    /// The outboxes and pointers, once the group has sent or received mail.
+    pub fn mail(&self) -> Option<&Mail> {
+        self.mail.as_deref()
+    }
+
+    pub fn pointer(&self, name: &str) -> Option<Pointer> {
+        self.mail()?.pointers().get(name)
+    }
+
+    /// In group 0: the added groups that have subscribed, in order.
+    pub fn added_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.mail().into_iter().flat_map(Mail::subscribers).copied()
     }
 
     /// The logs of the group.
@@ -212,6 +234,9 @@ impl StateMachine {
 
     /// The lowest format version that can hold this state.
     pub(super) fn parts(&self) -> Parts {
+        if self.mail.is_some() {
+            return Parts::Mail;
+        }
         let level = self.feature_level();
         if level >= compaction::FEATURE_LEVEL || self.logs.cleanings().count() > 0 {
             return Parts::Cleaning;
@@ -243,6 +268,9 @@ impl StateMachine {
         if parts >= Parts::Tokens {
             self.tokens.encode(&mut out);
         }
+        if let Some(mail) = &self.mail {
+            out.put_with(|out| mail.encode_head(out));
+        }
         if parts >= Parts::SpanningRuns {
             out.put_u8(self.tier.as_ref().map_or(Parts::Producers, Tier::parts) as u8);
         }
@@ -270,6 +298,10 @@ impl StateMachine {
         let hash = StateHash::decode(&mut from, applied)?;
         let has_tokens = from.parts() >= Parts::Tokens;
         let tokens = if has_tokens { Tokens::decode(&mut from)? } else { Tokens::default() };
+        let wrong_mail = DecodeError::Wrong("its mail is cut off, or out of order");
+        let mut mail = (from.parts() >= Parts::Mail)
+            .then(|| from.take_with(Mail::decode_head).map(Box::new).ok_or(wrong_mail))
+            .transpose()?;
         let parts = from.tier_parts()?;
         let tier = (parts >= Parts::Tier)
             .then(|| from.take_with(|from| Tier::decode(from, parts)))
@@ -287,6 +319,9 @@ impl StateMachine {
         let keys =
             if has_keys { from.take_with(KeySpaces::decode) } else { Some(KeySpaces::default()) };
         let keys = keys.ok_or(DecodeError::Wrong("its key spaces are cut off, or out of order"))?;
+        if let Some(mail) = &mut mail {
+            from.take_with(|from| mail.decode_pointers(from)).ok_or(wrong_mail)?;
+        }
         from.end()?;
         Ok(StateMachine {
             applied,
@@ -301,6 +336,7 @@ impl StateMachine {
             tokens,
             keys,
             tier,
+            mail,
         })
     }
 
@@ -404,7 +440,10 @@ impl StateMachine {
             CommandKind::SetRetention if TierChange::affects_all_logs(&command) => {
                 token.has(Action::Admin)
             }
-            CommandKind::DeleteLog | CommandKind::SetRetention => on_log(Action::Manage),
+            CommandKind::SetRetention => {
+                permits_mail(token, command.block).unwrap_or_else(|| on_log(Action::Manage))
+            }
+            CommandKind::DeleteLog => on_log(Action::Manage),
             CommandKind::CreateLog => LogConfig::decode(command.block)
                 .is_some_and(|config| token.permits(Action::Manage, &config.name)),
             // Checked by the key spaces, which decode the key space's name from the block.
@@ -433,11 +472,17 @@ impl StateMachine {
             CommandKind::Append => unreachable!("it has a place in its session"),
             CommandKind::CreateToken => {
                 let token = StoredToken::decode(command.block).expect("parsed");
-                CommandOutcome::Token(self.tokens.create(token, self.timestamp_ms))
+                match &mut self.mail {
+                    Some(mail) => mail.create_token(&mut self.tokens, token, self.timestamp_ms),
+                    None => CommandOutcome::Token(self.tokens.create(token, self.timestamp_ms)),
+                }
             }
-            CommandKind::RevokeToken => CommandOutcome::Token(
-                self.tokens.revoke(str::from_utf8(command.block).expect("parsed")),
-            ),
+            CommandKind::RevokeToken => {
+                let name = str::from_utf8(command.block).expect("parsed");
+                let outcome = self.tokens.revoke(name);
+                self.mail.iter_mut().for_each(|mail| mail.forward_revocation(name, outcome));
+                CommandOutcome::Token(outcome)
+            }
             CommandKind::OpenSession => SessionConfig::decode(command.block)
                 .and_then(|config| self.sessions.open(config, command.token, self.time_ms))
                 .map_or(CommandOutcome::SessionRefused, CommandOutcome::SessionOpened),
@@ -446,13 +491,18 @@ impl StateMachine {
                 CommandOutcome::SessionClosed
             }
             CommandKind::CreateLog => {
-                let made = LogConfig::decode(command.block)
-                    .and_then(|config| self.logs.create(config, self.feature_level()));
-                made.map_or(CommandOutcome::LogRefused, |(log, created)| {
-                    CommandOutcome::LogCreated { log, created }
-                })
+                let Some(config) = LogConfig::decode(command.block) else {
+                    return CommandOutcome::LogRefused;
+                };
+                if self.pointer(&config.name).is_some() {
+                    return CommandOutcome::Mail(MailOutcome::HasPointer);
+                }
+                CommandOutcome::of_creation(self.logs.create(config, self.feature_level()))
             }
             CommandKind::DeleteLog => {
+                if let (Some(mail), Some(name)) = (&mut self.mail, self.logs.name(command.log)) {
+                    mail.release_name(name, command.log);
+                }
                 if self.logs.delete(command.log) {
                     self.producers.on_log_deleted(command.log, self.time_ms);
                     self.tier.iter_mut().for_each(|tier| tier.set_own_retention(command.log, None));
@@ -502,6 +552,9 @@ impl StateMachine {
                     let place = (self.applied, command.log);
                     return Tier::apply(&mut self.tier, &mut self.logs, place, change);
                 }
+                if let Some(change) = command.mail() {
+                    return self.change_mail(change);
+                }
                 if let Some(change) = CleaningChange::decode(command.block) {
                     return self.logs.change_cleaning(command.log, change, self.time_ms);
                 }
@@ -522,6 +575,13 @@ impl StateMachine {
                 }
             }
         }
+    }
+
+    fn change_mail(&mut self, command: MailCommand) -> CommandOutcome {
+        let (feature_level, now_ms) = (self.feature_level(), self.timestamp_ms);
+        let StateMachine { mail, logs, tokens, .. } = self;
+        let mail = mail.get_or_insert_with(|| Box::new(Mail::new(command.postmark)));
+        mail.apply(command, &mut Tables { logs, tokens, feature_level, now_ms })
     }
 
     /// Applies an append. One that is not `permitted` still consumes its sequence number.
@@ -586,6 +646,15 @@ impl StateMachine {
         }
         (outcome, is_new)
     }
+}
+
+/// If the block is a mail command, whether `token` permits it. Only root may act for a group.
+#[cold]
+fn permits_mail(token: &Token, block: &[u8]) -> Option<bool> {
+    Some(match MailCommand::from_block(block)?.change {
+        MailChange::Create(config, _) => token.permits(Action::Manage, &config.name),
+        _ => false,
+    })
 }
 
 /// Calls `apply`, unless the session rejects the append or already has its result. Returns the

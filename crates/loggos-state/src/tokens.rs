@@ -81,15 +81,22 @@ impl Tokens {
             return if self.by_id[id] == new { TokenOutcome::Done } else { TokenOutcome::Exists };
         }
         if self.count() >= TOKENS_MAX {
-            let expired = self.by_name_after("").find(|token| token.has_expired(now_ms));
-            let Some(name) = expired.map(|token| token.name.clone()) else {
-                return TokenOutcome::TooMany;
-            };
+            let Some(name) = self.next_evicted(now_ms) else { return TokenOutcome::TooMany };
             self.revoke(&name);
         }
         self.last = TokenId(self.last.0 + 1);
         self.insert(self.last, new);
         TokenOutcome::Done
+    }
+
+    /// The name of the expired token that a creation would evict, if the table is full.
+    pub(super) fn next_evicted(&self, now_ms: u64) -> Option<String> {
+        let mut tokens = (self.count() >= TOKENS_MAX).then(|| self.by_name_after(""))?;
+        tokens.find(|token| token.has_expired(now_ms)).map(|token| token.name.clone())
+    }
+
+    pub(super) fn revoke_all(&mut self) {
+        *self = Tokens { last: self.last, ..Tokens::default() };
     }
 
     fn insert(&mut self, id: TokenId, stored: StoredToken) {

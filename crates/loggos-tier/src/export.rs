@@ -27,10 +27,11 @@ use crate::store::Store;
 
 /// The contents of a group's tier, as a restore needs them. They come from the highest usable head
 /// (the object that describes the tier), and from any record objects that are newer.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct StoredGroup {
     pub cluster: ClusterId,
-    pub group_count: u16,
+    /// The cluster's groups with logs, as far as the writer of the head knew them.
+    pub known_groups: Vec<u16>,
     /// The group's logs, sorted by number. Each `tiered_end` also counts the records in `copies`.
     pub logs: Vec<StoredLog>,
     /// The record objects, ordered so that each log's positions increase.
@@ -113,8 +114,17 @@ async fn read_group(objects: &Objects, allows_gaps: bool) -> Result<StoredGroup,
             damage.push(format!("the store has no copy of the internal log {:?}", log.config.name));
         }
     }
-    let (cluster, group_count) = (head.cluster, head.group_count);
-    Ok(StoredGroup { cluster, group_count, logs, objects: found, copies, damage, unplaced_objects })
+    let has_logs = |group: &u16| head.skipped_groups.unbounded_shr((*group).into()) & 1 == 0;
+    let (cluster, known_groups) = (head.cluster, (0..head.group_count).filter(has_logs).collect());
+    Ok(StoredGroup {
+        cluster,
+        known_groups,
+        logs,
+        objects: found,
+        copies,
+        damage,
+        unplaced_objects,
+    })
 }
 
 /// Updates the range of `log`, a gateway's metadata log, to include the records that were copied

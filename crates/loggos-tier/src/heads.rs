@@ -241,7 +241,7 @@ impl<'a> Heads<'a> {
         writer: &Writer<'_>,
         cluster: ClusterId,
         nonce: u64,
-        NewHead { info, group_count, logs, copies }: NewHead,
+        NewHead { info, group_count, skipped_groups, logs, copies }: NewHead,
     ) -> Result<Head, TierError> {
         let attach = async |part: u32, content: Vec<u8>, previous: Option<Attachment>| {
             let digest = digest(&content);
@@ -282,6 +282,7 @@ impl<'a> Heads<'a> {
             info,
             cluster,
             group_count,
+            skipped_groups,
             root: Bytes::new(),
             logs,
             copies,

@@ -52,6 +52,13 @@ impl Worker {
         }
     }
 
+    /// If the size changes, later jobs start with an empty cache.
+    pub fn set_cache_bytes(&mut self, bytes: usize) {
+        if std::mem::replace(&mut self.limits.cache_bytes, bytes) != bytes {
+            self.loader = None;
+        }
+    }
+
     pub fn counters(&self) -> TierCounters {
         let mut counters = *self.counters.borrow();
         counters.cache_bytes = self.loader.as_ref().map_or(0, |of| of.cached_bytes() as u64);

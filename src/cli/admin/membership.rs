@@ -393,7 +393,7 @@ impl ListedMember {
         let member = MemberStatus { id, address, role, ..MemberStatus::default() };
         let listed = ListedMember::of(&member, cluster);
         // Only replicas report a status.
-        let is_empty = map.groups_on(node.id).all(|group| group == map.control_group());
+        let is_empty = map.groups_on(node.id).all(|group| cluster.group(group).is_none());
         if is_empty && !node.is_silent { ListedMember { state: "empty", ..listed } } else { listed }
     }
 

@@ -21,8 +21,6 @@ use crate::cli::output::Output;
 pub(crate) const OFF: &str = "placement is off: turn it on with `loggos cluster set --replicas 3`";
 pub(crate) const HOW_TO_JOIN: &str = "start a new node on an empty directory with `loggos serve \
     --data DIR --join HOST:PORT --listen HOST:PORT`";
-/// A cluster needs about this many groups for each host to spread its load.
-const GROUPS_PER_HOST: usize = 2;
 
 pub(crate) fn run_host(command: &HostCommand) -> Result<(), CliError> {
     match command {
@@ -85,8 +83,14 @@ pub(crate) fn configure(
             result => result,
         }
     })?;
-    if args.replicas.is_some() {
+    if args.replicas.is_some() || args.groups.is_some() {
         warn_of_layout(&map);
+    }
+    let count = map.log_groups().count();
+    if args.groups.is_some()
+        && map.settings.groups.is_some_and(|wanted| usize::from(wanted) < count)
+    {
+        note!("The cluster keeps its {count} groups, because groups are never removed.");
     }
     Ok(map.settings)
 }
@@ -102,29 +106,42 @@ pub(crate) fn print_settings(settings: Settings, as_json: bool) -> Result<(), Cl
     output.flush()
 }
 
-fn settings_json(Settings { replicas, repair_after_ms, is_paused }: Settings) -> serde_json::Value {
-    json!({ "replicas": replicas, "repair_after_ms": repair_after_ms, "moves": !is_paused })
+fn settings_json(settings: Settings) -> serde_json::Value {
+    let Settings { replicas, repair_after_ms, is_paused, groups, spreads_logs } = settings;
+    json!({
+        "replicas": replicas, "repair_after_ms": repair_after_ms, "moves": !is_paused,
+        "groups": groups, "spread_logs": spreads_logs,
+    })
 }
 
-fn settings_text(Settings { replicas, repair_after_ms, is_paused }: Settings) -> String {
+fn settings_text(settings: Settings) -> String {
+    let Settings { replicas, repair_after_ms, is_paused, groups, spreads_logs } = settings;
+    let groups = groups.map_or("two per host".to_owned(), |count| count.to_string());
+    let spread = if spreads_logs { "; new logs are spread" } else { "" };
     let delay = humantime::format_duration(Duration::from_millis(repair_after_ms));
     let moves = if is_paused { "off" } else { "on" };
-    format!("{replicas} replicas of each group; repair after {delay}; moves are {moves}")
+    format!(
+        "{replicas} replicas of each group; repair after {delay}; moves are {moves}; \
+         groups wanted: {groups}{spread}"
+    )
 }
 
 /// Warns if the cluster cannot use its hosts, or cannot survive the loss of a zone.
 pub(crate) fn warn_of_layout(map: &ClusterMap) {
-    let active = || map.nodes.iter().filter(|node| node.state == NodeState::Active);
-    let hosts = BTreeSet::from_iter(active().map(|node| &node.host)).len();
-    let groups = usize::from(map.control_group().0);
-    if groups < GROUPS_PER_HOST * hosts.max(usize::from(map.settings.replicas) + 1) {
+    let groups = map.log_groups().count().max(map.settings.groups.map_or(usize::MAX, usize::from));
+    if groups < map.groups_for_hosts() {
         warning!(
-            "the cluster has few groups ({groups}), so more hosts add little throughput: logs stay \
-             in their groups, and about two groups per expected host are needed (`format --groups`)"
+            "the cluster has few groups ({groups}), so more hosts add little throughput: run \
+             `loggos cluster set --groups auto`"
         );
     }
+    warn_of_zones(map);
+}
+
+fn warn_of_zones(map: &ClusterMap) {
+    let active = map.nodes.iter().filter(|node| node.state == NodeState::Active);
     // A host without a zone counts as a zone of its own.
-    let zones = BTreeSet::from_iter(active().map(|node| node.zone.as_ref().ok_or(&node.host)));
+    let zones = BTreeSet::from_iter(active.map(|node| node.zone.as_ref().ok_or(&node.host)));
     if zones.len() == 2 {
         warning!(
             "the hosts are in exactly two zones, so losing one stops the groups that have their \

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use loggos_base::{Action, GroupId, LogId, Position, Token};
+use loggos_base::{Action, LogId, Position, Token};
 use loggos_client::blocking::Client;
-use loggos_client::{ClientError, ReadLevel, ReadOptions};
+use loggos_client::{ClientError, LogStatus, ReadLevel, ReadOptions};
 use loggos_security::random_secret;
 use serde_json::{Value, json};
 
@@ -122,15 +122,10 @@ struct AuditReader {
 }
 
 impl AuditReader {
-    fn open(
-        client: &Client,
-        name: &str,
-        since_ms: u64,
-    ) -> Result<Option<AuditReader>, ClientError> {
-        let Some(log) = client.find_log(name, ReadLevel::ReadIndex)? else { return Ok(None) };
+    fn open(client: &Client, log: &LogStatus, since_ms: u64) -> Result<AuditReader, ClientError> {
         let client = client.of_log(LogId(log.log));
         let next = client.find_time(since_ms, ReadLevel::ReadIndex)?;
-        Ok(Some(AuditReader { client, next, tail: Position(log.tail), entries: VecDeque::new() }))
+        Ok(AuditReader { client, next, tail: Position(log.tail), entries: VecDeque::new() })
     }
 
     /// Reads the next batch if the buffer is empty and records remain.
@@ -157,9 +152,8 @@ impl AuditReader {
 pub(crate) fn audit(args: &AuditArgs) -> Result<(), CliError> {
     let (client, mut output) = (connect(&args.target)?, Output::stdout());
     let since_ms = args.since.map_or(0, |time| time.to_ms(now_ms()));
-    let groups = client.group_count().map_err(CliError::failed)?;
-    let names = (0..groups).map(|group| Token::audit_log(GroupId(group), groups));
-    let readers = names.filter_map(|name| AuditReader::open(&client, &name, since_ms).transpose());
+    let logs = client.block_on(async |of| of.audit_logs().await).map_err(CliError::failed)?;
+    let readers = logs.iter().map(|log| AuditReader::open(&client, log, since_ms));
     let mut readers: Vec<AuditReader> =
         readers.collect::<Result<_, _>>().map_err(CliError::failed)?;
     loop {

@@ -31,16 +31,19 @@ pub(crate) fn run(args: &TransferLeaderArgs) -> Result<(), CliError> {
         let known = known.join(", ");
         return Err(CliError::usage(format!("there is no node {node}; the members are {known}")));
     }
-    let count = client.group_count().map_err(CliError::usage)?;
-    let mut groups: Vec<GroupId> = match args.group {
-        Some(group) if group >= count => {
-            return Err(CliError::usage(format!(
-                "there is no group {group}: use 0 to {}",
-                count - 1
-            )));
+    let all = client.block_on(async |of| of.recent_groups().await).map_err(CliError::usage)?;
+    let count = all.len();
+    let mut groups: Vec<GroupId> = match args.group.map(GroupId) {
+        Some(group) if all.contains(&group) => vec![group],
+        Some(group) if map.is_some() => {
+            let text = format!("there is no group {group} with logs: see `loggos group list`");
+            return Err(CliError::usage(text));
         }
-        Some(group) => vec![GroupId(group)],
-        None => (0..count).map(GroupId).collect(),
+        Some(group) => {
+            let text = format!("there is no group {group}: use 0 to {}", count - 1);
+            return Err(CliError::usage(text));
+        }
+        None => all,
     };
     if map.is_some() {
         groups = voted_in(&client, node, groups)?;
@@ -96,7 +99,7 @@ fn voted_in(
 ) -> Result<Vec<GroupId>, CliError> {
     let cluster = client.cluster_status().map_err(CliError::usage)?;
     groups.retain(|group| {
-        let status = &cluster.all_groups()[usize::from(group.0)];
+        let Some(status) = cluster.group(*group) else { return false };
         status.newest().map_or(status.quorum.to_start.contains(&node.0), |newest| {
             newest.members.iter().any(|of| of.id == node.0 && of.role == MemberRole::Voter)
         })

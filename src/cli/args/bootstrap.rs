@@ -13,7 +13,7 @@ use crate::cli::options::{FormatOptions, segment_bytes_default};
 const HEADING: &str = "First start";
 
 /// How a node sets itself up at its first start.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct BootstrapArgs {
     /// If --data is missing or empty, format it for the cluster with this name
     #[arg(long, help_heading = HEADING, value_name = "NAME",

@@ -300,6 +300,9 @@ pub(crate) enum LogCommand {
         /// Exit with 3 if the log exists with other settings than those given [default: warn]
         #[arg(long)]
         strict: bool,
+        /// Let the cluster choose the log's group, if placement has added groups
+        #[arg(long)]
+        spread: bool,
         /// How much of it is kept.
         #[command(flatten)]
         retention: RetentionArgs,

@@ -141,9 +141,16 @@ pub(crate) struct ServeArgs {
     /// Check the settings and the data directory, print the settings, and exit
     #[arg(long)]
     pub check: bool,
-    /// The node's data directory, created by `loggos format`
-    #[arg(long, value_name = "DIR")]
-    pub data: PathBuf,
+    /// The node's data directory, created by `loggos format`. With placement, repeat the flag to
+    /// run a node for each disk, on consecutive ports
+    #[arg(long, value_name = "DIR", required = true)]
+    pub data: Vec<PathBuf>,
+    /// Run only the node of the --data with this index, for the supervisor of all disks
+    #[arg(long, value_name = "INDEX", hide = true, requires = "supervisor")]
+    pub disk_index: Option<u16>,
+    /// The process id of that supervisor
+    #[arg(long, value_name = "PID", hide = true, requires = "disk_index")]
+    pub supervisor: Option<u32>,
     /// The address to listen on for peers and clients [default: the node's member address; if that
     /// is a name that does not resolve to this host, the same port on all interfaces]
     #[arg(long, value_name = "HOST:PORT", value_parser = listener)]
@@ -300,9 +307,9 @@ impl ServeArgs {
     /// Exit 2 when the flags do not fit together.
     pub(crate) fn options(self) -> Result<ServeOptions, CliError> {
         let options = ServeOptions {
-            format: self.bootstrap.format_options(&self.data)?,
+            format: self.bootstrap.format_options(&self.data[0])?,
             init_file: self.bootstrap.init_file,
-            data: self.data,
+            data: self.data[0].clone(),
             listen: self.listen,
             addresses: self.addresses.map(|list| list.0).unwrap_or_default(),
             etcd_advertised: self.etcd_advertise.or(self.etcd.clone()),

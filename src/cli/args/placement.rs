@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use loggos_base::limits::GROUPS_MAX;
 use loggos_flags::item;
 use loggos_protocol::placement::{LABEL_BYTES_MAX, Settings};
 
@@ -24,13 +25,30 @@ pub(crate) struct PlacementSettingsArgs {
     /// Whether the cluster starts moves to repair, drain and balance; initially on
     #[arg(long, help_heading = HEADING, value_name = "on|off", value_parser = switch)]
     pub moves: Option<bool>,
+    /// Add groups until N of them can hold logs, at most 63. Groups are never removed. Initially
+    /// auto, which is two for each host
+    #[arg(long, help_heading = HEADING, value_name = "N|auto", value_parser = groups)]
+    pub groups: Option<GroupsWanted>,
+    /// Whether new logs are spread over all groups, as with `log create --spread`; initially off
+    #[arg(long, help_heading = HEADING, value_name = "on|off", value_parser = switch,
+          num_args = 0..=1, default_missing_value = "on")]
+    pub spread_logs: Option<bool>,
 }
 
+/// The value of `--groups`, which is `None` for `auto`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupsWanted(Option<u16>);
+
 impl PlacementSettingsArgs {
-    pub(super) const IDS: [&str; 3] = ["replicas", "repair_after", "moves"];
+    pub(super) const IDS: [&str; 5] =
+        ["replicas", "repair_after", "moves", "groups", "spread_logs"];
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.replicas.is_none() && self.repair_after.is_none() && self.moves.is_none()
+        self.replicas.is_none()
+            && self.repair_after.is_none()
+            && self.moves.is_none()
+            && self.groups.is_none()
+            && self.spread_logs.is_none()
     }
 
     /// Replaces the settings that were given.
@@ -40,6 +58,8 @@ impl PlacementSettingsArgs {
             replicas: self.replicas.unwrap_or(before.replicas),
             repair_after_ms: repair_after_ms.unwrap_or(before.repair_after_ms),
             is_paused: self.moves.map_or(before.is_paused, |is_on| !is_on),
+            groups: self.groups.map_or(before.groups, |wanted| wanted.0),
+            spreads_logs: self.spread_logs.unwrap_or(before.spreads_logs),
         }
     }
 }
@@ -123,6 +143,14 @@ pub(crate) struct MoveArgs {
     pub target: TargetArgs,
 }
 
+fn groups(text: &str) -> Result<GroupsWanted, String> {
+    match text.parse::<u16>() {
+        Ok(count) if (1..GROUPS_MAX).contains(&usize::from(count)) => Ok(GroupsWanted(Some(count))),
+        _ if text == "auto" => Ok(GroupsWanted(None)),
+        _ => Err(format!("expected auto, or a number from 1 to {}", GROUPS_MAX - 1)),
+    }
+}
+
 fn switch(text: &str) -> Result<bool, &'static str> {
     match text {
         "on" => Ok(true),
@@ -149,6 +177,8 @@ mod tests {
         for (line, extra) in [
             ("cluster set --replicas 3 --repair-after 5s --moves off", "--lease-ms 1"),
             ("cluster set --moves on", "--tier file:///tier"),
+            ("cluster set --spread-logs", "--groups 64"),
+            ("cluster set --groups auto --spread-logs off", "--lease-ms 1"),
             ("init", "--replicas 4"),
             ("init --replicas 5", "--feature-level-max 1"),
             ("host drain a b", "--node 1"),

@@ -77,7 +77,7 @@ pub(crate) fn run(output: &mut Output, args: &AbandonArgs) -> Result<(), CliErro
 
 fn group_status(client: &Client, group: u16) -> Result<GroupStatus, CliError> {
     let status = client.cluster_status().map_err(CliError::failed)?;
-    let found = status.all_groups().get(usize::from(group)).cloned();
+    let found = status.group(GroupId(group)).cloned();
     found.ok_or_else(|| CliError::usage(format!("there is no group {group}")))
 }
 
@@ -110,7 +110,7 @@ fn wait_until_passed(client: &Client, args: &AbandonArgs, last: u64) -> Result<(
     while Instant::now() < deadline {
         args.slots.iter().try_for_each(|slot| client.abandon(*slot)).map_err(CliError::unknown)?;
         let status = client.cluster_status().map_err(CliError::unknown)?;
-        if let Some(leader) = status.all_groups().get(usize::from(args.group)).and_then(leader) {
+        if let Some(leader) = status.group(GroupId(args.group)).and_then(leader) {
             if leader.first_needed > last {
                 return Ok(());
             }

@@ -76,7 +76,15 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             let logs = client.list_logs(ReadLevel::ReadIndex).map_err(CliError::failed)?;
             print(&mut output, &logs, *json)?;
         }
-        LogCommand::Create { name, target, record_bytes_max, strict, retention, compaction } => {
+        LogCommand::Create {
+            name,
+            target,
+            record_bytes_max,
+            strict,
+            spread,
+            retention,
+            compaction,
+        } => {
             compaction.apply(None)?;
             let mut config = LogConfig::named(name);
             config.record_bytes_max = record_bytes_max.unwrap_or(config.record_bytes_max);
@@ -89,7 +97,12 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
                 let found = client.find_log(name, ReadLevel::ReadIndex);
                 is_new = found.map_err(CliError::failed)?.is_none();
             }
-            let log = client.create_log(&config).map_err(|error| CliError::operation(&error))?;
+            let created = if *spread {
+                client.create_spread_log(&config)
+            } else {
+                client.create_log(&config)
+            };
+            let log = created.map_err(|error| CliError::operation(&error))?;
             let mut checked = check_settings(&client, name, *record_bytes_max, retention);
             if (is_new || checked.is_ok())
                 && !compaction.is_empty()

@@ -15,7 +15,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::printed::{PrintedHeader, PrintedValue, printed_headers};
-use super::targets::{connect_pinned, missing_log, select_log_at};
+use super::targets::{connect, connect_pinned, missing_log, select_log_at};
 use crate::cli::args::{ReadArgs, TailArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -31,7 +31,12 @@ const STREAM_WINDOW_BYTES: u32 = 3 * MIB as u32;
 /// if the log is idle.
 pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     let (from, to) = args.range()?;
-    let client = select_log_at(connect_pinned(&args.target)?, &args.log, args.level.into())?;
+    let mut client = connect_pinned(&args.target)?;
+    // With placement on, the log may move away from the targets, which may then be stopped.
+    if args.follow && client.block_on(async |client| client.recent_map().await).is_some() {
+        client = connect(&args.target)?;
+    }
+    let client = select_log_at(client, &args.log, args.level.into())?;
     let next = match (args.since, args.last) {
         (None, None) => from,
         (None, Some(count)) => {

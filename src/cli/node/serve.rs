@@ -138,7 +138,11 @@ fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u6
 }
 
 /// Runs the node until a signal asks it to stop.
-pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result<(), CliError> {
+pub(crate) fn run(
+    options: &ServeOptions,
+    security: &NodeSecurityArgs,
+    on_ready: fn(),
+) -> Result<(), CliError> {
     if must_join(options) {
         options.init_file.as_deref().map(bootstrap::is_permitted).transpose()?;
         Joiner::new(options, security)?.join()?;
@@ -224,11 +228,12 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
         held_bytes: options.held_bytes,
         compaction_slack_bytes: options.compaction_slack_bytes,
         group_connections_max: files.connections_per_group(http_connections_max as u64 + of_kafka),
+        gateway_files: http_connections_max as u64 + of_kafka,
         access: security.access(),
         resources: resources::reporter(io),
         host: Box::new(Process { options: options.clone(), listen, scheme }),
     };
-    supervise(plan, gateways.stopper(), reloader)?;
+    supervise(on_ready, plan, gateways.stopper(), reloader)?;
     // The gateways were stopped along with the groups. Wait for their in-flight requests.
     gateways.wait();
     Ok(())
@@ -237,6 +242,7 @@ pub(crate) fn run(options: &ServeOptions, security: &NodeSecurityArgs) -> Result
 /// Starts the node and waits for it to stop. Until a group is serving, a signal kills the process
 /// outright. That is safe, because opening a log must tolerate crashes anyway.
 fn supervise(
+    on_ready: fn(),
     plan: NodePlan,
     stop_gateways: impl Fn() + Send + 'static,
     reloader: Option<Reloader>,
@@ -261,13 +267,14 @@ fn supervise(
         // Report readiness once listening. Waiting for a quorum would block the first node's start.
         if address.is_some() {
             notify_systemd(NotifyState::Ready);
+            on_ready();
         }
     }
     Ok(())
 }
 
 /// Does nothing unless systemd has started the process, with `Type=notify`.
-fn notify_systemd(state: NotifyState<'_>) {
+pub(super) fn notify_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         warn!(%error, "failed to notify systemd");
     }

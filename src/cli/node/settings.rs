@@ -54,6 +54,19 @@ pub(crate) fn load(
             continue;
         };
         let (id, variable) = (flag.get_id().as_str(), variable_of(name));
+        // Paths may contain commas, so a list of directories is not joined like other lists.
+        if name == "data"
+            && let Some(listed) =
+                disks(&given, file.get(name).filter(|_| environment(&variable).is_none()))
+        {
+            let is_given = given.contains_id(id);
+            let flags = listed.iter().map(|data| OsString::from(format!("--data={data}")));
+            settings.flags.extend(flags.filter(|_| !is_given));
+            let source = if is_given { "flag" } else { path.as_str() };
+            settings.listing.push_str(&format!("data = {} # {source}\n", Value::from(listed)));
+            file.remove(name);
+            continue;
+        }
         let in_file = file.remove(name).map(|value| (flag_text(value), &path));
         let found = environment(&variable).map(|value| (value, &variable)).or(in_file);
         if given.value_source(id) == Some(ValueSource::CommandLine) {
@@ -99,6 +112,15 @@ fn read(path: &str) -> Result<Table, CliError> {
         let line = before.filter(|byte| *byte == b'\n').count() + 1;
         wrong(format!("line {line}: {}", error.message()))
     })
+}
+
+/// The data directories, if there are several.
+fn disks(given: &ArgMatches, in_file: Option<&Value>) -> Option<Vec<String>> {
+    let all: Vec<String> = match given.get_raw("data") {
+        Some(values) => values.map(|value| value.to_string_lossy().into_owned()).collect(),
+        None => in_file?.as_array()?.iter().cloned().map(flag_text).collect(),
+    };
+    (all.len() > 1).then_some(all)
 }
 
 fn text_of(given: &ArgMatches, id: &str) -> Option<String> {
@@ -158,6 +180,12 @@ mod tests {
         let again = load_with("", &[], &settings.listing).unwrap().flags;
         let others = ["--priority=3".into(), "--election-timeout=400".into()];
         assert!(settings.flags.iter().chain(&others).all(|flag| again.contains(flag)), "{again:?}");
+    }
+
+    #[test]
+    fn several_directories_stay_apart() {
+        let listing = load_with("--data a,b --data c", &[], "data = 'd'").unwrap().listing;
+        assert_eq!(load_with("", &[], &listing).unwrap().flags[..2], ["--data=a,b", "--data=c"]);
     }
 
     #[test]

@@ -148,7 +148,7 @@ fn measure_cluster(
     let mut workloads = workloads.to_vec();
     if let Some(client) = client.as_ref().filter(|_| args.connections.is_empty()) {
         // The groups of a running cluster are known only now.
-        let groups = usize::from(client.group_count().map_err(CliError::failed)?);
+        let groups = client.groups().map_err(CliError::failed)?.len();
         for load in &mut workloads {
             load.connections = load.connections.max(groups.min(load.logs));
         }
@@ -275,8 +275,9 @@ impl Bench<'_> {
             Some(map) => map.nodes.iter().filter(|node| node.state != NodeState::Drained).count(),
             None => client.and_then(|client| client.members().ok()).map_or(0, |all| all.len()),
         };
-        let groups = client.map_or(Ok(0), Client::group_count).map_err(CliError::failed)?;
-        let mut watch = Watch::new(client, groups, self.target.cluster(), workload);
+        let ids = client.map_or(Ok(Vec::new()), Client::groups).map_err(CliError::failed)?;
+        let groups = ids.len() as u16;
+        let mut watch = Watch::new(client, ids, self.target.cluster(), workload);
         let run = self.generate(workload, &mut watch);
         let steal_warning = watch.end().inspect(|text| note!("warning: {text}"));
         if !matches!(&run, Ok(run) if run.measured > Duration::ZERO) {

@@ -1,20 +1,22 @@
 //! Placement with real processes: hosts join, are drained and are lost while clients append.
 
+use std::net::TcpListener;
 use std::time::Duration;
 
 use loggos_client::blocking::Client;
 use loggos_client::{ClientOptions, Secret};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::harness::load::Load;
-use crate::harness::{Cluster, patient_options, run, scratch_dir, secure, wait_for};
+use crate::harness::{Cluster, free_ports, patient_options, run, scratch_dir, secure, wait_for};
 
 const GROUPS: u16 = 4;
 const PAUSE: Duration = Duration::from_millis(20);
 
 fn placed() -> Cluster {
     let cluster = Cluster::start_with(3, &["--groups", "4", "--segment-bytes", "4194304"], &[]);
-    wait_for("placement is on", || cluster.command("cluster set --replicas 3").ok());
+    wait_for("placement is on", || cluster.command("cluster set --replicas 3 --groups 4").ok());
     cluster
 }
 
@@ -164,4 +166,34 @@ fn appends_and_restarts_need_no_control_group() {
     cluster.kill_node(2);
     let inspected = run(&["inspect", cluster.nodes[2].data.to_str().unwrap()]);
     assert!(inspected.status.success(), "{inspected:?}");
+}
+
+#[test]
+fn host_with_two_disks_runs_two_nodes_that_restart_and_end_with_it() {
+    let mut cluster = placed();
+    let (targets, index) = (cluster.targets(), cluster.add_node());
+    let ports = wait_for("two consecutive ports are free", || {
+        Some(free_ports(2)).filter(|ports| ports[0] + 1 == ports[1])
+    });
+    let addresses = Vec::from_iter(ports.iter().map(|port| format!("127.0.0.1:{port}")));
+    cluster.nodes[index].address.clone_from(&addresses[0]);
+    let second = cluster.dir.path().join("second-disk").display().to_string();
+    let flags = ["--data", &second, "--join", &targets, "--listen", &addresses[0], "--node", "4"];
+    cluster.start_node_with(index, &flags);
+    wait_for("both disks hold replicas", || {
+        let nodes = listed(&cluster, "host", "nodes");
+        let own = nodes.iter().filter(|of| of["host"] == "127.0.0.1" && of["replicas"] != 0);
+        own.map(|node| &node["address"]).eq(&addresses).then_some(())
+    });
+
+    let log = cluster.nodes[index].log();
+    let child = log.split_once(" process=").unwrap().1.lines().next().unwrap();
+    kill_process(Pid::from_raw(child.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    wait_for("only the killed node starts again", || {
+        (cluster.nodes[index].log().matches("started a node").count() == 3).then_some(())
+    });
+    cluster.kill_node(index);
+    wait_for("the nodes have ended", || {
+        addresses.iter().all(|address| TcpListener::bind(address).is_ok()).then_some(())
+    });
 }

@@ -1,6 +1,7 @@
 //! Nodes join a placed cluster and are drained, while processes are killed and disks lose power
 //! (`harness/disk`). No append fails, nothing acknowledged is lost, moved or duplicated, and every
-//! change ends with whole groups and with no replica on a drained node.
+//! change ends with whole groups and with no replica on a drained node. Groups are added under the
+//! same faults, and get spread logs.
 //!
 //! An ordinary run is a sample, seeded from the commit. For the full run:
 //!
@@ -25,8 +26,10 @@ use crate::harness::disk::{Disk, Mains, available};
 use crate::harness::load::Load;
 use crate::harness::{self, Cluster, TEST_TIMEOUT, read_log, wait_for};
 
-/// With nine replicas on at most six nodes, every join and every drain causes a move.
-const GROUPS: u16 = 3;
+const HOMES: u16 = 2;
+/// The first round begins with three groups, so that every join and every drain causes a move.
+/// Each change of logs adds another, up to this many.
+const GROUPS_MAX: usize = 6;
 const NODES_MIN: usize = 3;
 const NODES_MAX: usize = 6;
 const APPEND_PAUSE: Duration = Duration::from_millis(50);
@@ -72,9 +75,11 @@ fn is_settled(map: &ClusterMap, active: &BTreeSet<NodeId>) -> bool {
     let listed = map.nodes.iter().filter(|node| node.state != NodeState::Drained);
     listed.map(|node| &node.id).eq(active)
         && active.iter().all(|one| active.iter().all(|other| held(one) <= held(other) + 1))
-        && map.placements().all(|(group, placement)| {
+        && map.groups_to_add() == 0
+        && map.placements().filter(|(_, of)| of.stage.is_founded()).all(|(group, placement)| {
             let voters = if group == control && active.len() >= 5 { 5 } else { 3 };
             placement.pending.is_none()
+                && placement.stage.is_active()
                 && placement.nodes.len() == voters
                 && placement.nodes.iter().all(|node| active.contains(node))
         })
@@ -117,16 +122,16 @@ impl Run {
         let disks = (0..NODES_MIN).map(|index| (index, Disk::new(&mains, rng.next_u64())));
         let disks = BTreeMap::from_iter(disks);
         let folders = disks.values().map(|disk| disk.path().join("data")).collect();
-        let groups = GROUPS.to_string();
+        let groups = HOMES.to_string();
         let mut cluster =
             Cluster::formatted_on(folders, &["--groups", &groups, "--segment-bytes", "4194304"]);
         (0..NODES_MIN).for_each(|index| start_node(&mut cluster, index));
-        wait_for("placement is on", || cluster.command("cluster set --replicas 3").ok());
+        wait_for("placement is on", || cluster.command("cluster set --replicas 3 --groups 2").ok());
         let active = cluster.nodes.iter().map(|node| NodeId(node.id)).collect();
         let vacant = (NODES_MIN..NODES_MAX).map(|_| cluster.add_node()).collect();
         let client = cluster.client();
         Run {
-            load: Load::start(&cluster, "round-0", GROUPS, APPEND_PAUSE),
+            load: Load::start(&cluster, "round-0", HOMES, APPEND_PAUSE),
             earlier_load: None,
             store: client.block_on(async |client| MapStore::open(client).await).unwrap(),
             cluster,
@@ -203,7 +208,7 @@ impl Run {
 
     /// Whether each group's members are exactly the map's voters, and all answer their leader.
     fn leaders_confirm_map(&self) -> bool {
-        self.map.placements().all(|(group, placement)| {
+        self.map.placements().filter(|(_, of)| of.stage.is_founded()).all(|(group, placement)| {
             let state = self.client.block_on(async |client| describe(client, group).await);
             state.is_ok_and(|state| {
                 state.voting_nodes() == placement.nodes
@@ -350,8 +355,8 @@ impl Run {
         }
         self.records += self.load.acknowledged().iter().sum::<usize>();
         for load in self.earlier_load.iter().chain([&self.load]) {
-            for ((log, history), placement) in load.logs.iter().zip(&self.map.groups) {
-                for &id in &placement.nodes {
+            for (log, history) in &load.logs {
+                for &id in &self.map.group(log.group()).unwrap().nodes {
                     let address = &self.cluster.nodes[self.index_of(id)].address;
                     let records = wait_for(&format!("node {id} has all of {log:?}"), || {
                         Some(read_log(address, *log)).filter(|all| all.len() >= history.appends().0)
@@ -367,8 +372,24 @@ impl Run {
         for (log, _) in self.earlier_load.iter().flat_map(|load| &load.logs) {
             self.client.delete_log(*log).unwrap();
         }
-        let load = Load::start(&self.cluster, &format!("round-{round}"), GROUPS, APPEND_PAUSE);
+        let load = Load::start(&self.cluster, &format!("round-{round}"), HOMES, APPEND_PAUSE);
         self.earlier_load = Some(std::mem::replace(&mut self.load, load));
+        self.add_group(round);
+    }
+
+    /// Injects a fault while a group is created, and then writes to every added group.
+    fn add_group(&mut self, round: u32) {
+        let count = self.map.log_groups().count();
+        if count < GROUPS_MAX {
+            let line = format!("cluster set --groups {}", count + 1);
+            self.wait("the setting is changed", |run| run.cluster.command(&line).is_ok());
+            sleep(self.rng.between(Duration::ZERO, FAULT_DELAY_MAX));
+            let fault = self.pick(&FAULTS);
+            self.inject(fault);
+        }
+        for group in self.map.log_groups().skip(HOMES.into()) {
+            self.load.spread_to(&self.client, &format!("round-{round}"), group, APPEND_PAUSE);
+        }
         self.wait_for_appends();
     }
 }
@@ -383,6 +404,7 @@ fn joins_drains_kills_and_power_cuts_lose_nothing_acknowledged() {
     println!("at least {time:?}, LOGGOS_PLACEMENT_SEED={seed}");
     let (mut run, mut rounds) = (Run::start(seed), 0_u32);
     run.settle();
+    run.add_group(0);
     while run.began.elapsed() < time
         || (rounds < ROUNDS_TO_COVER && !run.missing_events().is_empty())
     {

@@ -12,7 +12,7 @@ use super::history::History;
 use super::{Cluster, paced_writer};
 
 pub(crate) struct Load {
-    /// Indexed by group.
+    /// The homes' logs in order, and then those of added groups.
     pub logs: Vec<(LogId, Arc<History>)>,
     writers: Vec<JoinHandle<Duration>>,
     stop: Arc<AtomicBool>,
@@ -27,11 +27,35 @@ impl Load {
             let mut names = (0..).map(|number| format!("{prefix}-{number}"));
             let name = names.find(|name| GroupId::of_log_name(name, groups) == group).unwrap();
             let log = client.create_log(&LogConfig::named(&name)).unwrap();
-            let (history, stop) = (Arc::new(History::default()), load.stop.clone());
-            load.logs.push((log, history.clone()));
-            load.writers.push(paced_writer(0, client.of_log(log), history, stop, pause));
+            load.write_to(&client, log, pause);
         }
         load
+    }
+
+    /// Creates spread logs until one lands in `group`, and writes to that too.
+    pub(crate) fn spread_to(
+        &mut self,
+        client: &Client,
+        prefix: &str,
+        group: GroupId,
+        pause: Duration,
+    ) {
+        let mut others = Vec::new();
+        let log = super::wait_for("a spread log lands in the group", || {
+            let config = LogConfig::named(&format!("{prefix}-spread-{group}-{}", others.len()));
+            others.push(client.create_spread_log(&config).unwrap());
+            others.pop_if(|log| log.group() == group)
+        });
+        self.write_to(client, log, pause);
+        for other in others {
+            client.delete_log(other).unwrap();
+        }
+    }
+
+    fn write_to(&mut self, client: &Client, log: LogId, pause: Duration) {
+        let (history, stop) = (Arc::new(History::default()), self.stop.clone());
+        self.logs.push((log, history.clone()));
+        self.writers.push(paced_writer(0, client.of_log(log), history, stop, pause));
     }
 
     /// The number of acknowledged appends in each group.

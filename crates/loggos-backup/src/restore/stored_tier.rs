@@ -66,6 +66,7 @@ impl StoredTier {
         for group in &mut groups[1..] {
             group.logs.retain(|log| log.log != LogId(0));
         }
+        rename_duplicates(&mut groups);
         let (cluster_id, (gaps, are_gaps_frozen)) =
             (groups[0].cluster.to_string(), Default::default());
         Ok(StoredTier {
@@ -127,7 +128,7 @@ impl StoredTier {
             url.trim_end_matches('/') == self.url
                 || directory(url).is_some_and(|own| Some(own) == directory(&self.url))
         };
-        for group in (0..client.group_count()?).map(GroupId) {
+        for group in client.groups()? {
             let client = client.of_group(group);
             if client.status()?.feature_level >= tier::FEATURE_LEVEL {
                 let status = client.block_on(async |client| client.tier().status().await)?;
@@ -163,29 +164,52 @@ impl StoredTier {
     }
 }
 
-/// Reads all groups. One that has lost all its manifest heads is treated as empty, so that the
-/// others can be restored.
+/// Reads all groups, indexed by number. One that has lost all its manifest heads is treated as
+/// empty, so that the others can be restored.
 fn read_groups(
     read: impl Fn(u16) -> Result<StoredGroup, TierError>,
 ) -> Result<Vec<StoredGroup>, TierError> {
-    let (mut results, mut identity) = (Vec::new(), None);
-    while results.len() < identity.map_or(GROUPS_MAX, |(_, count)| usize::from(count)) {
-        let result = match read(results.len() as u16) {
+    let (mut results, mut cluster, mut known) = (Vec::new(), None, BTreeSet::<u16>::new());
+    // A group may be newer than the heads of all others, so every number is tried.
+    for group in 0..GROUPS_MAX as u16 {
+        let result = match read(group) {
             Err(error) if error.kind == TierErrorKind::Unavailable => return Err(error),
             result => result,
         };
-        identity =
-            identity.or(result.as_ref().ok().map(|group| (group.cluster, group.group_count)));
-        results.push(result);
+        if let Ok(stored) = &result {
+            cluster = cluster.or(Some(stored.cluster));
+            known.extend(stored.known_groups.iter().copied());
+        }
+        results.push((group, result));
     }
-    let lost = |group: usize, error: TierError| {
-        let damage = vec![format!("all logs of group {group} are left out: {error}")];
-        let ((cluster, group_count), (logs, objects, copies)) =
-            (identity.ok_or(error)?, Default::default());
-        Ok(StoredGroup { cluster, group_count, logs, objects, copies, damage, unplaced_objects: 0 })
+    let absent = |group: u16, error: TierError| {
+        let is_lost = known.contains(&group) || error.kind != TierErrorKind::Missing;
+        let text = is_lost.then(|| format!("all logs of group {group} are left out: {error}"));
+        let (cluster, damage) = (cluster.ok_or(error)?, Vec::from_iter(text));
+        Ok(StoredGroup { cluster, damage, ..StoredGroup::default() })
     };
-    let results = results.into_iter().enumerate();
-    results.map(|(group, result)| result.or_else(|error| lost(group, error))).collect()
+    results
+        .into_iter()
+        .map(|(group, result)| result.or_else(|error| absent(group, error)))
+        .collect()
+}
+
+/// A head may still list a log that was deleted, and created again in another group. The store does
+/// not say which of the two is newer, so both are kept.
+fn rename_duplicates(groups: &mut [StoredGroup]) {
+    let mut seen = BTreeSet::new();
+    for (group, stored) in (0..).map(GroupId).zip(groups) {
+        for StoredLog { log, config, .. } in &mut stored.logs {
+            if !tier::is_catalog(&config.name) && !seen.insert(config.name.clone()) {
+                let name = format!("duplicate-{}", LogId::of_group(group, *log).0);
+                stored.damage.push(format!(
+                    "two groups have a log {:?}, so that of group {group} is renamed to {name:?}",
+                    config.name
+                ));
+                config.name = name;
+            }
+        }
+    }
 }
 
 impl Source for StoredTier {
@@ -205,5 +229,21 @@ impl Source for StoredTier {
         groups
             .map(|(stored, group)| Box::new(StoredRuns::new(self, GroupId(group), stored)) as _)
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn added_groups_are_found_and_only_known_ones_count_as_lost() {
+        let read = |group: u16| match group {
+            0 => Ok(StoredGroup { known_groups: vec![0], ..StoredGroup::default() }),
+            5 => Ok(StoredGroup { known_groups: vec![0, 3, 5], ..StoredGroup::default() }),
+            _ => Err(TierError { kind: TierErrorKind::Missing, text: "no head".to_owned() }),
+        };
+        let damage = read_groups(read).unwrap().into_iter().flat_map(|group| group.damage);
+        assert_eq!(Vec::from_iter(damage), ["all logs of group 3 are left out: no head"]);
     }
 }

@@ -79,6 +79,7 @@ fn warn_of_trimmed(planned: &[LogStatus], found: &BTreeMap<u32, LogStatus>) {
 /// A cluster that may be restored to.
 pub struct RestoreTarget {
     client: Client,
+    /// The homes, and then the added groups that hold restored logs. Sorted by group.
     groups: Vec<GroupWriter>,
     marker: Marker,
     task: Task,
@@ -126,11 +127,7 @@ impl RestoreTarget {
         self.client.block_on(async |to| to.raise_to_founders_level().await)?;
         let has_misdated = contents.misdated_records > 0;
         for group in (0..self.client.group_count()?).map(GroupId) {
-            self.groups.push(GroupWriter::new(
-                self.client.of_group(group),
-                has_misdated,
-                self.stall_timeout,
-            )?);
+            self.add_writer(group, has_misdated)?;
         }
         self.write_marker(plan)?;
         if logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX) {
@@ -149,6 +146,9 @@ impl RestoreTarget {
             }
             made => made?,
         };
+        for log in made.values() {
+            self.add_writer(LogId(log.log).group(), has_misdated)?;
+        }
         check_untrimmed(logs, &made)?;
         warn_of_trimmed(logs, &made);
         let id_of = |log: u32| LogId(made[&log].log);
@@ -426,13 +426,13 @@ impl RestoreTarget {
         self.flush_and_find(logs, BackupError::NoRoom)
     }
 
-    /// Creates the access tokens in every group.
+    /// Creates the access tokens in every home. Group 0 forwards them to the added groups.
     fn restore_tokens(&mut self, tokens: &[SavedToken]) -> Result<(), BackupError> {
         if tokens.is_empty() {
             return Ok(());
         }
         self.raise_feature_level(Token::FEATURE_LEVEL)?;
-        for group in &mut self.groups {
+        for group in &mut self.groups[..usize::from(self.client.group_count()?)] {
             for SavedToken(stored) in tokens {
                 group.push(&Command::new(CommandKind::CreateToken, LogId(0), &stored.encode()))?;
             }
@@ -508,7 +508,7 @@ impl RestoreTarget {
     }
 
     fn push_creation(&mut self, config: &LogConfig) -> Result<(), BackupError> {
-        let group = GroupId::of_log_name(&config.name, self.groups.len() as u16);
+        let group = GroupId::of_log_name(&config.name, self.client.group_count()?);
         self.push_plain(CommandKind::CreateLog, LogId::of_group(group, LogId(0)), &config.encode())
     }
 
@@ -521,8 +521,17 @@ impl RestoreTarget {
         self.writer_of(log).push(&Command::new(kind, log.within_group(), block))
     }
 
+    fn add_writer(&mut self, group: GroupId, has_misdated: bool) -> Result<(), BackupError> {
+        if let Err(index) = self.groups.binary_search_by_key(&group, GroupWriter::group) {
+            let client = self.client.of_group(group);
+            self.groups.insert(index, GroupWriter::new(client, has_misdated, self.stall_timeout)?);
+        }
+        Ok(())
+    }
+
     fn writer_of(&mut self, log: LogId) -> &mut GroupWriter {
-        &mut self.groups[usize::from(log.group().0)]
+        let index = self.groups.binary_search_by_key(&log.group(), GroupWriter::group);
+        &mut self.groups[index.expect("the group of each restored log has a writer")]
     }
 
     /// Sends all pending commands, and returns these logs' status in the cluster, keyed by their id

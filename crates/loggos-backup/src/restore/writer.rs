@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
 use loggos_base::limits::{APPEND_BYTES_MAX, RESTORE_VALUES_MAX};
-use loggos_base::{AppendConditions, BlockPool, LogId, Position};
+use loggos_base::{AppendConditions, BlockPool, GroupId, LogId, Position};
 use loggos_client::blocking::Client;
 use loggos_client::{ClientError, ErrorCode, ReadOptions};
 use loggos_protocol::sparse::BATCH_POSITIONS_MAX;
@@ -58,6 +58,10 @@ impl GroupWriter {
             last_run: None,
             stall_timeout,
         })
+    }
+
+    pub(super) fn group(&self) -> GroupId {
+        self.client.log().group()
     }
 
     /// Adds a command without records.

@@ -71,7 +71,7 @@ impl TierCopy {
         set: &Store,
         on_copied: &mut dyn FnMut(u64),
     ) -> Result<(), Box<dyn Error>> {
-        for group in (0..client.group_count()?).map(GroupId) {
+        for group in client.groups()? {
             let client = client.of_group(group);
             let status = client.block_on(async |of| of.tier().status().await)?;
             let url = status.settings.filter(|_| status.has_objects).map(|of| of.url);

@@ -103,7 +103,8 @@ impl Deployment<'_> {
             serde_json::from_str(&self.ask(&["status", "--json"])?)
                 .map_err(|why| session.error(why))
         };
-        let set = self.ask(&["cluster", "set", &format!("--replicas={replicas}")]);
+        // The load uses only the homes, so added groups would unbalance it.
+        let set = self.ask(&["cluster", "set", &format!("--replicas={replicas}"), "--groups=1"]);
         self.explain(set.and_then(|_| wait_until_settled(status, |why| session.error(why))))
     }
 

@@ -3,7 +3,7 @@
 //! Called by `loggos status` and by the gateway, which print it as JSON. Fields are added, never
 //! renamed.
 
-use loggos_protocol::{NodeId, NodeStatus};
+use loggos_protocol::{GroupId, NodeId, NodeStatus};
 use serde::Serialize;
 
 use crate::admin::quorum_status::QuorumStatus;
@@ -63,17 +63,27 @@ impl GroupStatus {
 impl ClusterStatus {
     /// Combines the replies of all members, given as one list per group.
     pub fn of_answers(groups: Vec<Answers>) -> ClusterStatus {
-        let known = groups.iter().flatten().filter_map(|(_, _, answer)| answer.as_ref().ok());
+        ClusterStatus::of_groups((0..).map(GroupId).zip(groups).collect())
+    }
+
+    pub(crate) fn of_groups(groups: Vec<(GroupId, Answers)>) -> ClusterStatus {
+        let answers = groups.iter().flat_map(|(_, answers)| answers);
+        let known = answers.filter_map(|(_, _, answer)| answer.as_ref().ok());
         let cluster = known.map(|status| &status.cluster).find(|name| !name.is_empty()).cloned();
-        let groups = groups.into_iter().zip(0..);
         let groups: Vec<GroupStatus> =
-            groups.map(|(answers, group)| merge_group(group, answers)).collect();
+            groups.into_iter().map(|(group, answers)| merge_group(group.0, answers)).collect();
         let first = groups.first().cloned().unwrap_or_default();
         ClusterStatus {
             cluster: cluster.unwrap_or_default(),
             first: GroupStatus { group: None, ..first },
             groups: if groups.len() > 1 { groups } else { Vec::new() },
         }
+    }
+
+    /// The group with this number. Once groups were added, numbers differ from indexes into
+    /// [`ClusterStatus::all_groups`], which omits the control group.
+    pub fn group(&self, group: GroupId) -> Option<&GroupStatus> {
+        self.all_groups().iter().find(|status| status.group.unwrap_or(0) == group.0)
     }
 
     /// All groups, even if the cluster has only one.
@@ -137,6 +147,14 @@ mod tests {
         assert_eq!(status.first.group, None);
         let numbers: Vec<_> = status.all_groups().iter().map(|group| group.group).collect();
         assert_eq!(numbers, [Some(0), Some(1)]);
+    }
+
+    #[test]
+    fn an_added_group_keeps_its_number() {
+        let groups = [0, 2].map(|group| (GroupId(group), vec![answer(1, group + 1, 5)]));
+        let status = ClusterStatus::of_groups(groups.to_vec());
+        let leaders = [0, 1, 2].map(|group| status.group(GroupId(group))?.leader);
+        assert_eq!(leaders, [Some(1), None, Some(3)]);
     }
 
     #[test]

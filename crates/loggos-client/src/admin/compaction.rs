@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 
 pub use loggos_protocol::compaction::{CompactedLog, CompactionSettings};
 use loggos_protocol::compaction::{CompactedLogs, CompactionRequest, FEATURE_LEVEL};
-use loggos_protocol::{ErrorCode, GroupId, LogId, Position, ReadLevel};
+use loggos_protocol::{ErrorCode, LogId, Position, ReadLevel};
 
 use crate::client::{Client, bad_answer};
 use crate::error::ClientError;
@@ -96,7 +96,11 @@ impl Client {
         includes_stopped: bool,
     ) -> Result<Vec<CompactedLog>, ClientError> {
         let mut all = Vec::new();
-        for group in (0..self.group_count().await?).map(GroupId) {
+        let groups = match level {
+            ReadLevel::Local => self.recent_groups().await?,
+            _ => self.groups().await?,
+        };
+        for group in groups {
             let first = LogId::of_group(group, LogId(0)).0;
             let (client, ids) = (self.of_group(group), first..=first + LogId::WITHIN_GROUP_MAX);
             all.extend(client.compacted_between(ids, level, includes_stopped).await?);

@@ -22,6 +22,8 @@ pub use runs::{Heads, Run};
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_protocol::internal_logs::is_internal;
+
 use self::reader::LogReader;
 use crate::reading::scan_check::ScanCheck;
 use crate::{Client, ClientError, GroupId, LogStatus};
@@ -157,10 +159,13 @@ impl LogCopier {
         }
     }
 
-    /// Lists the logs and starts an attempt. If a listed stream or partition has already been
-    /// deleted, returns its name instead.
+    /// Lists the logs and starts an attempt. If a listed log is known to have been deleted
+    /// already, returns its name instead.
     async fn begin_attempt(&mut self) -> Result<Option<String>, CopyError> {
         let groups = self.list_groups().await?;
+        if let Some(name) = repeated_name(&groups) {
+            return Ok(Some(name.clone()));
+        }
         if let Some(deleted) = self.find_deleted_stream(&groups).await? {
             return Ok(Some(deleted));
         }
@@ -190,20 +195,30 @@ impl LogCopier {
         (logs, overtaken)
     }
 
-    /// The logs of each group.
+    /// The logs that each group holds, indexed by group.
     ///
-    /// The group of the S2 catalog is listed last. A stream enters the catalog before its log is
+    /// The groups of the catalogs are listed last. A stream enters the catalog before its log is
     /// created, and is marked there before its log is deleted. So the catalog has no live stream
     /// whose log was deleted before the listing.
     async fn list_groups(&self) -> Result<Vec<Vec<LogStatus>>, CopyError> {
-        let count = self.client.group_count().await?;
-        let last = GroupId::of_log_name(S2_CATALOG, count).0;
-        let mut groups = vec![Vec::new(); usize::from(count)];
-        for group in (0..count).filter(|group| *group != last).chain([last]) {
-            groups[usize::from(group)] =
-                self.client.of_group(GroupId(group)).list_logs_at_one_slot().await?;
+        let homes = self.client.group_count().await?;
+        let catalogs = CATALOGS.map(|(_, catalog)| GroupId::of_log_name(catalog, homes));
+        let mut order = self.client.groups().await?;
+        loop {
+            let end = order.iter().max().map_or(0, |last| usize::from(last.0) + 1);
+            let mut groups = vec![Vec::new(); end];
+            order.sort_by_key(|group| catalogs.map(|catalog| catalog == *group));
+            for &group in &order {
+                groups[usize::from(group.0)] =
+                    self.client.of_group(group).list_logs_at_one_slot().await?;
+            }
+            // A catalog may already describe a log in a group that was added meanwhile.
+            let now = self.client.groups().await?;
+            if now.len() <= order.len() {
+                return Ok(groups);
+            }
+            order = now;
         }
-        Ok(groups)
     }
 
     /// Looks for a listed stream or partition that has been deleted since. A catalog listed
@@ -260,5 +275,25 @@ impl LogCopier {
             }
         }
         Ok(())
+    }
+}
+
+/// The name of a log that was deleted between two listings, and created again in another group.
+fn repeated_name(groups: &[Vec<LogStatus>]) -> Option<&String> {
+    let mut seen = BTreeSet::new();
+    let mut names = groups.iter().flatten().map(|log| &log.name);
+    names.find(|name| !is_internal(name) && !seen.insert(*name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_in_two_groups_is_found() {
+        let log = |name: &str| LogStatus { name: name.to_owned(), ..LogStatus::default() };
+        let groups = [vec![log("a"), log("b")], vec![log("c")], vec![log("b")]];
+        assert_eq!(repeated_name(&groups[..2]), None);
+        assert_eq!(repeated_name(&groups).unwrap(), "b");
     }
 }

@@ -221,7 +221,7 @@ impl Client {
         }
         let map = self.known_map();
         if let Some(map) = &map {
-            dangers.retain(|danger| !danger.is_part_of_move(map));
+            dangers.retain(|danger| !danger.is_part_of_move(map, &statuses));
             dangers.extend(Box::pin(placement::dangers(self, map, &status)).await);
         }
         ClusterHealth { status, dangers, placement: map.as_deref().map(PlacementSummary::of) }

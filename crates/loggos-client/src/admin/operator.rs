@@ -13,25 +13,17 @@ use loggos_protocol::placement::{self, PlacementRequest};
 use loggos_protocol::{
     AccessRequest, Epoch, ErrorCode, FenceToken, GroupId, Incarnation, LogStatus, Member,
     MemberChange, MemberRole, NodeId, NodeStatus, Position, ReadLevel, Secret, StoredToken, Token,
-    Welcome,
 };
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admin::cluster_status::{Answers, ClusterStatus, GroupStatus};
+use crate::admin::cluster_status::{ClusterStatus, GroupStatus};
 use crate::admin::member_status::{ask_status, member_status};
+use crate::admin::replicas::{DIRECT_SILENCE_MAX, SILENCE_MAX};
 use crate::client::{Client, bad_answer};
 use crate::error::{ClientError, TrimError};
 use crate::network::route::{Race, Route};
 use crate::network::session::{Operation, Reply};
 
-/// A member that has not replied within this time is reported as silent. A paused process still
-/// accepts connections, so only a timeout detects it.
-const SILENCE_MAX: Duration = Duration::from_millis(750);
-
-/// The longer timeout that applies behind a NAT, where a relay is tried only after the member's
-/// advertised address.
-const RELAYED_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// How often a listing at one slot starts again after an interruption.
 const LISTING_RESTARTS_MAX: usize = 8;
 /// The pause before a leader is asked again.
@@ -65,7 +57,10 @@ impl Client {
     /// [`ClientError`]
     pub async fn status(&self) -> Result<NodeStatus, ClientError> {
         match self.ask(&Operation::Status).await? {
-            (Reply::Status(status), _) => Ok(*status),
+            (Reply::Status(status), _) => {
+                self.link().addresses.learn_feature_level(status.feature_level);
+                Ok(*status)
+            }
             (other, target) => Err(bad_answer(target, &other)),
         }
     }
@@ -179,10 +174,8 @@ impl Client {
                 confirmed => confirmed,
             }
         };
-        for group in 0..self.group_count().await? {
-            confirm(self.of_group(GroupId(group)))
-                .await
-                .map_err(|error| after_effect(group, error))?;
+        for group in self.groups().await? {
+            confirm(self.of_group(group)).await.map_err(|error| after_effect(group.0, error))?;
         }
         Ok(())
     }
@@ -217,22 +210,25 @@ impl Client {
         let Some((map, known)) = self.known_map().zip(self.link().addresses.welcome()) else {
             return Ok(status);
         };
-        let homes = Vec::from_iter((0..map.control_group().0).map(GroupId));
-        Ok(ClusterStatus::of_answers(self.ask_groups(&known, &map, &homes).await))
+        let groups = Vec::from_iter(map.log_groups());
+        Ok(self.ask_groups(&known, &map, &groups).await)
     }
 
     /// Fetches the map, if there is one, from a member that has just answered. The connected node
     /// may be paused, and must not delay the status of a cluster without placement.
     async fn look_for_map(&self, status: &ClusterStatus) {
         let newest = status.first.newest();
-        if newest.is_some_and(|of| of.feature_level < placement::FEATURE_LEVEL) {
-            return;
+        if let Some(newest) = newest {
+            self.link().addresses.learn_feature_level(newest.feature_level);
+            if !self.may_ask_for_map() {
+                return;
+            }
         }
         let node = newest.map(|of| of.node);
         if let Some(member) = status.first.nodes.iter().find(|of| Some(of.node) == node) {
             let (first, asked) = (self.of_group(GroupId(0)), PlacementRequest::Map { after: None });
             let map = first.ask_map_of((NodeId(member.node), &member.address), asked);
-            if let Ok(Ok(_)) = timeout(RELAYED_SILENCE_MAX, map).await {
+            if let Ok(Ok(_)) = timeout(SILENCE_MAX, map).await {
                 return;
             }
         }
@@ -247,7 +243,7 @@ impl Client {
         let mut newest: Vec<_> =
             status.all_groups().iter().filter_map(GroupStatus::newest).cloned().collect();
         if newest.is_empty()
-            && let Ok(Ok(connected)) = timeout(SILENCE_MAX, self.status()).await
+            && let Ok(Ok(connected)) = timeout(DIRECT_SILENCE_MAX, self.status()).await
         {
             newest.push(connected);
         }
@@ -257,60 +253,6 @@ impl Client {
         let members = Vec::from_iter(members);
         let has_changed = newest.iter().any(|of| of.epoch > 0) && members != welcome.members;
         if has_changed { self.ask_members(&welcome, members).await } else { Ok(status) }
-    }
-
-    async fn ask_members(
-        &self,
-        known: &Welcome,
-        members: Vec<(NodeId, String)>,
-    ) -> Result<ClusterStatus, ClientError> {
-        let group_count = self.group_count().await?;
-        let mut asking = JoinSet::new();
-        for (place, (node, address)) in members.iter().cloned().enumerate() {
-            let (client, known) = (self.clone(), known.clone());
-            asking.spawn(async move {
-                (place, client.ask_member(&known, (node, &address), group_count).await)
-            });
-        }
-        let mut groups: Vec<Answers> = vec![Vec::new(); usize::from(group_count)];
-        let mut answers: Vec<Vec<Result<NodeStatus, String>>> = vec![Vec::new(); members.len()];
-        // A join error occurs only when the runtime shuts down.
-        while let Some(Ok((place, of_member))) = asking.join_next().await {
-            answers[place] = of_member;
-        }
-        for ((node, address), of_member) in members.into_iter().zip(answers) {
-            for (group, answer) in groups.iter_mut().zip(of_member) {
-                group.push((node, address.clone(), answer));
-            }
-        }
-        Ok(ClusterStatus::of_answers(groups))
-    }
-
-    /// Returns the member's status in each group. After one failure, the remaining groups get the
-    /// same error without being queried.
-    async fn ask_member(
-        &self,
-        known: &Welcome,
-        member: (NodeId, &str),
-        groups: u16,
-    ) -> Vec<Result<NodeStatus, String>> {
-        let is_translated = self.link().addresses.is_translated();
-        let silence_max = if is_translated { RELAYED_SILENCE_MAX } else { SILENCE_MAX };
-        let mut answers: Vec<Result<NodeStatus, String>> = Vec::new();
-        for group in (0..groups).map(GroupId) {
-            let answer = match answers.last() {
-                Some(Err(before)) => Err(before.clone()),
-                _ => {
-                    let client = self.of_group(group);
-                    let asked = member_status(client.link(), known, member, self.deadline());
-                    timeout(silence_max, asked).await.unwrap_or_else(|_| {
-                        Err(format!("it has not responded for {} ms", silence_max.as_millis()))
-                    })
-                }
-            };
-            answers.push(answer);
-        }
-        answers
     }
 
     /// Lists all logs of this client's group as of a single slot, which each entry reports. The
@@ -448,7 +390,24 @@ impl Client {
         mut on_wait: impl FnMut(GroupId, &str),
     ) -> Result<(), ClientError> {
         self.check_steps(steps).await?;
-        let (groups, began, mut has_proposed) = (self.group_count().await?, Instant::now(), false);
+        let began = Instant::now();
+        let homes = Vec::from_iter((0..self.group_count().await?).map(GroupId));
+        self.change_groups(&homes, steps, options, &mut on_wait).await?;
+        let wait = options.wait.saturating_sub(began.elapsed());
+        Box::pin(self.extend_settings(steps, wait, &mut on_wait)).await.map_err(|error| {
+            ClientError::OutcomeUnknown { why: format!("partly done, then failed: {error}") }
+        })
+    }
+
+    /// Completes each step in all of these groups before the next one.
+    pub(super) async fn change_groups(
+        &self,
+        groups: &[GroupId],
+        steps: &[MemberChange],
+        options: ChangeOptions,
+        on_wait: &mut impl FnMut(GroupId, &str),
+    ) -> Result<(), ClientError> {
+        let (began, mut has_proposed) = (Instant::now(), false);
         let failed = |has_proposed, error| match error {
             ClientError::OutcomeUnknown { .. } => error,
             _ if has_proposed => {
@@ -457,17 +416,17 @@ impl Client {
             _ => error,
         };
         if let ([step @ MemberChange::RaiseFeatureLevel(_)], None, 2..) =
-            (steps, options.if_epoch, groups)
+            (steps, options.if_epoch, groups.len())
         {
             // Each group waits for a keepalive, which would add up to many seconds in turn.
-            for group in (0..groups).map(GroupId) {
+            for &group in groups {
                 let asked = self.of_group(group).ask_change(step, None).await;
                 let waiting = asked.map_err(|error| failed(has_proposed, error))?;
                 has_proposed |= waiting.is_some_and(|(is_proposed, _)| is_proposed);
             }
         }
         for step in steps {
-            for group in (0..groups).map(GroupId) {
+            for &group in groups {
                 let client = self.of_group(group);
                 loop {
                     let if_epoch =
@@ -573,7 +532,7 @@ impl Client {
 }
 
 /// The time limit for raising the feature level.
-const UPGRADE_TIME_MAX: Duration = Duration::from_secs(10);
+pub(super) const UPGRADE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Turns an error in any group but the first into `OutcomeUnknown`, because the earlier groups have
 /// already been changed.
@@ -589,7 +548,7 @@ pub(super) fn after_effect(group: u16, error: ClientError) -> ClientError {
 /// These calls require a token that permits [`crate::Action::Admin`].
 ///
 /// Each group keeps its own copy of the tokens, so that it can authorise commands in its own log
-/// order. These calls update one group at a time.
+/// order. These calls update one home at a time, and group 0 updates the added groups.
 impl Client {
     /// Creates an access token and returns its secret. The cluster stores only the secret's hash.
     ///
@@ -682,7 +641,12 @@ impl Client {
     /// Whether every group has reached the feature level.
     pub(crate) async fn has_feature_level(&self, level: u16) -> Result<bool, ClientError> {
         let count = self.group_count().await?;
-        for group in (0..count).map(GroupId) {
+        let groups = if level > placement::FEATURE_LEVEL {
+            Box::pin(self.groups()).await?
+        } else {
+            (0..count).map(GroupId).collect()
+        };
+        for group in groups {
             // Placement implies its level in every group, even in one that is down.
             if level <= placement::FEATURE_LEVEL && self.known_map().is_some() {
                 break;
@@ -692,8 +656,8 @@ impl Client {
             if found < level {
                 return Ok(false);
             }
-            if group == GroupId(0) && count > 1 && found >= placement::FEATURE_LEVEL {
-                _ = Box::pin(client.cluster_map_after(None)).await;
+            if group == GroupId(0) && count > 1 {
+                Box::pin(client.recent_map()).await;
             }
         }
         Ok(true)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_protocol::placement::{ClusterMap, FEATURE_LEVEL, PlacementReply, PlacementRequest};
-use loggos_protocol::{Epoch, GroupId, MemberChange, NodeId};
+use loggos_protocol::{Epoch, GroupId, MemberChange, NodeId, Token};
 use tokio::time::timeout;
 
 use crate::admin::member_status::member_session;
@@ -16,13 +16,33 @@ use crate::network::session::{NoAnswer, Operation, Reply};
 /// How long to wait for the first map, and for each attempt to replace a known one.
 const FIRST_MAP_TIME_MAX: Duration = Duration::from_secs(3);
 const NEWER_MAP_TIME_MAX: Duration = Duration::from_secs(1);
+/// For this long, a status below the feature level of placement saves asking for another one.
+const LEVEL_AGE_MAX: Duration = Duration::from_millis(500);
+const TOKEN_CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The group with logs that shares the fewest nodes with `group`.
 fn farthest_from(map: &ClusterMap, group: GroupId) -> GroupId {
     let is_shared = |node: &&NodeId| map.group(group).is_some_and(|of| of.nodes.contains(node));
-    let homes = map.placements().filter(|(id, _)| *id != map.control_group());
-    let best = homes.min_by_key(|(_, other)| other.nodes.iter().filter(is_shared).count());
+    let others = map.log_groups().filter_map(|id| Some((id, map.group(id)?)));
+    let best = others.min_by_key(|(_, other)| other.nodes.iter().filter(is_shared).count());
     best.map_or(group, |(id, _)| id)
+}
+
+impl Client {
+    /// Whether any node may be asked for the map. An older node would close the connection, and
+    /// a request may be retried at any node, so only the cluster's feature level makes it safe.
+    pub(crate) fn may_ask_for_map(&self) -> bool {
+        let level = self.link().addresses.feature_level();
+        level.is_some_and(|(level, _)| level >= FEATURE_LEVEL) || self.known_map().is_some()
+    }
+
+    /// Whether the client has the only token that the control group accepts. Trying that group
+    /// instead would count as a failed authentication.
+    pub(crate) async fn has_root_token(&self) -> bool {
+        let Some(secret) = &self.link().options.token else { return false };
+        let checked = timeout(TOKEN_CHECK_TIME_MAX, self.check_token(secret, false)).await;
+        matches!(checked, Ok(Ok(Some(token))) if token.name == Token::ROOT_NAME)
+    }
 }
 
 #[doc(hidden)]
@@ -36,7 +56,12 @@ impl Client {
     /// placement is off, or that no node has answered yet.
     pub async fn recent_map(&self) -> Option<Arc<ClusterMap>> {
         let Some(known) = self.known_map() else {
-            _ = timeout(FIRST_MAP_TIME_MAX, Box::pin(self.cluster_map())).await;
+            let level = self.link().addresses.feature_level();
+            if self.may_ask_for_map() {
+                _ = timeout(FIRST_MAP_TIME_MAX, Box::pin(self.cluster_map_after(None))).await;
+            } else if level.is_none_or(|(_, at)| at.elapsed() >= LEVEL_AGE_MAX) {
+                _ = timeout(FIRST_MAP_TIME_MAX, Box::pin(self.cluster_map())).await;
+            }
             return self.known_map();
         };
         for group in [self.log().group(), farthest_from(&known, self.log().group())] {
@@ -49,12 +74,19 @@ impl Client {
         self.known_map()
     }
 
+    /// The groups with logs according to [`Client::recent_map`], for monitoring. Needs no quorum.
+    pub async fn recent_groups(&self) -> Result<Vec<GroupId>, ClientError> {
+        if let Some(map) = self.recent_map().await {
+            return Ok(map.log_groups().collect());
+        }
+        Ok((0..self.group_count().await?).map(GroupId).collect())
+    }
+
     /// The map that the connected node has cached, or `None` if placement is off. It needs no
     /// quorum, and may be outdated.
     pub async fn cluster_map(&self) -> Result<Option<ClusterMap>, ClientError> {
-        // An older node would close the connection, and a blank one would refuse.
-        let status = self.status().await?;
-        if status.feature_level_max < FEATURE_LEVEL || status.cluster_id.is_none() {
+        // A blank node would refuse.
+        if self.status().await?.cluster_id.is_none() || !self.may_ask_for_map() {
             return Ok(None);
         }
         self.cluster_map_after(None).await

@@ -1,4 +1,4 @@
-//! Queries replicas in a cluster with placement, where each group has its own nodes.
+//! Queries the replicas of many groups. With placement on, each group has its own nodes.
 //!
 //! A node relays the clients of groups that it does not hold. Guarantee: such a relayed answer is
 //! never returned as the node's own.
@@ -11,7 +11,7 @@ use loggos_protocol::{GroupId, MemberRole, NodeId, NodeStatus, RefuseReason, Wel
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::admin::cluster_status::Answers;
+use crate::admin::cluster_status::{Answers, ClusterStatus};
 use crate::admin::member_status::{ask_status, member_status};
 use crate::client::Client;
 use crate::error::ClientError;
@@ -19,7 +19,11 @@ use crate::network::handshake::OpenError;
 use crate::network::route::Route;
 use crate::network::session::Session;
 
-/// A status takes three round trips, which may queue behind the copy of a replica.
+/// A member that has not replied within this time is reported as silent. A paused process still
+/// accepts connections, so only a timeout detects it.
+pub(crate) const DIRECT_SILENCE_MAX: Duration = Duration::from_millis(750);
+/// The longer timeout behind a NAT, where a relay is tried only after the member's address, and
+/// with placement on, where a status may queue behind the copy of a replica.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// How many groups one node is asked about at a time.
 const ASKED_MAX: usize = 8;
@@ -61,9 +65,11 @@ impl Client {
             Ok(session) => return Ok(Some(ReplicaConnection { client: self.clone(), session })),
             Err(error) => error,
         };
-        let is_absent = matches!(error, OpenError::Refused { reason: RefuseReason::Starting, .. })
-            && (self.known_map().is_some()
-                || self.of_group(GroupId(0)).recent_map().await.is_some());
+        let is_absent = matches!(
+            error,
+            OpenError::Refused { reason: RefuseReason::Starting | RefuseReason::NoSuchGroup, .. }
+        ) && (self.known_map().is_some()
+            || self.of_group(GroupId(0)).recent_map().await.is_some());
         if is_absent { Ok(None) } else { Err(error.at(target)) }
     }
 
@@ -71,8 +77,7 @@ impl Client {
     pub async fn status_of_node(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
         let held = || {
             let map = self.known_map()?;
-            let (group, _) = map.placements().find(|(_, of)| of.nodes.contains(&node))?;
-            (group != map.control_group()).then_some(group)
+            map.log_groups().find(|id| map.group(*id).is_some_and(|of| of.nodes.contains(&node)))
         };
         let first = held().unwrap_or(self.log().group());
         let status = self.of_group(first).status_of_member(node).await;
@@ -87,6 +92,19 @@ impl Client {
 }
 
 impl Client {
+    /// The status of a cluster in which each of these members holds every group.
+    pub(crate) async fn ask_members(
+        &self,
+        known: &Welcome,
+        members: Vec<(NodeId, String)>,
+    ) -> Result<ClusterStatus, ClientError> {
+        let groups = Vec::from_iter((0..self.group_count().await?).map(GroupId));
+        let unasked = members.into_iter().map(|member| (member, groups.clone())).collect();
+        let mut all = vec![Answers::new(); groups.len()];
+        self.ask_nodes(known, unasked, &mut all).await;
+        Ok(ClusterStatus::of_answers(all))
+    }
+
     /// The answers of the members of each of these groups. The map only says where to begin: the
     /// replica with the newest configuration determines the members.
     pub(crate) async fn ask_groups(
@@ -94,7 +112,7 @@ impl Client {
         known: &Welcome,
         map: &ClusterMap,
         groups: &[GroupId],
-    ) -> Vec<Answers> {
+    ) -> ClusterStatus {
         let mut all = vec![Answers::new(); map.groups.len()];
         for _ in 0..2 {
             let mut unasked = BTreeMap::<(NodeId, String), Vec<GroupId>>::new();
@@ -106,26 +124,39 @@ impl Client {
                     }
                 }
             }
-            let mut asking = JoinSet::new();
-            for (member, groups) in unasked {
-                let asked = ask_node(self.clone(), known.clone(), member.clone(), groups);
-                asking.spawn(async move { (member, asked.await) });
-            }
-            // A join error occurs only when the runtime shuts down.
-            while let Some(Ok(((node, address), answers))) = asking.join_next().await {
-                for (group, answer) in answers {
-                    all[usize::from(group.0)].push((node, address.clone(), answer));
-                }
+            self.ask_nodes(known, unasked, &mut all).await;
+        }
+        ClusterStatus::of_groups(Vec::from_iter(groups.iter().map(|&group| {
+            (group, keep_members(map, group, std::mem::take(&mut all[usize::from(group.0)])))
+        })))
+    }
+
+    /// Asks the nodes in parallel, and adds their answers to `all`, which is indexed by group.
+    async fn ask_nodes(
+        &self,
+        known: &Welcome,
+        unasked: BTreeMap<(NodeId, String), Vec<GroupId>>,
+        all: &mut [Answers],
+    ) {
+        let mut asking = JoinSet::new();
+        for (member, groups) in unasked {
+            let asked = ask_node(self.clone(), known.clone(), member.clone(), groups);
+            asking.spawn(async move { (member, asked.await) });
+        }
+        // A join error occurs only when the runtime shuts down.
+        while let Some(Ok(((node, address), answers))) = asking.join_next().await {
+            for (group, answer) in answers {
+                all[usize::from(group.0)].push((node, address.clone(), answer));
             }
         }
-        let finish = |group: &GroupId| {
-            keep_members(map, *group, std::mem::take(&mut all[usize::from(group.0)]))
-        };
-        groups.iter().map(finish).collect()
+        for answers in all {
+            answers.sort_by_key(|(node, ..)| *node);
+        }
     }
 }
 
-/// Gives up on the remaining groups only if the node has ignored every request so far.
+/// Without placement, the first failure also stands for the remaining groups. With placement, they
+/// are skipped only if the node has ignored every request so far.
 async fn ask_node(
     client: Client,
     known: Welcome,
@@ -133,24 +164,33 @@ async fn ask_node(
     groups: Vec<GroupId>,
 ) -> Vec<(GroupId, StatusReply)> {
     let mut answers = BTreeMap::<GroupId, StatusReply>::new();
-    for chunk in groups.chunks(ASKED_MAX) {
+    let is_placed = client.known_map().is_some();
+    let is_direct = !is_placed && !client.link().addresses.is_translated();
+    let silence_max = if is_direct { DIRECT_SILENCE_MAX } else { SILENCE_MAX };
+    let mut failure = format!("it has not responded for {} ms", silence_max.as_millis());
+    for chunk in groups.chunks(if is_placed { ASKED_MAX } else { 1 }) {
         let mut asking = JoinSet::new();
         for &group in chunk {
             let (client, known, (node, at)) =
                 (client.of_group(group), known.clone(), member.clone());
             asking.spawn(async move {
                 let asked = member_status(client.link(), &known, (node, &at), client.deadline());
-                timeout(SILENCE_MAX, asked).await.ok().map(|answer| (group, answer))
+                timeout(silence_max, asked).await.ok().map(|answer| (group, answer))
             });
         }
         while let Some(Ok(answer)) = asking.join_next().await {
             answers.extend(answer);
         }
-        if answers.is_empty() {
-            break;
+        match answers.get(&chunk[0]) {
+            Some(Err(why)) if !is_placed => {
+                failure.clone_from(why);
+                break;
+            }
+            None if !is_placed || answers.is_empty() => break,
+            _ => {}
         }
     }
-    let silent = || Err(format!("it has not responded for {} ms", SILENCE_MAX.as_millis()));
+    let silent = || Err(failure.clone());
     groups.into_iter().map(|group| (group, answers.remove(&group).unwrap_or_else(silent))).collect()
 }
 
@@ -174,7 +214,6 @@ fn keep_members(map: &ClusterMap, group: GroupId, mut answers: Answers) -> Answe
     answers.retain(|(node, _, answer)| {
         members.iter().any(|(id, _, votes)| id == node && (*votes || answer.is_ok()))
     });
-    answers.sort_by_key(|(node, ..)| *node);
     answers
 }
 

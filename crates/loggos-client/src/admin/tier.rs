@@ -23,7 +23,7 @@ pub use loggos_protocol::tier::{
 use std::collections::BTreeSet;
 
 use loggos_protocol::tier::{FEATURE_LEVEL, REWRITE_FEATURE_LEVEL, TierReply, TierRequest};
-use loggos_protocol::{ErrorCode, GroupId, LogId, MemberRole, NodeId, NodeStatus, Position};
+use loggos_protocol::{ErrorCode, LogId, MemberRole, NodeId, NodeStatus, Position};
 
 use crate::admin::member_status::{ask_status, member_session};
 use crate::admin::operator::after_effect;
@@ -111,9 +111,25 @@ impl Tier {
                 });
             }
         }
-        let groups = self.groups().await?;
+        // A group that is added meanwhile may have copied the old settings.
+        let mut configured = 0;
+        loop {
+            let groups = self.groups().await?;
+            if groups.len() <= configured {
+                return Ok(());
+            }
+            self.configure_all(&groups, settings).await?;
+            configured = groups.len();
+        }
+    }
+
+    async fn configure_all(
+        &self,
+        groups: &[Tier],
+        settings: &TierSettings,
+    ) -> Result<(), ClientError> {
         let (mut is_new, mut has_objects, mut moving) = (false, false, Vec::new());
-        for group in &groups {
+        for group in groups {
             let status = group.status().await?;
             has_objects |= status.has_objects;
             match status.settings {
@@ -127,16 +143,30 @@ impl Tier {
             self.claim(&settings.url).await?;
         }
         self.client.require_feature_level("tiering", FEATURE_LEVEL).await?;
-        for (number, group) in (0..).zip(&groups) {
-            let configured = group.ask(TierRequest::Configure(settings.clone())).await;
-            configured.map_err(|error| after_effect(number, error))?;
+        for group in groups {
+            let configured = group.configure_group(settings).await;
+            configured.map_err(|error| after_effect(group.client.log().group().0, error))?;
         }
         Ok(())
     }
 
+    pub(super) async fn configure_group(&self, settings: &TierSettings) -> Result<(), ClientError> {
+        self.ask(TierRequest::Configure(settings.clone())).await.map(drop)
+    }
+
     async fn groups(&self) -> Result<Vec<Tier>, ClientError> {
-        let groups = (0..self.client.group_count().await?).map(GroupId);
+        let groups = self.client.groups().await?.into_iter();
         Ok(groups.map(|group| self.client.of_group(group).tier()).collect())
+    }
+
+    /// Fails if the cluster now has more groups than a command has `visited`.
+    async fn check_all_visited(&self, visited: usize) -> Result<(), ClientError> {
+        let why = match self.client.groups().await {
+            Ok(groups) if groups.len() <= visited => return Ok(()),
+            Ok(_) => "a group was added meanwhile".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(ClientError::OutcomeUnknown { why: format!("{why}: repeat the command") })
     }
 
     async fn claim(&self, url: &str) -> Result<(), ClientError> {

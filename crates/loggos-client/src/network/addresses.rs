@@ -43,6 +43,8 @@ struct Known {
     map: Option<Arc<ClusterMap>>,
     /// The most recent handshake reply, from any group.
     welcome: Option<Welcome>,
+    /// The highest feature level that a status has shown, and when the last status arrived.
+    feature_level: Option<(u16, Instant)>,
 }
 
 fn address_in(list: &[(NodeId, String)], node: NodeId) -> Option<&String> {
@@ -106,6 +108,16 @@ impl AddressBook {
 
     pub(crate) fn welcome(&self) -> Option<Welcome> {
         self.known().welcome.clone()
+    }
+
+    pub(crate) fn feature_level(&self) -> Option<(u16, Instant)> {
+        self.known().feature_level
+    }
+
+    pub(crate) fn learn_feature_level(&self, level: u16) {
+        let mut known = self.known();
+        let highest = known.feature_level.map_or(level, |(before, _)| before.max(level));
+        known.feature_level = Some((highest, Instant::now()));
     }
 
     pub(crate) fn map(&self) -> Option<Arc<ClusterMap>> {

@@ -752,7 +752,17 @@ impl<T> ClientConnection<T> {
     ) -> Result<RequestId, (T, SubmitError)> {
         let mut encoded = vec![kind];
         serde_json::to_writer(&mut encoded, asked).expect("it has only numbers and strings");
-        self.submit(tag, Expected::Json, |request| Request::Access { request, asked: &encoded })
+        self.encoded_request(tag, &encoded)
+    }
+
+    /// Like `json_request`, for a request that is already encoded with its kind byte.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn encoded_request(
+        &mut self,
+        tag: T,
+        asked: &[u8],
+    ) -> Result<RequestId, (T, SubmitError)> {
+        self.submit(tag, Expected::Json, |request| Request::Access { request, asked })
     }
 
     /// Submits an encoded key space query if `level` is given, and an encoded change otherwise. The
@@ -1018,7 +1028,10 @@ fn answer<'a, T>(
         | (Response::LeadershipTransferred { .. }, Expected::Lead)
         | (Response::Founded { .. }, Expected::Init) => {}
         #[cfg(feature = "tokio")]
-        (Response::StatusReply { .. } | Response::Done { .. }, Expected::Json) => {}
+        (
+            Response::StatusReply { .. } | Response::Done { .. } | Response::LogCreated { .. },
+            Expected::Json,
+        ) => {}
         (Response::Appended { records, .. }, Expected::Append { records: asked }) => {
             // If the original append was already applied, its void (`asked == 0`) gets the original
             // record count.

@@ -60,7 +60,7 @@ pub(crate) async fn connect<T>(
         token.clone(),
         route.relayed_to(),
         inflight_max,
-        codecs.with_gaps(),
+        codecs.with_gaps().with_added_groups(),
     );
     let hello = connection.take_output(Vec::new());
     stream.writer.write_all(&hello).await.map_err(|error| failed(&error))?;

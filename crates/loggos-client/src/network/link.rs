@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard};
 use std::time::Duration;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use loggos_protocol::{NodeId, RefuseReason, Welcome};
@@ -137,6 +137,8 @@ pub(crate) struct Link {
     current: StdMutex<Current>,
     search: Mutex<Search>,
     pub(crate) detours: Detours,
+    /// Signals that a node runs, but can neither serve the group nor relay to it.
+    pub(crate) unserved: Notify,
 }
 
 impl Link {
@@ -164,6 +166,7 @@ impl Link {
             current,
             search: Mutex::new(search),
             detours: Detours::default(),
+            unserved: Notify::new(),
         }
     }
 
@@ -203,6 +206,16 @@ impl Link {
                 Err(ClientError::Unavailable { why: search.last_failure.clone() })
             }
         }
+    }
+
+    /// Tries each target once, and keeps the connection. The error is the last refusal, if any.
+    pub(crate) async fn try_targets(&self, deadline: Instant) -> Result<(), Option<ClientError>> {
+        let mut search = self.search.lock().await;
+        let routes = self.addresses.all(true).into_iter().map(Route::Any).collect();
+        let found = self.first_to_answer(&mut search, routes, deadline).await;
+        let session = found.map_err(|(refused, _)| refused)?;
+        self.current().session = Some(Arc::new(session));
+        Ok(())
     }
 
     /// Abandons `session` if it is still the current connection. The next search tries `leader`
@@ -348,6 +361,9 @@ impl Link {
             refusals += usize::from(is_final(&error, was_founded));
             let target = route.to_string();
             note_failure(search, &target, &error);
+            if let OpenError::Refused { reason: RefuseReason::Starting, .. } = error {
+                self.unserved.notify_one();
+            }
             if let OpenError::Refused { .. } = error {
                 refused = Some(error.at(&target));
             }

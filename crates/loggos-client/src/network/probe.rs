@@ -7,12 +7,12 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use loggos_protocol::{NodeId, Welcome};
+use loggos_protocol::{NodeId, RefuseReason, Welcome};
 
 use crate::network::addresses::AddressBook;
-use crate::network::handshake::connect;
+use crate::network::handshake::{OpenError, connect};
 use crate::network::route::Route;
 use crate::network::transport::Destination;
 
@@ -21,6 +21,8 @@ use crate::network::transport::Destination;
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(150);
 /// A member that does not answer a probe within this time is skipped.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
+/// The time limit of a handshake that only refreshes the addresses. It may be relayed.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks the other members, one at a time, which node is the leader.
 #[derive(Debug)]
@@ -78,6 +80,28 @@ impl Prober {
                 }
             }
             None
+        }
+    }
+
+    /// Learns the current members after the connection was lost, unless a call reconnects anyway.
+    /// The replica may have moved, and every known node may be gone before the next call.
+    pub(crate) async fn refresh_members(self, is_idle: impl Fn() -> bool) {
+        sleep(self.after).await;
+        for address in self.addresses.all(false) {
+            if !is_idle() {
+                return;
+            }
+            let route = Route::Any(address);
+            match timeout(REFRESH_TIMEOUT, connect::<()>(&route, &self.destination, 1)).await {
+                Ok(Ok((_, _, welcome)))
+                    if welcome.leader.is_some()
+                        && self.addresses.check_cluster(&welcome).is_ok() =>
+                {
+                    return self.addresses.learn(&route, &welcome);
+                }
+                Ok(Err(OpenError::Refused { reason: RefuseReason::Unauthenticated, .. })) => return,
+                _ => {}
+            }
         }
     }
 

@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use loggos_protocol::kv::{self, Encoded};
+use loggos_protocol::mail::MailRequest;
 use loggos_protocol::placement::{PlacementEnvelope, PlacementReply, PlacementRequest};
 use loggos_protocol::tier::{TierEnvelope, TierMaintenance, TierReply, TierRequest};
 use loggos_protocol::{
@@ -72,6 +73,7 @@ pub(crate) enum Operation {
     Tier(Box<TierRequest>),
     Compaction(CompactionRequest),
     Placing(Box<PlacementRequest>),
+    Mail(Box<MailRequest>),
     Restore(Bytes),
     /// An encoded key space query if a read level is given, and an encoded change otherwise.
     Keys(Option<ReadLevel>, Bytes),
@@ -119,6 +121,9 @@ impl Operation {
     /// Whether the operation changes the cluster's state, so that a lost reply leaves its outcome
     /// unknown. Appends are excluded, because their drivers track outcomes.
     pub(crate) fn has_effect(&self) -> bool {
+        if let Operation::Mail(asked) = self {
+            return matches!(**asked, MailRequest::CreateSpread(_) | MailRequest::Subscribe(_));
+        }
         if let Operation::Tier(asked) = self {
             return matches!(
                 **asked,
@@ -348,7 +353,11 @@ impl Session {
             unbound: welcome.standing.cluster.map(|cluster| (addresses.clone(), cluster)),
         };
         let (said, name) = (ended.clone(), target.clone());
-        tokio::spawn(async move { task.run(stream, &name, &said).await });
+        tokio::spawn(async move {
+            let Some(prober) = task.run(stream, &name, &said).await else { return };
+            // The next call drops the `Session`, which holds the other reference.
+            Box::pin(prober.refresh_members(|| Arc::strong_count(&said) > 1)).await;
+        });
         Ok(Session { commands, welcome, target, route: route.clone(), ended, received_bytes })
     }
 
@@ -506,13 +515,15 @@ struct Task {
 type Probe = Option<Pin<Box<dyn Future<Output = Option<NodeId>> + Send>>>;
 
 impl Task {
-    async fn run(mut self, stream: Stream, target: &str, ended: &OnceLock<End>) {
+    /// Returns the prober if the connection was lost while its handle was still in use.
+    async fn run(mut self, stream: Stream, target: &str, ended: &OnceLock<End>) -> Option<Prober> {
         let end = self.serve(stream).await;
         // Store the reason before `self` drops the reply senders, because the woken callers read
         // it.
         let _ = ended.set(End { why: format!("{target}: {}", end.why), ..end });
         // Commands that are still queued were not sent, and never will be.
         self.commands.close();
+        self.prober.take().filter(|_| self.is_open)
     }
 
     /// Sends requests and receives replies until the connection ends, and returns the reason.
@@ -699,6 +710,11 @@ impl Task {
             }
             Operation::Placing(asked) => {
                 connection.json_request(reply, PlacementRequest::KIND, &asked)
+            }
+            Operation::Mail(asked) => {
+                let mut encoded = vec![MailRequest::KIND];
+                asked.put(&mut encoded);
+                connection.encoded_request(reply, &encoded)
             }
             Operation::Access(asked) => connection.access(reply, &asked),
             Operation::Abandon(slot) => connection.abandon(reply, slot),

@@ -108,6 +108,24 @@ async fn a_follower_points_to_the_leader_and_the_retry_keeps_its_name() {
 }
 
 #[tokio::test]
+async fn an_idle_client_learns_new_members_when_its_connection_is_lost() {
+    let (address, server) = alone(|listener, mut welcome| {
+        drop(Served::welcome(&listener, &welcome));
+        welcome.members.push((NodeId(2), "joined".to_owned()));
+        Served::welcome(&listener, &welcome).until_closed();
+    });
+    let options = ClientOptions { probe_after: Duration::from_millis(1), ..options() };
+    let client = Client::connect([address], options).await.unwrap();
+    let learnt = async {
+        while client.link().addresses.all(false).len() < 2 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, learnt).await.unwrap();
+    join(server);
+}
+
+#[tokio::test]
 async fn the_hello_leads_straight_to_the_leader() {
     let (mut listeners, members) = nodes(2);
     let (leader, follower) = (listeners.pop().unwrap(), listeners.pop().unwrap());

@@ -46,6 +46,7 @@ async fn check_groups(app: &App) -> Result<(), ApiError> {
         let count = client.group_count().await?;
         groups.extend((0..count).map(GroupId));
         if let Some(map) = client.recent_map().await {
+            groups = map.log_groups().collect();
             groups.retain(|group| map.group(*group).is_some_and(|of| of.nodes.contains(&own)));
         }
     }

@@ -60,7 +60,8 @@ function progress(before, now) {
 }
 
 function currentFigures(before, groups) {
-  const changes = groups.map((group, index) => progress(before[index], group)).filter(Boolean);
+  const earlier = ({ group }) => before.find(status => status.group === group);
+  const changes = groups.map(group => progress(earlier(group), group)).filter(Boolean);
   const total = name => sum(changes.map(change => change[name]));
   const leaders = [...new Set(groups.flatMap(group => group.leader ?? []))];
   const lags = groups.flatMap(group => group.nodes.map(node => node.lag ?? 0));

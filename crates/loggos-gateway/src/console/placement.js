@@ -7,7 +7,7 @@ const HOSTS = { Host: "text", Zone: "text", Node: "text", State: "left", Replica
 const MOVES = { Group: "left", From: "text", To: "text", Reason: "left" };
 const GROUPS = { Group: "left", Replicas: "text", Leader: "text", State: "text" };
 
-/** `statuses` has the status of every group except the control group. */
+/** `statuses` has the status of every active group except the control group. */
 export function placementSections(placement, statuses) {
   const { control_group: control, nodes, groups, moves, paused } = placement;
   const groupName = group => (group === control ? `${group} (control)` : String(group));
@@ -29,11 +29,14 @@ export function placementSections(placement, statuses) {
     nodeName(to),
     reason.replace("_", " ") + (cancelled ? ", cancelled" : ""),
   ];
-  const groupRow = ({ group, nodes: voters, obstacle }) => [
+  const statusOf = group => statuses.find(status => status.group === group);
+  const stateOf = (group, stage) =>
+    statusOf(group)?.quorum.state ?? (stage === "active" ? MISSING : stage);
+  const groupRow = ({ group, stage, nodes: voters, obstacle }) => [
     groupName(group),
     voters.map(nodeName).join(", "),
-    nodeName(statuses[group]?.leader),
-    obstacle ? span("warn", obstacle) : (statuses[group]?.quorum.state ?? MISSING),
+    nodeName(statusOf(group)?.leader),
+    obstacle ? span("warn", obstacle) : stateOf(group, stage),
   ];
   return [
     element("h2", {}, "Hosts"),

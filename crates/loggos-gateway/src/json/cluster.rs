@@ -112,11 +112,18 @@ pub(crate) async fn history(State(app): State<Arc<App>>) -> Json<HistoryPage> {
 pub(crate) async fn record_history(app: Arc<App>) {
     let mut ticks = interval(HISTORY_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut before = Arc::<ClusterStatus>::default();
+    let (mut before, mut is_placed) = (Arc::<ClusterStatus>::default(), false);
     loop {
         ticks.tick().await;
-        // An unreachable cluster yields a sample without values.
-        let now = app.cluster_status().await.unwrap_or_default();
+        // An unreachable cluster yields a sample without values. So does a placed cluster that
+        // nobody watches, where the traffic would grow with the square of the number of nodes.
+        let mut now = Arc::<ClusterStatus>::default();
+        if (app.history.take_demand() || !is_placed)
+            && let Ok(status) = app.cluster_status().await
+        {
+            now = status;
+            is_placed = app.observer().await.is_ok_and(|client| client.known_map().is_some());
+        }
         let timestamp_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         app.history.push(Sample::between(&before, &now, timestamp_ms));
         before = now;

@@ -145,6 +145,9 @@ pub(crate) struct CreateBody {
     #[serde(default)]
     retention: RetentionChange,
     compaction: Option<CompactionChange>,
+    /// Let the cluster choose the log's group, if placement has added groups.
+    #[serde(default)]
+    spread: bool,
 }
 
 /// Creates a log. An existing log with this name is left unchanged.
@@ -169,7 +172,7 @@ pub(crate) async fn create(
             || ["name", "record_bytes_max", "age_s", "bytes", "records"].contains(&name)
     };
     refuse_parameters(&uri, is_setting)?;
-    let CreateBody { name, record_bytes_max, retention, compaction } =
+    let CreateBody { name, record_bytes_max, retention, compaction, spread } =
         read_json(&headers, body).await?;
     let compaction = compaction.map(|change| change.apply(None)).transpose()?;
     let named = LogConfig::named(&name);
@@ -186,7 +189,11 @@ pub(crate) async fn create(
     let (status, found) = match client.find_log(&name, ReadLevel::ReadIndex).await? {
         Some(found) => (StatusCode::OK, found),
         None => {
-            let log = client.of_log(client.create_log(&config).await?);
+            let log = client.of_log(if spread {
+                client.create_spread_log(&config).await?
+            } else {
+                client.create_log(&config).await?
+            });
             if compaction.is_some() {
                 log.set_compaction(compaction).await.map_err(|error| {
                     ApiError::outcome_unknown(&format!(

@@ -52,7 +52,7 @@ impl Tier {
     fn of(cluster: &ClusterStatus, reports: &[TierStatus]) -> Option<Tier> {
         // A deposed leader may still report its progress.
         let leading = reports.iter().filter(|report| {
-            let group = cluster.all_groups().get(usize::from(report.group));
+            let group = cluster.group(loggos_client::GroupId(report.group));
             group.is_some_and(|group| group.leader == Some(report.node))
         });
         let settings = leading.clone().chain(reports).find_map(|of| of.settings.clone())?;

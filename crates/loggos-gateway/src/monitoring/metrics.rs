@@ -20,7 +20,6 @@ use dangers::Dangers;
 use loggos_client::health::PlacementSummary;
 use loggos_client::tier::TierStatus;
 use loggos_client::{GroupId, NodeStatus, ReadLevel};
-use loggos_protocol::placement::ClusterMap;
 use nodes::Nodes;
 use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -53,7 +52,7 @@ pub(crate) async fn scrape(caller: Caller) -> Result<Response, ApiError> {
     let mut registry = Registry::with_prefix("loggos");
     let Nodes { replicas: nodes, mut idle } = statuses(app).await;
     let has_answers = !idle.is_empty() || nodes.iter().any(|(_, status)| status.is_some());
-    let map = if has_answers { recent_map(app).await } else { None };
+    let map = if has_answers { app.observer().await?.known_map() } else { None };
     if let Some(map) = &map {
         let (summary, own) = (PlacementSummary::of(map), app.own_id().await?);
         let empty = summary.nodes.iter().filter(|node| own.is_none() && node.replicas == 0);
@@ -118,12 +117,6 @@ async fn tier_reports(
     }
 }
 
-async fn recent_map(app: &App) -> Option<Arc<ClusterMap>> {
-    let client = app.observer().await.ok()?;
-    _ = timeout(MAP_TIME_MAX, client.recent_map()).await;
-    client.known_map()
-}
-
 /// Queries the replicas that this gateway reports.
 async fn statuses(app: &App) -> Nodes {
     let mut found = Nodes::default();
@@ -137,7 +130,12 @@ async fn statuses(app: &App) -> Nodes {
     let asked = timeout_at(deadline, async {
         let client = app.observer().await?;
         let mut groups = Vec::<NodeStatus>::new();
-        for group in (0..client.group_count().await?).map(GroupId) {
+        let mut all = Vec::from_iter((0..client.group_count().await?).map(GroupId));
+        _ = timeout(MAP_TIME_MAX, client.recent_map()).await;
+        if let Some(map) = client.known_map() {
+            all = map.log_groups().collect();
+        }
+        for group in all {
             groups.extend(app.own_status(group).await?);
         }
         Ok::<_, ApiError>(groups)

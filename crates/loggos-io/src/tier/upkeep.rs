@@ -70,7 +70,10 @@ pub enum ManifestChange {
 pub struct NewHead {
     /// The head's metadata. The worker fills in `info.number`.
     pub info: HeadInfo,
+    /// One more than the highest number of a group with logs.
     pub group_count: u16,
+    /// A bit for each lower group that holds no logs, such as the control group.
+    pub skipped_groups: u64,
     /// All logs of the group, sorted by number.
     pub logs: Vec<StoredLog>,
     /// Copies of the gateways' catalog logs. With `None`, the head keeps those of its predecessor.

@@ -70,6 +70,11 @@ impl GroupView {
         self.leader_lost_at.is_some_and(|at| at.elapsed() < FAILOVER_TIME_MAX)
     }
 
+    /// A follower goes on naming a crashed leader until the election begins.
+    pub(super) fn has_running_leader(&self) -> bool {
+        self.leader.is_some_and(|leader| !self.down.contains(&leader))
+    }
+
     pub(super) fn note_leader_lost(&mut self) {
         self.leader_lost_at.get_or_insert_with(Instant::now);
     }
@@ -80,8 +85,7 @@ impl GroupView {
             Some(report) => *self = GroupView { leader_lost_at: self.leader_lost_at, ..report },
             None => self.leader = None,
         }
-        // A follower goes on naming a crashed leader until the election begins.
-        if self.leader.is_some_and(|leader| !self.down.contains(&leader)) {
+        if self.has_running_leader() {
             self.leader_lost_at = None;
         } else {
             self.note_leader_lost();

@@ -7,17 +7,20 @@
 //! The map only prompts such questions. Leaders always come from the groups, so a failover works
 //! without the control group.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::join_all;
-use loggos_client::{Client, GroupId, NodeId, NodeStatus, ReadLevel, ReplicaConnection};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use loggos_client::{Client, GroupId, NodeId, NodeStatus, ReplicaConnection};
 use loggos_protocol::GROUPS_MAX;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::leaders::{FAILOVER_POLL_INTERVAL, OUTAGE_POLL_INTERVAL, POLL_INTERVAL, READ_TIME_MAX};
-use super::{Brokers, GroupView};
+use super::registry::Registry;
+use super::{Brokers, GroupView, epochs};
+use crate::leadership::Leadership;
 
 /// How often to ask for a newer map. The reply is tiny unless there is one.
 const MAP_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,34 +49,49 @@ impl Doubts {
 
 pub(super) async fn wait_for_placement(client: &Client) {
     while client.known_map().is_none() {
-        sleep(MAP_INTERVAL).await;
-        client.recent_map().await;
+        poll_map(client).await;
     }
 }
 
-/// Keeps the map and the view of every Paxos group current, until the runtime ends.
-pub(super) async fn track(brokers: &Brokers) {
-    let (count, mut trackers) = (brokers.groups.borrow().len() as u16, Vec::new());
-    for group in (0..count).map(GroupId) {
-        let client = brokers.client.of_group(group);
-        trackers.push(Tracker { brokers, client, group, local: None }.run());
+/// Keeps the map, the view of every Paxos group and the leader epochs of added groups current,
+/// until the runtime ends.
+pub(super) async fn track(brokers: &Brokers, registry: &Registry) {
+    let mut tracked = BTreeSet::new();
+    let (mut trackers, mut maintained) = (FuturesUnordered::new(), FuturesUnordered::new());
+    while let Some(map) = brokers.client.known_map() {
+        for group in map.log_groups().filter(|group| tracked.insert(*group)) {
+            let client = brokers.client.of_group(group);
+            let leadership = brokers.add_group(group, map.homes);
+            if group > map.control_group() {
+                maintained.push(epochs::maintain(brokers, registry, client.clone(), leadership));
+            }
+            let tracker =
+                Tracker { brokers, leadership, client, group, local: None, is_cut_off: false };
+            trackers.push(tracker.run());
+        }
+        tokio::select! {
+            () = poll_map(&brokers.client) => {}
+            Some(()) = trackers.next() => {}
+            Some(()) = maintained.next() => {}
+        }
     }
-    tokio::join!(follow_map(&brokers.client), join_all(trackers));
 }
 
-async fn follow_map(client: &Client) {
-    loop {
-        sleep(MAP_INTERVAL).await;
-        client.recent_map().await;
-    }
+async fn poll_map(client: &Client) {
+    sleep(MAP_INTERVAL).await;
+    client.recent_map().await;
 }
 
 struct Tracker<'a> {
     brokers: &'a Brokers,
+    leadership: &'a Leadership,
     client: Client,
     group: GroupId,
     /// The connection to the replica on the gateway's own node.
     local: Option<ReplicaConnection>,
+    /// Whether that replica has had no leader for longer than a failover takes. The other replicas
+    /// may have one, so the group is asked like a remote one.
+    is_cut_off: bool,
 }
 
 impl Tracker<'_> {
@@ -88,21 +106,23 @@ impl Tracker<'_> {
                 } else if view.is_failing_over() {
                     sleep(FAILOVER_POLL_INTERVAL).await;
                 } else {
-                    sleep(OUTAGE_POLL_INTERVAL).await;
+                    self.is_cut_off = true;
                 }
                 continue;
             }
             let holders = self.holders();
             let status = timeout(STATUS_TIME_MAX, self.client.status()).await;
             let has_changed = self.update(status.ok().and_then(Result::ok));
-            pause = if has_changed { OUTAGE_POLL_INTERVAL } else { PAUSE_MAX.min(2 * pause) };
+            let pause_max =
+                if self.is_cut_off && self.local.is_some() { POLL_INTERVAL } else { PAUSE_MAX };
+            pause = if has_changed { OUTAGE_POLL_INTERVAL } else { pause_max.min(2 * pause) };
             if self.watch_connection(pause).await || self.wait_for_doubt(holders).await {
                 pause = OUTAGE_POLL_INTERVAL;
             }
             let view = self.view();
             if view.leader_lost_at.is_some() && !view.is_failing_over() {
                 // This fails at an isolated node, which makes the client switch to another one.
-                _ = timeout(READ_TIME_MAX, self.client.tail(ReadLevel::ReadIndex)).await;
+                _ = timeout(READ_TIME_MAX, self.leadership.find_log()).await;
             }
         }
     }
@@ -118,7 +138,7 @@ impl Tracker<'_> {
         holders.map(|id| (id, map.node(id).is_none_or(|node| node.is_silent))).collect()
     }
 
-    /// The status of the voter on the gateway's own node, if there is one.
+    /// The status of the voter on the gateway's own node, unless there is none or it is cut off.
     async fn ask_own_node(&mut self) -> Option<NodeStatus> {
         let (open, map) = (self.local.take(), self.client.known_map()?);
         let own = map.node(NodeId(u16::try_from(self.brokers.own.id).ok()?))?;
@@ -129,7 +149,9 @@ impl Tracker<'_> {
         };
         let status = replica.status().await.ok()?;
         self.local = Some(replica);
-        GroupView::of_voters(&status).members.contains(&self.brokers.own.id).then_some(status)
+        let view = GroupView::of_voters(&status);
+        self.is_cut_off &= !view.has_running_leader();
+        (!self.is_cut_off && view.members.contains(&self.brokers.own.id)).then_some(status)
     }
 
     /// Returns whether the view has changed.

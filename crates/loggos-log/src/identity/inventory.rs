@@ -73,16 +73,27 @@ impl StoredReplica {
 
     /// The entry for this node's first replica of the control group, if it is one of the founders.
     pub fn of_control_founder(directory: &Identity, map: &ClusterMap) -> Option<StoredReplica> {
-        let own = map.founders.iter().find(|founder| founder.node == directory.node)?;
+        let replica = StoredReplica::of_founder(directory, map, map.control_group())?;
+        let segment_bytes = directory.segment_bytes.min(CONTROL_SEGMENT_BYTES);
+        Some(StoredReplica { segment_bytes, ..replica })
+    }
+
+    /// The entry for this node's first replica of a group, if the map lists it as a founder.
+    pub fn of_founder(
+        directory: &Identity,
+        map: &ClusterMap,
+        group: GroupId,
+    ) -> Option<StoredReplica> {
+        let founders = map.founders_of(group);
+        let own = founders.iter().find(|founder| founder.node == directory.node)?;
         Some(StoredReplica {
             incarnation: own.incarnation,
             stage: ReplicaStage::Creating,
-            segment_bytes: directory.segment_bytes.min(CONTROL_SEGMENT_BYTES),
-            members: map.founders.iter().map(|of| (of.node, of.address.clone())).collect(),
-            founders: map.founders.iter().map(|of| (of.node, of.incarnation)).collect(),
+            members: founders.iter().map(|of| (of.node, of.address.clone())).collect(),
+            founders: founders.iter().map(|of| (of.node, of.incarnation)).collect(),
             abandoned: Vec::new(),
             survivors: Vec::new(),
-            ..StoredReplica::inherited(directory, map.control_group())
+            ..StoredReplica::inherited(directory, group)
         })
     }
 }

@@ -14,6 +14,7 @@
 //! [`KeptSlots`], [`NodeReport`] and [`NodeProbe`].
 
 mod append_gate;
+mod budgets;
 mod change_planner;
 mod clients;
 mod cluster;

@@ -53,6 +53,7 @@ use loggos_io::tier::{
     UploadRound,
 };
 use loggos_log::Log;
+use loggos_protocol::placement::ClusterMap;
 use loggos_protocol::tier::{HEADS_FEATURE_LEVEL, REWRITE_FEATURE_LEVEL, TierProgress};
 use loggos_state::{
     BATCH_HEADER_SIZE, Eviction, StateMachine, Tier, TierChange, TierCommit, command_size_max,
@@ -126,6 +127,7 @@ impl Default for TieringOptions {
 /// The parts of the node that tiering works with.
 pub(crate) struct TieringContext<'a> {
     pub options: &'a NodeOptions,
+    pub map: Option<&'a ClusterMap>,
     pub machine: &'a StateMachine,
     pub tier: &'a Tier,
     pub cache: &'a SlotCache,
@@ -141,6 +143,23 @@ pub(crate) struct TieringContext<'a> {
 }
 
 impl TieringContext<'_> {
+    /// How many groups with logs share a disk, on the busiest of this group's nodes.
+    fn groups_per_disk(&self) -> u16 {
+        let Some(map) = self.map else { return self.options.identity.group_count };
+        let count = |node| map.groups_on(node).filter(|id| *id != map.control_group()).count();
+        let nodes = map.group(self.options.group).into_iter().flat_map(|group| group.holders());
+        nodes.map(count).fold(1, usize::max) as u16
+    }
+
+    /// The `group_count` and the `skipped_groups` of a [`NewHead`].
+    fn groups_in_head(&self) -> (u16, u64) {
+        let Some(map) = self.map else { return (self.options.identity.group_count, 0) };
+        let groups = Vec::from_iter(map.log_groups().map(|group| group.0));
+        let count = groups.last().map_or(0, |last| last + 1);
+        let skipped = (0..count).filter(|group| !groups.contains(group));
+        (count, skipped.map(|group| 1_u64 << group).sum())
+    }
+
     fn cluster(&self) -> ClusterId {
         self.options.identity.founding.as_ref().expect("a blank node has no tier").cluster
     }
@@ -332,7 +351,7 @@ impl Tiering {
             let spare = (-(kept as i64)).saturating_add_unsigned(room);
             // The groups share the disk. Each may use only its share of any spare space, but must
             // react to the whole of any deficit.
-            let share = spare.min(spare / i64::from(at.options.identity.group_count));
+            let share = spare.min(spare / i64::from(at.groups_per_disk()));
             self.spare_bytes = (share, now + THROTTLE_INTERVAL);
         }
         self.throttle.limit(now, self.options.round_bytes as u64, self.spare_bytes.0);
@@ -586,9 +605,11 @@ impl Tiering {
             self.drains_as_of = None;
             return (Step::Idle, Some(now));
         }
+        let (group_count, skipped_groups) = at.groups_in_head();
         let head = at.has_heads.then(|| NewHead {
             info: self.upkeep.next_head(now, at),
-            group_count: at.options.identity.group_count,
+            group_count,
+            skipped_groups,
             logs,
             copies: self.copies.copies(),
         });

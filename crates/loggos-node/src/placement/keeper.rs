@@ -1,13 +1,13 @@
 //! Creates and deletes a node's replicas, and stores its map. Every call may block.
 //!
 //! Guarantees: a directory never has two replicas of a group with the same id. A replica is deleted
-//! only after its group's leader has confirmed that nothing depends on it, and after its lane has
-//! finished all I/O.
+//! only after its group's leader has confirmed that nothing depends on it, or the map has abandoned
+//! the group, and after its lane has finished all I/O.
 
 use loggos_base::{FEATURE_LEVEL_MAX, GroupId, Incarnation, NodeId};
 use loggos_io::Storage;
 use loggos_log::{DataDir, Identity, IdentityError, ReplicaStage, StoredReplica};
-use loggos_protocol::placement::{ClusterMap, GroupState, ReplicaCondition};
+use loggos_protocol::placement::{ClusterMap, GroupState, LocalReplica, ReplicaCondition};
 use tracing::{info, warn};
 
 use super::Board;
@@ -74,7 +74,7 @@ impl Keeper {
     /// Adopts a map of this cluster if it is newer. [`Keeper::settle`] stores it.
     pub fn learn(&mut self, mut map: ClusterMap) {
         let Some(known) = self.board.map() else { return };
-        let is_own = map.cluster == known.cluster && map.groups.len() == known.groups.len();
+        let is_own = map.cluster == known.cluster && map.homes == known.homes;
         if is_own && map.version > known.version {
             self.override_addresses(&mut map);
             self.board.set_map(map);
@@ -140,7 +140,15 @@ impl Keeper {
     /// Fills or empties the replica's folder, if its entry asks for that.
     fn finish(&self, storage: &mut dyn Storage, of: StoredReplica) -> Result<(), IdentityError> {
         let StoredReplica { group, id, .. } = of;
+        let map = self.board.map();
+        let is_abandoned =
+            map.is_some_and(|map| map.group(group).is_some_and(|of| !of.stage.is_founded()));
         let stage = match of.stage {
+            ReplicaStage::Creating | ReplicaStage::Live
+                if is_abandoned && !self.board.is_claimed(group) =>
+            {
+                ReplicaStage::Retired
+            }
             ReplicaStage::Creating => {
                 // After a failed write, the disk may already call the replica live.
                 self.record(storage, of.clone())?;
@@ -156,6 +164,65 @@ impl Keeper {
             _ => return Ok(()),
         };
         self.record(storage, StoredReplica { stage, ..of })
+    }
+
+    /// The first replicas of added groups that the map expects here, and that were never created.
+    fn awaited_founders(&self) -> Vec<StoredReplica> {
+        let (Some(map), directory) = (self.board.map(), self.board.identity()) else {
+            return Vec::new();
+        };
+        let added = map.placements().filter(|(group, placement)| {
+            *group > map.control_group()
+                && placement.nodes.contains(&directory.node)
+                && directory.stored_replica(*group).is_none()
+        });
+        added.filter_map(|(group, _)| StoredReplica::of_founder(&directory, &map, group)).collect()
+    }
+
+    /// Plans the first replica of each added group that names `incarnation` as a founder. That must
+    /// have been drawn by this process: a replica of an earlier one may have voted, even if the
+    /// disk has no trace of it.
+    ///
+    /// # Errors
+    /// The same as for [`Keeper::create`].
+    pub fn found(
+        &mut self,
+        storage: &mut dyn Storage,
+        incarnation: Incarnation,
+    ) -> Result<(), IdentityError> {
+        let mut result = Ok(());
+        for replica in self.awaited_founders() {
+            if replica.incarnation == incarnation {
+                result = result.and(self.record_new(storage, replica));
+            }
+        }
+        result
+    }
+
+    /// The replicas that [`Keeper::found`] will never create, so that the cluster replaces them.
+    pub fn missed_founders(&self, own: Incarnation) -> Vec<LocalReplica> {
+        let missed = self.awaited_founders().into_iter().filter(|of| of.incarnation != own);
+        let lost = |StoredReplica { group, id, incarnation, .. }| LocalReplica {
+            group,
+            id,
+            incarnation,
+            condition: ReplicaCondition::Lost,
+        };
+        missed.map(lost).collect()
+    }
+
+    fn record_new(
+        &mut self,
+        storage: &mut dyn Storage,
+        replica: StoredReplica,
+    ) -> Result<(), IdentityError> {
+        if let Some(file) = DataDir::files_of(storage, replica.group)?.pop() {
+            let text = format!("{file} belongs to no replica: move that folder away");
+            return Err(IdentityError::Request(text));
+        }
+        // After a restart, only the groups of the stored map are opened.
+        self.store_map(storage)?;
+        self.record(storage, replica)
     }
 
     /// Whether the directory has no replica of the group, and has never had one with this id.
@@ -183,11 +250,7 @@ impl Keeper {
         let Some(leader) = state.member(state.leader).and_then(|of| map.node(of.node)) else {
             return Ok(());
         };
-        if let Some(file) = DataDir::files_of(storage, group)?.pop() {
-            let text = format!("{file} belongs to no replica: move that folder away");
-            return Err(IdentityError::Request(text));
-        }
-        let founders = map.founders.iter().filter(|_| group == map.control_group());
+        let founders = map.founders_of(group).iter();
         let replica = StoredReplica {
             group,
             id,
@@ -199,7 +262,7 @@ impl Keeper {
             abandoned: Vec::new(),
             survivors: Vec::new(),
         };
-        self.record(storage, replica)
+        self.record_new(storage, replica)
     }
 
     /// Marks the group's replica for deletion if `state`, which the group's leader has just

@@ -7,7 +7,7 @@
 
 use loggos_base::{GroupId, NodeId};
 use loggos_log::Identity;
-use loggos_protocol::placement::ReplicaCondition;
+use loggos_protocol::placement::{GroupStage, ReplicaCondition};
 use tracing::{info, warn};
 
 use super::Board;
@@ -67,7 +67,7 @@ impl Lane {
     pub fn review(&mut self, may_open: bool) -> Option<LaneStep> {
         match (&mut self.service, self.board.map()) {
             (Service::None, Some(_)) => return Some(LaneStep::Forward),
-            (Service::Replica(server), Some(map)) => server.node_mut().set_map(map),
+            (Service::Replica(server), Some(map)) => server.set_map(map),
             (Service::Forwarder(forwarder), _) if self.stage == Stage::Draining => {
                 return forwarder.is_drained().then_some(LaneStep::CloseFiles);
             }
@@ -117,13 +117,15 @@ impl Lane {
     }
 
     /// Whether the node goes on although the log did not open. It does unless the map lists the
-    /// replica as a voter: a failed move must not stop the node's other groups.
+    /// replica as a voter: a failed move or founding must not stop the node's other groups.
     pub fn survives_opening(&mut self, error: &dyn std::error::Error) -> bool {
         let (map, node) = (self.board.map(), self.board.identity().node);
         let placement = map.as_ref().and_then(|map| map.group(self.group));
-        let survives = placement.is_some_and(|group| !group.nodes.contains(&node));
+        let survives = placement.is_some_and(|group| {
+            group.stage == GroupStage::Founding || !group.nodes.contains(&node)
+        });
         if survives {
-            warn!(group = %self.group, %error, "failed to open a replica that is being moved");
+            warn!(group = %self.group, %error, "failed to open a new or moving replica");
             self.enter(Stage::Vacant, ReplicaCondition::Lost);
         }
         survives

@@ -11,6 +11,7 @@ use std::time::Duration;
 use loggos_base::{Action, LogId, Quota, Secret, Token};
 use loggos_io::Channel;
 use loggos_protocol::compaction::CompactionRequest;
+use loggos_protocol::mail::MailRequest;
 use loggos_protocol::placement::PlacementRequest;
 use loggos_protocol::tier::TierRequest;
 use loggos_state::{Logs, SecretHash, Tokens};
@@ -138,6 +139,7 @@ pub(super) fn check_request(
         // Checked in `keys.rs`, which decodes the name of the key space.
         Request::ChangeKeys { .. } | Request::QueryKeys { .. } => return Ok(()),
         // Their handlers check these after decoding.
+        Request::Access { asked: [MailRequest::KIND, ..], .. } => return Ok(()),
         Request::Access {
             asked: [TierRequest::KIND | CompactionRequest::KIND | PlacementRequest::KIND, ..],
             ..

@@ -214,6 +214,9 @@ impl Authorizer {
                 let full = RequestError::new(ErrorCode::LimitReached, "there is no audit log");
                 return if is_written { Ok(()) } else { Err(full) };
             }
+            _ if node.options().group.0 > node.identity().group_count => {
+                return Err(invalid_argument("an added group gets its tokens from group 0"));
+            }
             // Redirect to the leader, because a follower's feature level may be out of date.
             _ if !keeps_tokens && !node.leads() => return Err(node.gate().not_leader().into()),
             AccessRequest::Create(..) if !keeps_tokens => {

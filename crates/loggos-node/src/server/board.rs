@@ -9,6 +9,10 @@ use loggos_base::{GroupId, NodeId};
 use loggos_log::{Identity, ReplicaStage};
 use loggos_protocol::placement::{ClusterMap, LocalReplica, ReplicaCondition, Seed};
 
+use super::errand::Errand;
+
+type Courier = Box<dyn Fn(Errand) -> bool + Send + Sync>;
+
 struct State {
     identity: Identity,
     map: Option<Arc<ClusterMap>>,
@@ -28,6 +32,7 @@ struct Shared {
     state: Mutex<State>,
     generation: AtomicU64,
     wake: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    courier: OnceLock<Courier>,
 }
 
 /// A handle to the shared state. Every node has one, also with placement off.
@@ -37,8 +42,8 @@ pub struct Board(Arc<Shared>);
 impl Board {
     pub(crate) fn new(identity: Identity) -> Board {
         let state = State { identity, map: None, seed: None, conditions: BTreeMap::new() };
-        let (generation, wake) = Default::default();
-        Board(Arc::new(Shared { state: Mutex::new(state), generation, wake }))
+        let (generation, wake, courier) = Default::default();
+        Board(Arc::new(Shared { state: Mutex::new(state), generation, wake, courier }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -54,6 +59,16 @@ impl Board {
     /// Sets the function that wakes the serving threads after a change. Only the first call counts.
     pub fn on_change(&self, wake: impl Fn() + Send + Sync + 'static) {
         self.0.wake.get_or_init(|| Box::new(wake));
+    }
+
+    /// Sets the function that queues an errand without blocking. Only the first call counts.
+    pub fn set_courier(&self, queue: impl Fn(Errand) -> bool + Send + Sync + 'static) {
+        self.0.courier.get_or_init(|| Box::new(queue));
+    }
+
+    /// Returns whether the courier has taken the errand.
+    pub(super) fn dispatch(&self, errand: Errand) -> bool {
+        self.0.courier.get().is_some_and(|queue| queue(errand))
     }
 
     /// A number that grows whenever the lanes must be reviewed.

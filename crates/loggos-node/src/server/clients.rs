@@ -66,6 +66,12 @@ pub(super) enum Input {
     TooMuch,
 }
 
+/// Work whose delay has passed.
+pub(super) enum Due {
+    Hello(ConnId, Box<ClientHello>),
+    Timer,
+}
+
 /// How the next frame of a connection is treated.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NextFrame {
@@ -173,8 +179,8 @@ pub(super) struct Clients {
     admission: Admission,
     accounts: Accounts,
     /// The delayed handshakes, ordered by when they are answered. Some connections may have closed
-    /// since.
-    delayed: VecDeque<(Instant, ConnId)>,
+    /// since. An entry without a connection is the timer.
+    delayed: VecDeque<(Instant, Option<ConnId>)>,
     authentication_failures: u64,
     tls_failures: u64,
     refusals: LogRateLimiter,
@@ -340,15 +346,21 @@ impl Clients {
     pub(super) fn delay(&mut self, now: Instant, conn: ConnId, hello: ClientHello) {
         let client = self.client_mut(conn);
         (client.phase, client.delayed) = (Phase::Delayed, Some(Box::new(hello)));
-        self.delayed.push_back((now + REFUSAL_DELAY, conn));
+        self.delayed.push_back((now + REFUSAL_DELAY, Some(conn)));
     }
 
-    /// Takes the next hello whose delayed reply is now due.
-    pub(super) fn take_delayed(&mut self, now: Instant) -> Option<(ConnId, Box<ClientHello>)> {
+    /// Schedules a [`Due::Timer`]. It shares the queue and the delay of the hellos, so that a turn
+    /// has no further deadline to check.
+    pub(super) fn set_timer(&mut self, now: Instant) {
+        self.delayed.push_back((now + REFUSAL_DELAY, None));
+    }
+
+    /// Takes the next hello whose delayed reply is now due, or the timer.
+    pub(super) fn take_delayed(&mut self, now: Instant) -> Option<Due> {
         while self.delayed.front().is_some_and(|(until, _)| *until <= now) {
-            let (_, conn) = self.delayed.pop_front()?;
+            let (_, Some(conn)) = self.delayed.pop_front()? else { return Some(Due::Timer) };
             if let Some(hello) = self.conns.get_mut(&conn).and_then(|of| of.delayed.take()) {
-                return Some((conn, hello));
+                return Some(Due::Hello(conn, hello));
             }
         }
         None
@@ -438,7 +450,12 @@ impl Clients {
     /// Decides what to do with received bytes. If `may_migrate`, handshake bytes are also saved, in
     /// case the connection must be migrated to another group.
     #[inline]
-    pub(super) fn on_received(&mut self, conn: ConnId, bytes: &[u8], may_migrate: bool) -> Input {
+    pub(super) fn on_received(
+        &mut self,
+        conn: ConnId,
+        bytes: &[u8],
+        may_migrate: impl FnOnce() -> bool,
+    ) -> Input {
         // Ignore input from a connection that has already been removed.
         let Some(client) = self.conns.get_mut(&conn) else { return Input::Done };
         if !client.backlog.is_empty() {
@@ -449,7 +466,7 @@ impl Clients {
             return Input::TooMuch;
         }
         let is_migrating = matches!(client.phase, Phase::Migrating(_));
-        if is_migrating || (client.phase == Phase::Handshake && may_migrate) {
+        if is_migrating || (client.phase == Phase::Handshake && may_migrate()) {
             client.to_migrate.extend_from_slice(bytes);
             if client.to_migrate.len() > MIGRATION_BYTES_MAX {
                 return Input::TooMuch;

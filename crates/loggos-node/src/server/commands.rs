@@ -9,7 +9,8 @@ use std::borrow::Cow;
 use loggos_base::{LogId, NodeId};
 use loggos_protocol::tier::URL_IN_USE;
 use loggos_state::{
-    AppendRejection, CommandOutcome, PositionRange, StateMachine, TierOutcome, TokenOutcome,
+    AppendRejection, CommandOutcome, MailOutcome, PositionRange, StateMachine, TierOutcome,
+    TokenOutcome,
 };
 
 use super::error::RequestError;
@@ -58,6 +59,7 @@ pub(super) fn outcome_response(
         | CommandOutcome::Started(_)
         | CommandOutcome::Ticked(_)
         | CommandOutcome::TimeReset
+        | CommandOutcome::Mail(MailOutcome::Done(_))
         | CommandOutcome::Tier(TierOutcome::Done | TierOutcome::Stale)
         | CommandOutcome::Token(TokenOutcome::Done)
         | CommandOutcome::Founded => Ok(Response::Done { request }),
@@ -79,6 +81,13 @@ pub(super) fn outcome_response(
         CommandOutcome::Tier(TierOutcome::InUse) => Err(invalid_argument(URL_IN_USE)),
         CommandOutcome::Tier(TierOutcome::NoTier) => {
             Err(invalid_argument("the cluster has no tier: run `loggos cluster set --tier URL`"))
+        }
+        CommandOutcome::Mail(MailOutcome::Full(group)) => {
+            let text = format!("too many changes are waiting for group {group}");
+            Err(RequestError::new(ErrorCode::Overloaded, text))
+        }
+        CommandOutcome::Mail(MailOutcome::Reserved(_) | MailOutcome::HasPointer) => {
+            Err(RequestError::new(ErrorCode::OutcomeUnknown, "the log is in another group"))
         }
         CommandOutcome::NoLogDeleted(log) => Err(numbers.no_such_log(log)),
     }

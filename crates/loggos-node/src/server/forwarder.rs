@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use loggos_base::limits::GROUPS_MAX;
 use loggos_base::{BlockPool, GroupId, Instant, NodeId};
 use loggos_io::{Channel, ConnId, Event, Io, Net, Wait};
 use loggos_protocol::decode_routed_hello;
@@ -53,6 +54,10 @@ impl Forwarder {
             pool: BlockPool::new(0),
             disk_operations: 0,
         }
+    }
+
+    pub fn limit_connections(&mut self, limits: ConnectionLimits) {
+        self.clients.set_limits(limits);
     }
 
     pub(crate) fn await_disk(&mut self, operations: usize) {
@@ -113,7 +118,7 @@ impl Forwarder {
     }
 
     fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, mut bytes: &[u8]) {
-        match self.clients.on_received(conn, bytes, true) {
+        match self.clients.on_received(conn, bytes, || true) {
             Input::Decode if self.clients.phase(conn) == Some(Phase::Handshake) => {}
             Input::Decode | Input::Done => return self.relays.on_received(io, conn, bytes),
             Input::TooMuch => {
@@ -156,7 +161,8 @@ impl Forwarder {
             let text = format!("this node speaks protocol version {PROTOCOL_VERSION}");
             return Some(refusal(RefuseReason::OtherVersion, text));
         }
-        if map.group(group).is_none() {
+        // Any possible group may have been added since this node got its map.
+        if usize::from(group.0) >= GROUPS_MAX {
             return Some(refusal(RefuseReason::NoSuchGroup, format!("there is no group {group}")));
         }
         // A TLS connection has been moved already, before its session began.

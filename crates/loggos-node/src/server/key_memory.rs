@@ -28,6 +28,11 @@ impl KeyMemory {
         KeyMemory { bytes_max, used: (0..group_count).map(|_| AtomicU64::new(0)).collect() }
     }
 
+    /// A handle to the same usage, with another limit.
+    pub fn with_limit(&self, bytes_max: u64) -> KeyMemory {
+        KeyMemory { bytes_max, used: self.used.clone() }
+    }
+
     /// Shares this replica's key memory usage with the other groups, and tells the node whether the
     /// total has reached the limit.
     #[inline]

@@ -1,10 +1,11 @@
 //! Converts between the log numbers of clients, which include the group, and the group-local
 //! numbers used by the state machine and on disk.
 //!
-//! Used by the [`super::Server`] for every request about a log. The group of a log follows from its
-//! name, so no group needs to ask another.
+//! Used by the [`super::Server`] for every request about a log. A request by name goes to the
+//! name's home, and one by number to the group that holds the log.
 
 use loggos_base::{GroupId, LogId};
+use loggos_protocol::internal_logs::is_per_group;
 
 use super::error::RequestError;
 use crate::wire::{ErrorCode, Request};
@@ -54,6 +55,11 @@ impl LogNumbers {
         LogId::of_group(self.group, log)
     }
 
+    /// Whether the name is that of an added group's own log, which is found only by asking it.
+    pub(super) fn is_homeless(self, name: &str) -> bool {
+        self.group.0 > self.group_count && is_per_group(name)
+    }
+
     /// Checks that the request is about a log of this group, or about none.
     pub(super) fn check(self, request: &Request<'_>) -> Result<(), RequestError> {
         if let Some(log) = request.log()
@@ -63,7 +69,7 @@ impl LogNumbers {
         }
         if let Some(name) = request.log_name() {
             let group = GroupId::of_log_name(name, self.group_count);
-            if group != self.group {
+            if group != self.group && !self.is_homeless(name) {
                 let text = format!("a log of the name {name:?} is in group {group}");
                 return Err(RequestError::new(ErrorCode::BadRequest, text));
             }

@@ -23,9 +23,19 @@ pub(super) enum AwaitingReadIndex {
     /// The tail of a log.
     Tail { conn: ConnId, request: RequestId, log: LogId },
     /// The log of this name.
-    FindLog { conn: ConnId, request: RequestId, name: String },
+    FindLog { conn: ConnId, request: RequestId, name: String, is_linearizable: bool },
     /// The logs with names above `after`.
-    ListLogs { conn: ConnId, request: RequestId, after: String, logs_max: u32 },
+    ListLogs {
+        conn: ConnId,
+        request: RequestId,
+        after: String,
+        logs_max: u32,
+        is_linearizable: bool,
+    },
+    /// The status of these logs, for their home.
+    Guests { conn: ConnId, request: RequestId, logs: Vec<LogId> },
+    /// The added groups that have subscribed.
+    Groups { conn: ConnId, request: RequestId },
     /// A list of tokens, or the check of a secret.
     Tokens { conn: ConnId, request: RequestId, asked: AccessRequest },
     /// A request about the tier.
@@ -49,6 +59,8 @@ impl AwaitingReadIndex {
             AwaitingReadIndex::Tail { conn, request, .. }
             | AwaitingReadIndex::Change { conn, request, .. }
             | AwaitingReadIndex::Describe { conn, request }
+            | AwaitingReadIndex::Guests { conn, request, .. }
+            | AwaitingReadIndex::Groups { conn, request }
             | AwaitingReadIndex::Held { conn, request, .. }
             | AwaitingReadIndex::FindLog { conn, request, .. }
             | AwaitingReadIndex::Tokens { conn, request, .. }

@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use loggos_base::limits::KIB;
-use loggos_base::{IdMap, Instant, NodeId};
+use loggos_base::{Epoch, IdMap, Instant, NodeId};
 use loggos_io::{ConnId, Io, LookupId, Net, SendPart};
 use loggos_protocol::placement::ClusterMap;
 use loggos_protocol::{FrameEncoder, Routing, encode_hello_reply};
@@ -32,7 +32,7 @@ use crate::wire::{HelloReply, RefuseReason};
 const RELAYS_MAX: usize = 512;
 /// While this many bytes wait to be sent to one side, the other side is not read.
 const QUEUED_BYTES_MAX: usize = 256 * KIB;
-/// After a change of the map, new relays are temporary for this long, and end after twice as long.
+/// After a group has moved, new relays are temporary for this long, and end after twice as long.
 /// Clients prefer a relay that has worked for ten seconds.
 const UNSETTLED_FOR: Duration = Duration::from_secs(6);
 
@@ -70,9 +70,8 @@ pub(super) struct Relays {
     /// The clients for which no replica has answered yet. They have no side until then.
     searches: BTreeMap<ConnId, Search>,
     search_count: usize,
-    /// The newest version of the map under which a client was relayed, and when that first
-    /// happened.
-    map_seen: Option<(u64, Instant)>,
+    /// The group's epoch and preferred leader at the last relay, and when they were first seen.
+    route_seen: Option<((Epoch, NodeId), Instant)>,
     /// The clients whose relays end at these times.
     temporary: VecDeque<(Instant, ConnId)>,
 }
@@ -107,7 +106,7 @@ impl Relays {
             return Some(refusal(RefuseReason::TooManyConnections, text));
         }
         debug!(from = %client.origin.address, %member, "relaying a client");
-        node.map().inspect(|map| self.limit_life(net.now(), conn, map));
+        node.map().inspect(|map| self.limit_life(net.now(), (conn, client), map));
         let onward = net.connect_member(address, member);
         self.sides.insert(onward, Side::with_hello(conn, client));
         self.sides.insert(conn, Side::new(onward, true));
@@ -128,7 +127,7 @@ impl Relays {
             return clients.reply_to_handshake(io, conn, &refused);
         }
         clients.remove(conn);
-        client.to.inspect(|_| self.limit_life(io.now(), conn, map));
+        self.limit_life(io.now(), (conn, client), map);
         self.search_count += 1;
         self.searches.insert(conn, Search::new(client, own, map, self.search_count));
         self.try_next(io, conn);
@@ -136,10 +135,18 @@ impl Relays {
 
     /// After a move, a client may ask for a relay only because it lacks the new leader's address,
     /// and would then load this node's link for ever. Closing the relay once makes it try the
-    /// direct way.
-    fn limit_life(&mut self, now: Instant, conn: ConnId, map: &ClusterMap) {
-        self.map_seen.take_if(|(version, _)| *version != map.version);
-        let (_, since) = *self.map_seen.get_or_insert((map.version, now));
+    /// direct way. Every client knows the founders' addresses, so relays to them stay open.
+    fn limit_life(
+        &mut self,
+        now: Instant,
+        (conn, client): (ConnId, &ClientHello),
+        map: &ClusterMap,
+    ) {
+        let has_joined = client.to.is_some_and(|to| map.founders.iter().all(|of| of.node != to));
+        let Some(placement) = map.group(client.hello.group).filter(|_| has_joined) else { return };
+        let route = (placement.epoch, placement.leader);
+        self.route_seen.take_if(|(seen, _)| *seen != route);
+        let (_, since) = *self.route_seen.get_or_insert((route, now));
         if now < since + UNSETTLED_FOR && self.temporary.len() < RELAYS_MAX {
             self.temporary.push_back((now + 2 * UNSETTLED_FOR, conn));
         }
@@ -200,15 +207,8 @@ impl Relays {
             .min()
     }
 
-    #[inline]
-    pub(super) fn expire_attempts(&mut self, io: &mut impl Io) {
-        if !(self.searches.is_empty() && self.temporary.is_empty()) {
-            self.expire(io);
-        }
-    }
-
     #[cold]
-    fn expire(&mut self, io: &mut impl Io) {
+    pub(super) fn expire_attempts(&mut self, io: &mut impl Io) {
         while let Some(&(_, conn)) = self.temporary.front().filter(|(at, _)| *at <= io.now()) {
             self.temporary.pop_front();
             if self.sides.contains_key(&conn) {

@@ -6,6 +6,8 @@
 
 mod compaction;
 mod input;
+mod log_names;
+mod mail;
 mod placement;
 mod requests;
 mod spanning_runs;
@@ -54,6 +56,7 @@ pub struct Server {
     read_cache_bytes: usize,
     read_index: ReadIndexWaits,
     listing: Listing,
+    mailroom: Box<mail::Mailroom>,
     shutdown: Shutdown,
     limits: ServerLimits,
     /// Times that a client's input was paused because it was not reading its replies.
@@ -71,6 +74,8 @@ pub struct Server {
     migrating: Vec<ConnId>,
     /// Set if a request gave the node work after [`Node::end_turn`], so the loop must not sleep.
     needs_turn: bool,
+    /// Whether a handshake, a relay or the mail may have a deadline.
+    has_deadlines: bool,
     started: Instant,
     resources: Resources,
     when_founded: Option<WhenFounded>,
@@ -127,6 +132,7 @@ impl Server {
             read_cache_bytes: 0,
             read_index: ReadIndexWaits::default(),
             listing: Listing::default(),
+            mailroom: Box::default(),
             shutdown: Shutdown::default(),
             limits: ServerLimits::default(),
             clients_held_back: 0,
@@ -136,6 +142,7 @@ impl Server {
             overtaking_bytes: 0,
             migrating: Vec::new(),
             needs_turn: false,
+            has_deadlines: false,
             started: now,
             resources,
             when_founded: None,
@@ -161,7 +168,9 @@ impl Server {
 
     /// Sets how much the caches may grow: half for recent slots, and half for those read from disk.
     pub fn set_read_cache_bytes(&mut self, bytes: usize) {
-        self.read_cache_bytes = bytes;
+        if bytes < std::mem::replace(&mut self.read_cache_bytes, bytes) {
+            self.limit_caches();
+        }
     }
 
     /// Updates the cache limits. Called whenever the caches may grow, because key spaces may need
@@ -308,8 +317,12 @@ impl Server {
         }
         match event {
             Event::Disk(event) => self.node.on_disk_event(io, event)?,
-            Event::Accepted { conn, from } => self.clients.accept(io, conn, from),
+            Event::Accepted { conn, from } => {
+                self.has_deadlines = true;
+                self.clients.accept(io, conn, from);
+            }
             Event::Migrated { conn, from, received } => {
+                self.has_deadlines = true;
                 self.clients.accept(io, conn, from);
                 self.on_received(io, conn, &received);
             }
@@ -399,6 +412,15 @@ impl Server {
         Ok(())
     }
 
+    #[cold]
+    fn tend_handshakes<I: Io>(&mut self, io: &mut I) {
+        self.answer_delayed(io);
+        self.clients.expire_handshakes(io);
+        // Keepalives wake a replica often enough for these timeouts.
+        self.relays.expire_attempts(io);
+        self.has_deadlines = self.clients.next_deadline().or(self.relays.next_deadline()).is_some();
+    }
+
     /// Ends the turn: migrates connections, decodes input that was held back, and starts every
     /// write and send.
     fn end_turn<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
@@ -407,10 +429,9 @@ impl Server {
                 Net::migrate(io, conn, group, received);
             }
         }
-        self.answer_delayed(io);
-        self.clients.expire_handshakes(io);
-        // Keepalives wake a replica often enough for these timeouts.
-        self.relays.expire_attempts(io);
+        if self.has_deadlines {
+            self.tend_handshakes(io);
+        }
         self.node.load().set_client_count(self.clients.admission().clients());
         self.node.update_room(io.now());
         if !self.backpressured.is_empty() {

@@ -12,6 +12,7 @@ use loggos_protocol::placement::{GroupState, Move, ReplicaProgress};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
+use super::catch_up::CatchUp;
 use crate::describe;
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,6 +33,8 @@ pub(super) struct Sighting {
     pub state: Option<(GroupState, Instant)>,
     /// Why the leader keeps refusing the next step, or cannot take it.
     pub refusal: Option<String>,
+    /// The refusal, or else a delay for which the move is not cancelled.
+    pub obstacle: Option<String>,
 }
 
 pub(super) async fn run(
@@ -39,7 +42,7 @@ pub(super) async fn run(
     mut orders: watch::Receiver<Option<Order>>,
     sightings: watch::Sender<Sighting>,
 ) {
-    let mut refusals = 0;
+    let (mut refusals, mut catch_up) = (0, CatchUp::default());
     loop {
         let (order, asked_at) = (orders.borrow_and_update().clone(), Instant::now());
         if let Ok(state) = describe(&client, client.log().group()).await {
@@ -54,7 +57,10 @@ pub(super) async fn run(
             let refusal = refusal.or_else(|| unreachable_newcomer(order.as_ref()?, &state));
             refusals = if refusal.is_some() { refusals + 1 } else { 0 };
             let refusal = refusal.filter(|_| refusals > PASSING_REFUSALS_MAX);
-            sightings.send_replace(Sighting { state: Some((state, asked_at)), refusal });
+            let stall =
+                order.as_ref().and_then(|of| catch_up.observe(asked_at, of.plan.id, &state));
+            let obstacle = refusal.clone().or(stall);
+            sightings.send_replace(Sighting { state: Some((state, asked_at)), refusal, obstacle });
         }
         let pause = if order.is_some() { MOVING_INTERVAL } else { IDLE_INTERVAL };
         if let Ok(Err(_)) = timeout(pause, orders.changed()).await {

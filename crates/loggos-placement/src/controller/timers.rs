@@ -22,6 +22,7 @@ enum Awaited {
     Node(NodeId),
     Replica(GroupId, NodeId),
     Move(GroupId, NodeId),
+    Activation(GroupId),
 }
 
 pub(super) struct Timers {
@@ -79,6 +80,11 @@ impl Timers {
     pub(super) fn await_move(&mut self, group: GroupId, id: NodeId, limit: Duration) -> bool {
         let limit = limit.clamp(STUCK_MIN, STUCK_MAX);
         self.wait(Awaited::Move(group, id)) < limit
+    }
+
+    /// Notes that a new group is not active yet, and returns whether that is still normal.
+    pub(super) fn await_activation(&mut self, group: GroupId) -> bool {
+        self.wait(Awaited::Activation(group)) < STUCK_MIN
     }
 
     pub(super) fn avoid(&mut self, node: NodeId) {

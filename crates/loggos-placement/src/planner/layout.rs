@@ -95,7 +95,7 @@ impl<'a> Layout<'a> {
     }
 
     fn is_control(&self, group: usize) -> bool {
-        group + 1 == self.voters.len()
+        group == usize::from(self.map.homes)
     }
 
     pub(super) fn bytes(&self, group: usize) -> u64 {
@@ -184,6 +184,7 @@ impl<'a> Layout<'a> {
     /// Whether the group is healthy enough for an optional move.
     pub(super) fn is_movable(&self, group: usize) -> bool {
         !self.is_moving[group]
+            && self.map.groups[group].stage.is_active()
             && self.facts.groups[group].as_ref().is_some_and(|facts| facts.is_whole)
             && self.voters[group].iter().all(|node| self.is_usable(*node))
     }
@@ -279,7 +280,8 @@ impl<'a> Layout<'a> {
         node: usize,
         reason: MoveReason,
     ) -> impl Iterator<Item = Proposal> {
-        let held = (0..self.voters.len() - 1).filter(move |of| self.voters[*of].contains(&node));
+        let held = (0..self.voters.len())
+            .filter(move |of| !self.is_control(*of) && self.voters[*of].contains(&node));
         held.filter(|group| self.is_movable(*group)).filter_map(move |group| {
             let to = Some(self.find_target(group, Some(node), reason)?);
             Some(Proposal { group, from: Some(node), to, reason })

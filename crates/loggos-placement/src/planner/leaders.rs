@@ -15,7 +15,8 @@ pub(super) fn spread(map: &mut ClusterMap) {
     let mut led = Led::from_iter(candidates.iter().flatten().map(|node| (*node, Vec::new())));
     let control = usize::from(map.control_group().0);
     let is_kept = |group: &usize| candidates[*group].contains(&map.groups[*group].leader);
-    let (kept, open): (Vec<_>, Vec<_>) = (0..=control).partition(is_kept);
+    let founded = (0..map.groups.len()).filter(|group| map.groups[*group].stage.is_founded());
+    let (kept, open): (Vec<_>, Vec<_>) = founded.partition(is_kept);
     for group in kept.into_iter().chain(open) {
         let leader = &mut map.groups[group].leader;
         let best = candidates[group].iter().min_by_key(|node| (*node != leader, led[*node].len()));

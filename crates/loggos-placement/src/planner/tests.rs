@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use loggos_protocol::placement::{Founder, PlacedNode, Seed, Settings};
+use loggos_protocol::placement::{Founder, GroupPlacement, GroupStage, PlacedNode, Seed, Settings};
 use loggos_protocol::{ClusterId, Incarnation};
 
 use super::*;
@@ -167,4 +167,25 @@ fn full_disk_is_relieved_and_not_filled_again() {
     let before = world.loads()[0].0;
     world.settle();
     assert_eq!(world.loads()[0].0, before - 3);
+}
+
+#[test]
+fn groups_are_added_after_balancing_in_all_zones_and_never_reuse_an_id() {
+    let step = |world: &mut World| {
+        plan(&mut world.map, &world.facts);
+        add_groups(&mut world.map, world.facts.clone());
+        world.facts.groups.resize(world.map.groups.len(), None);
+        world.map.groups.len()
+    };
+    let mut world = World::new("abcabc", 4);
+    world.map.settings.groups = Some(6);
+    assert_eq!(step(&mut world), 5);
+    world.settle();
+    assert_eq!([step(&mut world), step(&mut world)], [7, 7]);
+    for group in &world.map.groups[5..] {
+        assert_eq!(BTreeSet::from_iter(group.founders.iter().map(|of| of.node.0 % 3)).len(), 3);
+    }
+    world.map.groups[5] = GroupPlacement { stage: GroupStage::Abandoned, ..Default::default() };
+    assert_eq!(step(&mut world), 8);
+    assert_eq!(world.map.groups[5].obstacle, None);
 }

@@ -183,7 +183,7 @@ macro_rules! encode_enums {
     )*};
 }
 
-pub(super) use {encode_enums, encode_structs};
+pub(crate) use {encode_enums, encode_structs};
 
 #[cfg(test)]
 mod tests {

@@ -1,11 +1,17 @@
 //! The map of a cluster. It holds intentions and routing hints: only a group's own log determines
 //! the group's members.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, Epoch, GroupId, Incarnation, MEMBERS_MAX, NodeId, split_address};
+use crate::{
+    ClusterId, Epoch, GROUPS_MAX, GroupId, Incarnation, MEMBERS_MAX, NodeId, split_address,
+};
+
+/// A cluster needs about this many groups for each host to spread its load.
+const GROUPS_PER_HOST: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
@@ -15,15 +21,27 @@ pub struct Settings {
     pub repair_after_ms: u64,
     /// Whether the controller starts no moves by itself.
     pub is_paused: bool,
+    /// How many groups should hold logs. `None` means two for each active host.
+    #[serde(default)]
+    pub groups: Option<u16>,
+    /// Whether every new native log may be placed outside its home.
+    #[serde(default)]
+    pub spreads_logs: bool,
 }
 
 impl Default for Settings {
     fn default() -> Settings {
-        Settings { replicas: 3, repair_after_ms: 600_000, is_paused: false }
+        Settings {
+            replicas: 3,
+            repair_after_ms: 600_000,
+            is_paused: false,
+            groups: None,
+            spreads_logs: false,
+        }
     }
 }
 
-/// A first member of the control group. Its replica id is its node's id.
+/// A first member of the control group or of an added group. Its replica id is its node's id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
     pub node: NodeId,
@@ -124,8 +142,44 @@ pub struct Move {
     pub is_cancelled: bool,
 }
 
+/// How far the creation of a group has come. The homes and the control group are always active.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GroupStage {
+    #[default]
+    Active,
+    /// The founders are recorded, and are creating their replicas.
+    Founding,
+    /// The group is getting the cluster's tokens and settings. It can no longer be abandoned.
+    Subscribing,
+    /// The group was given up before it held anything. Its id is not used again.
+    Abandoned,
+}
+
+impl GroupStage {
+    pub fn is_active(&self) -> bool {
+        *self == GroupStage::Active
+    }
+
+    /// Whether the group has members.
+    pub fn is_founded(&self) -> bool {
+        *self != GroupStage::Abandoned
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            GroupStage::Active => "active",
+            GroupStage::Founding => "founding",
+            GroupStage::Subscribing => "subscribing",
+            GroupStage::Abandoned => "abandoned",
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupPlacement {
+    #[serde(default, skip_serializing_if = "GroupStage::is_active")]
+    pub stage: GroupStage,
     /// The epoch in which `nodes` were the voters.
     pub epoch: Epoch,
     /// The nodes that hold the voters, sorted.
@@ -137,6 +191,10 @@ pub struct GroupPlacement {
     /// Why a move that the group needs cannot start or go on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<String>,
+    /// The first members of an added group, sorted by id. They never change, but their addresses
+    /// are cleared after the founding, to keep the map small.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub founders: Vec<Founder>,
 }
 
 impl GroupPlacement {
@@ -162,7 +220,9 @@ pub struct ClusterMap {
     pub founders: Vec<Founder>,
     /// All nodes, sorted by id.
     pub nodes: Vec<PlacedNode>,
-    /// Indexed by group. The control group is the last.
+    /// The number of groups that `format` has made. Names are hashed to these.
+    pub homes: u16,
+    /// Indexed by group: the homes, the control group, and then the added groups.
     pub groups: Vec<GroupPlacement>,
 }
 
@@ -181,21 +241,51 @@ impl ClusterMap {
             next_node,
             founders,
             nodes,
+            homes,
             groups,
             ..ClusterMap::default()
         }
     }
 
-    /// The group that stores the map. Its id follows those of the groups that hold logs.
+    /// The group that stores the map. Its id follows those of the homes.
     pub fn control_group(&self) -> GroupId {
-        GroupId(self.groups.len().saturating_sub(1) as u16)
+        GroupId(self.homes)
+    }
+
+    /// The groups that may hold logs: the homes and the active added groups.
+    pub fn log_groups(&self) -> impl Iterator<Item = GroupId> {
+        let active = self.placements().filter(|(_, group)| group.stage.is_active());
+        active.map(|(id, _)| id).filter(|id| *id != self.control_group())
+    }
+
+    /// The number of groups with logs that would keep the active hosts busy.
+    pub fn groups_for_hosts(&self) -> usize {
+        let active = self.nodes.iter().filter(|of| of.state == NodeState::Active && !of.is_new);
+        let hosts = BTreeSet::from_iter(active.map(|node| &node.host)).len();
+        (GROUPS_PER_HOST * hosts).min(GROUPS_MAX - 1)
+    }
+
+    /// How many more groups the settings ask for, as far as ids are left.
+    pub fn groups_to_add(&self) -> usize {
+        let wanted = self.settings.groups.map_or_else(|| self.groups_for_hosts(), usize::from);
+        let with_control = self.groups.iter().filter(|group| group.stage.is_founded()).count();
+        (wanted + 1).saturating_sub(with_control).min(GROUPS_MAX.saturating_sub(self.groups.len()))
+    }
+
+    /// The group's first members. Empty for a home, whose founders are those of the cluster.
+    pub fn founders_of(&self, group: GroupId) -> &[Founder] {
+        match self.group(group) {
+            _ if group == self.control_group() => &self.founders,
+            Some(placement) => &placement.founders,
+            None => &[],
+        }
     }
 
     pub fn group(&self, group: GroupId) -> Option<&GroupPlacement> {
         self.groups.get(usize::from(group.0))
     }
 
-    /// All groups with their ids, the control group included.
+    /// All groups with their ids, including the control group and those that are not active.
     pub fn placements(&self) -> impl Iterator<Item = (GroupId, &GroupPlacement)> {
         (0..).map(GroupId).zip(&self.groups)
     }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterMap, Seed};
-use crate::{ClusterId, Epoch, GroupId, Incarnation, NodeId};
+use crate::{ClusterId, Epoch, GroupId, Incarnation, LogStatus, NodeId};
 
 /// Sent as JSON in a [`Request::Access`](crate::Request::Access), after [`Self::KIND`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +41,11 @@ pub enum PlacementReply {
     },
     /// Each report with its age in milliseconds.
     Reports(Vec<(NodeReport, u64)>),
+    /// How many messages from a parcel's sender have been applied.
+    Received(u64),
+    Logs(Vec<LogStatus>),
+    /// The added groups that have subscribed to group 0.
+    Groups(Vec<GroupId>),
 }
 
 /// Gives a reply's JSON a fixed prefix.
@@ -66,6 +71,9 @@ pub struct ReplicaProgress {
     pub is_refused: bool,
     /// Whether it durably holds every retained record from before the current epoch.
     pub holds_all: bool,
+    /// How many of the chosen slots it has yet to learn.
+    #[serde(default)]
+    pub lag_slots: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,6 +139,9 @@ pub struct LocalReplica {
 pub struct NodeReport {
     pub node: NodeId,
     pub incarnation: Incarnation,
+    /// The incarnation with which this process founds added groups. Each start draws a new one,
+    /// so neither an old map nor an old copy of the disk makes the node a founder again.
+    pub founder_incarnation: Incarnation,
     /// The labels that the node was started with, if any.
     pub host: Option<String>,
     pub zone: Option<String>,

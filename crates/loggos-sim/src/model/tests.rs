@@ -35,6 +35,7 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
         | CommandOutcome::Token(_)
         | CommandOutcome::TimeReset
         | CommandOutcome::Tier(_)
+        | CommandOutcome::Mail(_)
         | CommandOutcome::Founded => Decision::Done,
         CommandOutcome::SessionRefused | CommandOutcome::LogRefused => {
             refused(ErrorCode::LimitReached, 0)

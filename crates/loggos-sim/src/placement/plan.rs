@@ -64,7 +64,12 @@ impl Plan {
             founders,
             nodes: NODES_MAX.min(founders + pick(rng, &[0, 1, 2, 3, 3, 4, 6, 9])),
             groups: pick(rng, &[1, 2, 2, 3, 4]),
-            settings: Settings { replicas, repair_after_ms, ..Settings::default() },
+            settings: Settings {
+                replicas,
+                repair_after_ms,
+                groups: Some(1),
+                ..Settings::default()
+            },
             duration: millis(rng, 20_000, 50_000),
             keeper_crashes: pick(rng, &[0, 2, 4, 8]),
             has_shared_hosts: pick(rng, &[false, true]),

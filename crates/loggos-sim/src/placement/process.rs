@@ -124,9 +124,9 @@ impl Process {
     }
 
     fn review_lanes(&mut self, env: &mut TurnEnv<'_>) -> Result<(), Violation> {
-        if self.board.map().is_some()
-            && let Some(group) = self.schedulers.iter_mut().find_map(Scheduler::add_control_group)
-        {
+        for index in self.lanes.len()..self.board.map().map_or(0, |map| map.groups.len()) {
+            let added = self.schedulers.iter_mut().find_map(|thread| thread.add_group(index + 1));
+            let group = added.expect("every group has a thread");
             self.lanes.push(Lane::new(group, self.board.clone()));
         }
         while let Some(index) = self.opening.iter().position(|(at, ..)| *at <= env.now) {

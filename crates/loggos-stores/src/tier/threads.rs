@@ -28,7 +28,9 @@ const BLOCKING_THREADS_MAX: usize = 16;
 /// On a busy core, uploads yield to commits but still get a quarter of the time.
 const UPLOAD_NICENESS: i32 = 5;
 
-type NewWorker = (TierLimits, UnboundedReceiver<TierJob>, Outlet);
+/// A job, and the size that the worker's cache should have by now.
+type Submission = (TierJob, usize);
+type NewWorker = (TierLimits, UnboundedReceiver<Submission>, Outlet);
 
 thread_local! {
     /// This serving thread's helper threads for requests and upkeep. They exit when it does.
@@ -54,7 +56,7 @@ impl Outlet {
 
 pub struct TierThreads {
     limits: TierLimits,
-    workers: [Option<UnboundedSender<TierJob>>; 2],
+    workers: [Option<UnboundedSender<Submission>>; 2],
     outlet: Outlet,
     results: mpsc::Receiver<(JobId, TierResult)>,
 }
@@ -74,7 +76,7 @@ impl TierThreads {
             Some(worker) => worker,
             none => none.insert(start(is_upkeep, self.limits, self.outlet.clone())?),
         };
-        worker.send(job).map_err(|_| io::Error::other("it has ended"))
+        worker.send((job, self.limits.cache_bytes)).map_err(|_| io::Error::other("it has ended"))
     }
 }
 
@@ -91,6 +93,10 @@ impl TierPort for TierThreads {
         self.results.try_recv().ok()
     }
 
+    fn set_cache_bytes(&mut self, bytes: usize) {
+        self.limits.cache_bytes = bytes;
+    }
+
     fn counters(&self) -> TierCounters {
         let [requests, upkeep] =
             *self.outlet.counters.lock().unwrap_or_else(PoisonError::into_inner);
@@ -103,7 +109,7 @@ fn start(
     is_upkeep: bool,
     limits: TierLimits,
     outlet: Outlet,
-) -> io::Result<UnboundedSender<TierJob>> {
+) -> io::Result<UnboundedSender<Submission>> {
     THREADS.with_borrow_mut(|threads| {
         let thread = match &mut threads[usize::from(is_upkeep)] {
             Some(thread) => thread,
@@ -139,14 +145,15 @@ fn start_thread(is_upkeep: bool) -> io::Result<UnboundedSender<NewWorker>> {
 /// Runs a worker's jobs until its group stops.
 async fn work(
     mut worker: Worker,
-    mut jobs: UnboundedReceiver<TierJob>,
+    mut jobs: UnboundedReceiver<Submission>,
     is_upkeep: bool,
     outlet: Outlet,
 ) {
     poll_fn(|context| {
         loop {
             while let Poll::Ready(job) = jobs.poll_recv(context) {
-                let Some(job) = job else { return Poll::Ready(()) };
+                let Some((job, cache_bytes)) = job else { return Poll::Ready(()) };
+                worker.set_cache_bytes(cache_bytes);
                 worker.submit(job);
             }
             let polled = worker.poll(context);

@@ -54,6 +54,7 @@ struct Shared {
 /// The event loop's handle to its pool of disk threads.
 pub(super) struct DiskThreads {
     shared: Arc<Shared>,
+    context: Context,
     threads: Vec<JoinHandle<()>>,
     /// The jobs requested since the last [`DiskThreads::start`].
     requested: Vec<(JobId, Job)>,
@@ -67,14 +68,21 @@ impl DiskThreads {
     pub(crate) fn new(waker: Waker, context: &Context, logs: usize) -> io::Result<DiskThreads> {
         let (queue, finished) = (Mutex::default(), Mutex::default());
         let shared = Arc::new(Shared { queue, work: Condvar::new(), finished, waker });
-        let mut disk = DiskThreads { shared, threads: Vec::new(), requested: Vec::new() };
-        for _ in 0..(OTHERS_MAX + 2 * logs).min(THREADS_MAX) {
-            let (shared, context) = (disk.shared.clone(), context.clone());
-            let thread = std::thread::Builder::new().name("loggos-disk".to_owned());
-            // On error, dropping `disk` stops the threads that were already spawned.
-            disk.threads.push(thread.spawn(move || shared.serve(context))?);
-        }
+        let context = context.clone();
+        let mut disk = DiskThreads { shared, context, threads: Vec::new(), requested: Vec::new() };
+        // On error, dropping `disk` stops the threads that were already spawned.
+        disk.grow(logs)?;
         Ok(disk)
+    }
+
+    /// Starts the threads that are missing for this many logs.
+    pub(crate) fn grow(&mut self, logs: usize) -> io::Result<()> {
+        while self.threads.len() < (OTHERS_MAX + 2 * logs).min(THREADS_MAX) {
+            let (shared, context) = (self.shared.clone(), self.context.clone());
+            let thread = std::thread::Builder::new().name("loggos-disk".to_owned());
+            self.threads.push(thread.spawn(move || shared.serve(context))?);
+        }
+        Ok(())
     }
 
     /// Requests an operation. It begins at the next [`DiskThreads::start`].

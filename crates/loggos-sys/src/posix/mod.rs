@@ -200,6 +200,20 @@ impl Posix {
         })
     }
 
+    /// Raises the limit on open connections to `count`.
+    pub fn allow_connections(&mut self, count: usize) {
+        self.sockets.allow(count);
+    }
+
+    /// Starts more disk threads, if this many logs need them.
+    ///
+    /// # Errors
+    /// When a thread cannot be started.
+    pub fn set_log_count(&mut self, logs: usize) -> Result<(), PosixError> {
+        let grown = self.disk.as_mut().map_or(Ok(()), |disk| disk.grow(logs));
+        grown.map_err(setup("cannot start the disk threads"))
+    }
+
     /// Holds `lock` until the last operation has completed. If a write hangs, the lock outlives
     /// this value. If the process is killed, the kernel releases the lock only after every thread
     /// has left its current system call.

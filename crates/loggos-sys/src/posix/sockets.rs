@@ -103,6 +103,10 @@ impl Sockets {
         }
     }
 
+    pub(super) fn allow(&mut self, max: usize) {
+        self.conns.allow(max);
+    }
+
     /// The earliest time at which a failed accept must be retried.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.listeners.iter().filter_map(|listener| listener.retry_at).min()

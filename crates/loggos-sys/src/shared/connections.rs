@@ -23,6 +23,11 @@ impl<C> ConnectionTable<C> {
         ConnectionTable { places: Vec::new(), free: Vec::new(), max, next_serial: 1 }
     }
 
+    /// Raises the limit to `max`, as far as the ids allow. It is never lowered.
+    pub(crate) fn allow(&mut self, max: usize) {
+        self.max = max.clamp(self.max, 1 << INDEX_BITS);
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.places.len() - self.free.len()
     }

@@ -220,6 +220,11 @@ impl Uring {
         ring::limit_workers(&self.ring.submitter(), logs)
     }
 
+    /// Raises the limit on open connections to `count`.
+    pub fn allow_connections(&mut self, count: usize) {
+        self.sockets.allow(count);
+    }
+
     /// A handle that wakes this loop from other threads.
     pub fn waker(&self) -> Waker {
         self.waker.clone()

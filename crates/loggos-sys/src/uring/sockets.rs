@@ -88,6 +88,10 @@ impl Sockets {
         }
     }
 
+    pub(super) fn allow(&mut self, max: usize) {
+        self.conns.allow(max);
+    }
+
     /// Whether no connection is left, closing ones included.
     pub(super) fn is_empty(&self) -> bool {
         self.conns.len() == 0

@@ -17,6 +17,9 @@ pub(crate) struct Head {
     pub info: HeadInfo,
     pub cluster: ClusterId,
     pub group_count: u16,
+    /// A bit for each group below `group_count` that holds no logs. It is stored only once groups
+    /// were added. An older program, which would overlook groups, then refuses the head.
+    pub skipped_groups: u64,
     pub root: Bytes,
     pub logs: LogList,
     pub copies: Option<Attachment>,
@@ -88,6 +91,9 @@ impl Encoded for Head {
         self.copies.put(out);
         self.lineage.put(out);
         self.version.put(out);
+        if self.skipped_groups != 0 {
+            self.skipped_groups.put(out);
+        }
     }
 
     fn take(from: &mut Reader<'_>) -> Option<Head> {
@@ -107,6 +113,7 @@ impl Encoded for Head {
             copies: Encoded::take(from)?,
             lineage: Encoded::take(from)?,
             version: take(from).unwrap_or(0),
+            skipped_groups: take(from).unwrap_or(0),
         })
     }
 }

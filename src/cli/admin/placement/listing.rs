@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use loggos_base::GroupId;
 use loggos_placement::MapStore;
-use loggos_protocol::placement::{ClusterMap, Move, NodeState, PlacedNode};
+use loggos_protocol::placement::{ClusterMap, GroupStage, Move, NodeState, PlacedNode};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{OFF, settings_json, settings_text, warn_of_layout};
+use super::{OFF, settings_json, settings_text, warn_of_zones};
 use crate::cli::args::MapArgs;
 use crate::cli::client::targets::connect;
 use crate::cli::error::CliError;
@@ -46,13 +46,13 @@ fn print(args: &MapArgs, json: &Value, text: &str) -> Result<(), CliError> {
 
 pub(super) fn hosts(args: &MapArgs) -> Result<(), CliError> {
     let map = fetch(args)?;
-    let homes = &map.groups[..usize::from(map.control_group().0)];
+    let with_logs = Vec::from_iter(map.log_groups().filter_map(|group| map.group(group)));
     let titles = ["host", "zone", "node", "address", "state", "replicas", "leaders"];
     let (mut rows, mut nodes) = (vec![titles.map(str::to_owned)], Vec::new());
     for node in &map.nodes {
         let PlacedNode { id, host, zone, address, state, is_silent, .. } = node;
-        let replicas = homes.iter().filter(|group| group.nodes.contains(id)).count();
-        let leaders = homes.iter().filter(|group| group.leader == *id).count();
+        let replicas = with_logs.iter().filter(|group| group.nodes.contains(id)).count();
+        let leaders = with_logs.iter().filter(|group| group.leader == *id).count();
         nodes.push(json!({
             "node": id, "host": host, "zone": zone, "address": address, "state": state,
             "silent": is_silent, "replicas": replicas, "leaders": leaders,
@@ -86,7 +86,7 @@ pub(super) fn hosts(args: &MapArgs) -> Result<(), CliError> {
         "settings": settings_json(map.settings), "version": map.version,
     });
     if !args.json {
-        warn_of_layout(&map);
+        warn_of_zones(&map);
     }
     print(args, &json, &text)
 }
@@ -98,21 +98,36 @@ pub(super) fn groups(args: &MapArgs) -> Result<(), CliError> {
     for (group, placement) in map.placements() {
         let is_control = group == map.control_group();
         let pending = placement.pending.map(|plan| move_json(group, plan));
+        let leader = placement.stage.is_founded().then_some(placement.leader);
         groups.push(json!({
             "group": group, "control": is_control, "nodes": placement.nodes,
-            "leader": placement.leader, "move": pending, "obstacle": placement.obstacle,
+            "leader": leader, "move": pending, "stage": placement.stage,
+            "obstacle": placement.obstacle,
         }));
         rows.push([
-            if is_control { format!("{group} (control)") } else { group.to_string() },
+            match placement.stage {
+                _ if is_control => format!("{group} (control)"),
+                GroupStage::Active => group.to_string(),
+                stage => format!("{group} ({})", stage.name()),
+            },
             comma_list(&placement.nodes),
-            placement.leader.to_string(),
+            leader.map_or("-".to_owned(), |node| node.to_string()),
             placement.pending.map_or("-".to_owned(), move_text),
             placement.obstacle.as_deref().unwrap_or("-").to_owned(),
         ]);
     }
     let mut text = String::new();
     write_rows(&rows, &mut text);
-    print(args, &json!({ "groups": groups }), &text)
+    let to_add = map.groups_to_add();
+    if to_add > 0 {
+        let condition = if map.settings.is_paused {
+            "moves are on"
+        } else {
+            "the cluster is healthy and balanced, and has disk space"
+        };
+        text.push_str(&format!("\n{to_add} more will be added once {condition}\n"));
+    }
+    print(args, &json!({ "groups": groups, "to_add": to_add }), &text)
 }
 
 fn state_text(node: &PlacedNode) -> String {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use loggos_base::GroupId;
 use loggos_client::blocking::Client;
 use loggos_tier::{object_name, parse_object_name};
 
@@ -81,7 +80,7 @@ pub(super) fn purge(client: &Client, is_confirmed: bool) -> Result<(), CliError>
 pub(super) fn clean(client: &Client, deletes: bool) -> Result<(), CliError> {
     let settings = current_settings(client)?.ok_or_else(no_tier)?;
     let (mut output, mut found) = (Output::stdout(), Vec::new());
-    for group in (0..client.group_count().map_err(CliError::failed)?).map(GroupId) {
+    for group in client.groups().map_err(CliError::failed)? {
         let names = client.block_on(async |of| of.of_group(group).tier().unknown_objects().await);
         let names = names.map_err(CliError::failed)?;
         for object in names.iter().filter_map(|name| parse_object_name(name)) {

@@ -59,7 +59,8 @@ pub(super) fn run(args: &TierArgs) -> Result<(), CliError> {
 /// The replicas that answer, by group and node.
 async fn ask_replicas(client: &loggos_client::Client) -> Result<Vec<TierStatus>, ClientError> {
     let mut replicas = Vec::new();
-    for (number, group) in (0..).zip(client.cluster_status().await?.all_groups()) {
+    for group in client.cluster_status().await?.all_groups() {
+        let number = group.group.unwrap_or(0);
         let tier = client.of_group(GroupId(number)).tier();
         for member in &group.nodes {
             match member.status {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use loggos_base::{LogId, Position, Token};
+use loggos_base::{LogId, Position};
 use loggos_client::{Client, ClientError, ErrorCode, LogStatus, ReadLevel};
 use serde::Serialize;
 
@@ -55,11 +55,8 @@ pub(super) fn run(args: &TierArgs) -> Result<(), CliError> {
 
 /// Includes the audit logs, which listings leave out.
 async fn all_logs(client: &Client) -> Result<Vec<LogStatus>, ClientError> {
-    let (mut logs, count) =
-        (client.list_logs(ReadLevel::ReadIndex).await?, client.group_count().await?);
-    for group in (0..count).map(loggos_base::GroupId) {
-        logs.extend(client.find_log(&Token::audit_log(group, count), ReadLevel::ReadIndex).await?);
-    }
+    let mut logs = client.list_logs(ReadLevel::ReadIndex).await?;
+    logs.extend(client.audit_logs().await?);
     Ok(logs)
 }
 

@@ -43,6 +43,8 @@ pub(super) struct Replica {
     pub memberships: Vec<Membership>,
     /// The replicas that an earlier recovery abandoned.
     pub abandoned: Vec<NodeId>,
+    /// In group 0, the added groups that have subscribed.
+    pub subscribers: Vec<GroupId>,
     pub logs: Vec<LogPositions>,
 }
 
@@ -113,11 +115,9 @@ impl Inventory {
         let unusable = |error| identity_error(data, &error);
         let map = DataDir::read_map(storage, identity).map_err(unusable)?.expect("placement is on");
         let mut replicas = Vec::new();
-        for group in (0..identity.group_count).map(GroupId) {
-            let Some(StoredReplica { id, abandoned, .. }) = identity.stored_replica(group).cloned()
-            else {
-                continue;
-            };
+        let stored = identity.replicas.iter().flatten();
+        for stored in stored.filter(|of| of.group != map.control_group()) {
+            let StoredReplica { group, id, abandoned, .. } = stored.clone();
             let has_files = !DataDir::files_of(storage, group).map_err(unusable)?.is_empty();
             let mut replica = Replica { group, id, has_files, abandoned, ..Replica::default() };
             if let Some(own) = identity.of_replica(group).filter(|_| has_files)
@@ -149,6 +149,7 @@ impl Replica {
             Ok(()) | Err(NodeFailure::Removed { .. }) => {}
             Err(failure) => return Err(describe(&failure)),
         }
+        self.subscribers = node.machine().added_groups().collect();
         self.logs = positions_of(&mut node, &mut io, self.group)?;
         if node.machine().configuration().is_none() {
             self.memberships.extend(own.founding.as_ref().map(Membership::of_founders));

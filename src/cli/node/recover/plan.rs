@@ -15,7 +15,7 @@ use loggos_base::{
     Abandonment, ClusterDigest, ClusterId, FEATURE_LEVEL_MAX, GroupId, Incarnation, NodeId,
 };
 use loggos_protocol::placement::{
-    ClusterMap, Founder, GroupPlacement, Move, MoveReason, PlacedNode, Settings,
+    ClusterMap, Founder, GroupPlacement, GroupStage, Move, MoveReason, PlacedNode, Settings,
 };
 
 use super::inventory::{Inventory, Membership, Replica};
@@ -71,12 +71,22 @@ pub(super) fn decide(
         return Err("--cluster-id is the old id: leave it out".to_owned());
     }
     let (mut groups, mut failures) = (Vec::new(), Vec::new());
-    for group in (0..old.control_group().0).map(GroupId) {
+    let replicas = || all.iter().flat_map(|of| &of.replicas);
+    let subscribers = BTreeSet::from_iter(replicas().flat_map(|of| &of.subscribers).copied());
+    let mut known = subscribers.clone();
+    known.extend(old.placements().map(|(group, _)| group).chain(replicas().map(|of| of.group)));
+    known.remove(&old.control_group());
+    for group in known {
+        let stage = old.group(group).map(|placement| placement.stage);
         let held = all.iter().filter_map(|of| {
             Some((of.node, of.replicas.iter().find(|replica| replica.group == group)?))
         });
         match decide_group(group, &Vec::from_iter(held)) {
+            _ if stage == Some(GroupStage::Abandoned) => {}
+            Ok(_) if stage.is_none() => failures.push(format!("group {group} is in no node's map")),
             Ok(plan) => groups.push(plan),
+            // It holds no logs yet, so the new map abandons it.
+            Err(_) if stage == Some(GroupStage::Founding) && !subscribers.contains(&group) => {}
             Err(why) => failures.push(format!("group {group} {why}")),
         }
     }
@@ -174,13 +184,27 @@ fn first_map(
     // A cancelled move retires its id, so that no new replica gets an id that is on some disk.
     let reason = MoveReason::Repair;
     let retire = |id| Move { id, from: None, to: None, reason, is_cancelled: true };
-    let control = (Vec::from_iter(founders.iter().map(|founder| founder.node)), None);
-    let groups = plans.iter().map(|plan| (plan.nodes.clone(), plan.stray_id)).chain([control]);
-    let groups = groups.enumerate().map(|(index, (nodes, stray_id))| GroupPlacement {
-        leader: nodes[index % nodes.len()],
-        nodes,
-        pending: stray_id.map(retire),
-        ..GroupPlacement::default()
+    // A forced group 0 may have lost subscriptions, so the controller repeats them.
+    let has_subscriptions = plans.first().is_some_and(|plan| plan.forced.is_none());
+    let groups = old.placements().map(|(group, before)| {
+        let (nodes, stray_id) = match plans.iter().find(|plan| plan.group == group) {
+            Some(plan) => (plan.nodes.clone(), plan.stray_id),
+            None if group == old.control_group() => {
+                (Vec::from_iter(founders.iter().map(|founder| founder.node)), None)
+            }
+            None => return GroupPlacement { stage: GroupStage::Abandoned, ..Default::default() },
+        };
+        // The cached maps may be outdated, so even a founding group may have subscribed.
+        let is_active =
+            group <= old.control_group() || (before.stage.is_active() && has_subscriptions);
+        GroupPlacement {
+            stage: if is_active { GroupStage::Active } else { GroupStage::Subscribing },
+            leader: nodes[usize::from(group.0) % nodes.len()],
+            nodes,
+            pending: stray_id.map(retire),
+            founders: before.founders.clone(),
+            ..GroupPlacement::default()
+        }
     });
     let memberships = all.iter().flat_map(|of| &of.replicas).flat_map(|of| &of.memberships);
     let seen = memberships.flat_map(|of| &of.members).map(|member| member.node);
@@ -189,6 +213,7 @@ fn first_map(
         cluster,
         settings: Settings { is_paused: true, ..old.settings },
         next_node: old.next_node.max(NodeId(highest.0.saturating_add(1))),
+        homes: old.homes,
         groups: groups.collect(),
         founders,
         nodes,

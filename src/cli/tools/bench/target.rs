@@ -137,7 +137,8 @@ fn place(cluster: &mut LocalCluster, replicas: u8, stop: &AtomicBool) -> Result<
     note!("placing {replicas} replicas of each group …");
     let client = Client::connect(cluster.addresses(), cluster.credentials().client_options());
     let client = client.map_err(CliError::failed)?;
-    let settings = Settings { replicas, ..Settings::default() };
+    // The load uses only the homes, so added groups would unbalance it.
+    let settings = Settings { replicas, groups: Some(1), ..Settings::default() };
     client.block_on(async |client| turn_on(client, settings).await).map_err(CliError::failed)?;
     let status = || {
         let is_stopped = stop.load(Ordering::Relaxed);

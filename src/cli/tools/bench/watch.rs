@@ -61,7 +61,7 @@ impl Counters {
 /// Shows the run and reads the cluster's counters at both ends of the measured phase.
 pub(super) struct Watch<'a> {
     client: Option<&'a Client>,
-    groups: u16,
+    groups: Vec<GroupId>,
     cluster: Option<&'a LocalCluster>,
     display: Display,
     /// The counters at the start of the measured phase.
@@ -74,7 +74,7 @@ impl<'a> Watch<'a> {
     /// Creates an observer for a run of `workload`, which reads the counters through `client`.
     pub(super) fn new(
         client: Option<&'a Client>,
-        groups: u16,
+        groups: Vec<GroupId>,
         cluster: Option<&'a LocalCluster>,
         workload: &Workload,
     ) -> Watch<'a> {
@@ -93,7 +93,7 @@ impl<'a> Watch<'a> {
     fn counters(&self) -> Option<Counters> {
         let client = self.client?;
         let leaders = client.block_on(async |client| {
-            let groups = (0..self.groups).map(|group| client.of_group(GroupId(group)));
+            let groups = self.groups.iter().map(|group| client.of_group(*group));
             ask_all(groups.map(|client| async move { client.status().await })).await
         });
         let leaders = leaders.map_err(|error| {

@@ -1,7 +1,7 @@
 //! Finds the dangers that only a cluster with placement has.
 
-use loggos_protocol::placement::{ClusterMap, NodeState};
-use loggos_protocol::{GroupId, NodeId, Token};
+use loggos_protocol::placement::{ClusterMap, GroupStage, NodeState};
+use loggos_protocol::{GroupId, MemberRole, NodeId, NodeStatus};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -12,11 +12,16 @@ use crate::admin::replicas::SILENCE_MAX;
 use crate::client::Client;
 
 impl Danger {
-    /// Whether this only says that a replica is arriving or leaving, which endangers nothing.
+    /// Whether this only says that a replica is arriving or leaving, which endangers nothing. A new
+    /// replica votes before the map says so, which the newest of the `statuses` shows.
     #[doc(hidden)]
-    pub fn is_part_of_move(&self, map: &ClusterMap) -> bool {
+    pub fn is_part_of_move(&self, map: &ClusterMap, statuses: &[&NodeStatus]) -> bool {
+        let newest = statuses.iter().filter(|of| of.group == self.group).max_by_key(|of| of.epoch);
+        let mut members = newest.into_iter().flat_map(|status| &status.members);
+        let votes = members.any(|of| Some(of.id) == self.node && of.role == MemberRole::Voter);
         let place = map.group(GroupId(self.group)).zip(self.node.map(NodeId));
         matches!(self.kind, DangerKind::CopiesMissing | DangerKind::CutOff)
+            && !votes
             && place.is_some_and(|(group, node)| {
                 !group.nodes.contains(&node) || group.pending.is_some_and(|of| of.to == Some(node))
             })
@@ -52,12 +57,14 @@ fn in_map(map: &ClusterMap, status: &ClusterStatus) -> Vec<Danger> {
     let (mut found, wanted) = (Vec::new(), usize::from(map.settings.replicas));
     for (GroupId(group), placement) in map.placements() {
         let mut add = |kind, text| found.push(Danger { kind, node: None, group, text });
-        let seen = status.all_groups().get(usize::from(group));
+        let seen = status.group(GroupId(group));
         let voters = seen.map_or(placement.nodes.len(), |seen| seen.quorum.members);
-        if voters < wanted {
+        if voters < wanted && placement.stage.is_active() {
             add(DangerKind::TooFewVoters, format!("group {group} has {voters} of {wanted} voters"));
         }
-        if let Some(why) = &placement.obstacle {
+        if let Some(why) = &placement.obstacle
+            && placement.stage != GroupStage::Abandoned
+        {
             add(DangerKind::MoveBlocked, format!("group {group} cannot be moved: {why}"));
         }
     }
@@ -75,23 +82,18 @@ fn in_map(map: &ClusterMap, status: &ClusterStatus) -> Vec<Danger> {
 }
 
 /// Whether the control group has a quorum and a leader. Returns `None` if the client lacks the root
-/// token, because each attempt would count as a failed authentication.
+/// token.
 async fn ask_control_group(
     client: &Client,
     map: &ClusterMap,
     status: &ClusterStatus,
 ) -> Option<bool> {
     let any = status.all_groups().iter().find_map(|group| group.newest())?;
-    if any.security.requires_token {
-        let checked = client.check_token(client.link().options.token.as_ref()?, false);
-        let token = timeout(SILENCE_MAX, checked).await.ok()?.ok()??;
-        if token.name != Token::root().name {
-            return None;
-        }
+    if any.security.requires_token && !client.has_root_token().await {
+        return None;
     }
     let known = client.link().addresses.welcome()?;
-    let answers = client.ask_groups(&known, map, &[map.control_group()]).await;
-    let group = ClusterStatus::of_answers(answers).first;
+    let group = client.ask_groups(&known, map, &[map.control_group()]).await.first;
     let has_votes = matches!(group.quorum.state, QuorumState::Healthy | QuorumState::Degraded);
     Some(has_votes && group.leader.is_some())
 }
@@ -102,7 +104,7 @@ async fn most_control_nodes_answer(
     map: &ClusterMap,
     status: &ClusterStatus,
 ) -> bool {
-    let Some(control) = map.groups.last() else { return false };
+    let Some(control) = map.group(map.control_group()) else { return false };
     let (mut running, mut asking) = (0, JoinSet::new());
     for &id in &control.nodes {
         let Some(node) = map.node(id) else { continue };
@@ -125,7 +127,7 @@ async fn most_control_nodes_answer(
 
 #[cfg(test)]
 mod tests {
-    use loggos_protocol::NodeStatus;
+    use loggos_protocol::MemberStatus;
     use loggos_protocol::placement::{GroupPlacement, PlacedNode};
 
     use super::*;
@@ -134,7 +136,12 @@ mod tests {
     fn map() -> ClusterMap {
         let group = GroupPlacement { nodes: [1, 2, 3].map(NodeId).to_vec(), ..Default::default() };
         let nodes = (1..=4).map(|id| PlacedNode { id: NodeId(id), ..Default::default() });
-        ClusterMap { nodes: nodes.collect(), groups: vec![group; 2], ..Default::default() }
+        ClusterMap {
+            nodes: nodes.collect(),
+            homes: 1,
+            groups: vec![group; 2],
+            ..Default::default()
+        }
     }
 
     fn kinds(map: &ClusterMap, members: u16, answering: u16) -> Vec<DangerKind> {
@@ -149,6 +156,7 @@ mod tests {
     #[test]
     fn missing_voters_silent_nodes_and_obstacles_are_dangers() {
         let mut map = map();
+        map.groups.push(GroupPlacement { stage: GroupStage::Subscribing, ..Default::default() });
         assert!(kinds(&map, 3, 3).is_empty());
         assert_eq!(kinds(&map, 2, 2), [DangerKind::TooFewVoters]);
         assert_eq!(kinds(&map, 3, 2), [DangerKind::NodeSilent]);
@@ -160,9 +168,13 @@ mod tests {
 
     #[test]
     fn only_a_learner_may_lack_records() {
+        let promoted = MemberStatus { id: 5, role: MemberRole::Voter, ..Default::default() };
+        let status = NodeStatus { members: vec![promoted], ..Default::default() };
         let is_expected = |kind, node| {
-            Danger { kind, node: Some(node), group: 0, text: String::new() }.is_part_of_move(&map())
+            let danger = Danger { kind, node: Some(node), group: 0, text: String::new() };
+            danger.is_part_of_move(&map(), &[&status])
         };
+        assert!(!is_expected(DangerKind::CopiesMissing, 5));
         assert!(is_expected(DangerKind::CopiesMissing, 4));
         assert!(!is_expected(DangerKind::CopiesMissing, 3));
         assert!(!is_expected(DangerKind::StateDiffers, 4));

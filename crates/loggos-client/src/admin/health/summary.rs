@@ -1,7 +1,7 @@
 //! The nodes, groups and moves of a map, as `loggos status --json` and the gateway print them.
 //! Unlike the map's own format, this JSON is stable: fields are added, never renamed.
 
-use loggos_protocol::placement::{ClusterMap, MoveReason, NodeState};
+use loggos_protocol::placement::{ClusterMap, GroupStage, MoveReason, NodeState};
 use loggos_protocol::{GroupId, NodeId};
 use serde::Serialize;
 
@@ -34,6 +34,7 @@ pub struct NodeSummary {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct GroupSummary {
     pub group: GroupId,
+    pub stage: GroupStage,
     pub nodes: Vec<NodeId>,
     pub preferred_leader: NodeId,
     pub obstacle: Option<String>,
@@ -51,7 +52,7 @@ pub struct MoveSummary {
 
 impl PlacementSummary {
     pub fn of(map: &ClusterMap) -> PlacementSummary {
-        let homes = &map.groups[..usize::from(map.control_group().0)];
+        let active = Vec::from_iter(map.log_groups().filter_map(|group| map.group(group)));
         let nodes = map.nodes.iter().map(|node| NodeSummary {
             node: node.id,
             address: node.address.clone(),
@@ -59,10 +60,11 @@ impl PlacementSummary {
             zone: node.zone.clone(),
             state: node.state,
             silent: node.is_silent,
-            replicas: homes.iter().filter(|group| group.nodes.contains(&node.id)).count(),
+            replicas: active.iter().filter(|group| group.nodes.contains(&node.id)).count(),
         });
         let groups = map.placements().map(|(group, placement)| GroupSummary {
             group,
+            stage: placement.stage,
             nodes: placement.nodes.clone(),
             preferred_leader: placement.leader,
             obstacle: placement.obstacle.clone(),

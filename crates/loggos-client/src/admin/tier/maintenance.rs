@@ -106,13 +106,13 @@ impl Tier {
         task: TierMaintenance,
         on_watching: &mut impl FnMut(Duration),
     ) -> Result<MaintenanceReport, ClientError> {
-        let mut all = done();
-        for group in self.groups().await? {
+        let (mut all, groups) = (done(), self.groups().await?);
+        for group in &groups {
             let report = group.maintain(task, on_watching).await?;
             all.unknown_objects += report.unknown_objects;
             all.loss = all.loss.or(report.loss);
         }
-        Ok(all)
+        self.check_all_visited(groups.len()).await.map(|()| all)
     }
 
     async fn maintain(

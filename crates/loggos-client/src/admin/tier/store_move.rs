@@ -68,8 +68,9 @@ impl Tier {
         url: &str,
         on_watching: impl FnMut(Duration),
     ) -> Result<bool, ClientError> {
-        let mut pending = Vec::new();
-        for group in self.groups().await? {
+        let (mut pending, groups) = (Vec::new(), self.groups().await?);
+        let visited = groups.len();
+        for group in groups {
             let old_url = group.url().await?;
             pending.extend((old_url != url).then_some((group, old_url)));
         }
@@ -82,7 +83,8 @@ impl Tier {
         // The old store may have returned meanwhile, and received records that the replica lacks.
         self.check_replica(&pending, url).await?;
         self.check_shared(url).await?;
-        for (number, (group, _)) in (0..).zip(&pending) {
+        for (group, _) in &pending {
+            let number = group.client.log().group().0;
             let redirect = async {
                 while group.url().await? != url {
                     group.ask(TierRequest::Redirect(url.to_owned())).await?;
@@ -91,7 +93,7 @@ impl Tier {
             };
             redirect.await.map_err(|error| after_effect(number, error))?;
         }
-        Ok(true)
+        self.check_all_visited(visited).await.map(|()| true)
     }
 
     /// Checks that each group has lost the store at its old URL, and recognizes the replica.

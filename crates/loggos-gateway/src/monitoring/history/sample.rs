@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use loggos_client::{ClusterStatus, GroupStatus, MemberReport, NodeStatus};
+use loggos_client::{ClusterStatus, GroupId, GroupStatus, MemberReport, NodeStatus};
 use loggos_protocol::StageStatus;
 use serde::Serialize;
 
@@ -49,8 +49,9 @@ impl Sample {
         let mut nodes = BTreeMap::<u16, NodeSample>::new();
         let mut commits = Histogram::default();
         let mut group_rates = Vec::new();
-        for (index, group) in now.all_groups().iter().enumerate() {
-            let interval = |member| Interval::of(before.all_groups().get(index)?, member);
+        for group in now.all_groups() {
+            let earlier = before.group(GroupId(group.group.unwrap_or(0)));
+            let interval = |member| Interval::of(earlier?, member);
             for member in &group.nodes {
                 let Some(status) = &member.status else { continue };
                 let node = nodes.entry(member.node).or_default();

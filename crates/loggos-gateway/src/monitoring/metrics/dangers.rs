@@ -42,7 +42,7 @@ impl Dangers {
         map: Option<&ClusterMap>,
     ) -> Dangers {
         let mut found = Danger::in_reports(statuses, tier);
-        found.retain(|danger| !map.is_some_and(|map| danger.is_part_of_move(map)));
+        found.retain(|danger| !map.is_some_and(|map| danger.is_part_of_move(map, statuses)));
         let time_max = if map.is_some() { PLACED_TIME_MAX } else { CLUSTER_TIME_MAX };
         if statuses.iter().any(|of| of.group == 0 && of.leader == Some(of.node))
             && let Ok(Ok(health)) = timeout(time_max, app.cluster_health()).await

@@ -19,7 +19,13 @@ pub(super) struct PlacementMetrics {
 
 impl Collector for PlacementMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let PlacementSummary { nodes, moves, .. } = &self.summary;
+        let PlacementSummary { nodes, groups, moves, control_group, .. } = &self.summary;
+        // Every node lists all groups, because a group whose nodes are all down has no metrics.
+        let active = groups.iter().filter(|of| of.stage.is_active() && of.group != *control_group);
+        let voters =
+            active.map(|of| (vec![("group", of.group.to_string())], of.nodes.len() as f64));
+        let what = ("group_voters", "The voters that the map lists for a group with logs");
+        write(&mut encoder, what, MetricType::Gauge, voters)?;
         let nodes = nodes.iter().filter(|of| self.own.is_none_or(|own| own == of.node));
         let sample = |node: NodeId, count: usize| (vec![("node", node.to_string())], count as f64);
         let replicas = nodes.clone().map(|of| sample(of.node, of.replicas));

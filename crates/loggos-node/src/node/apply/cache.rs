@@ -53,6 +53,11 @@ impl SlotCache {
         }
     }
 
+    pub(crate) fn set_bytes_max(&mut self, bytes: usize) {
+        self.bytes_max = bytes;
+        self.evict();
+    }
+
     pub(crate) fn set_extra_bytes_max(&mut self, bytes: usize) {
         (self.extra_bytes, self.extra_bytes_max) = (self.extra_bytes.min(bytes), bytes);
     }
@@ -83,6 +88,11 @@ impl SlotCache {
         }
         self.positions.push(applied.slot, applied.layout.clone());
         self.slots.push_back(applied);
+        self.evict();
+    }
+
+    #[inline(always)]
+    fn evict(&mut self) {
         while self.bytes > self.bytes_max + self.extra_bytes && self.slots.len() > 1 {
             let oldest = self.slots.pop_front().expect("not empty");
             self.bytes -= cost(&oldest);

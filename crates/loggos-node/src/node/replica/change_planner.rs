@@ -100,6 +100,11 @@ impl ChangePlanner<'_> {
     pub(super) fn describe(&self, now: Instant) -> Result<GroupState, Rejection> {
         let (current, identity) = (self.led_configuration()?, &self.options.identity);
         let progress = |replica| self.progress_of(now, replica);
+        let status = self.core.status();
+        let lag_slots = |replica| {
+            let peer = status.peers.iter().find(|peer| peer.id == replica);
+            peer.map_or(0, |peer| self.core.chosen().0.saturating_sub(peer.chosen.0))
+        };
         let members = current.members.iter().map(|member| ReplicaProgress {
             id: member.node,
             node: identity.node_of(member.node),
@@ -107,6 +112,7 @@ impl ChangePlanner<'_> {
             votes: member.votes,
             answers: progress(member.node).answers,
             is_refused: self.peers.refusal(member.node).is_some(),
+            lag_slots: lag_slots(member.node),
             holds_all: progress(member.node).held >= current.epoch,
         });
         Ok(GroupState {

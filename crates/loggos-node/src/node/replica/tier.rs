@@ -203,6 +203,7 @@ impl<'a> TierDriver<'a> {
         if let Some(tier) = machine.tier().filter(|_| uses_store || runs_tiering) {
             let at = &mut TieringContext {
                 options,
+                map: self.map,
                 machine,
                 tier,
                 cache,

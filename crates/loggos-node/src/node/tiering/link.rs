@@ -41,6 +41,10 @@ impl TierLink {
         TierLink { port, owners: BTreeMap::new(), last: JobId::default() }
     }
 
+    pub(crate) fn set_cache_bytes(&mut self, bytes: usize) {
+        self.port.set_cache_bytes(bytes);
+    }
+
     pub(crate) fn counters(&self) -> TierCounters {
         self.port.counters()
     }

@@ -64,7 +64,7 @@ pub(super) struct Survey {
 
 impl Survey {
     pub(super) fn begin(now_ms: u64, at: &TieringContext<'_>) -> Survey {
-        let groups = u64::from(at.options.identity.group_count);
+        let groups = u64::from(at.groups_per_disk());
         let bytes = at.tier.settings().local.bytes;
         let horizon = bytes.map_or(Slot::NONE, |bytes| at.log.last_slot_beyond(bytes / groups));
         let (version, root) = (at.tier.version(), at.tier.root().clone());

@@ -182,6 +182,11 @@ impl Compaction {
         }
     }
 
+    pub(crate) fn set_budgets(&mut self, options: &NodeOptions, parts: u16) {
+        self.cleaner.divide_table(options, parts);
+        self.slack_bytes = options.compaction_slack_bytes.max(self.slack_bytes_min);
+    }
+
     pub(crate) fn counters(&self) -> CompactionCounters {
         self.counters
     }

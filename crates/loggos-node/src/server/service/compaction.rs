@@ -104,8 +104,12 @@ impl Server {
     }
 
     /// Rejects a backup client that is too old to notice when compaction by key removes records
-    /// during the backup.
+    /// during the backup, or to visit the added groups.
     pub(super) fn check_backup_client(&self, conn: ConnId) -> Result<(), RequestError> {
+        if self.node.machine().mail().is_some() && !self.clients.codecs(conn).has_added_groups() {
+            let text = "the cluster has added groups, which need a newer `loggos backup`";
+            return Err(RequestError::new(ErrorCode::Unsupported, text));
+        }
         if self.node.machine().logs().cleanings().count() > 0
             && !self.clients.codecs(conn).has_gaps()
         {

@@ -19,7 +19,7 @@ use super::Server;
 use crate::node::Node;
 use crate::server::accounts::Principal;
 use crate::server::client_hello::ClientHello;
-use crate::server::clients::{Input, NextFrame, Phase};
+use crate::server::clients::{Due, Input, NextFrame, Phase};
 use crate::server::error::{RequestError, refusal};
 use crate::wire::{
     ErrorCode, Frame, Hello, HelloReply, HelloRole, Limits, PAYLOAD_SIZE_MAX, PROTOCOL_VERSION,
@@ -56,7 +56,7 @@ impl Server {
     /// Called when bytes have arrived on a connection that is not a peer's.
     pub(super) fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, bytes: &[u8]) {
         self.close_invalid(io);
-        let may_migrate = self.node.identity().group_count > 1 || self.node.map().is_some();
+        let may_migrate = || self.node.identity().group_count > 1 || self.node.map().is_some();
         let (admitted, limit) =
             (self.node.gate().admitted_bytes(), self.node.gate().admitted_bytes_max());
         let rest = match self.clients.on_received(conn, bytes, may_migrate) {
@@ -327,10 +327,14 @@ impl Server {
         HandshakeOutcome::Stays
     }
 
-    /// Answers the hellos whose delay is over, checking them against the current tokens.
+    /// Answers the hellos whose delay is over, checking them against the current tokens. Also runs
+    /// the mail's timer.
     pub(super) fn answer_delayed<I: Io>(&mut self, io: &mut I) {
-        while let Some((conn, hello)) = self.clients.take_delayed(io.now()) {
-            self.answer_client(io, conn, &hello);
+        while let Some(due) = self.clients.take_delayed(io.now()) {
+            match due {
+                Due::Hello(conn, hello) => self.answer_client(io, conn, &hello),
+                Due::Timer => self.on_mail_timer(io.now()),
+            }
         }
     }
 
@@ -340,6 +344,11 @@ impl Server {
     fn answer_client<I: Io>(&mut self, io: &mut I, conn: ConnId, client: &ClientHello) {
         let (node, options) = (&self.node, self.authorizer.options());
         let identified = self.authorizer.authenticate(node, client);
+        let needs_tokens = client.has_credentials() && identified != Some(Principal::Root);
+        if options.requires_token() && needs_tokens && self.lacks_tokens() {
+            let text = format!("group {} is waiting for the access tokens", node.options().group);
+            return self.clients.reply_quietly(io, conn, &refusal(RefuseReason::Starting, text));
+        }
         let anybody = Principal::Address(Source::of(self.clients.address(conn)));
         let Some(principal) = identified.or((!options.requires_token()).then_some(anybody)) else {
             return self.clients.reply_to_handshake(io, conn, &client.unauthenticated());
@@ -374,7 +383,9 @@ impl Server {
 
     /// Whether `group` is another of this node's groups, on this thread or on another.
     fn is_other_group(&self, group: GroupId) -> bool {
-        let count = self.node.identity().group_count + u16::from(self.node.map().is_some());
+        // Any possible group may have been added since this node got its map.
+        let homes = self.node.identity().group_count;
+        let count = self.node.map().map_or(homes, |_| loggos_base::limits::GROUPS_MAX as u16);
         group != self.node.options().group && group.0 < count
     }
 
@@ -400,6 +411,10 @@ impl Server {
             let text = format!("under TLS, name the group by ALPN: loggos/{}", hello.group);
             return (io.channel(conn) != Channel::Plain)
                 .then(|| refusal(RefuseReason::Starting, text));
+        }
+        if self.node.map().is_some_and(|map| map.group(hello.group).is_none()) {
+            let text = format!("this node knows no group {} so far", hello.group);
+            return Some(refusal(RefuseReason::Starting, text));
         }
         let text = format!("the node is starting: group {} is still opening its log", hello.group);
         Some(refusal(RefuseReason::Starting, text))

@@ -1,9 +1,12 @@
 //! Serves the requests about placement.
 
+use std::sync::Arc;
+
 use loggos_base::{Action, Instant, LogId, MemberChange};
 use loggos_io::Io;
 use loggos_protocol::placement::{
-    FEATURE_LEVEL, NodeReport, PlacementEnvelope, PlacementReply, PlacementRequest, Seed,
+    ClusterMap, FEATURE_LEVEL, NodeReport, PlacementEnvelope, PlacementReply, PlacementRequest,
+    Seed,
 };
 
 use super::Server;
@@ -23,8 +26,15 @@ fn unsupported() -> RequestError {
 
 impl Server {
     pub(crate) fn set_board(&mut self, board: Board) {
-        board.map().into_iter().for_each(|map| self.node.set_map(map));
+        board.map().into_iter().for_each(|map| self.set_map(map));
         self.board = Some(board);
+    }
+
+    pub(crate) fn set_map(&mut self, map: Arc<ClusterMap>) {
+        if map.groups.len() > usize::from(map.homes) + 1 || self.node.machine().mail().is_some() {
+            self.start_mail_timer();
+        }
+        self.node.set_map(map);
     }
 
     /// Ends a removed replica, and returns how many of its disk operations are still in flight.
@@ -142,7 +152,7 @@ impl Server {
         Ok(PlacementReply::Reported { leader: self.node.identity().own_node(), version })
     }
 
-    fn respond_placement(&mut self, handle: RequestHandle, placement: PlacementReply) {
+    pub(super) fn respond_placement(&mut self, handle: RequestHandle, placement: PlacementReply) {
         let (request, json) =
             (RequestId(handle.request), serde_json::to_vec(&PlacementEnvelope { placement }));
         self.respond_json(handle.conn, request, json, |json| Response::StatusReply {

@@ -4,28 +4,27 @@
 use std::time::Duration;
 
 use loggos_base::{
-    AccessRequest, Action, AppendConditions, GroupId, Instant, LogConfig, LogId, MemberChange,
-    Slot, Token, TokenId,
+    AccessRequest, Action, AppendConditions, Instant, LogConfig, LogId, MemberChange, Slot, Token,
+    TokenId,
 };
 use loggos_io::{ConnId, Io};
 use loggos_protocol::compaction::CompactionRequest;
+use loggos_protocol::mail::MailRequest;
 use loggos_protocol::placement::PlacementRequest;
 use loggos_protocol::tier::TierRequest;
-use loggos_protocol::{ClockStatus, LimitStatus, RECORD_BYTES_MAX, has_block_header, spanning};
-use loggos_state::{Command, CommandKind, CommandOutcome, LogState};
+use loggos_protocol::{ClockStatus, LimitStatus, has_block_header, spanning};
+use loggos_state::{Command, CommandKind, CommandOutcome, PositionRange};
 
 use super::Server;
 use crate::node::{Reply, RequestHandle};
 use crate::server::access::{check_log, check_request};
 use crate::server::accounts::Principal;
 use crate::server::append_checks::{
-    check_append, check_append_with_header, check_huge_record, check_huge_size, check_level,
+    check_append, check_append_with_header, check_huge_record, check_huge_size,
 };
 use crate::server::authorizer::Caller;
 use crate::server::backups::{RestoreLimits, largest_block};
-use crate::server::commands::{
-    change_response, failure_error, invalid_argument, no_room_for_log, outcome_response,
-};
+use crate::server::commands::{change_response, invalid_argument};
 use crate::server::error::RequestError;
 use crate::server::internal_logs::{locks_gateway_out, protect_internal_logs};
 use crate::server::keys::{check_change, check_query, respond};
@@ -34,15 +33,13 @@ use crate::server::read_index::AwaitingReadIndex;
 use crate::server::record_read::RecordRead;
 use crate::server::side_effects::{HeldRequest, check_side_effects};
 use crate::wire::client::decode_request;
-use crate::wire::status::{ActivityStatus, LogStatus, MemberRole, ResourceStatus, SecurityStatus};
+use crate::wire::status::{ActivityStatus, MemberRole, ResourceStatus, SecurityStatus};
 use crate::wire::{
     ErrorCode, Frame, NodeStatus, ReadLevel, Request, RequestId, Response, WireError,
 };
 
 /// The longest that a request to found the cluster waits, whatever the client asks for.
 const INIT_WAIT_MAX: Duration = Duration::from_secs(600);
-/// The maximum number of logs in one reply.
-const LOGS_LISTED_MAX: usize = 1024;
 
 impl Server {
     /// Serves one request. An error is a violation of the protocol, which ends the connection.
@@ -110,13 +107,14 @@ impl Server {
                 self.await_read_index(io, level, AwaitingReadIndex::Tail { conn, request, log });
             }
             Request::FindLog { request, name, level } => {
-                let name = name.to_owned();
-                let waiting = AwaitingReadIndex::FindLog { conn, request, name };
+                let (name, is_linearizable) = (name.to_owned(), level != ReadLevel::Local);
+                let waiting = AwaitingReadIndex::FindLog { conn, request, name, is_linearizable };
                 self.await_read_index(io, level, waiting);
             }
             Request::ListLogs { request, after, logs_max, level } => {
-                let after = after.to_owned();
-                let waiting = AwaitingReadIndex::ListLogs { conn, request, after, logs_max };
+                let (after, is_linearizable) = (after.to_owned(), level != ReadLevel::Local);
+                let waiting =
+                    AwaitingReadIndex::ListLogs { conn, request, after, logs_max, is_linearizable };
                 self.await_read_index(io, level, waiting);
             }
             Request::Follow { request, log, from, credit_bytes } => {
@@ -139,6 +137,11 @@ impl Server {
             }
             Request::Access { asked: [PlacementRequest::KIND, json @ ..], .. } => {
                 if let Err(error) = self.on_placement_request(io, caller, json) {
+                    self.clients.fail(conn, id, error);
+                }
+            }
+            Request::Access { asked: [MailRequest::KIND, encoded @ ..], .. } => {
+                if let Err(error) = self.on_mail_request(io, caller, encoded) {
                     self.clients.fail(conn, id, error);
                 }
             }
@@ -367,17 +370,7 @@ impl Server {
             }
             Request::CreateLog { name, record_bytes_max, retention, .. } => {
                 let config = LogConfig { name: name.to_owned(), record_bytes_max, retention };
-                config.validate().map_err(invalid_argument)?;
-                if record_bytes_max as usize > RECORD_BYTES_MAX {
-                    check_level(
-                        &self.node,
-                        "a record limit above 1 MiB",
-                        self.limits.batches_feature_level,
-                    )?;
-                }
-                let create = config.encode();
-                let create = command(token, CommandKind::CreateLog, LogId(0), &create);
-                self.node.submit(now, handle, &create)
+                return self.create_log(caller, config, false);
             }
             Request::DeleteLog { log, .. } => {
                 let log = log.within_group();
@@ -417,6 +410,7 @@ impl Server {
                 values
                     .iter()
                     .try_for_each(|value| check_huge_size(&self.node, largest_block(value)))?;
+                self.spread_restored_logs(caller, &values)?;
                 self.node.restore(now, handle, &values)
             }
             Request::TransferLeadership { node, .. } => {
@@ -552,76 +546,26 @@ impl Server {
                     self.clients.fail(conn, request, error);
                 }
             }
-            AwaitingReadIndex::FindLog { conn, request, name } => {
-                let found = self.node.machine().logs().find(&name);
-                match found.map(|(log, state)| self.log_status(log, state)) {
-                    Some(found) => self.respond_logs(conn, request, &[found]),
-                    None => {
-                        let text = format!("there is no log {name:?}");
-                        let error = RequestError::new(ErrorCode::NoSuchLog, text);
-                        self.clients.fail(conn, request, error);
-                    }
+            AwaitingReadIndex::FindLog { name, is_linearizable, .. } => {
+                let asked = (io.now(), RequestHandle { conn, request: request.0 });
+                if let Err(error) = self.find_log(asked, name, is_linearizable) {
+                    self.clients.fail(conn, request, error);
                 }
             }
-            AwaitingReadIndex::ListLogs { conn, request, after, logs_max } => {
-                match self.list_logs((conn, principal), &after, logs_max) {
-                    Ok(logs) => self.respond_logs(conn, request, &logs),
-                    Err(error) => self.clients.fail(conn, request, error),
+            AwaitingReadIndex::ListLogs { after, logs_max, is_linearizable, .. } => {
+                let asked = (io.now(), RequestHandle { conn, request: request.0 });
+                let page = (after.as_str(), logs_max);
+                if let Err(error) = self.list_logs(asked, page, is_linearizable) {
+                    self.clients.fail(conn, request, error);
                 }
             }
-        }
-    }
-
-    fn list_logs(
-        &mut self,
-        (conn, principal): (ConnId, Principal),
-        after: &str,
-        logs_max: u32,
-    ) -> Result<Vec<LogStatus>, RequestError> {
-        // Log 0 exists in group 0 only.
-        let exists = |log: LogId| log != LogId(0) || self.node.options().group == GroupId(0);
-        let token = self.authorizer.token_of(&self.node, principal)?;
-        let is_listed = |name: &str| {
-            !name.starts_with(Token::AUDIT_PREFIX) && token.is_none_or(|token| token.sees(name))
-        };
-        let logs = || {
-            let logs =
-                self.node.machine().logs().by_name_after(after).filter(|(log, _)| exists(*log));
-            let logs = logs.filter(|(_, state)| is_listed(&state.config.name));
-            logs.map(|(log, state)| self.log_status(log, state))
-        };
-        match logs_max {
-            0 => Ok(logs().take(LOGS_LISTED_MAX).collect()),
-            u32::MAX => {
-                if after.is_empty() {
-                    self.check_backup_client(conn)?;
-                    let slot = Some(self.node.watermarks().applied.0);
-                    let all = Vec::from_iter(logs().map(|log| LogStatus { slot, ..log }));
-                    self.listing.begin(conn, all);
-                }
-                self.listing.page(conn, after, LOGS_LISTED_MAX)
+            AwaitingReadIndex::Guests { logs, .. } => {
+                self.describe_guests(RequestHandle { conn, request: request.0 }, &logs)
             }
-            wanted => Ok(logs().take(LOGS_LISTED_MAX.min(wanted as usize)).collect()),
+            AwaitingReadIndex::Groups { .. } => {
+                self.list_groups(RequestHandle { conn, request: request.0 })
+            }
         }
-    }
-
-    fn log_status(&self, log: LogId, state: LogState<'_>) -> LogStatus {
-        LogStatus {
-            log: self.numbers.for_clients(log).0,
-            name: state.config.name.clone(),
-            first: state.first.0,
-            tail: state.tail.0,
-            fence: state.fence.0,
-            record_bytes_max: state.config.record_bytes_max,
-            bytes: state.bytes,
-            retention: state.config.retention,
-            slot: None,
-        }
-    }
-
-    fn respond_logs(&mut self, conn: ConnId, request: RequestId, logs: &[LogStatus]) {
-        let json = serde_json::to_vec(logs);
-        self.respond_json(conn, request, json, |json| Response::LogsReply { request, json });
     }
 
     pub(super) fn respond_json(
@@ -724,14 +668,13 @@ impl Server {
                 let asker = (handle.conn, RequestId(handle.request));
                 return respond(&self.node, &mut self.clients, asker, &reply);
             }
+            Reply::Command { handle, result: Ok(CommandOutcome::Appended(range)) } => {
+                let (request, PositionRange { first, records }) =
+                    (RequestId(handle.request), range);
+                (handle, Ok(Response::Appended { request, first, records }))
+            }
             Reply::Command { handle, result } => {
-                let request = RequestId(handle.request);
-                let response = match result {
-                    Ok(CommandOutcome::LogRefused) => Err(no_room_for_log(self.node.machine())),
-                    Ok(outcome) => outcome_response(request, outcome, self.numbers),
-                    Err(failure) => Err(failure_error(failure, self.node.leading_node())),
-                };
-                (handle, response)
+                return self.on_command_result(io.now(), handle, result);
             }
             Reply::Transfer { handle, to, taken_over: true } => {
                 let request = RequestId(handle.request);

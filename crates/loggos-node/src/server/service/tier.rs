@@ -63,6 +63,7 @@ impl Server {
     ) -> Result<(), RequestError> {
         let token = self.authorizer.token_of(&self.node, caller.principal)?;
         token.map_or(Ok(()), |token| self.check_tier_access(token, &asked))?;
+        self.check_tier_client(caller, &asked)?;
         let owner = JobOwner::Request(caller.handle);
         match asked {
             TierRequest::Status { .. } => {
@@ -251,6 +252,27 @@ impl Server {
         self.audit_change(caller, &AuditEntry::new("clean-tier", &self.tier_url()?, details))?;
         self.node.tier().into_leading()?.upkeep.discard(caller.now, &objects).map_err(refusal)?;
         self.on_tier_result(caller.handle, Ok(TierOutput::Done));
+        Ok(())
+    }
+
+    /// Rejects a change to the whole tier from a program that would overlook the added groups. Such
+    /// a program begins with group 0, and predates the gaps of feature level 8 too.
+    fn check_tier_client(&self, caller: Caller, asked: &TierRequest) -> Result<(), RequestError> {
+        let is_for_all_groups = matches!(
+            asked,
+            TierRequest::Configure(_)
+                | TierRequest::Claim { .. }
+                | TierRequest::Maintain { .. }
+                | TierRequest::Move { .. }
+                | TierRequest::Redirect(_)
+        );
+        if is_for_all_groups
+            && self.node.machine().added_groups().next().is_some()
+            && !self.clients.codecs(caller.handle.conn).has_gaps()
+        {
+            let text = "the cluster has added groups, so a change of its tier needs a newer client";
+            return Err(RequestError::new(ErrorCode::Unsupported, text));
+        }
         Ok(())
     }
 

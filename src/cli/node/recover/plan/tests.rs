@@ -31,7 +31,7 @@ fn survivor(id: u16, memberships: &[&Membership]) -> Inventory {
         ..Replica::default()
     };
     let groups = vec![GroupPlacement::default(); 2];
-    let map = ClusterMap { cluster: ClusterId(7), groups, ..ClusterMap::default() };
+    let map = ClusterMap { cluster: ClusterId(7), homes: 1, groups, ..ClusterMap::default() };
     let (node, address) = (NodeId(id + 10), format!("host-{id}:1"));
     Inventory { node, address, map, replicas: vec![replica], ..Inventory::default() }
 }
@@ -109,4 +109,17 @@ fn the_map_depends_on_the_inventories_but_not_on_their_order() {
     assert!(decide(&all, None).unwrap_err().contains("different clusters"));
     all[0] = all[1].clone();
     assert!(decide(&all, None).unwrap_err().contains("two inventories"));
+}
+
+#[test]
+fn an_added_group_is_abandoned_only_without_survivors_and_before_it_subscribes() {
+    let mut one = [survivor(1, &[&epoch(1, &[1, 2, 3], &[])])];
+    let stage = |of: &[Inventory]| decide(of, None).ok().map(|plan| plan.map.groups[2].stage);
+    one[0].map.groups.push(GroupPlacement { stage: GroupStage::Founding, ..Default::default() });
+    assert_eq!(stage(&one), Some(GroupStage::Abandoned));
+    one[0].replicas[0].subscribers.push(GroupId(2));
+    assert_eq!(stage(&one), None);
+    let added = Replica { group: GroupId(2), ..one[0].replicas[0].clone() };
+    one[0].replicas.push(added);
+    assert_eq!(stage(&one), Some(GroupStage::Subscribing));
 }

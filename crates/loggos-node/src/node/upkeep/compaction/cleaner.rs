@@ -118,9 +118,8 @@ pub(super) struct Cleaner {
 
 impl Cleaner {
     pub(super) fn new(options: &NodeOptions) -> Cleaner {
-        let parts = options.identity.group_count.clamp(1, TABLE_PARTS_MAX);
         Cleaner {
-            keys_max: options.limits.cleaner_keys_max.div_ceil(parts.into()),
+            keys_max: Cleaner::keys_max(options, options.identity.group_count),
             secret: [options.seed, options.fresh_cluster.0 as u64],
             append_bytes_max: options.append_bytes_max,
             output_bytes_max: 2 * options.compaction_round_bytes,
@@ -131,6 +130,14 @@ impl Cleaner {
             takes_turns: false,
             job: None,
         }
+    }
+
+    fn keys_max(options: &NodeOptions, parts: u16) -> usize {
+        options.limits.cleaner_keys_max.div_ceil(parts.clamp(1, TABLE_PARTS_MAX).into())
+    }
+
+    pub(super) fn divide_table(&mut self, options: &NodeOptions, parts: u16) {
+        self.keys_max = Cleaner::keys_max(options, parts);
     }
 
     pub(super) fn has_job(&self) -> bool {

@@ -1,0 +1,81 @@
+//! The groups that placement adds to a cluster, and the logs that are spread over them.
+
+use loggos_protocol::mail::MailRequest;
+use loggos_protocol::placement::PlacementReply;
+use loggos_protocol::{GroupId, LogConfig, LogId, RECORD_BYTES_MAX};
+
+use crate::client::{Client, bad_answer};
+use crate::error::ClientError;
+use crate::network::session::{Operation, Reply};
+
+/// # Added groups and spread logs
+impl Client {
+    /// All groups that may hold logs, in order. Unlike [`Client::group_count`], this includes the
+    /// groups that placement has added. With placement on, it is linearizable and needs a quorum of
+    /// group 0. A caller that must cover every group should check at its end that none was added.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn groups(&self) -> Result<Vec<GroupId>, ClientError> {
+        let (first, homes) = (self.of_group(GroupId(0)), self.group_count().await?);
+        let mut groups = Vec::from_iter((0..homes).map(GroupId));
+        if !first.has_placement().await? {
+            return Ok(groups);
+        }
+        let (reply, target) =
+            first.ask(&Operation::Mail(Box::new(MailRequest::ListGroups))).await?;
+        if let Reply::Placing(reply) = &reply
+            && let PlacementReply::Groups(added) = &**reply
+        {
+            groups.extend_from_slice(added);
+            return Ok(groups);
+        }
+        Err(bad_answer(target, &reply))
+    }
+
+    /// Like [`Client::create_log`], but lets the cluster choose the log's group, which
+    /// [`LogId::group`] then returns. Appends to different groups are not ordered with each other.
+    /// This makes no difference to an existing log, or in a cluster without added groups.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn create_spread_log(&self, config: &LogConfig) -> Result<LogId, ClientError> {
+        config.validate().map_err(ClientError::Options)?;
+        let home = self.of_group(GroupId::of_log_name(&config.name, self.group_count().await?));
+        if !home.has_placement().await? {
+            return self.create_log(config).await;
+        }
+        if config.record_bytes_max as usize > RECORD_BYTES_MAX {
+            Box::pin(self.allow_huge_records()).await?;
+        }
+        let create = Operation::Mail(Box::new(MailRequest::CreateSpread(config.clone())));
+        match home.ask(&create).await? {
+            (Reply::LogCreated(log), _) => Ok(log),
+            (other, target) => Err(bad_answer(target, &other)),
+        }
+    }
+
+    /// Makes group 0 forward the access tokens to an added group, and returns once that group has
+    /// them all. The call is safe to repeat, and cannot be undone.
+    #[doc(hidden)]
+    pub async fn subscribe_group(&self, group: GroupId) -> Result<(), ClientError> {
+        self.of_group(GroupId(0)).ask_mail(MailRequest::Subscribe(group)).await.map(drop)
+    }
+
+    /// Sends a request to the client's group, and returns the reply's value if it has one.
+    #[doc(hidden)]
+    pub async fn ask_mail(
+        &self,
+        asked: MailRequest,
+    ) -> Result<Option<PlacementReply>, ClientError> {
+        match self.ask(&Operation::Mail(Box::new(asked))).await? {
+            (Reply::Placing(reply), _) => Ok(Some(*reply)),
+            (Reply::Done, _) => Ok(None),
+            (other, target) => Err(bad_answer(target, &other)),
+        }
+    }
+
+    async fn has_placement(&self) -> Result<bool, ClientError> {
+        Ok(self.known_map().is_some() || Box::pin(self.cluster_map()).await?.is_some())
+    }
+}

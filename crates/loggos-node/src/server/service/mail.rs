@@ -1,0 +1,387 @@
+//! Sends and receives the mail between groups, and delays the replies that depend on it.
+//!
+//! Mail is posted as soon as the command that queued it has been answered. A timer covers the rest:
+//! mail that an earlier leader has left, lost parcels, a new era, and timeouts. The outboxes are
+//! replicated, so a delayed reply stays correct even if this replica stops leading.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use loggos_base::{GroupId, Instant, LogId, TokenId};
+use loggos_io::{ConnId, Io};
+use loggos_protocol::kv::Encoded;
+use loggos_protocol::mail::{MailChange, MailCommand, MailRequest, Message, Postmark};
+use loggos_protocol::placement::{FEATURE_LEVEL, GroupPlacement, GroupStage, PlacementReply};
+use loggos_state::{Command, CommandKind, CommandOutcome, Mail, MailOutcome};
+
+use super::Server;
+use crate::node::{CommandFailure, Rejection, RequestHandle};
+use crate::server::access::denied;
+use crate::server::append_checks::check_level;
+use crate::server::authorizer::Caller;
+use crate::server::commands::{failure_error, invalid_argument, no_room_for_log, outcome_response};
+use crate::server::errand::Errand;
+use crate::server::error::RequestError;
+use crate::server::lookups::{Lookups, WAIT_MAX};
+use crate::server::read_index::AwaitingReadIndex;
+use crate::wire::{ErrorCode, ReadLevel, RequestId, Response};
+
+/// A parcel is posted again if it has not been acknowledged after this time.
+const RESEND_AFTER: Duration = Duration::from_secs(2);
+const DELAYED_MAX: usize = 16 * 1024;
+
+/// Why a command was proposed, where its outcome is not enough for the reply.
+pub(super) enum Proposal {
+    Creation(String),
+    Delivery { from: GroupId },
+    Acknowledgement,
+    Subscription(GroupId),
+}
+
+enum Awaited {
+    /// The holder must report the number of the log with this name.
+    Log { name: String, created: bool },
+    /// These receivers must apply the messages with these numbers, before the outcome is returned.
+    Receipts(Vec<(GroupId, u64)>, CommandOutcome),
+}
+
+struct DelayedReply {
+    handle: RequestHandle,
+    deadline: Instant,
+    awaited: Awaited,
+}
+
+/// The server's own state of the mail. Losing it costs only retries.
+#[derive(Default)]
+pub(super) struct Mailroom {
+    pub lookups: Lookups,
+    proposals: BTreeMap<(ConnId, u64), Proposal>,
+    delayed: Vec<DelayedReply>,
+    /// For each receiver, the first message of the last parcel, and when to post it again.
+    in_transit: BTreeMap<GroupId, (u64, Instant)>,
+    has_timer: bool,
+}
+
+impl Mailroom {
+    pub(super) fn note(&mut self, handle: RequestHandle, proposal: Proposal) {
+        self.proposals.insert((handle.conn, handle.request), proposal);
+    }
+}
+
+fn should_subscribe(added: &GroupPlacement) -> bool {
+    matches!(added.stage, GroupStage::Subscribing | GroupStage::Active)
+}
+
+impl Server {
+    pub(super) fn postmark(&self) -> Postmark {
+        let identity = self.node.identity();
+        Postmark {
+            era: identity.cluster_id().unwrap_or_default(),
+            group: self.node.options().group,
+            control: GroupId(identity.group_count),
+        }
+    }
+
+    /// The group's mail, unless it is from before `recover`.
+    fn current_mail(&self) -> Option<&Mail> {
+        self.node.machine().mail().filter(|mail| mail.postmark() == self.postmark())
+    }
+
+    fn has_stale_mail(&self) -> bool {
+        self.node.machine().mail().is_some() && self.current_mail().is_none()
+    }
+
+    /// Whether this is an added group that cannot check access tokens yet.
+    pub(super) fn lacks_tokens(&self) -> bool {
+        self.postmark().is_added() && !self.current_mail().is_some_and(Mail::has_tokens)
+    }
+
+    /// Proposes a change. Only new logs need room: a full disk must not hold up a revocation.
+    pub(super) fn submit_mail(
+        &mut self,
+        (now, handle): (Instant, RequestHandle),
+        token: TokenId,
+        change: MailChange,
+    ) -> Result<(), Rejection> {
+        let needs_room = matches!(change, MailChange::Create(..) | MailChange::Receive(_, true));
+        let block = MailCommand { postmark: self.postmark(), change }.to_block();
+        let command = Command::new(CommandKind::SetRetention, LogId(0), &block);
+        self.node.submit_as(now, handle, &Command { token, ..command }, !needs_room)
+    }
+
+    // ---- requests ---------------------------------------------------------------------------
+
+    pub(super) fn on_mail_request<I: Io>(
+        &mut self,
+        io: &mut I,
+        caller: Caller,
+        encoded: &[u8],
+    ) -> Result<(), RequestError> {
+        let (conn, request) = (caller.handle.conn, RequestId(caller.handle.request));
+        let asked = MailRequest::decode(encoded).ok_or_else(|| {
+            RequestError::new(ErrorCode::Unsupported, "this node does not support that request")
+        })?;
+        if let Some(token) = self.authorizer.token_of(&self.node, caller.principal)?
+            && !matches!(asked, MailRequest::ListGroups | MailRequest::CreateSpread(_))
+        {
+            return Err(denied(token, "act for a group, which needs the root token"));
+        }
+        match asked {
+            MailRequest::CreateSpread(config) => self.create_spread_log(caller, config)?,
+            MailRequest::ListGroups => {
+                let waiting = AwaitingReadIndex::Groups { conn, request };
+                self.await_read_index(io, ReadLevel::ReadIndex, waiting);
+            }
+            MailRequest::DescribeLogs(logs, is_linearizable) => {
+                let level = if is_linearizable { ReadLevel::ReadIndex } else { ReadLevel::Local };
+                self.await_read_index(io, level, AwaitingReadIndex::Guests { conn, request, logs });
+            }
+            MailRequest::Wake => {
+                self.finish_lookups(caller.now);
+                self.clients.respond(conn, &Response::Done { request });
+            }
+            asked => self.propose_mail(caller, asked)?,
+        }
+        Ok(())
+    }
+
+    fn propose_mail(&mut self, caller: Caller, asked: MailRequest) -> Result<(), RequestError> {
+        let map =
+            self.node.map().ok_or_else(|| invalid_argument("placement is off on this node"))?;
+        check_level(&self.node, "mail between groups", FEATURE_LEVEL)?;
+        let own = self.postmark();
+        let (proposal, change) = match asked {
+            MailRequest::Deliver(era, parcel) if era == own.era && own.group != own.control => {
+                (Proposal::Delivery { from: parcel.from }, MailChange::Receive(parcel, true))
+            }
+            MailRequest::Acknowledge(era, to, count) if era == own.era => {
+                (Proposal::Acknowledgement, MailChange::Acknowledge(to, count))
+            }
+            MailRequest::Subscribe(group) if own.group == GroupId(0) && group > own.control => {
+                // A subscriber that never runs would hold up every revocation.
+                if !map.group(group).is_some_and(should_subscribe) {
+                    let text = format!("group {group} is not ready according to this node's map");
+                    return Err(RequestError::new(ErrorCode::Overloaded, text));
+                }
+                (Proposal::Subscription(group), MailChange::Subscribe(group))
+            }
+            _ => return Err(invalid_argument("the request is for another cluster or group")),
+        };
+        let request = (caller.now, caller.handle);
+        match (self.submit_mail(request, TokenId::NONE, change.clone()), change) {
+            (Err(Rejection::DiskFull), MailChange::Receive(parcel, _)) => {
+                self.submit_mail(request, TokenId::NONE, MailChange::Receive(parcel, false))?;
+            }
+            (submitted, _) => submitted?,
+        }
+        self.mailroom.note(caller.handle, proposal);
+        Ok(())
+    }
+
+    /// A group that should have subscribed but has not. If `recover` has lost its subscription, it
+    /// may hold logs, and a backup must not overlook it.
+    fn missing_subscriber(&self) -> Option<GroupId> {
+        let map = self.node.map()?;
+        let missing = map.placements().find(|(group, placement)| {
+            *group > map.control_group()
+                && should_subscribe(placement)
+                && self.node.machine().added_groups().all(|known| known != *group)
+        });
+        missing.map(|(group, _)| group)
+    }
+
+    /// Answers `ListGroups`, once a read has been confirmed.
+    pub(super) fn list_groups(&mut self, handle: RequestHandle) {
+        if let Some(group) = self.missing_subscriber() {
+            let text = format!("group {group} has yet to subscribe to group 0");
+            let error = RequestError::new(ErrorCode::Overloaded, text);
+            return self.clients.fail(handle.conn, RequestId(handle.request), error);
+        }
+        let groups = self.node.machine().added_groups().collect();
+        self.respond_placement(handle, PlacementReply::Groups(groups));
+    }
+
+    // ---- replies ----------------------------------------------------------------------------
+
+    /// Called with the result of any command but a successful append.
+    #[inline(never)]
+    pub(super) fn on_command_result(
+        &mut self,
+        now: Instant,
+        handle: RequestHandle,
+        result: Result<CommandOutcome, CommandFailure>,
+    ) {
+        let proposal = self.mailroom.proposals.remove(&(handle.conn, handle.request));
+        let served = result
+            .map_err(|failure| failure_error(failure, self.node.leading_node()))
+            .and_then(|outcome| self.on_outcome((now, handle), proposal, outcome));
+        if let Err(error) = served {
+            self.clients.fail(handle.conn, RequestId(handle.request), error);
+        }
+    }
+
+    fn on_outcome(
+        &mut self,
+        (now, handle): (Instant, RequestHandle),
+        proposal: Option<Proposal>,
+        outcome: CommandOutcome,
+    ) -> Result<(), RequestError> {
+        let Some(mail) = self.node.machine().mail() else {
+            return self.respond_outcome(handle, outcome);
+        };
+        let outboxes = mail.outboxes();
+        let awaited = match (proposal, outcome) {
+            (Some(Proposal::Delivery { from }), _) => {
+                let reply = PlacementReply::Received(outboxes.received(from));
+                self.respond_placement(handle, reply);
+                self.review_mail(now);
+                return Ok(());
+            }
+            (Some(Proposal::Acknowledgement), _) => {
+                self.review_mail(now);
+                return self.respond_outcome(handle, outcome);
+            }
+            (Some(Proposal::Subscription(group)), _) => {
+                let mut messages = outboxes.last_matches(Message::is_about_tokens);
+                messages.retain(|(to, _)| *to == group);
+                Awaited::Receipts(messages, outcome)
+            }
+            (Some(Proposal::Creation(name)), CommandOutcome::Mail(MailOutcome::Reserved(_))) => {
+                Awaited::Log { name, created: true }
+            }
+            (Some(Proposal::Creation(name)), CommandOutcome::Mail(MailOutcome::HasPointer)) => {
+                if let Some(log) = self.spread_log(&name) {
+                    return self.confirm_existing_log((now, handle), log, name);
+                }
+                Awaited::Log { name, created: false }
+            }
+            // A retry changes nothing, but must wait for the messages of the first attempt.
+            // `Started` ends each request of a restore, which may have imported tokens.
+            (_, CommandOutcome::Token(_) | CommandOutcome::Started(_)) => {
+                Awaited::Receipts(outboxes.last_matches(Message::is_about_tokens), outcome)
+            }
+            (_, CommandOutcome::LogDeleted(log) | CommandOutcome::NoLogDeleted(log)) => {
+                let frees_name =
+                    |sent: &Message| matches!(sent, Message::Gone(_, Some(gone)) if *gone == log);
+                Awaited::Receipts(outboxes.last_matches(frees_name), outcome)
+            }
+            _ => return self.respond_outcome(handle, outcome),
+        };
+        self.post_parcels(now);
+        if self.has_stale_mail() {
+            let text = "the group has yet to resynchronize with the others after `recover`";
+            return Err(self.unknown_outcome(text.to_owned()));
+        }
+        let deadline = if self.mailroom.delayed.len() < DELAYED_MAX { now + WAIT_MAX } else { now };
+        self.reply_or_delay(now, DelayedReply { handle, deadline, awaited });
+        Ok(())
+    }
+
+    fn respond_outcome(
+        &mut self,
+        handle: RequestHandle,
+        outcome: CommandOutcome,
+    ) -> Result<(), RequestError> {
+        if outcome == CommandOutcome::LogRefused {
+            return Err(no_room_for_log(self.node.machine()));
+        }
+        let response = outcome_response(RequestId(handle.request), outcome, self.numbers)?;
+        self.clients.respond(handle.conn, &response);
+        Ok(())
+    }
+
+    fn unknown_outcome(&self, text: String) -> RequestError {
+        RequestError::new(ErrorCode::OutcomeUnknown, text).with_leader(self.node.leading_node())
+    }
+
+    /// A group for which the reply must still wait.
+    fn awaited_group(&self, awaited: &Awaited) -> Option<GroupId> {
+        let mail = self.node.machine().mail()?;
+        match awaited {
+            Awaited::Log { name, .. } => {
+                let reserved = mail.pointers().get(name).filter(|pointer| pointer.log.is_none());
+                reserved.map(|pointer| pointer.holder)
+            }
+            Awaited::Receipts(messages, _) => messages
+                .iter()
+                .find(|(to, number)| mail.outboxes().acknowledged(*to) <= *number)
+                .map(|(to, _)| *to),
+        }
+    }
+
+    fn reply_or_delay(&mut self, now: Instant, reply: DelayedReply) {
+        let group = self.awaited_group(&reply.awaited);
+        if group.is_some() && now < reply.deadline {
+            return self.mailroom.delayed.push(reply);
+        }
+        let (conn, request) = (reply.handle.conn, RequestId(reply.handle.request));
+        let served = match (group, reply.awaited) {
+            (Some(group), _) => {
+                Err(self.unknown_outcome(format!("group {group} has not applied the change yet")))
+            }
+            (None, Awaited::Receipts(_, outcome)) => self.respond_outcome(reply.handle, outcome),
+            (None, Awaited::Log { name, created }) => {
+                let at_home = self.node.machine().logs().find(&name);
+                let at_home = at_home.map(|(log, _)| self.numbers.for_clients(log));
+                if let Some(log) = at_home.or(self.spread_log(&name)) {
+                    let response = Response::LogCreated { request, log, created };
+                    return self.clients.respond(conn, &response);
+                }
+                Err(self.unknown_outcome(format!("the log {name:?} found no room, or was deleted")))
+            }
+        };
+        if let Err(error) = served {
+            self.clients.fail(conn, request, error);
+        }
+    }
+
+    // ---- sending ----------------------------------------------------------------------------
+
+    /// Starts the timer, which then runs for as long as the server does.
+    pub(super) fn start_mail_timer(&mut self) {
+        if !std::mem::replace(&mut self.mailroom.has_timer, true) {
+            self.clients.set_timer(self.started);
+            self.has_deadlines = true;
+        }
+    }
+
+    #[cold]
+    pub(super) fn on_mail_timer(&mut self, now: Instant) {
+        self.clients.set_timer(now);
+        if self.has_stale_mail() && self.node.leads() && self.node.gate().has_append_room() {
+            self.node.request_upkeep();
+            // A rejected change is still due the next time.
+            _ = self.submit_mail((now, RequestHandle::NOBODY), TokenId::NONE, MailChange::BeginEra);
+        }
+        self.review_mail(now);
+        self.finish_lookups(now);
+    }
+
+    fn review_mail(&mut self, now: Instant) {
+        self.post_parcels(now);
+        for reply in std::mem::take(&mut self.mailroom.delayed) {
+            self.reply_or_delay(now, reply);
+        }
+    }
+
+    /// Gives the courier the next parcel for each receiver that has none in transit.
+    pub(super) fn post_parcels(&mut self, now: Instant) {
+        self.start_mail_timer();
+        let own = self.postmark();
+        let mail = self.node.machine().mail().filter(|mail| mail.postmark() == own);
+        let (Some(mail), Some(board), true) = (mail, &self.board, self.node.leads()) else {
+            return;
+        };
+        for to in mail.outboxes().receivers() {
+            let (first, last) =
+                (mail.outboxes().acknowledged(to), self.mailroom.in_transit.get(&to));
+            if last.is_some_and(|(posted, resend_at)| *posted == first && now < *resend_at) {
+                continue;
+            }
+            let parcel = mail.outboxes().parcel(own.group, to);
+            if board.dispatch(Errand::Deliver { era: own.era, to, parcel }) {
+                self.mailroom.in_transit.insert(to, (first, now + RESEND_AFTER));
+            }
+        }
+    }
+}
