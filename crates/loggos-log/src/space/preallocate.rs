@@ -39,7 +39,7 @@ use loggos_base::{BlockBuf, Instant};
 use loggos_io::{Disk, DiskError, DiskEvent, FileId, FileOptions, Sync, WritePart};
 use tracing::{debug, warn};
 
-use super::cleaning_need::CleaningNeed;
+use super::headroom::{CleaningNeed, headroom};
 use super::recycle::{DeadSegments, Recycling, RecyclingStep};
 use super::resource_retry::{RESOURCE_RETRY_INTERVAL, ResourceRetry};
 use super::sparse::marker_name;
@@ -188,13 +188,6 @@ pub(crate) struct LogActivity {
 /// The free space that segments must leave for two checkpoints, with room for them to grow.
 fn space_reserve(checkpoint_bytes: u64, segment_bytes: u64) -> u64 {
     (checkpoint_bytes * 4).max(segment_bytes / 8)
-}
-
-/// How many spare segments a log of `used` segments keeps for segment compaction on a full disk.
-/// Its oldest segments may be entirely live, and their copies take a little more space than they
-/// free. A short log is never compacted.
-pub(super) fn headroom(used: usize) -> u64 {
-    if used < 6 { 0 } else { 1 + used as u64 / 32 }
 }
 
 /// Whether a dead segment's file has no old-sector table yet, and so needs new blocks to be

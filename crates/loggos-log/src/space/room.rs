@@ -93,7 +93,7 @@ impl Log {
 
     /// Whether the log is long enough that each member keeps headroom on a full disk.
     pub fn keeps_headroom(&self) -> bool {
-        super::preallocate::headroom(self.shared.index.segments().len()) > 0
+        super::headroom::headroom(self.shared.index.segments().len()) > 0
     }
 
     /// Reports the room that appends must leave to compaction by key.

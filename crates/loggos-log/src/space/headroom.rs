@@ -1,12 +1,17 @@
-//! How much of the disk appends must leave to compaction by key.
+//! How much of the disk appends must leave to segment compaction and to compaction by key.
 //!
 //! A sweep first copies the survivors of the previous one. Those lie among later appends, so it may
 //! free nothing until it has copied them all. If appends took that room, the disk would stay full.
 
-use super::preallocate::headroom;
-
 /// The segments that a compacted log needs besides its records: slack, and the reserve for trims.
 const OVERHEAD_SEGMENTS: u64 = 7;
+
+/// How many spare segments a log of `used` segments keeps for segment compaction on a full disk.
+/// Its oldest segments may be entirely live, and their copies take a little more space than they
+/// free. A short log is never compacted.
+pub(super) fn headroom(used: usize) -> u64 {
+    if used < 6 { 0 } else { 1 + used as u64 / 32 }
+}
 
 /// The totals over a group's logs that are compacted by key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
