@@ -506,6 +506,16 @@ mutants! {
     BalanceThresholdIgnored = 16 "balance-threshold-ignored",
     /// Clients are sent the leader's replica id in place of its node's id.
     ReplicaIdAsHint = 16 "replica-id-as-hint",
+    /// A replica that returns to a node takes the incarnation of its predecessor there.
+    ReplicaIncarnationReused = 16 "replica-incarnation-reused",
+    /// The founders of an added group are recorded again when one of them restarts.
+    AddedFoundersChanged = 16 "added-founders-changed",
+    /// Group 0 acknowledges a revocation before the added groups have applied it.
+    RevocationAcknowledgedEarly = 16 "revocation-acknowledged-early",
+    /// A group applies a message from another group each time that it is delivered.
+    MailAppliedTwice = 16 "mail-applied-twice",
+    /// The list of groups omits the added ones, so a backup covers only the homes.
+    OnlyHomesBackedUp = 16 "only-homes-backed-up",
 }
 
 impl Mutant {

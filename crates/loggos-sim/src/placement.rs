@@ -1,4 +1,5 @@
-//! Simulates clusters with placement on, in which nodes join and leave and replicas move.
+//! Simulates clusters with placement on, in which nodes join and leave, replicas move, and groups
+//! are added.
 //!
 //! These runs share their disks, network and clocks with ordinary ones. They have their own driver
 //! and checks, because those of ordinary runs assume that every node holds every group.
@@ -23,6 +24,7 @@ mod world;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::panic::resume_unwind;
 use std::rc::Rc;
 use std::sync::Mutex;
 
@@ -72,11 +74,14 @@ pub fn run(seed: u64, mutant: Option<Mutant>) -> Summary {
             .expect("a runtime without sockets needs nothing of the host");
         let _entered = runtime.enter();
         let tasks = LocalSet::new();
+        // As a task of its own, the script is not polled whenever the driver wakes.
+        let world = shared.clone();
+        let script = tasks.spawn_local(async move { Box::pin(script::run(&world)).await });
         tasks.block_on(&runtime, async {
             tokio::select! {
                 biased;
                 result = driver::run(&shared) => result,
-                result = script::run(&shared) => result,
+                ended = script => ended.unwrap_or_else(|error| resume_unwind(error.into_panic())),
             }
         })
     });

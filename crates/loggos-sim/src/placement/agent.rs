@@ -6,6 +6,7 @@ use loggos_base::NodeId;
 use loggos_io::Storage;
 use loggos_node::placement::{Board, Keeper};
 use loggos_placement::agent::{self, AgentOptions, Machine};
+use loggos_protocol::placement::GroupStage;
 use loggos_testkit::disk::{DiskOptions, SimDisk};
 
 use super::counts::Count;
@@ -25,7 +26,12 @@ fn has_work(board: &Board, node: NodeId) -> bool {
         let held = board.replicas();
         map.placements().any(|(group, route)| {
             let is_wanted = route.pending.is_some_and(|plan| plan.to == Some(node));
-            !route.nodes.contains(&node) && (is_wanted || held.iter().any(|of| of.group == group))
+            let is_held = held.iter().any(|of| of.group == group);
+            if route.nodes.contains(&node) {
+                route.stage == GroupStage::Founding
+            } else {
+                is_wanted || is_held
+            }
         })
     })
 }
@@ -41,7 +47,7 @@ impl Machine for SimMachine {
             return work(&mut unpowered);
         };
         if world.keeper_crashes > 0 && world.rng.below(4) == 0 && has_work(board, id) {
-            let calls_max = pick(&mut world.rng, &[30, 100]);
+            let calls_max = pick(&mut world.rng, &[15, 30, 100]);
             let calls = world.rng.below(calls_max) as u32;
             world.node_mut(id).io.disk.lose_power_in(calls);
         }

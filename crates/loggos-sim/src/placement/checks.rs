@@ -6,6 +6,12 @@
 //! - A replica gets its tombstone before it loses files, and only once its group has retired it and
 //!   a quorum of the voters would restart with every retained record from before that.
 //! - Each version of the map has one content, and its routes are true and never go back.
+//! - A move leaves the map only once its group has used up the move's id.
+//! - A group has one set of founders. It becomes active only with the access tokens, and is
+//!   abandoned only before it subscribes. The replicas of an abandoned group need no other proof.
+
+mod names;
+mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,9 +19,13 @@ use std::sync::Arc;
 use loggos_base::{Configuration, GroupId, Incarnation, Member, NodeId, Slot};
 use loggos_log::{ReplicaStage, StoredReplica};
 use loggos_node::node::{AppliedSlot, Node};
-use loggos_protocol::placement::{ClusterMap, MoveReason};
-use loggos_state::configuration_of;
+use loggos_protocol::mail::MailRequest;
+use loggos_protocol::placement::{ClusterMap, Founder, GroupPlacement, GroupStage, MoveReason};
+use loggos_state::{BatchView, CommandKind, StateMachine, StoredToken, configuration_of};
 
+use self::names::Names;
+pub(super) use self::tokens::TokenStage;
+use self::tokens::Tokens;
 use super::counts::{Count, Journal};
 use super::plan::{NODES_MAX, Plan, address};
 use crate::checks::Violation;
@@ -58,9 +68,42 @@ pub(super) struct GroupHistory {
     pub lost: BTreeSet<NodeId>,
     retired: BTreeSet<NodeId>,
     deleted: BTreeSet<NodeId>,
+    is_abandoned: bool,
+    is_subscribed: bool,
+    /// Whether the newest state has a message in an outbox.
+    pub has_mail: bool,
+}
+
+fn founded_by(founders: impl Iterator<Item = (NodeId, Incarnation)>) -> Configuration {
+    let members = founders.map(|(node, incarnation)| {
+        let address = address(node);
+        Member { node, incarnation, votes: true, is_witness: false, address }
+    });
+    Configuration { members: members.collect(), ..Configuration::default() }
 }
 
 impl GroupHistory {
+    fn new(founders: Configuration) -> GroupHistory {
+        GroupHistory {
+            agreement: Agreement::new(NODES_MAX.into()),
+            configurations: vec![(Slot::NONE, founders)],
+            first_needed: Slot::NONE,
+            replicas: BTreeMap::new(),
+            lost: BTreeSet::new(),
+            retired: BTreeSet::new(),
+            deleted: BTreeSet::new(),
+            is_abandoned: false,
+            is_subscribed: false,
+            has_mail: false,
+        }
+    }
+
+    /// Empty for an added group until a node has seen a map with its founders.
+    fn founders(&self) -> Vec<(NodeId, Incarnation)> {
+        let members = self.configurations[0].1.members.iter();
+        members.map(|member| (member.node, member.incarnation)).collect()
+    }
+
     pub(super) fn newest(&self) -> &Configuration {
         &self.configurations.last().expect("the founders are the first").1
     }
@@ -73,32 +116,23 @@ impl GroupHistory {
 
 pub(super) struct Checker {
     plan: Plan,
-    /// Indexed by group. The control group is the last.
+    /// Indexed by group: the homes, the control group, and then the added groups.
     pub groups: Vec<GroupHistory>,
     /// The versions of the map that nodes have seen.
     maps: BTreeMap<u64, Arc<ClusterMap>>,
+    pub names: Names,
+    pub tokens: Tokens,
+    /// Requests that couriers may have sent, with their receivers. The nemesis repeats them.
+    pub deliveries: Vec<(GroupId, MailRequest)>,
     pub journal: Journal,
 }
 
 impl Checker {
     pub(super) fn new(plan: Plan) -> Checker {
-        let founder = |node| {
-            let (incarnation, address) = (plan.incarnation(node), address(node));
-            Member { node, incarnation, votes: true, is_witness: false, address }
-        };
-        let members = plan.founder_ids().map(founder).collect();
-        let founders = Configuration { members, ..Configuration::default() };
-        let groups = (0..=plan.groups).map(|_| GroupHistory {
-            agreement: Agreement::new(NODES_MAX.into()),
-            configurations: vec![(Slot::NONE, founders.clone())],
-            first_needed: Slot::NONE,
-            replicas: BTreeMap::new(),
-            lost: BTreeSet::new(),
-            retired: BTreeSet::new(),
-            deleted: BTreeSet::new(),
-        });
-        let (groups, maps) = (groups.collect(), BTreeMap::new());
-        Checker { plan, groups, maps, journal: Journal::default() }
+        let founders = founded_by(plan.founder_ids().map(|node| (node, plan.incarnation(node))));
+        let groups = (0..=plan.groups).map(|_| GroupHistory::new(founders.clone())).collect();
+        let (maps, names, tokens, deliveries, journal) = Default::default();
+        Checker { plan, groups, maps, names, tokens, deliveries, journal }
     }
 
     pub(super) fn group(&self, group: GroupId) -> &GroupHistory {
@@ -120,6 +154,10 @@ impl Checker {
         for (other, (known, holder)) in &history.replicas {
             let is_distinct = (*other == id) == (*known == incarnation);
             ensure!(is_distinct, "identity", "{name} clashes with {other} on node {holder}");
+        }
+        if let Some(founding) = &identity.founding {
+            let found = &founding.members;
+            ensure!(*found == history.founders(), "founders", "{name} has the founders {found:?}");
         }
         if !history.replicas.contains_key(&id) && history.has_run_on(node) {
             self.journal.count(Count::MovedBack);
@@ -143,6 +181,7 @@ impl Checker {
         let index = usize::from(group.0);
         let named = |of: Violation| Violation::new(of.check, format!("group {group}: {}", of.text));
         let mut installed = replica.audit_mut().take_installed().into_iter().peekable();
+        let mut has_changed = false;
         for applied in all.iter().map(Some).chain([None]) {
             let (history, next) = (&mut self.groups[index], applied.map(|of| of.slot));
             while let Some((slot, _)) = installed.next_if(|of| of.0 < next.unwrap_or(Slot::MAX)) {
@@ -158,9 +197,43 @@ impl Checker {
                 {
                     self.on_configured(group, applied.slot, chosen).map_err(named)?;
                 }
+                has_changed |= self.on_commands(applied.batch.value());
             }
         }
+        if has_changed {
+            self.on_state(group, replica.machine()).map_err(named)?;
+        }
         Ok(())
+    }
+
+    /// Notes a value that is applied for the first time. Returns whether it does more than append.
+    fn on_commands(&mut self, value: &[u8]) -> bool {
+        let Ok(batch) = BatchView::parse(value) else { return false };
+        let creations = batch.commands().filter(|command| command.kind == CommandKind::CreateToken);
+        for stored in creations.filter_map(|command| StoredToken::decode(command.block)) {
+            if self.tokens.on_creation(stored.token.name.clone()) {
+                self.journal.note(Count::TokenRecreated, stored.token.name);
+            }
+        }
+        batch.commands().any(|command| command.kind != CommandKind::Append)
+    }
+
+    /// Checks a state that no other replica of the group has reached yet.
+    fn on_state(&mut self, group: GroupId, machine: &StateMachine) -> Result<(), Violation> {
+        for added in machine.added_groups() {
+            let history = &mut self.groups[usize::from(added.0)];
+            history.is_subscribed = true;
+            ensure!(!history.is_abandoned, "map", "the abandoned group {added} has subscribed");
+        }
+        if let Some(mail) = machine.mail() {
+            let (era, outboxes) = (mail.postmark().era, mail.outboxes());
+            self.groups[usize::from(group.0)].has_mail = outboxes.receivers().next().is_some();
+            for to in outboxes.receivers() {
+                self.deliveries.push((to, MailRequest::Deliver(era, outboxes.parcel(group, to))));
+            }
+        }
+        self.names.on_state(group, machine, self.plan.groups)?;
+        self.tokens.on_state(group, machine, self.plan.groups)
     }
 
     fn on_configured(
@@ -202,7 +275,7 @@ impl Checker {
             ensure!(has_files || may_be_empty, "deletion", "{name} is gone without a tombstone");
             return Ok(());
         }
-        if history.retired.insert(id) {
+        if history.retired.insert(id) && !history.is_abandoned {
             self.journal.note(Count::Retired, &name);
             check_proof(history, id, restart)
                 .map_err(|why| Violation::new("deletion", format!("{name} is deleted, {why}")))?;
@@ -223,19 +296,36 @@ impl Checker {
             return Ok(());
         }
         let are_founders = map.founders.iter().map(|of| of.node).eq(self.plan.founder_ids());
-        ensure!(are_founders, "map", "version {version} has the founders {:?}", map.founders);
+        ensure!(are_founders, "founders", "map {version} has the founders {:?}", map.founders);
+        for (group, route) in map.placements().filter(|(group, _)| *group > map.control_group()) {
+            self.on_added_group(group, route)?;
+        }
         let earlier = self.maps.range(..version).next_back().map(|(_, map)| map);
         let later = self.maps.range(version..).next().map(|(_, map)| map);
         for (group, route) in map.placements() {
             let [before, after] = [earlier, later].map(|map| map.and_then(|map| map.group(group)));
-            let is_ordered = before.is_none_or(|before| before.epoch <= route.epoch)
-                && after.is_none_or(|after| route.epoch <= after.epoch);
-            ensure!(is_ordered, "map", "group {group}'s route goes back near version {version}");
+            let is_ordered = before.is_none_or(|before| may_follow(before, route))
+                && later.is_none_or(|_| after.is_some_and(|after| may_follow(route, after)));
+            ensure!(is_ordered, "map", "group {group}'s entry goes back near version {version}");
+            let is_new_stage =
+                later.is_none() && before.is_some_and(|old| old.stage != route.stage);
+            if is_new_stage && route.stage.is_active() {
+                self.journal.note(Count::GroupActivated, format!("map {version}, group {group}"));
+            }
+            if !route.stage.is_founded() {
+                continue;
+            }
             let mut chosen = self.group(group).configurations.iter().map(|(_, chosen)| chosen);
             let is_true =
                 chosen.any(|of| of.epoch == route.epoch && voting_nodes(of) == route.nodes);
             ensure!(is_true, "map", "group {group} never had the route {route:?}");
             let known = before.and_then(|before| before.pending);
+            if let Some(ended) =
+                known.filter(|old| route.pending.is_none_or(|new| new.id != old.id))
+            {
+                let is_used = Some(ended.id) < self.group(group).newest().next_node();
+                ensure!(is_used, "map", "group {group} could still continue the ended {ended:?}");
+            }
             if let Some(plan) = route.pending.filter(|plan| Some(*plan) != known) {
                 let count = match plan.reason {
                     _ if plan.is_cancelled => Count::MoveCancelled,
@@ -247,6 +337,46 @@ impl Checker {
         }
         self.maps.insert(version, map);
         Ok(())
+    }
+
+    /// Checks an added group's entry in any version of the map.
+    fn on_added_group(&mut self, group: GroupId, route: &GroupPlacement) -> Result<(), Violation> {
+        if usize::from(group.0) == self.groups.len() {
+            self.groups.push(GroupHistory::new(Configuration::default()));
+        }
+        let history = &mut self.groups[usize::from(group.0)];
+        if route.stage == GroupStage::Abandoned {
+            ensure!(!history.is_subscribed, "map", "the subscriber {group} is abandoned");
+            if !std::mem::replace(&mut history.is_abandoned, true) {
+                self.journal.note(Count::GroupAbandoned, format!("group {group}"));
+            }
+            return Ok(());
+        }
+        let identify = |founder: &Founder| (founder.node, founder.incarnation);
+        let found = Vec::from_iter(route.founders.iter().map(identify));
+        if history.founders().is_empty() {
+            history.configurations[0].1 = founded_by(found.iter().copied());
+            self.journal.note(Count::GroupFounded, format!("group {group} on {:?}", route.nodes));
+            let hosts = BTreeSet::from_iter(found.iter().map(|(node, _)| self.plan.host(*node)));
+            ensure!(hosts.len() == found.len(), "hosts", "group {group}'s founders share a host");
+        }
+        let known = history.founders();
+        ensure!(found == known, "founders", "group {group} has both {known:?} and {found:?}");
+        let is_early = route.stage.is_active() && !self.tokens.have_reached(group);
+        ensure!(!is_early, "tokens", "group {group} is active before it has the tokens");
+        Ok(())
+    }
+}
+
+/// Whether a group's entry may be `later` in some version of the map after one with `earlier`.
+fn may_follow(earlier: &GroupPlacement, later: &GroupPlacement) -> bool {
+    use GroupStage::{Abandoned, Active, Founding, Subscribing};
+    match (earlier.stage, later.stage) {
+        (Founding | Abandoned, Abandoned) => true,
+        (Founding, _) | (Subscribing, Subscribing | Active) | (Active, Active) => {
+            earlier.epoch <= later.epoch
+        }
+        _ => false,
     }
 }
 

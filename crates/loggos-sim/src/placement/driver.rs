@@ -1,6 +1,7 @@
 //! Runs the world's events in step with the runtime's paused clock, and connects the tasks of
 //! clients and agents to the simulated network.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use loggos_base::NodeId;
@@ -35,12 +36,17 @@ struct Driver {
 pub(super) async fn run(shared: &Shared) -> Result<(), Violation> {
     let (began, wake) = (Instant::now(), shared.borrow().wake.clone());
     let mut driver = Driver::default();
+    let mut timer = pin!(sleep_until(began));
     loop {
         let next = driver.advance(shared, Time(began.elapsed().as_nanos() as u64))?;
+        let deadline = began + Duration::from_nanos(next.0);
+        if deadline != timer.deadline() {
+            timer.as_mut().reset(deadline);
+        }
         tokio::select! {
             biased;
             () = wake.notified() => {}
-            () = sleep_until(began + Duration::from_nanos(next.0)) => {}
+            () = &mut timer => {}
         }
     }
 }

@@ -1,13 +1,16 @@
 //! Injects faults. They overlap freely, except that data is destroyed only while every group can
 //! afford to lose a replica.
 
+use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use loggos_base::rng::Rng;
 use loggos_base::{GroupId, NodeId};
+use loggos_client::Client;
 use loggos_log::DataDir;
 use loggos_paxos::Role;
-use loggos_protocol::placement::MoveReason;
+use loggos_protocol::placement::{GroupStage, MoveReason};
 use tokio::time::{Instant, sleep};
 
 use super::checks::{node_of, voting_nodes};
@@ -26,6 +29,13 @@ pub(super) async fn run(shared: &Shared, workload: &Workload) -> Result<(), Viol
         sleep(millis(rng, 100, pause_ms_max)).await;
         match rng.below(12) {
             0 => {
+                // Prefer a moment at which the outage leaves the nodes with different maps.
+                let spreading = wait_until_clear(shared, Duration::from_secs(2), |world| {
+                    let newest = world.map().version;
+                    let behind = world.select(|node| node.checked.1 < newest);
+                    behind.is_empty().then(|| "all nodes have the newest map".to_owned())
+                });
+                drop(spreading.await);
                 stop_control_group(&mut shared.borrow_mut(), rng);
                 workload.require_progress(shared).await?;
                 // Leave the agents time to give up on their reports, and to ask others for maps.
@@ -41,6 +51,56 @@ pub(super) async fn run(shared: &Shared, workload: &Workload) -> Result<(), Viol
         }
     }
     Ok(())
+}
+
+/// Aims a few crashes at groups that are being founded or are subscribing. Those stages are too
+/// short for the other faults to hit often.
+pub(super) async fn strike_new_groups(shared: &Shared) {
+    let (plan, began) = (shared.borrow().plan, Instant::now());
+    let rng = &mut Stream::Targeted.rng(plan.seed);
+    let (mut stages, mut strikes) = (BTreeMap::new(), 0);
+    while strikes < plan.added_groups && began.elapsed() < plan.duration {
+        sleep(Duration::from_millis(100)).await;
+        let mut world = shared.borrow_mut();
+        let map = world.map();
+        for (group, route) in map.placements() {
+            if stages.insert(group, route.stage) == Some(route.stage) {
+                continue;
+            }
+            let targets = match (route.stage, rng.below(4)) {
+                // A founder that restarts before it sees the map never creates its replica.
+                (GroupStage::Founding, 0) => world
+                    .select(|node| route.nodes.contains(&node.id) && node.checked.1 < map.version),
+                (GroupStage::Founding, 1) => vec![pick(rng, &route.nodes)],
+                (GroupStage::Subscribing, 0 | 1) => {
+                    leaders(&world, pick(rng, &[GroupId(0), map.control_group(), group]))
+                }
+                _ => continue,
+            };
+            strikes += 1;
+            world.note(Count::NewGroupStruck, format!("group {group} is {}", route.stage.name()));
+            for id in targets {
+                world.crash(id, rng.below(2) == 0, millis(rng, 200, 2000));
+            }
+        }
+    }
+}
+
+/// Delivers old mail again, as a courier does after a long pause. A prompt repetition would be
+/// harmless even if it were applied.
+pub(super) async fn repeat_mail(shared: &Shared, client: &Client) -> Infallible {
+    let mut rng = shared.borrow_mut().fork_rng();
+    loop {
+        sleep(millis(&mut rng, 100, 3000)).await;
+        let count = shared.borrow().checker.deliveries.len();
+        if count > 0 {
+            let index = rng.below(count as u64) as usize;
+            let (to, delivery) = shared.borrow_mut().checker.deliveries.swap_remove(index);
+            if client.of_group(to).ask_mail(delivery).await.is_ok() {
+                shared.borrow_mut().checker.journal.count(Count::MailRepeated);
+            }
+        }
+    }
 }
 
 fn leaders(world: &World, group: GroupId) -> Vec<NodeId> {
@@ -108,7 +168,7 @@ fn find_weak_group(world: &World) -> Option<String> {
             held.is_some_and(|held| held >= chosen.epoch || !member.votes)
         });
         let is_repairing = route.pending.is_some_and(|plan| plan.reason == MoveReason::Repair);
-        !is_whole || is_repairing || chosen.voters().count() < 3
+        route.stage.is_founded() && (!is_whole || is_repairing || chosen.voters().count() < 3)
     })?;
     Some(format!("group {weak} has no replica to spare"))
 }
@@ -117,7 +177,9 @@ fn find_weak_group(world: &World) -> Option<String> {
 fn destroy_data(world: &mut World, rng: &mut Rng) {
     let dispensable = world.dispensable();
     if dispensable.is_empty() || rng.below(2) == 0 {
-        let group = GroupId(rng.below(world.checker.groups.len() as u64) as u16);
+        let map = world.map();
+        let founded = map.placements().filter(|(_, route)| route.stage.is_founded());
+        let (group, _) = pick(rng, &Vec::from_iter(founded));
         let history = &mut world.checker.groups[usize::from(group.0)];
         let member = pick(rng, &Vec::from_iter(&history.newest().members));
         let (replica, id) = (member.node, node_of(member));

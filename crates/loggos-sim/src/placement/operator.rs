@@ -1,5 +1,5 @@
-//! An operator who turns placement on, and then keeps adding nodes, draining hosts and moving
-//! replicas with the production functions.
+//! An operator who turns placement on, and then keeps adding nodes and groups, draining hosts and
+//! moving replicas with the production functions.
 
 use std::time::Duration;
 
@@ -53,6 +53,21 @@ pub(super) async fn turn_on(
         (!has_labels).then(|| "the map lacks the founders' zones".to_owned())
     })
     .await
+}
+
+/// Raises the number of groups to that of the plan, in one step or several.
+pub(super) async fn add_groups(shared: &Shared, client: &Client) -> Result<(), Violation> {
+    let (plan, store) = (shared.borrow().plan, MapStore::new(client, &shared.borrow().map()));
+    let mut rng = Stream::Groups.rng(plan.seed);
+    let (mut count, last) = (plan.settings.groups.unwrap_or(0), plan.groups + plan.added_groups);
+    while count < last {
+        sleep(rng.between(Duration::ZERO, plan.duration / 3)).await;
+        count = last.min(count + pick(&mut rng, &[1_u16, 1, 3]));
+        let change = move |settings: &mut Settings| settings.groups = Some(count);
+        retry("ask for more groups", || store.set(change)).await?;
+        shared.borrow_mut().note(Count::GroupsRequested, format!("{count} in all"));
+    }
+    Ok(())
 }
 
 struct Operator<'a> {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use loggos_base::limits::{BLOCK_SIZE, KIB, MIB};
 use loggos_base::rng::Rng;
-use loggos_base::{BlockPool, FEATURE_LEVEL_MAX, GroupId, Incarnation, NodeId};
+use loggos_base::{BlockPool, FEATURE_LEVEL_MAX, GroupId, Incarnation, NodeId, Secret};
 use loggos_log::{FormatRequest, Identity, Member, segment_bytes_min};
 use loggos_node::node::NodeOptions;
+use loggos_node::server::{AccessOptions, hash_secret};
 use loggos_protocol::placement::Settings;
 
 use crate::machines::network::NetOptions;
@@ -40,13 +41,16 @@ pub(super) struct Plan {
     pub founders: u16,
     /// The number of nodes once all have joined.
     pub nodes: u16,
-    /// The number of groups, without the control group.
+    /// The number of homes: the groups that are formatted.
     pub groups: u16,
+    /// How many further groups the cluster should have in the end.
+    pub added_groups: u16,
     pub settings: Settings,
     /// How long the operator and the faults go on.
     pub duration: Duration,
     /// The most crashes that are aimed at the keepers' disk calls.
     pub keeper_crashes: u64,
+    requires_tokens: bool,
     has_shared_hosts: bool,
     segment_bytes: u64,
     held_segments: u64,
@@ -59,19 +63,26 @@ impl Plan {
         let rng = &mut Stream::Plan.rng(seed);
         let (founders, replicas) = pick(rng, &[(3, 3), (3, 3), (3, 3), (4, 3), (5, 3), (5, 5)]);
         let repair_after_ms = pick(rng, &[2_000, 6_000, 12_000]);
+        let added_groups: u16 = pick(rng, &[0, 0, 0, 0, 1, 2, 2, 3]);
+        let groups: u16 =
+            pick(rng, if added_groups > 0 { &[1, 1, 2, 2, 3] } else { &[1, 2, 2, 3, 4] });
         Plan {
             seed,
             founders,
             nodes: NODES_MAX.min(founders + pick(rng, &[0, 1, 2, 3, 3, 4, 6, 9])),
-            groups: pick(rng, &[1, 2, 2, 3, 4]),
+            groups,
+            added_groups,
             settings: Settings {
                 replicas,
                 repair_after_ms,
-                groups: Some(1),
+                // Faults can delay later additions until the end, so most runs begin with one.
+                groups: Some(groups + added_groups.min(pick(rng, &[0, 1, 1]))),
+                spreads_logs: rng.below(4) == 0,
                 ..Settings::default()
             },
             duration: millis(rng, 20_000, 50_000),
             keeper_crashes: pick(rng, &[0, 2, 4, 8]),
+            requires_tokens: added_groups > 0 && rng.below(4) > 0,
             has_shared_hosts: pick(rng, &[false, true]),
             segment_bytes: segment_bytes_min(ENTRY_BYTES_MAX)
                 + pick(rng, &[12, 30, 60]) * BLOCK_SIZE as u64,
@@ -83,6 +94,15 @@ impl Plan {
 
     pub(super) fn control_group(&self) -> GroupId {
         GroupId(self.groups)
+    }
+
+    pub(super) fn root_token(&self) -> Option<Secret> {
+        Secret::new("root-secret").filter(|_| self.requires_tokens)
+    }
+
+    pub(super) fn access(&self) -> AccessOptions {
+        let root = self.root_token().iter().map(hash_secret).collect();
+        AccessOptions { root, ..AccessOptions::default() }
     }
 
     pub(super) fn founder_ids(&self) -> impl Iterator<Item = NodeId> + use<> {

@@ -10,7 +10,7 @@ use loggos_log::{DataDir, Identity};
 use loggos_node::node::{Node, NodeFailure};
 use loggos_node::placement::{Board, Lane, LaneStep, Service};
 use loggos_node::scheduler::{Scheduler, ThreadLayout};
-use loggos_node::server::{AccessOptions, ConnectionLimits, Server};
+use loggos_node::server::{ConnectionLimits, Server};
 use loggos_node::wire::status::ResourceStatus;
 
 use super::checks::Checker;
@@ -55,9 +55,9 @@ fn exits(board: &Board, group: GroupId, failure: &NodeFailure) -> Violation {
 }
 
 impl Process {
-    pub(super) fn new(board: Board, io: &mut SimIo, threads_max: usize) -> Process {
+    pub(super) fn new(board: Board, io: &mut SimIo, threads: usize) -> Process {
         let Identity { group_count, founding, .. } = board.identity();
-        let layout = ThreadLayout::new(group_count, threads_max);
+        let layout = ThreadLayout::with_spare_threads(group_count, threads);
         io.threads = layout.threads();
         let schedulers = (0..io.threads).map(|at| Scheduler::new(layout.clone(), at)).collect();
         let lanes = (0..group_count).map(|at| Lane::new(GroupId(at), board.clone())).collect();
@@ -155,7 +155,7 @@ impl Process {
                 LaneStep::Forward => {
                     let limits =
                         ConnectionLimits::within(CONNECTIONS_MAX, env.plan.founders.into());
-                    self.change_service(env.io, group).forward(AccessOptions::default(), limits);
+                    self.change_service(env.io, group).forward(env.plan.access(), limits);
                 }
                 LaneStep::CloseFiles => {
                     env.io.disk.close_folder(&DataDir::group_folder(group));
@@ -179,7 +179,7 @@ impl Process {
             Ok(mut node) => {
                 env.checker.on_opened(&mut node)?;
                 let server = Server::new(node, pool, env.io.now(), ResourceStatus::default);
-                self.change_service(env.io, group).serve(server);
+                self.change_service(env.io, group).serve(server.with_access(env.plan.access()));
             }
             Err(failure @ NodeFailure::Removed { .. }) if lane.survives_opening(&failure) => {
                 env.io.disk.close_folder(&DataDir::group_folder(group));

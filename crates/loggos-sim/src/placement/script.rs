@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::counts::Count;
 use super::plan::address;
 use super::workload::{Workload, connect};
-use super::world::{Shared, retry};
+use super::world::{Shared, outlast_faults, retry};
 use super::{nemesis, operator, settling};
 use crate::checks::Violation;
 use crate::plan::{Stream, millis, pick};
@@ -22,24 +22,34 @@ pub(super) async fn run(shared: &Shared) -> Result<(), Violation> {
     let phases = async {
         sleep(millis(&mut rng, 0, 4000)).await;
         operator::turn_on(shared, &client, &mut rng).await?;
-        tokio::try_join!(operator::run(shared, &client), nemesis::run(shared, &workload))?;
+        tokio::try_join!(
+            operator::run(shared, &client),
+            operator::add_groups(shared, &client),
+            nemesis::run(shared, &workload),
+            async {
+                nemesis::strike_new_groups(shared).await;
+                Ok(())
+            },
+        )?;
         shared.borrow_mut().keeper_crashes = 0;
-        workload.require_progress(shared).await?;
+        outlast_faults(shared).await;
         shared.borrow_mut().note(Count::Healed, "the cluster must now settle");
-        settling::settle(shared).await?;
+        tokio::try_join!(workload.require_progress(shared), settling::settle(shared))?;
         workload.require_progress(shared).await
     };
     let result = tokio::select! {
         biased;
-        result = workload.run(shared) => result,
-        result = phases => result,
+        result = Box::pin(workload.run(shared)) => result,
+        never = nemesis::repeat_mail(shared, &client) => match never {},
+        result = Box::pin(phases) => result,
     };
     result?;
     // Any one address must be enough, even that of a node without replicas.
     let map = shared.borrow().map();
     let listed = shared.borrow().select(|node| map.node(node.id).is_some());
     let reader = connect(shared, &[pick(&mut rng, &listed)]).await?;
-    workload.read_all(shared, &reader).await
+    workload.finish(shared, reader).await?;
+    settling::await_mail(shared).await
 }
 
 async fn found(shared: &Shared, feature_level: u16) -> Result<(), Violation> {

@@ -17,6 +17,7 @@ use crate::parts::time::Time;
 const SETTLED_WITHIN: Duration = Duration::from_secs(180);
 /// How long the map must stay the same.
 const STABLE_FOR: Duration = Duration::from_secs(6);
+const DELIVERED_WITHIN: Duration = Duration::from_secs(30);
 
 pub(super) async fn settle(shared: &Shared) -> Result<(), Violation> {
     let (mut version, mut changed_at) = (0, Time(0));
@@ -32,7 +33,7 @@ pub(super) async fn settle(shared: &Shared) -> Result<(), Violation> {
     })
     .await?;
     let (world, mut coverage) = (shared.borrow(), Coverage::default());
-    for group in (0..=world.plan.groups).map(GroupId) {
+    for group in (0..world.checker.groups.len() as u16).map(GroupId) {
         for replica in world.nodes.values().filter_map(|node| node.replica(group)) {
             stored::check(replica, replica.machine().logs().ids().into_iter(), &mut coverage)?;
         }
@@ -40,10 +41,27 @@ pub(super) async fn settle(shared: &Shared) -> Result<(), Violation> {
     Ok(())
 }
 
+/// Once the clients have stopped, every outbox must empty and every pointer must have its log.
+pub(super) async fn await_mail(shared: &Shared) -> Result<(), Violation> {
+    wait_until_clear(shared, DELIVERED_WITHIN, |world| {
+        match world.checker.groups.iter().position(|history| history.has_mail) {
+            Some(group) => Some(format!("group {group} has undelivered mail")),
+            None => world.checker.names.find_dangling(),
+        }
+    })
+    .await
+}
+
 fn find_obstacle(world: &World, map: &ClusterMap) -> Option<String> {
     let in_state = |id: NodeId, state: NodeState| map.node(id).is_some_and(|of| of.state == state);
     let active = world.select(|node| in_state(node.id, NodeState::Active));
     for (group, route) in map.placements() {
+        if !route.stage.is_founded() {
+            if let Some(id) = world.select(|node| node.has_files(group)).first() {
+                return Some(format!("the abandoned group {group} has files on node {id}"));
+            }
+            continue;
+        }
         let chosen = world.checker.group(group).newest();
         let (voters, wanted) = (voting_nodes(chosen), wanted_voters(world, group, &active));
         let zones = BTreeSet::from_iter(voters.iter().copied().map(zone));
@@ -51,6 +69,7 @@ fn find_obstacle(world: &World, map: &ClusterMap) -> Option<String> {
             world.replica(group, voter).is_some_and(|of| of.kept_slots().holds_all_records())
         });
         let rules = [
+            (route.stage.is_active(), "is not active"),
             (route.pending.is_none(), "is still moving"),
             (voters.len() == wanted, "has the wrong number of voters"),
             (chosen.members.len() == wanted, "has a learner"),
@@ -63,6 +82,10 @@ fn find_obstacle(world: &World, map: &ClusterMap) -> Option<String> {
         if let Some((_, text)) = rules.into_iter().find(|(holds, _)| !holds) {
             return Some(format!("group {group} {text}"));
         }
+    }
+    let (count, wanted) = (map.log_groups().count(), world.plan.groups + world.plan.added_groups);
+    if count != usize::from(wanted) {
+        return Some(format!("{count} groups hold logs instead of {wanted}"));
     }
     if let Some(id) = world.nodes.keys().find(|id| in_state(**id, NodeState::Draining)) {
         return Some(format!("node {id} is still draining"));

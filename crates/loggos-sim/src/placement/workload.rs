@@ -1,10 +1,15 @@
-//! Library clients that append to, read and trim one log in each group.
+//! Library clients that append to, read and trim one lasting log in each group. In runs that add
+//! groups, further clients use spread logs and access tokens, and take backups.
 //!
 //! Property: each acknowledged record is at its position and at no other, a refused one is nowhere,
 //! and a read sees every earlier acknowledgement. Only records that have been read are trimmed, so
 //! every position is checked.
 
-use std::cell::RefCell;
+mod backups;
+mod spread_logs;
+mod tokens;
+
+use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,12 +18,12 @@ use loggos_base::rng::Rng;
 use loggos_base::{GroupId, LogConfig, LogId, NodeId, Position};
 use loggos_client::{Client, ClientError, ReadOptions};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::checks::ensure;
+use super::checks::{Checker, ensure};
 use super::counts::Count;
 use super::plan::address;
-use super::world::{POLL_INTERVAL, Shared, retry, wait_until_clear};
+use super::world::{POLL_INTERVAL, Shared, outlast_faults, retry, wait_until_clear};
 use crate::checks::Violation;
 use crate::machines::client::log_name;
 use crate::plan::{millis, pick};
@@ -72,11 +77,6 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(shared: &Shared, client: &Client, ledger: &Rc<RefCell<Ledger>>) -> Worker {
-        let client = client.of_log(ledger.borrow().log);
-        Worker { shared: shared.clone(), client, ledger: ledger.clone() }
-    }
-
     fn count(&self, count: Count) {
         self.shared.borrow_mut().checker.journal.count(count);
     }
@@ -96,19 +96,20 @@ impl Worker {
                 1..=5 => drop(self.read(pick(&mut rng, &[retained, unread])).await?),
                 _ => {
                     let record = rng.next_u64().to_le_bytes().repeat(pick(&mut rng, &[1, 8, 200]));
-                    self.append(index, record).await?;
+                    let is_stored = self.append(record).await?;
+                    self.ledger.borrow_mut().acknowledged[index] += u64::from(is_stored);
                 }
             }
         }
     }
 
-    async fn append(&self, index: usize, record: Vec<u8>) -> Result<(), Violation> {
+    /// Checks one append, and returns whether it was acknowledged.
+    async fn append(&self, record: Vec<u8>) -> Result<bool, Violation> {
         let result = self.client.append(std::slice::from_ref(&record)).await;
         let mut ledger = self.ledger.borrow_mut();
-        match result {
+        match &result {
             Ok(appended) => {
                 ledger.observe(appended.first.0, &record)?;
-                ledger.acknowledged[index] += 1;
                 self.count(Count::Appended);
             }
             Err(error) if error.had_no_effect() => {
@@ -116,7 +117,7 @@ impl Worker {
             }
             Err(_) => {}
         }
-        Ok(())
+        Ok(result.is_ok())
     }
 
     /// Checks one read, and returns the position to go on from.
@@ -145,56 +146,208 @@ impl Worker {
     }
 }
 
-/// The ledger of each group.
-pub(super) struct Workload(Vec<Rc<RefCell<Ledger>>>);
+/// Why a checked request has not succeeded.
+enum Setback {
+    Violation(Violation),
+    /// The request has failed, as it may while faults are in effect.
+    Request(String),
+}
+
+impl From<Violation> for Setback {
+    fn from(violation: Violation) -> Setback {
+        Setback::Violation(violation)
+    }
+}
+
+impl From<ClientError> for Setback {
+    fn from(error: ClientError) -> Setback {
+        Setback::Request(error.to_string())
+    }
+}
+
+fn tolerate(result: Result<(), Setback>) -> Result<(), Violation> {
+    match result {
+        Err(Setback::Violation(violation)) => Err(violation),
+        Ok(()) | Err(Setback::Request(_)) => Ok(()),
+    }
+}
+
+/// Repeats a checked request until it succeeds or reveals a violation.
+async fn insist<T, F: Future<Output = Result<T, Setback>>>(
+    action: &str,
+    request: impl Fn() -> F,
+) -> Result<T, Violation> {
+    let request = &request;
+    let attempt = move || async move {
+        match request().await {
+            Ok(value) => Ok(Ok(value)),
+            Err(Setback::Violation(violation)) => Ok(Err(violation)),
+            Err(Setback::Request(why)) => Err(why),
+        }
+    };
+    retry(action, attempt).await?
+}
+
+/// A client, with the state against which its replies are checked.
+struct Caller<'a> {
+    shared: &'a Shared,
+    workload: &'a Workload,
+    client: Client,
+}
+
+impl Caller<'_> {
+    fn checker(&self) -> RefMut<'_, Checker> {
+        RefMut::map(self.shared.borrow_mut(), |world| &mut world.checker)
+    }
+
+    fn count(&self, count: Count) {
+        self.checker().journal.count(count);
+    }
+
+    fn is_in_added_group(&self, log: LogId) -> bool {
+        log.group() > self.shared.borrow().plan.control_group()
+    }
+
+    fn worker(&self, log: LogId) -> Worker {
+        let (client, ledger) = (self.client.of_log(log), self.workload.ledger(log));
+        Worker { shared: self.shared.clone(), client, ledger }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Workload {
+    ledgers: RefCell<BTreeMap<LogId, Rc<RefCell<Ledger>>>>,
+    /// The logs that all clients keep using, one in each group.
+    lasting: RefCell<Vec<LogId>>,
+}
 
 impl Workload {
     pub(super) async fn create_logs(client: &Client, groups: u16) -> Result<Workload, Violation> {
-        let mut ledgers = Vec::new();
+        let workload = Workload::default();
         for group in (0..groups).map(GroupId) {
             let name = log_name(1, group, groups);
             let config = LogConfig::named(&name);
             let log = retry("create a log", || client.create_log(&config)).await?;
-            ledgers.push(Rc::new(RefCell::new(Ledger { log, ..Ledger::default() })));
+            workload.lasting.borrow_mut().push(log);
         }
-        Ok(Workload(ledgers))
+        Ok(workload)
+    }
+
+    fn ledger(&self, log: LogId) -> Rc<RefCell<Ledger>> {
+        let new = || Rc::new(RefCell::new(Ledger { log, ..Ledger::default() }));
+        self.ledgers.borrow_mut().entry(log).or_insert_with(new).clone()
+    }
+
+    /// The highest tail that clients have seen of each log.
+    fn tails(&self) -> BTreeMap<u32, u64> {
+        self.ledgers.borrow().iter().map(|(log, ledger)| (log.0, ledger.borrow().tail())).collect()
     }
 
     /// Runs the clients until the first violation. They are given only the founders' addresses.
     pub(super) async fn run(&self, shared: &Shared) -> Result<(), Violation> {
         let founders = Vec::from_iter(shared.borrow().plan.founder_ids());
-        let mut workers = JoinSet::new();
-        for index in 0..CLIENTS {
+        let mut callers = Vec::new();
+        for _ in 0..CLIENTS {
             let client = connect(shared, &founders).await?;
-            for ledger in &self.0 {
-                let rng = Rng::new(shared.borrow_mut().rng.next_u64());
-                workers.spawn_local(Worker::new(shared, &client, ledger).run(index, rng));
-            }
+            callers.push(Caller { shared, workload: self, client });
         }
-        let ended = workers.join_next().await.expect("there is a group");
-        ended.map_err(|error| Violation::new("panic", error))?
+        tokio::try_join!(self.run_workers(shared, &callers), self.use_added_groups(&callers))?;
+        Ok(())
     }
 
-    /// Waits for the current faults to end, and then for every client to append to every group.
+    /// Gives each client a worker for each lasting log, as those logs appear.
+    async fn run_workers(&self, shared: &Shared, callers: &[Caller<'_>]) -> Result<(), Violation> {
+        let mut workers = JoinSet::new();
+        loop {
+            let new = self.lasting.borrow()[workers.len() / CLIENTS..].to_vec();
+            for log in new {
+                for (index, caller) in callers.iter().enumerate() {
+                    let rng = shared.borrow_mut().fork_rng();
+                    workers.spawn_local(caller.worker(log).run(index, rng));
+                }
+            }
+            if let Ok(Some(ended)) = timeout(POLL_INTERVAL, workers.join_next()).await {
+                return ended.map_err(|error| Violation::new("panic", error))?;
+            }
+        }
+    }
+
+    async fn use_added_groups(&self, callers: &[Caller<'_>]) -> Result<(), Violation> {
+        let (first, second, shared) = (&callers[0], &callers[1], callers[0].shared);
+        if shared.borrow().plan.added_groups == 0 {
+            return Ok(());
+        }
+        // An earlier token would raise the feature level, which turning placement on should do.
+        while shared.borrow().checker.map().is_none() {
+            sleep(POLL_INTERVAL).await;
+        }
+        let rng = || shared.borrow_mut().fork_rng();
+        tokio::try_join!(
+            self.add_lasting_logs(first),
+            spread_logs::run(first, rng()),
+            spread_logs::run(second, rng()),
+            tokens::run(first, rng()),
+            backups::run(second, rng()),
+        )?;
+        Ok(())
+    }
+
+    fn covers(&self, group: GroupId) -> bool {
+        self.lasting.borrow().iter().any(|log| log.group() == group)
+    }
+
+    /// Creates spread logs whenever an active group has no lasting log.
+    async fn add_lasting_logs(&self, caller: &Caller<'_>) -> Result<(), Violation> {
+        let mut created = 0;
+        loop {
+            sleep(2 * POLL_INTERVAL).await;
+            let map = caller.shared.borrow().map();
+            if map.log_groups().all(|group| self.covers(group)) {
+                continue;
+            }
+            created += 1;
+            let name = format!("lasting-{created}");
+            let log = insist("spread a log", || spread_logs::create(caller, &name, true)).await?;
+            if !self.covers(log.group()) {
+                self.lasting.borrow_mut().push(log);
+            }
+        }
+    }
+
+    /// Waits for the current faults to end, and then for every client to append to every lasting
+    /// log.
     pub(super) async fn require_progress(&self, shared: &Shared) -> Result<(), Violation> {
-        let remaining = shared.borrow().faults_end_at - shared.borrow().now();
-        sleep(remaining).await;
-        let counts = || Vec::from_iter(self.0.iter().flat_map(|of| of.borrow().acknowledged));
+        outlast_faults(shared).await;
+        let ledgers = Vec::from_iter(self.lasting.borrow().iter().map(|log| self.ledger(*log)));
+        let counts = || Vec::from_iter(ledgers.iter().flat_map(|of| of.borrow().acknowledged));
         let before = counts();
         wait_until_clear(shared, PROGRESS_WITHIN, |_| {
             // The first acknowledgement may be that of an earlier append.
             let stuck = counts().iter().zip(&before).position(|(now, then)| *now < then + 2)?;
-            Some(format!("client {} cannot append to group {}", stuck % CLIENTS, stuck / CLIENTS))
+            let group = ledgers[stuck / CLIENTS].borrow().log.group();
+            Some(format!("client {} cannot append to group {group}", stuck % CLIENTS))
         })
         .await
     }
 
-    /// Reads every retained record.
-    pub(super) async fn read_all(&self, shared: &Shared, client: &Client) -> Result<(), Violation> {
-        let deadline = Instant::now() + PROGRESS_WITHIN;
-        for (group, ledger) in self.0.iter().enumerate() {
-            let (mut next, tail) = (0, ledger.borrow().tail());
-            let worker = Worker::new(shared, client, ledger);
+    /// Requires each kind of request to succeed once more, and reads everything back.
+    pub(super) async fn finish(&self, shared: &Shared, client: Client) -> Result<(), Violation> {
+        let caller = Caller { shared, workload: self, client };
+        if shared.borrow().plan.added_groups > 0 {
+            let mut rng = shared.borrow_mut().fork_rng();
+            spread_logs::finish(&caller).await?;
+            tokens::create_and_revoke(&caller, Duration::ZERO, &mut rng).await?;
+            backups::finish(&caller).await?;
+        }
+        self.read_all(&caller).await
+    }
+
+    /// Reads every retained record of the logs that no client has tried to delete.
+    async fn read_all(&self, caller: &Caller<'_>) -> Result<(), Violation> {
+        let (deadline, mut tails) = (Instant::now() + PROGRESS_WITHIN, self.tails());
+        tails.retain(|log, _| !caller.checker().names.doomed.contains(&LogId(*log)));
+        for (log, tail) in tails {
+            let (worker, group, mut next) = (caller.worker(LogId(log)), LogId(log).group(), 0);
             while next < tail {
                 match worker.read(next).await? {
                     Ok(reached) if reached > next => next = reached,

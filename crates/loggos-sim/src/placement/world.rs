@@ -107,6 +107,11 @@ impl World {
         self.checker.journal.note(count, details);
     }
 
+    /// A random stream for one task.
+    pub(super) fn fork_rng(&mut self) -> Rng {
+        Rng::new(self.rng.next_u64())
+    }
+
     /// Adds a node that starts at once, and returns its disk for the caller to format.
     pub(super) fn add_node(&mut self, id: NodeId) -> &mut SimDisk {
         self.after(Duration::ZERO, WorldEvent::Start(id));
@@ -150,6 +155,7 @@ impl World {
         let client_nonce = draw_incarnation(&mut self.rng).0;
         ClientOptions {
             operation_timeout: Duration::from_secs(5),
+            token: self.plan.root_token(),
             transport: Arc::new(SimTransport { net, client_nonce }),
             ..ClientOptions::default()
         }
@@ -216,6 +222,12 @@ impl World {
         lines.push(format!("ended at {}, trace hash {:016x}", self.now(), self.trace.hash()));
         lines.join("\n")
     }
+}
+
+/// Waits until the crashes, pauses and partitions so far have ended.
+pub(super) async fn outlast_faults(shared: &Shared) {
+    let remaining = shared.borrow().faults_end_at - shared.borrow().now();
+    sleep(remaining).await;
 }
 
 /// Waits until `find_obstacle` finds none.

@@ -9,17 +9,20 @@ fn assert_passed(summary: &Summary) {
 }
 
 #[test]
-fn replicas_move_and_are_deleted_under_faults() {
+fn replicas_move_and_groups_are_added_under_faults() {
     let summary = run_seeds(1, 6, 2, 1, None, &|_| {});
     assert_passed(&summary);
-    for count in [Count::Moved, Count::Deleted, Count::PowerCut, Count::Read, Count::HintChecked] {
+    let moves = [Count::Moved, Count::Deleted, Count::PowerCut, Count::Read, Count::HintChecked];
+    let additions = [Count::LogSpread, Count::MailRepeated, Count::TokenUsed, Count::BackedUp];
+    for count in moves.into_iter().chain(additions) {
         assert!(summary.counts.get(count) > 0, "never hit: {}", count.name());
     }
 }
 
 #[test]
 fn seed_replays_identically() {
-    let first = run(7, None);
+    let first = run(9, None);
     assert_passed(&first);
-    assert_eq!(run(7, None), first);
+    assert!(first.counts.get(Count::TokenRevoked) > 0, "choose a seed with mail and tokens");
+    assert_eq!(run(9, None), first);
 }

@@ -123,10 +123,11 @@ impl HostNet {
     }
 
     pub(crate) fn take_commands(&self) -> Vec<NetCommand> {
-        if self.lock().is_paused {
+        let mut state = self.lock();
+        if state.is_paused || state.commands.is_empty() {
             return Vec::new();
         }
-        let commands = std::mem::take(&mut self.lock().commands);
+        let commands = std::mem::take(&mut state.commands);
         let command = |ask| match ask {
             Command::LookUp(lookup, name) => NetCommand::LookUp(lookup, name),
             Command::Connect(conn, address) => NetCommand::Connect(conn, address),
