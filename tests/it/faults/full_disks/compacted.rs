@@ -68,6 +68,21 @@ fn writer_that_outruns_later_cleanings_does_not_fill_the_disk_for_good() {
 }
 
 #[test]
+fn idle_table_keeps_no_room_that_other_logs_need() {
+    let Some(small) = OnSmallDisks::start(1, DISK_BYTES) else { return };
+    let (cluster, client) = (&small.cluster, small.cluster.default_client());
+    (0..120).for_each(|key| _ = client.append(&[update(key)]).unwrap());
+    cluster.command("log set default --compact --compaction-lag-min 0").unwrap();
+    let other = client.of_log(client.create_log(&LogConfig::named("other")).unwrap());
+    wait_for("the table is cleaned", || {
+        cluster.command("log show default").ok().filter(|text| text.contains(" 0%"))
+    });
+    for _ in 0..290 {
+        wait_for("appends go on", || other.append(&[update(0)]).ok());
+    }
+}
+
+#[test]
 fn status_reports_a_cleaning_that_has_no_room() {
     fill_and_clean(std::convert::identity, |small| {
         wait_for("the status names the cleaning", || {

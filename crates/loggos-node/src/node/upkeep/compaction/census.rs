@@ -11,7 +11,7 @@ use super::cleaner::is_due_on_full_disk;
 /// Each step examines this many logs, and is followed by a pause.
 const LOGS_PER_STEP: usize = 256;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
-/// Segment compaction waits only for cleanings whose minimum lag is at most this.
+/// Appends and segment compaction wait only for cleanings whose minimum lag is at most this.
 const AWAITED_LAG_MS_MAX: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,11 +20,33 @@ struct Totals {
     first_awaited: Option<Slot>,
 }
 
+impl Totals {
+    fn add(&mut self, logs: &Logs, log: LogId, is_space_short: bool) {
+        let settings = logs.cleanings().get(log).and_then(|cleaning| cleaning.settings);
+        let awaited =
+            settings.filter(|of| of.lag_ms_min <= AWAITED_LAG_MS_MAX && of.uncleaned_percent < 100);
+        let Some(backlog) = awaited.and_then(|_| logs.backlog(log)) else {
+            self.need.other_bytes += logs.live_bytes(log);
+            return;
+        };
+        let Backlog { cleaned_bytes, sweep_bytes, .. } = backlog;
+        // A running sweep usually removes about as much as the last one has kept. Once the writers
+        // have filled the disk, it is not safe to count on that.
+        let expected_gain = if is_space_short { 0 } else { cleaned_bytes };
+        self.need.bytes += cleaned_bytes.max(sweep_bytes.saturating_sub(expected_gain));
+        self.need.cleaned_bytes += cleaned_bytes;
+        if cleaned_bytes > 0 && is_due_on_full_disk(backlog) {
+            self.first_awaited = logs.runs(log).map(|run| run.slot).chain(self.first_awaited).min();
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Census {
     last: Totals,
-    /// The count in progress: the next log, and the totals of those before it.
-    partial: (LogId, Totals),
+    /// The count in progress: the remaining logs, and the totals of the others.
+    uncounted: Vec<LogId>,
+    partial: Totals,
     step_at: Instant,
 }
 
@@ -43,31 +65,15 @@ impl Census {
     }
 
     fn step(&mut self, logs: &Logs, log: &mut Log) {
-        let (first, mut totals) = std::mem::take(&mut self.partial);
-        let mut rest = logs.cleanings().starting_at(first);
-        for (id, cleaning) in rest.by_ref().take(LOGS_PER_STEP) {
-            let Some((settings, backlog)) = cleaning.settings.zip(logs.backlog(id)) else {
-                continue;
-            };
-            let Backlog { cleaned_bytes, sweep_bytes, .. } = backlog;
-            // A running sweep usually removes about as much as the last one has kept. Once the
-            // writers have filled the disk, it is not safe to count on that.
-            let expected_gain = if log.is_space_short() { 0 } else { cleaned_bytes };
-            totals.need.bytes += cleaned_bytes.max(sweep_bytes.saturating_sub(expected_gain));
-            totals.need.cleaned_bytes += cleaned_bytes;
-            if cleaned_bytes > 0
-                && settings.lag_ms_min <= AWAITED_LAG_MS_MAX
-                && is_due_on_full_disk(backlog, settings.uncleaned_percent.into())
-            {
-                let slots = logs.runs(id).map(|run| run.slot);
-                totals.first_awaited = slots.chain(totals.first_awaited).min();
-            }
+        if self.uncounted.is_empty() {
+            self.uncounted = logs.ids();
         }
-        if let Some((next, _)) = rest.next() {
-            self.partial = (next, totals);
-        } else {
-            self.last = totals;
-            log.set_cleaning_need(totals.need);
+        for id in self.uncounted.drain(self.uncounted.len().saturating_sub(LOGS_PER_STEP)..) {
+            self.partial.add(logs, id, log.is_space_short());
+        }
+        if self.uncounted.is_empty() {
+            self.last = std::mem::take(&mut self.partial);
+            log.set_cleaning_need(self.last.need);
         }
     }
 }

@@ -78,8 +78,10 @@ impl MappedLog {
             && (bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes))
                 || size_limit.is_some_and(is_near));
         // There may be room for only one sweep, so it waits until it can take every record.
-        let frees_disk =
-            is_disk_full && backlog.newest_ms <= until_ms && is_due_on_full_disk(backlog, percent);
+        let frees_disk = is_disk_full
+            && backlog.newest_ms <= until_ms
+            && percent < 100
+            && is_due_on_full_disk(backlog);
         let is_dirty = first < limit
             && oldest_ms <= until_ms
             && (has_share
@@ -126,8 +128,8 @@ impl MappedLog {
 
 /// Whether a log has enough uncleaned records to be cleaned early, once appends are refused and it
 /// cannot reach its `uncleaned_percent`.
-pub(crate) fn is_due_on_full_disk(backlog: Backlog, uncleaned_percent: u128) -> bool {
-    uncleaned_percent < 100 && backlog.bytes > backlog.cleaned_bytes / 16
+pub(crate) fn is_due_on_full_disk(backlog: Backlog) -> bool {
+    backlog.bytes > backlog.cleaned_bytes / 16
 }
 
 /// Whether a log should be cleaned early, because its retention would otherwise trim live keys to
