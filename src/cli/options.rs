@@ -136,6 +136,8 @@ pub(crate) struct ServeOptions {
 pub(crate) struct PlacementOptions {
     /// The nodes to register with if the directory is empty.
     pub join: Vec<HostPort>,
+    /// Whether this is a further disk that joins through the first, without `--join`.
+    pub is_join_implicit: bool,
     /// The address to register, if it differs from the one to listen on.
     pub advertise: Option<HostPort>,
     pub node: Option<NodeId>,

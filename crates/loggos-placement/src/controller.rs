@@ -39,7 +39,7 @@ struct Controller {
     /// The channels to and from each group's mover.
     movers: Vec<(watch::Sender<Option<Order>>, watch::Receiver<Sighting>)>,
     /// The result of the last attempt to activate each subscribing group.
-    activations: BTreeMap<GroupId, watch::Receiver<Result<(), String>>>,
+    activations: BTreeMap<GroupId, (GroupStage, watch::Receiver<activation::Progress>)>,
     reports: BTreeMap<NodeId, NodeReport>,
     timers: Timers,
 }
@@ -98,17 +98,22 @@ impl Controller {
                 self.tasks.spawn(mover::run(client, orders.subscribe(), sightings));
                 self.movers.push((orders, seen));
             }
-            match placement.stage {
-                GroupStage::Founding => {}
-                GroupStage::Subscribing => {
+            let stage = placement.stage;
+            self.activations.retain(|id, (begun_in, _)| *id != group || *begun_in == stage);
+            match stage {
+                GroupStage::Founding | GroupStage::Subscribing => {
                     self.activations.entry(group).or_insert_with(|| {
                         let waiting = "it waits for the cluster's tokens and settings";
                         let (results, seen) = watch::channel(Err(waiting.to_owned()));
-                        self.tasks.spawn(activation::run(self.client.clone(), group, results));
-                        seen
+                        self.tasks.spawn(activation::run(
+                            self.client.clone(),
+                            (group, stage),
+                            results,
+                        ));
+                        (stage, seen)
                     });
                 }
-                GroupStage::Active => _ = self.activations.remove(&group),
+                GroupStage::Active => {}
                 GroupStage::Abandoned => self.movers[index].0 = watch::Sender::default(),
             }
         }
@@ -145,12 +150,11 @@ impl Controller {
         let next = match placement.stage {
             GroupStage::Active | GroupStage::Abandoned => return,
             GroupStage::Founding if is_hopeless => Ok(GroupStage::Abandoned),
-            GroupStage::Founding if is_whole => Ok(GroupStage::Subscribing),
-            GroupStage::Founding => {
+            GroupStage::Founding if !is_whole => {
                 Err("some of its replicas do not run: see their nodes' logs".into())
             }
-            GroupStage::Subscribing => {
-                self.activations[&group].borrow().clone().map(|()| GroupStage::Active)
+            GroupStage::Founding | GroupStage::Subscribing => {
+                self.activations[&group].1.borrow().clone()
             }
         };
         match next {

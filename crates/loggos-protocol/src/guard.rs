@@ -17,6 +17,8 @@ use crate::ids::{FenceToken, LogId};
 const MARKER: u16 = 0x6001;
 
 /// The condition that another log of the same group has exactly this fence.
+///
+/// The name of a spread log does not determine its group, so compare [`LogId::group`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FenceGuard {

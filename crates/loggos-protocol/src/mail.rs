@@ -34,6 +34,8 @@ pub enum Message {
     TokensSent,
     /// From an added group in a new era, because group 0 may have lost its subscription.
     Subscribe,
+    /// To a home in a new era: the earlier messages have announced all its logs in this group.
+    LogsAnnounced,
 }
 
 impl Message {
@@ -104,7 +106,7 @@ impl Postmark {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MailChange {
-    /// Only enters the postmark's era, as every other change does first.
+    /// Enters the postmark's era, as every change does first, and sends `LogsAnnounced` once.
     BeginEra,
     Subscribe(GroupId),
     /// Creates a log in whichever of these groups has the fewest of this home's logs.
@@ -146,7 +148,7 @@ encode_enums! {
     Message {
         0 Create(config), 1 Held(name, log), 2 Declined(config), 3 Gone(name, log),
         4 Check(name, log), 5 NameTaken(name, log), 6 CreateToken(token), 7 RevokeToken(name),
-        8 TokensSent, 9 Subscribe
+        8 TokensSent, 9 Subscribe, 10 LogsAnnounced
     }
     MailRequest {
         0 Deliver(era, parcel), 1 Acknowledge(era, group, count),

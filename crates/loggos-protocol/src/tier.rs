@@ -314,6 +314,10 @@ pub struct TierStatus {
     pub counters: TierCounters,
     /// Set while this replica cannot reach the store, or knows of unreadable records in it.
     pub problem: Option<String>,
+    /// With placement on: whether this leader has written to the store, and still may.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_writable: bool,
 }
 
 /// The progress of a group's uploads and deletions, as reported by its leader.

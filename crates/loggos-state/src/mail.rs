@@ -48,6 +48,8 @@ pub struct Mail {
     subscribers: Vec<GroupId>,
     /// In an added group: whether group 0 has sent all tokens in this era.
     has_tokens: bool,
+    /// A bit for each group, including this one, that has announced its logs in this era.
+    announced: u64,
     guests: u64,
     outboxes: Outboxes,
     pointers: Pointers,
@@ -64,6 +66,10 @@ impl Mail {
 
     pub fn has_tokens(&self) -> bool {
         self.has_tokens
+    }
+
+    pub fn has_announced(&self, group: GroupId) -> bool {
+        self.announced & (1 << group.0) != 0
     }
 
     pub fn outboxes(&self) -> &Outboxes {
@@ -86,7 +92,7 @@ impl Mail {
             self.begin_era(command.postmark.era, at);
         }
         match command.change {
-            MailChange::BeginEra => {}
+            MailChange::BeginEra => self.finish_announcing(),
             MailChange::Subscribe(group) => self.subscribe(group, at.tokens),
             MailChange::Create(config, groups) => return self.create_log(config, &groups, at),
             MailChange::Receive(parcel, has_room) => {
@@ -109,6 +115,7 @@ impl Mail {
     fn begin_era(&mut self, era: ClusterId, at: &mut Tables<'_>) {
         self.past_eras.push(std::mem::replace(&mut self.postmark.era, era));
         self.outboxes = Outboxes::default();
+        self.announced = 0;
         if self.postmark.is_added() {
             // This group may have lost a revocation, so it trusts none of its tokens.
             at.tokens.revoke_all();
@@ -124,6 +131,17 @@ impl Mail {
         for (log, state) in at.logs.by_name_after("") {
             if let Some(home) = self.postmark.other_home(&state.config.name) {
                 self.outboxes.send(home, Message::Held(state.config.name.clone(), log));
+            }
+        }
+    }
+
+    /// This is separate from `begin_era`, which a group that has lost all its mail never runs.
+    fn finish_announcing(&mut self) {
+        let Postmark { group, control, .. } = self.postmark;
+        if !self.has_announced(group) {
+            self.announced |= 1 << group.0;
+            for home in (0..control.0).map(GroupId).filter(|home| *home != group) {
+                self.outboxes.send(home, Message::LogsAnnounced);
             }
         }
     }
@@ -168,6 +186,7 @@ impl Mail {
             Message::NameTaken(name, log) => self.rename_guest(&name, log, at.logs),
             Message::CreateToken(token) => _ = at.tokens.create(*token, at.now_ms),
             Message::RevokeToken(name) => _ = at.tokens.revoke(&name),
+            Message::LogsAnnounced => self.announced |= 1 << from.0,
             Message::TokensSent => self.has_tokens = true,
             Message::Subscribe => self.subscribe(from, at.tokens),
         }
@@ -302,6 +321,7 @@ impl Mail {
         self.past_eras.put(out);
         self.subscribers.put(out);
         self.has_tokens.put(out);
+        self.announced.put(out);
         self.guests.put(out);
         self.outboxes.put(out);
     }
@@ -312,6 +332,7 @@ impl Mail {
             past_eras: Encoded::take(from)?,
             subscribers: Vec::<GroupId>::take(from).filter(|groups| groups.is_sorted())?,
             has_tokens: Encoded::take(from)?,
+            announced: Encoded::take(from)?,
             guests: u64::take(from).filter(|count| *count <= COUNTER_MAX)?,
             outboxes: Encoded::take(from)?,
             pointers: Pointers::default(),

@@ -57,21 +57,26 @@ pub async fn read_stored_group(
     let objects = Objects { store, url: url.to_owned(), group, counters: Rc::default() };
     // Retry if an object is missing: a running cluster may write a new head and delete the objects
     // of the old one during the read.
-    reread(|| read_group(&objects, allows_gaps)).await
+    reread(|| read_group(&objects, allows_gaps)).await?.ok_or_else(|| TierError {
+        kind: TierErrorKind::Missing,
+        text: format!(
+            "{url} has no head for group {}: it is not a tier, its cluster never reached feature \
+             level 7, or the heads were deleted",
+            group.0
+        ),
+    })
 }
 
-async fn read_group(objects: &Objects, allows_gaps: bool) -> Result<StoredGroup, TierError> {
+/// Returns `None` if the group has no heads.
+async fn read_group(
+    objects: &Objects,
+    allows_gaps: bool,
+) -> Result<Option<StoredGroup>, TierError> {
     let Objects { store, url, group, .. } = objects;
     let mut damage = Vec::new();
-    let (head, mut logs) =
-        read_newest_usable(objects, &mut damage).await?.ok_or_else(|| TierError {
-            kind: TierErrorKind::Missing,
-            text: format!(
-                "{url} has no head for group {}: it is not a tier, its cluster never reached \
-                 feature level 7, or the heads were deleted",
-                group.0
-            ),
-        })?;
+    let Some((head, mut logs)) = read_newest_usable(objects, &mut damage).await? else {
+        return Ok(None);
+    };
     let is_forked = is_fork_marked(objects).await?;
     if is_forked {
         let group = group.0;
@@ -116,7 +121,7 @@ async fn read_group(objects: &Objects, allows_gaps: bool) -> Result<StoredGroup,
     }
     let has_logs = |group: &u16| head.skipped_groups.unbounded_shr((*group).into()) & 1 == 0;
     let (cluster, known_groups) = (head.cluster, (0..head.group_count).filter(has_logs).collect());
-    Ok(StoredGroup {
+    Ok(Some(StoredGroup {
         cluster,
         known_groups,
         logs,
@@ -124,7 +129,7 @@ async fn read_group(objects: &Objects, allows_gaps: bool) -> Result<StoredGroup,
         copies,
         damage,
         unplaced_objects,
-    })
+    }))
 }
 
 /// Updates the range of `log`, a gateway's metadata log, to include the records that were copied

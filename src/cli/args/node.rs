@@ -151,6 +151,9 @@ pub(crate) struct ServeArgs {
     /// The process id of that supervisor
     #[arg(long, value_name = "PID", hide = true, requires = "disk_index")]
     pub supervisor: Option<u32>,
+    /// Whether `join` was derived from the first disk's address
+    #[arg(skip)]
+    pub is_join_implicit: bool,
     /// The address to listen on for peers and clients [default: the node's member address; if that
     /// is a name that does not resolve to this host, the same port on all interfaces]
     #[arg(long, value_name = "HOST:PORT", value_parser = listener)]
@@ -322,6 +325,7 @@ impl ServeArgs {
                 .map(|role| JoinOptions { role, replaces: self.replaces.map(NodeId) }),
             placement: PlacementOptions {
                 join: self.join,
+                is_join_implicit: self.is_join_implicit,
                 advertise: self.advertise,
                 node: self.node.map(NodeId),
                 host: self.host,

@@ -96,6 +96,7 @@ pub(crate) fn select(args: &mut ServeArgs, index: u16) -> Result<(), CliError> {
         // Only the first node may be a founder, because a group's voters need different hosts.
         (args.bootstrap, args.join_as, args.replaces) = Default::default();
         if args.join.is_empty() {
+            args.is_join_implicit = true;
             args.join = Vec::from_iter(first_address(args).cloned());
         }
     }

@@ -14,7 +14,7 @@ use loggos_base::{FEATURE_LEVEL_MAX, Founding, Incarnation, NodeId};
 use loggos_client::{Client, ClientError, ClientOptions, ErrorCode, blocking};
 use loggos_log::{DataDir, FormatRequest, IdentityError, Member};
 use loggos_placement::MapStore;
-use loggos_protocol::placement::{ClusterMap, PlacedNode};
+use loggos_protocol::placement::{ClusterMap, NodeState, PlacedNode};
 use loggos_protocol::{ADDRESS_BYTES_MAX, RefuseReason};
 use loggos_sys::shared::random_u128;
 use loggos_tls::{Certificates, Role, Subject, TlsFiles};
@@ -130,9 +130,18 @@ impl<'a> Joiner<'a> {
         let founding = format::founding_of(&status)
             .ok_or(ClientError::Options("it did not report its founding configuration"))?;
         let (address, labels) = (self.address.to_string(), &self.options.placement);
+        let nodes = store.read().await?.nodes;
+        let is_undrained =
+            |of: &PlacedNode| of.address == address && !of.is_new && of.state != NodeState::Drained;
+        if labels.is_join_implicit && nodes.iter().any(is_undrained) {
+            return Err(ClientError::Options(
+                "the directory is empty, but a node has this address already: mount its disk or, \
+                 if the disk is lost, drain that node or add --join",
+            ));
+        }
         // A predecessor at this address counts as silent a few seconds after it has stopped.
         let is_running = |of: &PlacedNode| of.address == address && !of.is_new && !of.is_silent;
-        if let Some(other) = store.read().await?.nodes.into_iter().find(is_running) {
+        if let Some(other) = nodes.into_iter().find(is_running) {
             let why = format!("the map does not list node {} at {address} as silent yet", other.id);
             return Err(ClientError::Unavailable { why });
         }

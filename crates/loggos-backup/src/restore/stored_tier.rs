@@ -6,11 +6,11 @@
 mod reader;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
 
-use loggos_base::limits::GROUPS_MAX;
+use loggos_base::limits::{GROUPS_MAX, LOG_NAME_BYTES_MAX};
 use loggos_base::{Checksum, GroupId, LogId};
 use loggos_client::LogStatus;
 use loggos_client::blocking::Client;
@@ -66,18 +66,20 @@ impl StoredTier {
         for group in &mut groups[1..] {
             group.logs.retain(|log| log.log != LogId(0));
         }
-        rename_duplicates(&mut groups);
         let (cluster_id, (gaps, are_gaps_frozen)) =
             (groups[0].cluster.to_string(), Default::default());
-        Ok(StoredTier {
+        let mut tier = StoredTier {
             url: url.to_owned(),
             store,
             runtime,
             cluster_id,
-            groups,
+            groups: Vec::new(),
             gaps,
             are_gaps_frozen,
-        })
+        };
+        rename_duplicates(&mut groups, |group, stored, log| tier.newest_ms(group, stored, log))?;
+        tier.groups = groups;
+        Ok(tier)
     }
 
     /// Every log, with the number that clients knew it by.
@@ -154,6 +156,23 @@ impl StoredTier {
         }
     }
 
+    /// When the log's last readable record was appended, or 0 if it has none.
+    fn newest_ms(
+        &self,
+        group: GroupId,
+        stored: &StoredGroup,
+        log: &StoredLog,
+    ) -> Result<u64, BackupError> {
+        for object in stored.objects.iter().rev().filter(|_| log.first < log.tiered_end) {
+            let blocks = self.read_blocks(group, *object)?;
+            let last = blocks.iter().rfind(|block| block.log == log.log);
+            if let Some(arrival) = last.and_then(|block| block.arrivals.last()) {
+                return Ok(arrival.timestamp_ms);
+            }
+        }
+        Ok(0)
+    }
+
     fn note_gap(&self, gap: Gap) -> Result<(), BackupError> {
         let mut gaps = self.gaps.borrow_mut();
         if self.are_gaps_frozen.get() && !gaps.contains(&gap) {
@@ -172,13 +191,21 @@ fn read_groups(
     let (mut results, mut cluster, mut known) = (Vec::new(), None, BTreeSet::<u16>::new());
     // A group may be newer than the heads of all others, so every number is tried.
     for group in 0..GROUPS_MAX as u16 {
-        let result = match read(group) {
+        let mut result = match read(group) {
             Err(error) if error.kind == TierErrorKind::Unavailable => return Err(error),
             result => result,
         };
-        if let Ok(stored) = &result {
+        if let Ok(stored) = &mut result {
             cluster = cluster.or(Some(stored.cluster));
-            known.extend(stored.known_groups.iter().copied());
+            // After `recover`, a known group keeps the old id until it has taken its tier over.
+            if cluster == Some(stored.cluster) {
+                known.extend(stored.known_groups.iter().copied());
+            } else if !known.contains(&group) {
+                stored.damage.push(format!(
+                    "group {group} was written by another cluster, {}, or lost in a recovery",
+                    stored.cluster
+                ));
+            }
         }
         results.push((group, result));
     }
@@ -194,22 +221,37 @@ fn read_groups(
         .collect()
 }
 
-/// A head may still list a log that was deleted, and created again in another group. The store does
-/// not say which of the two is newer, so both are kept.
-fn rename_duplicates(groups: &mut [StoredGroup]) {
-    let mut seen = BTreeSet::new();
-    for (group, stored) in (0..).map(GroupId).zip(groups) {
-        for StoredLog { log, config, .. } in &mut stored.logs {
-            if !tier::is_catalog(&config.name) && !seen.insert(config.name.clone()) {
-                let name = format!("duplicate-{}", LogId::of_group(group, *log).0);
-                stored.damage.push(format!(
-                    "two groups have a log {:?}, so that of group {group} is renamed to {name:?}",
-                    config.name
-                ));
-                config.name = name;
-            }
+/// A head may still list a log that was deleted, and created again in another group. The log with
+/// the newer records keeps the name. The other keeps its prefix, by which tokens grant access.
+fn rename_duplicates(
+    groups: &mut [StoredGroup],
+    newest_ms: impl Fn(GroupId, &StoredGroup, &StoredLog) -> Result<u64, BackupError>,
+) -> Result<(), BackupError> {
+    const STEM_BYTES_MAX: usize = LOG_NAME_BYTES_MAX - 32;
+    let mut places = BTreeMap::<String, Vec<_>>::new();
+    for (group, stored) in (0..).map(GroupId).zip(&*groups) {
+        for (index, log) in stored.logs.iter().enumerate() {
+            places.entry(log.config.name.clone()).or_default().push((group, index));
         }
     }
+    for (name, all) in places.iter().filter(|(name, all)| all.len() > 1 && !tier::is_catalog(name))
+    {
+        let mut dated = BTreeSet::new();
+        for &(group, index) in all {
+            let stored = &groups[usize::from(group.0)];
+            dated.insert((newest_ms(group, stored, &stored.logs[index])?, group, index));
+        }
+        dated.pop_last();
+        for (_, group, index) in dated {
+            let StoredGroup { logs, damage, .. } = &mut groups[usize::from(group.0)];
+            let id = u64::from(LogId::of_group(group, logs[index].log).0);
+            let mut names = (id..).map(|id| format!("{name:.STEM_BYTES_MAX$}.recovered-{id}"));
+            let new = names.find(|new| !places.contains_key(new)).expect("some name is free");
+            damage.push(format!("two groups have a log {name:?}, so the older becomes {new:?}"));
+            logs[index].config.name = new;
+        }
+    }
+    Ok(())
 }
 
 impl Source for StoredTier {
@@ -235,6 +277,16 @@ impl Source for StoredTier {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn another_cluster_id_is_damage_only_in_an_unknown_group() {
+        let read = |group: u16| {
+            let cluster = loggos_base::ClusterId(matches!(group, 1 | 5).into());
+            Ok(StoredGroup { cluster, known_groups: vec![0, 1], ..StoredGroup::default() })
+        };
+        let groups = read_groups(read).unwrap();
+        assert_eq!([1, 4, 5].map(|at| groups[at].damage.len()), [0, 0, 1]);
+    }
 
     #[test]
     fn added_groups_are_found_and_only_known_ones_count_as_lost() {

@@ -1,7 +1,7 @@
 //! The groups that placement adds to a cluster, and the logs that are spread over them.
 
 use loggos_protocol::mail::MailRequest;
-use loggos_protocol::placement::PlacementReply;
+use loggos_protocol::placement::{FEATURE_LEVEL, PlacementReply};
 use loggos_protocol::{GroupId, LogConfig, LogId, RECORD_BYTES_MAX};
 
 use crate::client::{Client, bad_answer};
@@ -11,15 +11,16 @@ use crate::network::session::{Operation, Reply};
 /// # Added groups and spread logs
 impl Client {
     /// All groups that may hold logs, in order. Unlike [`Client::group_count`], this includes the
-    /// groups that placement has added. With placement on, it is linearizable and needs a quorum of
-    /// group 0. A caller that must cover every group should check at its end that none was added.
+    /// groups that placement has added. From feature level 8, it is linearizable and needs a quorum
+    /// of group 0. A caller that must cover every group should ask again at its end.
     ///
     /// # Errors
     /// [`ClientError`]
     pub async fn groups(&self) -> Result<Vec<GroupId>, ClientError> {
         let (first, homes) = (self.of_group(GroupId(0)), self.group_count().await?);
         let mut groups = Vec::from_iter((0..homes).map(GroupId));
-        if !first.has_placement().await? {
+        // A node may not have learned yet that placement is on.
+        if !first.has_placement().await? && first.status().await?.feature_level < FEATURE_LEVEL {
             return Ok(groups);
         }
         let (reply, target) =
@@ -31,6 +32,16 @@ impl Client {
             return Ok(groups);
         }
         Err(bad_answer(target, &reply))
+    }
+
+    /// Lists the groups after finished work. A failure counts only if placement is known to be on.
+    pub(super) async fn recheck_groups(&self) -> Result<Vec<GroupId>, ClientError> {
+        match self.groups().await {
+            Err(_) if self.known_map().is_none() => {
+                Ok((0..self.group_count().await?).map(GroupId).collect())
+            }
+            listed => listed,
+        }
     }
 
     /// Like [`Client::create_log`], but lets the cluster choose the log's group, which

@@ -39,6 +39,9 @@ impl Client {
                 self.change_setting(group, lease).await?;
             } else if let Some(tier) = wanted_tier.filter(|tier| Some(tier) != found_tier.as_ref())
             {
+                if found_tier.is_none() {
+                    to.tier().check_may_share(&tier.url).await?;
+                }
                 to.tier().configure_group(&tier).await?;
             } else {
                 return Ok(());
@@ -62,7 +65,8 @@ impl Client {
             return Ok(());
         }
         let control = GroupId(self.group_count().await?);
-        let (mut added, options) = (self.groups().await?, ChangeOptions { if_epoch: None, wait });
+        let (mut added, options) =
+            (self.recheck_groups().await?, ChangeOptions { if_epoch: None, wait });
         added.retain(|group| *group > control);
         self.change_groups(&added, steps, options, on_wait).await?;
         if self.recent_map().await.is_none()

@@ -23,7 +23,7 @@ pub use loggos_protocol::tier::{
 use std::collections::BTreeSet;
 
 use loggos_protocol::tier::{FEATURE_LEVEL, REWRITE_FEATURE_LEVEL, TierReply, TierRequest};
-use loggos_protocol::{ErrorCode, LogId, MemberRole, NodeId, NodeStatus, Position};
+use loggos_protocol::{ErrorCode, GroupId, LogId, MemberRole, NodeId, NodeStatus, Position};
 
 use crate::admin::member_status::{ask_status, member_session};
 use crate::admin::operator::after_effect;
@@ -112,14 +112,13 @@ impl Tier {
             }
         }
         // A group that is added meanwhile may have copied the old settings.
-        let mut configured = 0;
+        let mut groups = self.groups().await?;
         loop {
-            let groups = self.groups().await?;
-            if groups.len() <= configured {
+            self.configure_all(&groups, settings).await?;
+            if self.client.recheck_groups().await?.len() <= groups.len() {
                 return Ok(());
             }
-            self.configure_all(&groups, settings).await?;
-            configured = groups.len();
+            groups = self.groups().await?;
         }
     }
 
@@ -133,6 +132,10 @@ impl Tier {
             let status = group.status().await?;
             has_objects |= status.has_objects;
             match status.settings {
+                None if group.is_added().await? => {
+                    is_new = true;
+                    group.check_may_share(&settings.url).await?;
+                }
                 None => is_new = true,
                 Some(current) => moving.extend((current.url != settings.url).then_some(group)),
             }
@@ -154,6 +157,47 @@ impl Tier {
         self.ask(TierRequest::Configure(settings.clone())).await.map(drop)
     }
 
+    async fn is_added(&self) -> Result<bool, ClientError> {
+        Ok(self.client.log().group().0 > self.client.group_count().await?)
+    }
+
+    /// For an added group without a tier: whether a lost group with its id has left heads in group
+    /// 0's store. Fails while group 0 may not write there, because this cluster may be a copy.
+    #[doc(hidden)]
+    pub async fn has_predecessor(&self) -> Result<bool, ClientError> {
+        let first = self.client.of_group(GroupId(0)).tier();
+        let mut status = first.status().await?;
+        let Some(settings) = status.settings.take() else { return Ok(false) };
+        if status.progress.is_none() {
+            // Only the leader serves this request, so the next status is the leader's.
+            first.latest_head(&settings.url).await?;
+            status = first.status().await?;
+        }
+        if !status.is_writable {
+            let error = status.progress.and_then(|progress| progress.error);
+            let why = error.as_deref().unwrap_or("its leader has yet to write a head");
+            return Err(refused(&format!("group 0 must be able to write to the tier: {why}")));
+        }
+        Ok(self.latest_head(&settings.url).await?.0.is_some())
+    }
+
+    /// Fails if `url` is group 0's store, and this added group must not begin to use it.
+    pub(super) async fn check_may_share(&self, url: &str) -> Result<(), ClientError> {
+        let shared = self.client.of_group(GroupId(0)).tier().status().await?.settings;
+        // If the group has got its tier meanwhile, the heads are its own.
+        if shared.is_some_and(|shared| shared.url == url)
+            && Box::pin(self.has_predecessor()).await?
+            && self.status().await?.settings.is_none()
+        {
+            let group = self.client.log().group();
+            return Err(refused(&format!(
+                "the tier describes the logs of an earlier group {group}: first save them with \
+                 `loggos restore --from-tier`, then move that group's objects and heads away"
+            )));
+        }
+        Ok(())
+    }
+
     async fn groups(&self) -> Result<Vec<Tier>, ClientError> {
         let groups = self.client.groups().await?.into_iter();
         Ok(groups.map(|group| self.client.of_group(group).tier()).collect())
@@ -161,7 +205,7 @@ impl Tier {
 
     /// Fails if the cluster now has more groups than a command has `visited`.
     async fn check_all_visited(&self, visited: usize) -> Result<(), ClientError> {
-        let why = match self.client.groups().await {
+        let why = match self.client.recheck_groups().await {
             Ok(groups) if groups.len() <= visited => return Ok(()),
             Ok(_) => "a group was added meanwhile".to_owned(),
             Err(error) => error.to_string(),

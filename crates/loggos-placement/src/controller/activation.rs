@@ -6,36 +6,49 @@
 use std::time::Duration;
 
 use loggos_client::{Client, ClientError, GroupId, NodeId};
-use loggos_protocol::placement::{ClusterMap, NodeReport, NodeState, ReplicaCondition};
+use loggos_protocol::placement::{ClusterMap, GroupStage, NodeReport, NodeState, ReplicaCondition};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Gives the group what the other groups have, and publishes the result of each attempt.
+/// A group's next stage, or what it waits for.
+pub(super) type Progress = Result<GroupStage, String>;
+
+/// Does the work of the group's stage, and publishes the result of each attempt.
 pub(super) async fn run(
     client: Client,
-    group: GroupId,
-    results: watch::Sender<Result<(), String>>,
+    (group, stage): (GroupId, GroupStage),
+    results: watch::Sender<Progress>,
 ) {
-    while let Err(error) = attempt(&client, group).await {
-        drop(
-            results
-                .send_replace(Err(format!("it lacks the cluster's tokens or settings: {error}"))),
-        );
-        sleep(RETRY_INTERVAL).await;
-        if results.is_closed() {
+    while !results.is_closed() {
+        let next = attempt(&client, group, stage).await;
+        let next = next.map_err(|why| format!("it lacks the cluster's tokens or settings: {why}"));
+        let is_done = next.is_ok();
+        drop(results.send_replace(next));
+        if is_done {
             return;
         }
+        sleep(RETRY_INTERVAL).await;
     }
-    drop(results.send_replace(Ok(())));
 }
 
 /// The settings come last: any later change finds the group among the subscribers.
-async fn attempt(client: &Client, group: GroupId) -> Result<(), ClientError> {
+async fn attempt(
+    client: &Client,
+    group: GroupId,
+    stage: GroupStage,
+) -> Result<GroupStage, ClientError> {
+    if stage == GroupStage::Founding {
+        if !client.of_group(group).tier().has_predecessor().await? {
+            return Ok(GroupStage::Subscribing);
+        }
+        tracing::warn!(%group, "the tier has a lost group's logs: see `restore --from-tier`");
+        return Ok(GroupStage::Abandoned);
+    }
     client.raise_group(group).await?;
     client.subscribe_group(group).await?;
-    client.copy_settings_to(group).await
+    client.copy_settings_to(group).await.map(|()| GroupStage::Active)
 }
 
 /// Whether a new group can no longer get a quorum. `observe` returns a node's report and silence.

@@ -180,6 +180,9 @@ impl GroupStage {
 pub struct GroupPlacement {
     #[serde(default, skip_serializing_if = "GroupStage::is_active")]
     pub stage: GroupStage,
+    /// Set by `recover` if the group may hold logs that their homes or group 0 have forgotten.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_recovered: bool,
     /// The epoch in which `nodes` were the voters.
     pub epoch: Epoch,
     /// The nodes that hold the voters, sorted.

@@ -261,6 +261,18 @@ fn recovered_home_regains_its_pointers_and_subscribers() {
 }
 
 #[test]
+fn groups_announce_their_logs_in_each_era_even_without_earlier_mail() {
+    let mut cluster = Cluster::new();
+    cluster.recover(HOME, Cluster { era: 1, groups: vec![StateMachine::new()] });
+    for group in [HOME, OTHER_HOME, FIRST, SECOND] {
+        assert!(cluster.mail(HOME).has_announced(group));
+    }
+    cluster.era += 1;
+    cluster.change(HOME, MailChange::BeginEra);
+    assert!(!cluster.mail(HOME).has_announced(FIRST));
+}
+
+#[test]
 fn second_log_of_a_name_is_renamed_with_its_records() {
     let mut cluster = Cluster::new();
     cluster.create(FIRST);

@@ -6,7 +6,9 @@ use loggos_base::{BlockPool, Configuration, Epoch, Founding, GroupId, Incarnatio
 use loggos_io::Storage;
 use loggos_log::{DataDir, Identity, StoredReplica};
 use loggos_node::node::{Node, NodeFailure, NodeOptions};
+use loggos_protocol::mail::{MailChange, MailCommand};
 use loggos_protocol::placement::ClusterMap;
+use loggos_state::{BatchView, CommandKind};
 use loggos_sys::posix::{Posix, PosixOptions};
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +45,7 @@ pub(super) struct Replica {
     pub memberships: Vec<Membership>,
     /// The replicas that an earlier recovery abandoned.
     pub abandoned: Vec<NodeId>,
-    /// In group 0, the added groups that have subscribed.
+    /// In group 0, the added groups whose subscription is applied or accepted.
     pub subscribers: Vec<GroupId>,
     pub logs: Vec<LogPositions>,
 }
@@ -150,6 +152,11 @@ impl Replica {
             Err(failure) => return Err(describe(&failure)),
         }
         self.subscribers = node.machine().added_groups().collect();
+        for accepted in node.core().accepted() {
+            if let Some(batch) = node.core().accepted_value(accepted.slot) {
+                self.subscribers.extend(subscriptions_in(batch.value()));
+            }
+        }
         self.logs = positions_of(&mut node, &mut io, self.group)?;
         if node.machine().configuration().is_none() {
             self.memberships.extend(own.founding.as_ref().map(Membership::of_founders));
@@ -159,4 +166,13 @@ impl Replica {
         self.accepted = node.core().accepted().last().map_or(self.chosen, |of| of.slot.0);
         Ok(())
     }
+}
+
+fn subscriptions_in(value: &[u8]) -> impl Iterator<Item = GroupId> {
+    let commands = BatchView::parse(value).into_iter().flat_map(|batch| batch.commands());
+    let settings = commands.filter(|command| command.kind == CommandKind::SetRetention);
+    settings.filter_map(|command| match MailCommand::from_block(command.block)?.change {
+        MailChange::Subscribe(group) => Some(group),
+        _ => None,
+    })
 }

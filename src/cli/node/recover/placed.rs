@@ -235,6 +235,13 @@ fn report(
     if plan.groups.iter().any(|group| group.forced.is_some()) {
         note!("In the forced groups, {WARNING}");
     }
+    if !plan.lost_nodes.is_empty() {
+        warning!(
+            "the survivors know no group above {}; if any was added later, its logs are only in \
+             backups or in the tier",
+            plan.map.groups.len() - 1
+        );
+    }
     if !lost.is_empty() {
         note!("{GAPS_ADVICE}");
     }

@@ -70,7 +70,7 @@ pub(super) fn decide(
     } else if cluster == Some(old.cluster) {
         return Err("--cluster-id is the old id: leave it out".to_owned());
     }
-    let (mut groups, mut failures) = (Vec::new(), Vec::new());
+    let (mut groups, mut failures) = (Vec::<GroupPlan>::new(), Vec::new());
     let replicas = || all.iter().flat_map(|of| &of.replicas);
     let subscribers = BTreeSet::from_iter(replicas().flat_map(|of| &of.subscribers).copied());
     let mut known = subscribers.clone();
@@ -81,12 +81,17 @@ pub(super) fn decide(
         let held = all.iter().filter_map(|of| {
             Some((of.node, of.replicas.iter().find(|replica| replica.group == group)?))
         });
+        // An unforced group 0 knows its subscribers, unless an earlier recovery has lost them.
+        let is_list_complete = groups.first().is_some_and(|first| first.forced.is_none())
+            && old.group(group).is_some_and(|placement| !placement.is_recovered);
+        let is_new = stage == Some(GroupStage::Founding)
+            || (stage == Some(GroupStage::Subscribing) && is_list_complete);
         match decide_group(group, &Vec::from_iter(held)) {
             _ if stage == Some(GroupStage::Abandoned) => {}
             Ok(_) if stage.is_none() => failures.push(format!("group {group} is in no node's map")),
             Ok(plan) => groups.push(plan),
             // It holds no logs yet, so the new map abandons it.
-            Err(_) if stage == Some(GroupStage::Founding) && !subscribers.contains(&group) => {}
+            Err(_) if is_new && !subscribers.contains(&group) => {}
             Err(why) => failures.push(format!("group {group} {why}")),
         }
     }
@@ -186,6 +191,7 @@ fn first_map(
     let retire = |id| Move { id, from: None, to: None, reason, is_cancelled: true };
     // A forced group 0 may have lost subscriptions, so the controller repeats them.
     let has_subscriptions = plans.first().is_some_and(|plan| plan.forced.is_none());
+    let has_added_groups = plans.iter().any(|plan| plan.group > old.control_group());
     let groups = old.placements().map(|(group, before)| {
         let (nodes, stray_id) = match plans.iter().find(|plan| plan.group == group) {
             Some(plan) => (plan.nodes.clone(), plan.stray_id),
@@ -199,6 +205,7 @@ fn first_map(
             group <= old.control_group() || (before.stage.is_active() && has_subscriptions);
         GroupPlacement {
             stage: if is_active { GroupStage::Active } else { GroupStage::Subscribing },
+            is_recovered: has_added_groups && group != old.control_group(),
             leader: nodes[usize::from(group.0) % nodes.len()],
             nodes,
             pending: stray_id.map(retire),

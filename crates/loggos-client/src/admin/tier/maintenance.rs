@@ -108,6 +108,10 @@ impl Tier {
     ) -> Result<MaintenanceReport, ClientError> {
         let (mut all, groups) = (done(), self.groups().await?);
         for group in &groups {
+            // A new group may be waiting for this take-over before it gets its tier.
+            if group.is_added().await? && group.status().await?.settings.is_none() {
+                continue;
+            }
             let report = group.maintain(task, on_watching).await?;
             all.unknown_objects += report.unknown_objects;
             all.loss = all.loss.or(report.loss);

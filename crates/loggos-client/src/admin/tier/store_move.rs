@@ -122,7 +122,10 @@ impl Tier {
     }
 
     /// The number of the group's latest head at `url`, and how long it must stay the latest.
-    async fn latest_head(&self, url: &str) -> Result<(Option<u64>, Duration), ClientError> {
+    pub(super) async fn latest_head(
+        &self,
+        url: &str,
+    ) -> Result<(Option<u64>, Duration), ClientError> {
         match self.ask(TierRequest::Watch(url.to_owned())).await? {
             (Reply::Tier(TierReply::Head { number, silence_ms }), _) => {
                 Ok((number, Duration::from_millis(silence_ms)))

@@ -34,6 +34,9 @@ impl Node {
         status.settings = tier.map(|tier| tier.settings().clone());
         status.has_objects = tier.is_some_and(|tier| !tier.root().is_empty());
         status.progress = self.runs_tiering().then(|| self.proposer.tiering.progress(now));
+        status.is_writable = self.map().is_some()
+            && self.runs_tiering()
+            && self.proposer.tiering.upkeep.is_writable();
         status.counters = self.tier.as_ref().map(TierLink::counters).unwrap_or_default();
         status.problem = self.proposer.tiering.monitor.problem().cloned();
         status

@@ -151,6 +151,10 @@ impl Custody {
         self.known.obstacle.as_ref()
     }
 
+    pub(super) fn is_writable(&self) -> bool {
+        self.known.written_at.is_some()
+    }
+
     pub(super) fn store(&self) -> Option<&StoreState> {
         self.known.store.as_ref()
     }

@@ -64,6 +64,11 @@ impl Upkeep {
         progress.error = progress.error.take().or(problem.map(str::to_owned));
     }
 
+    /// Whether this leader has written to the store, and still may.
+    pub(crate) fn is_writable(&self) -> bool {
+        self.custody.is_writable()
+    }
+
     /// Whether the store forbids deletions, because another cluster owns it or also uses it.
     pub(crate) fn is_restrained_by_store(&self) -> bool {
         self.custody.store().is_some_and(|store| store.is_fork_marked || store.has_other_owner)

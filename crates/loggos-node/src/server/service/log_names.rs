@@ -1,7 +1,7 @@
 //! Creates, finds and lists logs at the home of their names, wherever the logs themselves are.
 
 use loggos_base::{DEFAULT_LOG_NAME, GroupId, Instant, LogConfig, LogId, Token};
-use loggos_protocol::internal_logs::is_internal;
+use loggos_protocol::internal_logs::{is_internal, is_per_group};
 use loggos_protocol::mail::MailChange;
 use loggos_protocol::placement::{ClusterMap, FEATURE_LEVEL, PlacementReply};
 use loggos_protocol::{LogStatus, RECORD_BYTES_MAX};
@@ -20,12 +20,25 @@ use crate::wire::{ErrorCode, Request, RequestId, Response};
 /// The maximum number of logs in one reply. Their numbers also fit one request to a holder.
 const LOGS_LISTED_MAX: usize = 1024;
 
+fn must_stay(name: &str) -> bool {
+    name == DEFAULT_LOG_NAME || name.starts_with("loggos/") || is_internal(name)
+}
+
+fn is_mostly_silent(map: &ClusterMap, group: GroupId) -> bool {
+    let voters = &map.groups[usize::from(group.0)].nodes;
+    let silent = voters.iter().filter(|id| map.node(**id).is_some_and(|node| node.is_silent));
+    silent.count() > voters.len().saturating_sub(1) / 2
+}
+
 /// The groups that may get a new log. If there are none, the log stays at home.
 fn candidates(map: &ClusterMap, name: &str, is_spread: bool) -> Vec<GroupId> {
     let mut groups = Vec::from_iter(map.log_groups());
-    let must_stay = name == DEFAULT_LOG_NAME || name.starts_with("loggos/") || is_internal(name);
-    if must_stay || groups.len() <= usize::from(map.homes) {
+    if must_stay(name) || groups.len() <= usize::from(map.homes) {
         return Vec::new();
+    }
+    groups.retain(|group| !is_mostly_silent(map, *group));
+    if groups.is_empty() {
+        return groups;
     }
     let count = groups.len();
     let start = |key: &str| usize::from(GroupId::of_log_name(key, count as u16).0);
@@ -52,6 +65,18 @@ impl Server {
     fn candidates_for(&self, name: &str, is_spread: bool) -> Vec<GroupId> {
         let map = self.node.map().filter(|_| self.node.feature_level() >= FEATURE_LEVEL);
         map.map(|map| candidates(map, name, is_spread)).unwrap_or_default()
+    }
+
+    /// After `recover`, an unknown name may belong to a log whose pointer this home has lost.
+    fn check_name_settled(&self, name: &str) -> Result<(), RequestError> {
+        let Some(group) = self.unannounced_groups().next() else { return Ok(()) };
+        let (machine, own) = (self.node.machine(), self.postmark());
+        let is_known = machine.logs().find(name).is_some() || self.spread_log(name).is_some();
+        if is_known || own.group >= own.control || must_stay(name) || is_per_group(name) {
+            return Ok(());
+        }
+        let text = format!("group {group} has yet to announce its logs after `recover`");
+        Err(RequestError::new(ErrorCode::Overloaded, text))
     }
 
     // ---- creating ---------------------------------------------------------------------------
@@ -84,6 +109,7 @@ impl Server {
             let level = self.limits.batches_feature_level;
             check_level(&self.node, "a record limit above 1 MiB", level)?;
         }
+        self.check_name_settled(&config.name)?;
         let (groups, token) = (self.candidates_for(&config.name, is_spread), principal.token());
         if groups.is_empty() {
             let block = config.encode();
@@ -113,6 +139,7 @@ impl Server {
         let creations = commands.filter(|command| command.kind == CommandKind::CreateLog);
         let mut missing = 0_usize;
         for config in creations.filter_map(|command| LogConfig::decode(command.block)) {
+            self.check_name_settled(&config.name)?;
             let machine = self.node.machine();
             if let Some(pointer) = machine.pointer(&config.name) {
                 missing += usize::from(pointer.log.is_none());
@@ -157,6 +184,7 @@ impl Server {
         name: String,
         is_linearizable: bool,
     ) -> Result<(), RequestError> {
+        self.check_name_settled(&name)?;
         let at_home = self.node.machine().logs().find(&name);
         let found = Vec::from_iter(at_home.map(|(log, state)| self.log_status(log, state)));
         let wanted = Vec::from_iter(self.spread_log(&name).map(|log| (log, name.clone())));
@@ -304,9 +332,18 @@ impl Server {
 
 #[cfg(test)]
 mod tests {
-    use loggos_protocol::placement::GroupPlacement;
+    use loggos_protocol::placement::{GroupPlacement, PlacedNode};
 
     use super::*;
+
+    #[test]
+    fn silent_groups_get_no_logs() {
+        let nodes = vec![PlacedNode { is_silent: true, ..PlacedNode::default() }];
+        let mut groups = vec![GroupPlacement::default(); 3];
+        groups[2].nodes.push(nodes[0].id);
+        let map = ClusterMap { homes: 1, nodes, groups, ..ClusterMap::default() };
+        assert_eq!(candidates(&map, "own", true), [GroupId(0)]);
+    }
 
     #[test]
     fn partitions_take_turns_and_internal_logs_stay_at_home() {

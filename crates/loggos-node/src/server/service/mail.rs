@@ -91,6 +91,15 @@ impl Server {
         self.node.machine().mail().is_some() && self.current_mail().is_none()
     }
 
+    /// The groups that have yet to announce their logs to this one after `recover`.
+    pub(super) fn unannounced_groups(&self) -> impl Iterator<Item = GroupId> {
+        let groups =
+            self.node.map().into_iter().flat_map(|map| (0..).map(GroupId).zip(&map.groups));
+        let recovered = groups.filter(|(_, of)| of.is_recovered).map(|(group, _)| group);
+        recovered
+            .filter(move |group| self.current_mail().is_none_or(|mail| !mail.has_announced(*group)))
+    }
+
     /// Whether this is an added group that cannot check access tokens yet.
     pub(super) fn lacks_tokens(&self) -> bool {
         self.postmark().is_added() && !self.current_mail().is_some_and(Mail::has_tokens)
@@ -184,7 +193,7 @@ impl Server {
         let map = self.node.map()?;
         let missing = map.placements().find(|(group, placement)| {
             *group > map.control_group()
-                && should_subscribe(placement)
+                && (placement.stage.is_active() || placement.is_recovered)
                 && self.node.machine().added_groups().all(|known| known != *group)
         });
         missing.map(|(group, _)| group)
@@ -348,7 +357,12 @@ impl Server {
     #[cold]
     pub(super) fn on_mail_timer(&mut self, now: Instant) {
         self.clients.set_timer(now);
-        if self.has_stale_mail() && self.node.leads() && self.node.gate().has_append_room() {
+        let must_announce = self.node.feature_level() >= FEATURE_LEVEL
+            && self.unannounced_groups().any(|group| group == self.node.options().group);
+        if (must_announce || self.has_stale_mail())
+            && self.node.leads()
+            && self.node.gate().has_append_room()
+        {
             self.node.request_upkeep();
             // A rejected change is still due the next time.
             _ = self.submit_mail((now, RequestHandle::NOBODY), TokenId::NONE, MailChange::BeginEra);

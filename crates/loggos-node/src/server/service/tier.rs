@@ -95,8 +95,11 @@ impl Server {
             }
             TierRequest::Watch(url) => {
                 check_url(&url).map_err(invalid_argument)?;
-                self.existing_tier()?;
-                self.node.tier().into_leading()?;
+                // An added group looks for heads before it gets a tier.
+                if !self.postmark().is_added() || self.node.machine().tier().is_some() {
+                    self.existing_tier()?;
+                    self.node.tier().into_leading()?;
+                }
                 let task = TierTask::Inspect { head_number: 0, lists_objects: false };
                 self.node.tier().start_job(owner, Some(&url), task)?;
             }

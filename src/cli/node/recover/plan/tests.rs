@@ -112,6 +112,20 @@ fn the_map_depends_on_the_inventories_but_not_on_their_order() {
 }
 
 #[test]
+fn only_an_unforced_group_0_proves_that_a_group_never_subscribed() {
+    for (count, is_recovered, is_abandoned) in
+        [(2, false, true), (1, false, false), (2, true, false)]
+    {
+        let mut all = [1, 2].map(|id| survivor(id, &[&epoch(1, &[1, 2, 3], &[])]));
+        let stage = GroupStage::Subscribing;
+        for of in &mut all {
+            of.map.groups.push(GroupPlacement { stage, is_recovered, ..Default::default() });
+        }
+        assert_eq!(decide(&all[..count], None).is_ok(), is_abandoned);
+    }
+}
+
+#[test]
 fn an_added_group_is_abandoned_only_without_survivors_and_before_it_subscribes() {
     let mut one = [survivor(1, &[&epoch(1, &[1, 2, 3], &[])])];
     let stage = |of: &[Inventory]| decide(of, None).ok().map(|plan| plan.map.groups[2].stage);
