@@ -55,6 +55,13 @@ pub(crate) struct Facts {
     pub groups: Vec<Option<GroupFacts>>,
 }
 
+impl Facts {
+    /// `None` also for a group that was added after these facts were gathered.
+    fn group(&self, index: usize) -> Option<&GroupFacts> {
+        self.groups.get(index)?.as_ref()
+    }
+}
+
 /// A move between nodes, which are given by their index in the map.
 #[derive(Clone, Copy, Debug)]
 struct Proposal {
@@ -92,7 +99,7 @@ pub(crate) fn plan(map: &mut ClusterMap, facts: &Facts) {
     for Proposal { group, from, to, reason } in proposals {
         let [from, to] = [from, to].map(|node| node.map(|node| before.nodes[node].id));
         let copies = map.groups.iter().filter(|other| other.pending.is_some_and(|of| of.to == to));
-        if let Some(GroupFacts { next_id: id, .. }) = facts.groups[group]
+        if let Some(&GroupFacts { next_id: id, .. }) = facts.group(group)
             && (to.is_none() || copies.count() < COPIES_MAX)
         {
             map.groups[group].pending = Some(Move { id, from, to, reason, is_cancelled: false });
@@ -123,7 +130,7 @@ fn remove_abandoned(map: &mut ClusterMap, facts: &Facts) {
 /// The move that a group needs for its own sake, or else what stands in the way.
 fn need_of(layout: &Layout<'_>, group: usize) -> Result<Option<Proposal>, String> {
     let need = required_move(layout, group)?;
-    match (need, &layout.facts.groups[group]) {
+    match (need, layout.facts.group(group)) {
         (Some(_), None) => Err("the group has no leader".to_owned()),
         (Some(_), _) if layout.map.settings.is_paused => {
             Err("moves are paused: run `loggos cluster set --moves on`".to_owned())
@@ -140,7 +147,7 @@ fn required_move(layout: &Layout<'_>, group: usize) -> Result<Option<Proposal>, 
         proposal(from, to.transpose()?, reason)
     };
     let find = |test: &dyn Fn(usize) -> bool| voters.iter().copied().find(|node| test(*node));
-    let learner = layout.facts.groups[group].as_ref().and_then(|facts| facts.learner);
+    let learner = layout.facts.group(group).and_then(|facts| facts.learner);
     if let Some(stray) = learner.and_then(|node| layout.index_of(node)) {
         return proposal(Some(stray), None, MoveReason::Repair);
     }

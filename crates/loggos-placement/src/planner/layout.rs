@@ -99,7 +99,7 @@ impl<'a> Layout<'a> {
     }
 
     pub(super) fn bytes(&self, group: usize) -> u64 {
-        self.facts.groups[group].as_ref().map_or(0, |facts| facts.bytes)
+        self.facts.group(group).map_or(0, |facts| facts.bytes)
     }
 
     fn add(&mut self, group: usize, node: usize) {
@@ -166,7 +166,7 @@ impl<'a> Layout<'a> {
     }
 
     pub(super) fn is_lost(&self, group: usize, node: usize) -> bool {
-        let facts = self.facts.groups[group].as_ref();
+        let facts = self.facts.group(group);
         facts.is_some_and(|facts| facts.lost.contains(&self.map.nodes[node].id))
     }
 
@@ -185,7 +185,7 @@ impl<'a> Layout<'a> {
     pub(super) fn is_movable(&self, group: usize) -> bool {
         !self.is_moving[group]
             && self.map.groups[group].stage.is_active()
-            && self.facts.groups[group].as_ref().is_some_and(|facts| facts.is_whole)
+            && self.facts.group(group).is_some_and(|facts| facts.is_whole)
             && self.voters[group].iter().all(|node| self.is_usable(*node))
     }
 
@@ -224,7 +224,7 @@ impl<'a> Layout<'a> {
             _ => after <= before,
         };
         let (NodeFacts { free_bytes, is_avoided, .. }, bytes) = (self.nodes[to], self.bytes(group));
-        let segment_bytes = self.facts.groups[group].as_ref().map_or(0, |of| of.segment_bytes);
+        let segment_bytes = self.facts.group(group).map_or(0, |of| of.segment_bytes);
         // An optional move leaves twice the room below which a disk is relieved.
         let is_optional = reason > MoveReason::Drain;
         let margin = if is_optional { (self.held_bytes[to] + bytes) / 4 } else { bytes / 8 };
