@@ -35,8 +35,8 @@ def setUpModule():
     sh("ip link set lo up && ip link add switch up type bridge && ip addr add 10.9.0.254/24 dev switch")
     for n in range(1, 10):
         sh(f"set -e; ip netns add h{n}; ip link add to-{n} up master switch type veth peer eth0 netns h{n};"
-           f"ip -n h{n} addr add 10.9.0.{n}/24 dev eth0; ip -n h{n} link set eth0 up; ip -n h{n} link set lo up;"
-           f"tc -n h{n} qdisc add dev eth0 {CAP}; tc qdisc add dev to-{n} {CAP}")
+           f"ip -n h{n} addr add 10.9.0.{n}/24 dev eth0; ip -n h{n} link set eth0 up; ip -n h{n} link set lo up")
+    set_caps(CAP)
 
 
 def is_balanced(hosts):
@@ -70,11 +70,23 @@ def throughput(clusters, protocol):
     return sum(appends_of(load)["bytes_per_s"] for load in loads) / 1e6
 
 
+def received_bytes():
+    """All bytes that the hosts have received, including the packets' headers."""
+    return sum(link["stats64"]["tx"]["bytes"] for link in json.loads(sh("ip -j -s link show master switch")))
+
+
+def set_caps(cap):
+    for n in range(1, 10):
+        sh(f"tc -n h{n} qdisc replace dev eth0 {cap} && tc qdisc replace dev to-{n} {cap}")
+
+
 class Scaling(unittest.TestCase):
+    zones = "abc"
+
     def serve(self, host, flags=""):
         line = (f"ip netns exec h{host} ./loggos serve --data n{host} --busy-poll 0 --preallocate-bytes 0 "
                 f"--election-timeout {ELECTION_TIMEOUT_S}s --kafka {addresses([host], 9092)} "
-                f"--host h{host} --zone {'abc'[host % 3]} {flags}")
+                f"--host h{host} --zone {self.zones[host % len(self.zones)]} {flags}")
         with Path(f"n{host}.log").open("a") as log:
             node = subprocess.Popen(line.split(), stderr=log)
         self.addCleanup(lambda: (node.kill(), node.wait(), shutil.rmtree(f"n{host}")))
@@ -92,13 +104,15 @@ class Scaling(unittest.TestCase):
             self.serve(host, f"--join {addresses([1, 2, 3])} --listen {addresses([host])} --node {host}")
         wait_for(lambda: is_balanced(range(1, size + 1)))
 
-    def compare(self, size):
+    def compare(self, size, homes):
         apart = [range(first, first + 3) for first in range(1, size, 3)]
         for hosts in apart:
             self.found(hosts, GROUPS // len(apart))
         baselines = {protocol: throughput(apart, protocol) for protocol in ("native", "kafka")}
         self.doCleanups()
-        self.found([1, 2, 3], GROUPS, "--replicas 3")
+        self.found([1, 2, 3], homes, "--replicas 3")
+        loggos(f"cluster set --groups {GROUPS} --spread-logs")
+        wait_for(lambda: len(json.loads(loggos("status --json", [1, 2, 3])).get("groups", [])) == GROUPS)
         self.grow(size)
         for protocol, baseline in baselines.items():
             with self.subTest(protocol):
@@ -106,11 +120,11 @@ class Scaling(unittest.TestCase):
                 print(f"{size} hosts, {protocol}: {placed:.2f} MB/s placed, {baseline:.2f} apart", flush=True)
                 self.assertGreaterEqual(placed / baseline, 0.85)
 
-    def test_six_hosts(self):
-        self.compare(6)
+    def test_six_hosts_with_added_groups(self):
+        self.compare(6, homes=1)
 
     def test_nine_hosts(self):
-        self.compare(9)
+        self.compare(9, homes=GROUPS)
 
     def test_growing_and_draining_under_load(self):
         self.found([1, 2, 3], GROUPS, "--replicas 3")
@@ -125,6 +139,22 @@ class Scaling(unittest.TestCase):
         logs = map(json.loads, loggos("log list --json").splitlines())
         self.assertEqual(sum(log["tail"] for log in logs if log["name"].startswith("bench-")), appends["ok"])
         self.assertLess(appends["latency_us"]["max"], ELECTION_TIMEOUT_S * 1e6)
+
+    def test_join_moves_few_bytes(self):
+        set_caps("root pfifo")
+        self.addCleanup(set_caps, CAP)
+        self.zones = "abcd"
+        self.found([1, 2, 3], GROUPS, "--replicas 3")
+        stored = 4096 * appends_of(start_load([1, 2, 3], GROUPS, "--rate 4000 --warmup 0 --duration 15"))["ok"]
+        before = received_bytes()
+        self.grow(4)
+        least = stored / GROUPS * (3 * GROUPS // 4)
+        ratio = (received_bytes() - before) / least
+        print(f"a join has moved {ratio:.2f} times the least possible, {least / 1e6:.0f} MB", flush=True)
+        self.assertTrue(0.9 <= ratio <= 1.3, ratio)
+        for _ in range(60):
+            self.assertTrue(is_balanced(range(1, 5)), "a balanced cluster moves nothing")
+            time.sleep(0.25)
 
     def test_zone_is_cut_off(self):
         self.found([1, 2, 3], GROUPS, "--replicas 3")
