@@ -4,7 +4,7 @@ mod listing;
 mod moves;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use loggos_client::blocking::Client;
 use loggos_client::{ClientError, ErrorCode};
@@ -21,6 +21,10 @@ use crate::cli::output::Output;
 pub(crate) const OFF: &str = "placement is off: turn it on with `loggos cluster set --replicas 3`";
 pub(crate) const HOW_TO_JOIN: &str = "start a new node on an empty directory with `loggos serve \
     --data DIR --join HOST:PORT --listen HOST:PORT`";
+
+/// How long to wait for the next added group, and how often to ask.
+const GROUP_WAIT_MAX: Duration = Duration::from_secs(15);
+const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) fn run_host(command: &HostCommand) -> Result<(), CliError> {
     match command {
@@ -85,6 +89,7 @@ pub(crate) fn configure(
     })?;
     if args.replicas.is_some() || args.groups.is_some() {
         warn_of_layout(&map);
+        await_groups(client, &map);
     }
     let count = map.log_groups().count();
     if args.groups.is_some()
@@ -93,6 +98,25 @@ pub(crate) fn configure(
         note!("The cluster keeps its {count} groups, because groups are never removed.");
     }
     Ok(map.settings)
+}
+
+/// Waits while the cluster adds the wanted groups. Logs never change their group, so a topic or a
+/// restore that follows at once would otherwise stay in the first few.
+fn await_groups(client: &Client, map: &ClusterMap) {
+    let with_control = map.groups.iter().filter(|group| group.stage.is_founded()).count();
+    let wanted = with_control - 1 + map.groups_to_add();
+    let (mut active, mut grown_at) = (map.log_groups().count(), Instant::now());
+    while active < wanted {
+        if map.settings.is_paused || grown_at.elapsed() > GROUP_WAIT_MAX {
+            note!("Only {active} of {wanted} groups take logs so far: see `loggos group list`.");
+            return;
+        }
+        std::thread::sleep(GROUP_POLL_INTERVAL);
+        let recent = client.block_on(async |client| client.recent_map().await);
+        if let Some(count) = recent.map(|map| map.log_groups().count()).filter(|of| *of > active) {
+            (active, grown_at) = (count, Instant::now());
+        }
+    }
 }
 
 pub(crate) fn print_settings(settings: Settings, as_json: bool) -> Result<(), CliError> {
