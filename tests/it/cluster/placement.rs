@@ -170,6 +170,13 @@ fn appends_and_restarts_need_no_control_group() {
 
 #[test]
 fn host_with_two_disks_runs_two_nodes_that_restart_and_end_with_it() {
+    let folder = scratch_dir();
+    let keys = secure::Keys::make(folder.path().join("keys"), "test", 5);
+    for (disk, kind) in [(1, "pem"), (1, "key"), (2, "pem"), (2, "key")] {
+        let issued = keys.file(&format!("node-{}.{kind}", 3 + disk));
+        std::fs::rename(issued, keys.file(&format!("disk-{disk}.{kind}"))).unwrap();
+    }
+    secure::choose(Some(&keys));
     let mut cluster = placed();
     let (targets, index) = (cluster.targets(), cluster.add_node());
     let ports = wait_for("two consecutive ports are free", || {
@@ -179,7 +186,12 @@ fn host_with_two_disks_runs_two_nodes_that_restart_and_end_with_it() {
     cluster.nodes[index].address.clone_from(&addresses[0]);
     let second = cluster.dir.path().join("second-disk").display().to_string();
     let flags = ["--data", &second, "--join", &targets, "--listen", &addresses[0], "--node", "4"];
-    cluster.start_node_with(index, &flags);
+    let for_each_disk = |flag: String| flag.replace("node-4.", "disk-{disk}.");
+    let tls = Vec::from_iter(secure::node_flags(4).into_iter().map(for_each_disk));
+    // The harness would add a single node's certificate.
+    secure::choose(None);
+    cluster.start_node_with(index, &Vec::from_iter(tls.iter().map(String::as_str).chain(flags)));
+    secure::choose(Some(&keys));
     wait_for("both disks hold replicas", || {
         let nodes = listed(&cluster, "host", "nodes");
         let own = nodes.iter().filter(|of| of["host"] == "127.0.0.1" && of["replicas"] != 0);
