@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::ids::{ClusterId, DEFAULT_LOG_NAME, GroupId, LogId};
 use crate::internal_logs::is_per_group;
 use crate::kv::{Encoded, Reader, encode_enums, encode_structs};
-use crate::{GROUPS_MAX, LogConfig, META_SIZE_MAX, Retention, StoredToken};
+use crate::{AccessRequest, GROUPS_MAX, LogConfig, META_SIZE_MAX, Retention, StoredToken};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
@@ -74,6 +74,9 @@ pub enum MailRequest {
     ListGroups,
     /// Creates a log in any group. It needs the same permission as any other creation.
     CreateSpread(LogConfig),
+    /// Performs an [`AccessRequest::Create`], unless a token with a higher number than this one has
+    /// been revoked. In that case it returns the newest token's number, for the next attempt.
+    CreateToken(u64, Box<AccessRequest>),
 }
 
 impl MailRequest {
@@ -153,7 +156,7 @@ encode_enums! {
     MailRequest {
         0 Deliver(era, parcel), 1 Acknowledge(era, group, count),
         2 DescribeLogs(logs, is_linearizable), 3 Wake, 4 Subscribe(group), 5 ListGroups,
-        6 CreateSpread(config)
+        6 CreateSpread(config), 7 CreateToken(seen, creation)
     }
     MailChange {
         0 BeginEra, 1 Subscribe(group), 2 Create(config, groups), 3 Receive(parcel, has_room),
@@ -200,6 +203,17 @@ impl Encoded for LogConfig {
 
     fn take(from: &mut Reader<'_>) -> Option<LogConfig> {
         LogConfig::decode(&Bytes::take(from)?)
+    }
+}
+
+impl Encoded for Box<AccessRequest> {
+    fn put(&self, out: &mut Vec<u8>) {
+        Bytes::from(AccessRequest::encode(self)).put(out);
+    }
+
+    fn take(from: &mut Reader<'_>) -> Option<Box<AccessRequest>> {
+        let asked = AccessRequest::decode(&Bytes::take(from)?).ok()?;
+        matches!(asked, AccessRequest::Create(..)).then(|| Box::new(asked))
     }
 }
 

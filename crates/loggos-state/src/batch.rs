@@ -205,6 +205,14 @@ impl<'a> Command<'a> {
         Command::new(CommandKind::StartAt, LogId(0), &[])
     }
 
+    /// Creates the encoded access token. With `seen`, which needs feature level 8, the command has
+    /// no effect if a token with a higher number has been revoked.
+    pub fn create_token(block: &'a [u8], seen: Option<TokenId>) -> Command<'a> {
+        let mut command = Command::new(CommandKind::CreateToken, LogId(0), block);
+        command.conditions.if_tail = seen.map(|seen| Position(seen.0));
+        command
+    }
+
     /// The decoded relocation, if the command is one.
     pub fn relocation(&self) -> Option<Relocation<'a>> {
         let block = (self.kind == CommandKind::Relocate).then_some(self.block);
@@ -227,10 +235,13 @@ impl<'a> Command<'a> {
             | CommandKind::CreateLog
             | CommandKind::Found
             | CommandKind::Configure
-            | CommandKind::CreateToken
             | CommandKind::ChangeKeys
             | CommandKind::Tick
             | CommandKind::RevokeToken => Command { log: LogId(0), ..bare },
+            CommandKind::CreateToken => {
+                let conditions = AppendConditions { if_tail: conditions.if_tail, ..none };
+                Command { log: LogId(0), conditions, ..bare }
+            }
             CommandKind::CloseSession => {
                 let conditions = AppendConditions { session: conditions.session, ..none };
                 Command { log: LogId(0), conditions, block: &[], ..bare }

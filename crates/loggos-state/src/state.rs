@@ -31,7 +31,7 @@ use super::sessions::{DuplicateCheck, SessionCounters, SessionLimits, Sessions};
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 use super::tier::Tier;
 use super::tier_change::TierChange;
-use super::tokens::{StoredToken, Tokens};
+use super::tokens::{StoredToken, TokenOutcome, Tokens};
 
 /// The state machine of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -471,6 +471,11 @@ impl StateMachine {
         match command.kind {
             CommandKind::Append => unreachable!("it has a place in its session"),
             CommandKind::CreateToken => {
+                if let Some(seen) = command.conditions.if_tail
+                    && self.tokens.has_revoked_after(TokenId(seen.0))
+                {
+                    return CommandOutcome::Token(TokenOutcome::Overtaken);
+                }
                 let token = StoredToken::decode(command.block).expect("parsed");
                 match &mut self.mail {
                     Some(mail) => mail.create_token(&mut self.tokens, token, self.timestamp_ms),

@@ -30,6 +30,8 @@ pub enum TokenOutcome {
     TooMany,
     /// There is no such token to revoke.
     Unknown,
+    /// The creation had no effect, because it might have undone a revocation.
+    Overtaken,
 }
 
 /// The tokens of a group.
@@ -51,6 +53,18 @@ impl Tokens {
     /// A value that changes whenever a token is created or revoked.
     pub fn version(&self) -> (TokenId, usize) {
         (self.last, self.count())
+    }
+
+    /// The number of the newest token, which may have been revoked.
+    pub fn last(&self) -> TokenId {
+        self.last
+    }
+
+    /// Whether any token with a number above `seen` has been revoked. A creation whose client had
+    /// seen only that number may then be a delayed copy of the request that created that token.
+    pub fn has_revoked_after(&self, seen: TokenId) -> bool {
+        let remaining = self.by_name.values().filter(|id| id.0 > seen.0).count();
+        (remaining as u64) < self.last.0.saturating_sub(seen.0)
     }
 
     /// The token with this number, unless it was revoked or has expired by `now_ms`.
@@ -230,6 +244,22 @@ mod tests {
         assert_eq!(apply(machine, 2, fence(1, 0, 0)), INVALID);
         assert_eq!(apply(machine, 0, revoke), CommandOutcome::Token(TokenOutcome::Done));
         assert_eq!(apply(machine, 1, fence(1, 0, 0)), INVALID);
+    }
+
+    #[test]
+    fn delayed_creation_does_not_undo_a_revocation() {
+        let (machine, block) = (&mut machine(), stored(3, None).encode());
+        let create = |seen| Command::create_token(&block, Some(TokenId(seen)));
+        let revoke = |name| Command::new(CommandKind::RevokeToken, LogId(0), name);
+        let done = CommandOutcome::Token(TokenOutcome::Done);
+        // Neither the revocation of an older token nor an earlier attempt is an obstacle.
+        for command in [revoke(b"t1"), create(2), create(2), revoke(b"t3")] {
+            assert_eq!(apply(machine, 0, command), done);
+        }
+        assert_eq!(apply(machine, 0, create(2)), CommandOutcome::Token(TokenOutcome::Overtaken));
+        assert_eq!(machine.tokens().count(), 1);
+        assert_eq!(apply(machine, 0, create(3)), done);
+        assert_eq!(machine.tokens().count(), 2);
     }
 
     #[test]

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_protocol::placement::{self, PlacementRequest};
+use loggos_protocol::mail::MailRequest;
+use loggos_protocol::placement::{self, PlacementReply, PlacementRequest};
 use loggos_protocol::{
     AccessRequest, Epoch, ErrorCode, FenceToken, GroupId, Incarnation, LogStatus, Member,
     MemberChange, MemberRole, NodeId, NodeStatus, Position, ReadLevel, Secret, StoredToken, Token,
@@ -605,19 +606,38 @@ impl Client {
     }
 
     async fn store_token(&self, token: &Token, secret: &Secret) -> Result<(), ClientError> {
-        let create = Operation::Access(AccessRequest::Create(token.clone(), secret.clone()));
+        let create = AccessRequest::Create(token.clone(), secret.clone());
         for group in 0..self.group_count().await? {
             let client = self.of_group(GroupId(group));
-            let created = match client.ask_done(&create).await {
+            let created = match client.store_token_in_group(&create).await {
                 Err(ClientError::Server { code: ErrorCode::Unsupported, .. }) => {
                     match self.raise_feature_level(Token::FEATURE_LEVEL).await {
-                        Ok(()) => client.ask_done(&create).await,
+                        Ok(()) => client.store_token_in_group(&create).await,
                         failed => failed,
                     }
                 }
                 created => created,
             };
             created.map_err(|error| after_effect(group, error))?;
+        }
+        Ok(())
+    }
+
+    /// Where the feature level allows, the creation is conditional, so that a delayed copy of the
+    /// request cannot undo a later revocation.
+    async fn store_token_in_group(&self, create: &AccessRequest) -> Result<(), ClientError> {
+        if self.known_map().is_none()
+            && self.status().await?.feature_level < placement::FEATURE_LEVEL
+        {
+            return self.ask_done(&Operation::Access(create.clone())).await;
+        }
+        let mut seen = 0;
+        // After the first round, this repeats only if another token was both created and revoked
+        // during the request.
+        while let Some(PlacementReply::LastToken(last)) =
+            self.ask_mail(MailRequest::CreateToken(seen, Box::new(create.clone()))).await?
+        {
+            seen = last;
         }
         Ok(())
     }

@@ -122,7 +122,12 @@ impl Operation {
     /// unknown. Appends are excluded, because their drivers track outcomes.
     pub(crate) fn has_effect(&self) -> bool {
         if let Operation::Mail(asked) = self {
-            return matches!(**asked, MailRequest::CreateSpread(_) | MailRequest::Subscribe(_));
+            return matches!(
+                **asked,
+                MailRequest::CreateSpread(_)
+                    | MailRequest::CreateToken(..)
+                    | MailRequest::Subscribe(_)
+            );
         }
         if let Operation::Tier(asked) = self {
             return matches!(

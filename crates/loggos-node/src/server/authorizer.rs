@@ -193,13 +193,15 @@ impl Authorizer {
 
     // ---- requests about tokens --------------------------------------------------------------
 
-    /// Submits a command that changes the tokens. The reply follows once it is applied.
+    /// Submits a command that changes the tokens. The reply follows once it is applied. `seen` is
+    /// the condition of [`Command::create_token`].
     pub(super) fn submit(
         &mut self,
         node: &mut Node,
         from: SocketAddr,
         caller: Caller,
         asked: AccessRequest,
+        seen: Option<TokenId>,
     ) -> Result<(), RequestError> {
         let keeps_tokens = node.feature_level() >= Token::FEATURE_LEVEL;
         let (kind, block, entry) = match asked {
@@ -243,8 +245,11 @@ impl Authorizer {
             }
         };
         self.write(node, from, caller, &entry)?;
-        let token = caller.principal.token();
-        let command = Command { token, ..Command::new(kind, LogId(0), &block) };
+        let mut command = match kind {
+            CommandKind::CreateToken => Command::create_token(&block, seen),
+            _ => Command::new(kind, LogId(0), &block),
+        };
+        command.token = caller.principal.token();
         Ok(node.submit(caller.now, caller.handle, &command)?)
     }
 

@@ -122,6 +122,7 @@ impl RestoreLimits {
             CommandKind::CreateToken => {
                 let stored = StoredToken::decode(command.block);
                 self.feature_level >= Token::FEATURE_LEVEL
+                    && command.conditions.if_tail.is_none()
                     && stored.is_some_and(|stored| stored.token.validate().is_ok())
             }
             _ => false,

@@ -73,6 +73,10 @@ pub(super) fn outcome_response(
         CommandOutcome::Token(TokenOutcome::TooMany) => {
             limit("the limit `access_tokens` is reached: revoke a token first")
         }
+        CommandOutcome::Token(TokenOutcome::Overtaken) => {
+            // The retry is answered with the newest token's number.
+            Err(RequestError::new(ErrorCode::Overloaded, "a token was revoked in the meantime"))
+        }
         CommandOutcome::Token(TokenOutcome::Unknown) => Err(RequestError::no_such_token()),
         CommandOutcome::Token(TokenOutcome::Exists) => {
             let text = "another token has this name or certificate subject";

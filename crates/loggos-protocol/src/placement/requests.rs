@@ -46,6 +46,8 @@ pub enum PlacementReply {
     Logs(Vec<LogStatus>),
     /// The added groups that have subscribed to group 0.
     Groups(Vec<GroupId>),
+    /// The number of the group's newest access token.
+    LastToken(u64),
 }
 
 /// Gives a reply's JSON a fixed prefix.

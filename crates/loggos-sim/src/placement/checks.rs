@@ -211,7 +211,7 @@ impl Checker {
         let Ok(batch) = BatchView::parse(value) else { return false };
         let creations = batch.commands().filter(|command| command.kind == CommandKind::CreateToken);
         for stored in creations.filter_map(|command| StoredToken::decode(command.block)) {
-            if self.tokens.on_creation(stored.token.name.clone()) {
+            if self.tokens.has_revocation_begun(&stored.token.name) {
                 self.journal.note(Count::TokenRecreated, stored.token.name);
             }
         }

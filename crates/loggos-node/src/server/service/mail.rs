@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use loggos_base::{GroupId, Instant, LogId, TokenId};
+use loggos_base::{AccessRequest, Action, GroupId, Instant, LogId, TokenId};
 use loggos_io::{ConnId, Io};
 use loggos_protocol::kv::Encoded;
 use loggos_protocol::mail::{MailChange, MailCommand, MailRequest, Message, Postmark};
@@ -130,12 +130,20 @@ impl Server {
         let asked = MailRequest::decode(encoded).ok_or_else(|| {
             RequestError::new(ErrorCode::Unsupported, "this node does not support that request")
         })?;
-        if let Some(token) = self.authorizer.token_of(&self.node, caller.principal)?
-            && !matches!(asked, MailRequest::ListGroups | MailRequest::CreateSpread(_))
-        {
-            return Err(denied(token, "act for a group, which needs the root token"));
+        if let Some(token) = self.authorizer.token_of(&self.node, caller.principal)? {
+            match asked {
+                MailRequest::ListGroups | MailRequest::CreateSpread(_) => {}
+                MailRequest::CreateToken(..) if token.has(Action::Admin) => {}
+                MailRequest::CreateToken(..) => {
+                    return Err(denied(token, "administer the cluster"));
+                }
+                _ => return Err(denied(token, "act for a group, which needs the root token")),
+            }
         }
         match asked {
+            MailRequest::CreateToken(seen, creation) => {
+                self.create_token(caller, TokenId(seen), *creation)?;
+            }
             MailRequest::CreateSpread(config) => self.create_spread_log(caller, config)?,
             MailRequest::ListGroups => {
                 let waiting = AwaitingReadIndex::Groups { conn, request };
@@ -152,6 +160,22 @@ impl Server {
             asked => self.propose_mail(caller, asked)?,
         }
         Ok(())
+    }
+
+    fn create_token(
+        &mut self,
+        caller: Caller,
+        seen: TokenId,
+        creation: AccessRequest,
+    ) -> Result<(), RequestError> {
+        check_level(&self.node, "creating a token conditionally", FEATURE_LEVEL)?;
+        let tokens = self.node.machine().tokens();
+        if tokens.has_revoked_after(seen) {
+            self.respond_placement(caller.handle, PlacementReply::LastToken(tokens.last().0));
+            return Ok(());
+        }
+        let from = self.clients.address(caller.handle.conn);
+        self.authorizer.submit(&mut self.node, from, caller, creation, Some(seen))
     }
 
     fn propose_mail(&mut self, caller: Caller, asked: MailRequest) -> Result<(), RequestError> {

@@ -280,7 +280,9 @@ impl Server {
             AccessRequest::List(_) | AccessRequest::Export(_) => ReadLevel::ReadIndex,
             _ => {
                 let from = self.clients.address(conn);
-                if let Err(error) = self.authorizer.submit(&mut self.node, from, caller, asked) {
+                if let Err(error) =
+                    self.authorizer.submit(&mut self.node, from, caller, asked, None)
+                {
                     self.clients.fail(conn, request, error);
                 }
                 return;

@@ -25,9 +25,6 @@ pub(crate) struct Tokens {
     stages: BTreeMap<String, TokenStage>,
     /// The tokens in the newest state of each group that accepts tokens.
     held: BTreeMap<GroupId, BTreeSet<String>>,
-    /// The tokens of which a home has applied a creation after their revocation began. It cannot
-    /// tell a delayed copy of a retried request from a new request, so these are not checked.
-    recreated: BTreeSet<String>,
 }
 
 impl Tokens {
@@ -36,18 +33,12 @@ impl Tokens {
         self.held.keys().try_for_each(|group| self.check(*group))
     }
 
-    pub(crate) fn is_recreated(&self, name: &str) -> bool {
-        self.recreated.contains(name)
-    }
-
     pub(super) fn have_reached(&self, group: GroupId) -> bool {
         self.held.contains_key(&group)
     }
 
-    /// Notes that a home has applied a client's creation. Returns whether it comes too late.
-    pub(super) fn on_creation(&mut self, name: String) -> bool {
-        let is_late = self.stages.get(&name).is_some_and(|stage| *stage != TokenStage::Created);
-        is_late && self.recreated.insert(name)
+    pub(super) fn has_revocation_begun(&self, name: &str) -> bool {
+        self.stages.get(name).is_some_and(|stage| *stage != TokenStage::Created)
     }
 
     pub(super) fn on_state(
@@ -65,7 +56,7 @@ impl Tokens {
     }
 
     fn check(&self, group: GroupId) -> Result<(), Violation> {
-        for (name, stage) in self.stages.iter().filter(|(name, _)| !self.is_recreated(name)) {
+        for (name, stage) in &self.stages {
             let is_held = self.held[&group].contains(name);
             match stage {
                 TokenStage::Created => ensure!(is_held, "tokens", "group {group} lacks {name}"),

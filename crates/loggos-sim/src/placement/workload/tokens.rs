@@ -60,7 +60,6 @@ pub(super) async fn create_and_revoke(
     tokio::try_join!(revoking, racing)?;
     admin.checker().journal.note(Count::TokenRevoked, &name);
     let is_stored = holder.append(after).await?;
-    let is_excused = admin.checker().tokens.is_recreated(&name);
-    ensure!(!is_stored || is_excused, "tokens", "the revoked {name} appends to log {log}");
+    ensure!(!is_stored, "tokens", "the revoked {name} appends to log {log}");
     Ok(())
 }
