@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_client::{
-    AppendOptions, Client, ClientError, FenceGuard, FenceToken, GroupId, LogId, LogStatus,
-    Position, ProduceError, ProducerBatch, ReadLevel,
+    AppendOptions, Client, ClientError, FenceGuard, FenceToken, LogId, LogStatus, Position,
+    ProduceError, ProducerBatch, ReadLevel,
 };
 use loggos_protocol::internal_logs::KAFKA_LEADERS_PREFIX;
 use tokio::sync::watch;
@@ -80,11 +80,7 @@ pub struct Leadership {
 impl Leadership {
     /// Creates the state of `broker` for the Paxos group of `client`. The broker does not lead yet.
     pub fn new(client: Client, group_count: u16, broker: i32) -> Leadership {
-        let group = client.log().group();
-        let log_name = (0..u32::MAX)
-            .map(|number| format!("{KAFKA_LEADERS_PREFIX}{number}"))
-            .find(|name| GroupId::of_log_name(name, group_count.max(group.0 + 1)) == group)
-            .expect("names are spread over all groups");
+        let log_name = client.log().group().own_log_name(KAFKA_LEADERS_PREFIX, group_count);
         let (state, newcomers) = Default::default();
         Leadership { client, log_name, broker, state, newcomers }
     }

@@ -91,6 +91,15 @@ impl LogId {
 }
 
 impl GroupId {
+    /// The name of the group's own log with this prefix: the first candidate that hashes to the
+    /// group. An added group is treated as if it were the last home.
+    #[doc(hidden)]
+    pub fn own_log_name(self, prefix: &str, homes: u16) -> String {
+        let mut names = (0u32..).map(|number| format!("{prefix}{number}"));
+        let name = names.find(|name| GroupId::of_log_name(name, homes.max(self.0 + 1)) == self);
+        name.expect("names spread over the groups")
+    }
+
     /// The home of a name in a cluster of `group_count` groups. It is a digest of the name modulo
     /// the group count, so every client and node, of any version, can look a log up by name. With
     /// placement on, the log itself may be elsewhere: see [`LogId::group`].

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use crate::ids::{ClusterId, DEFAULT_LOG_NAME, GroupId, LogId};
 use crate::internal_logs::is_per_group;
 use crate::kv::{Encoded, Reader, encode_enums, encode_structs};
-use crate::{AccessRequest, GROUPS_MAX, LogConfig, META_SIZE_MAX, Retention, StoredToken};
+use crate::{
+    AccessRequest, GROUPS_MAX, LOG_NAME_BYTES_MAX, LogConfig, META_SIZE_MAX, Retention, StoredToken,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
@@ -105,6 +107,15 @@ impl Postmark {
         let home = GroupId::of_log_name(name, self.control.0.max(1));
         (!is_own && home != self.group).then_some(home)
     }
+}
+
+/// A free name for a log whose name also belongs to another log after a recovery. `log` is its
+/// cluster-wide id.
+pub fn recovered_name(name: &str, log: LogId, is_free: impl Fn(&str) -> bool) -> String {
+    const STEM_BYTES_MAX: usize = LOG_NAME_BYTES_MAX - 32;
+    let mut names =
+        (u64::from(log.0)..).map(|number| format!("{name:.STEM_BYTES_MAX$}.recovered-{number}"));
+    names.find(|new| is_free(new)).expect("only finitely many names are taken")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

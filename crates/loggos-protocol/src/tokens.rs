@@ -207,9 +207,7 @@ impl Token {
 
     /// The name of a group's audit log: the first candidate name that maps to that group.
     pub fn audit_log(group: GroupId, group_count: u16) -> String {
-        let mut names = (0u32..).map(|number| format!("{}{number}", Token::AUDIT_PREFIX));
-        let name = names.find(|name| GroupId::of_log_name(name, group_count) == group);
-        name.expect("names spread over the groups")
+        group.own_log_name(Token::AUDIT_PREFIX, group_count)
     }
 
     /// Whether `pattern` matches `name`.

@@ -15,7 +15,7 @@ mod tests;
 use loggos_base::limits::LOG_NAME_BYTES_MAX;
 use loggos_base::{ClusterId, GroupId, LogConfig, LogId};
 use loggos_protocol::kv::{Encoded, Reader};
-use loggos_protocol::mail::{MailChange, MailCommand, Message, Postmark};
+use loggos_protocol::mail::{MailChange, MailCommand, Message, Postmark, recovered_name};
 
 use super::hash::mix;
 use super::logs::Logs;
@@ -28,8 +28,6 @@ pub use pointers::{Pointer, Pointers};
 
 /// The largest encoded size of a pointer, or of a message about a log.
 const ROW_BYTES_MAX: usize = LOG_NAME_BYTES_MAX + 32;
-/// How much of its name a log keeps when it is renamed.
-const STEM_BYTES_MAX: usize = LOG_NAME_BYTES_MAX - 32;
 
 /// The other parts of the state, which mail changes.
 pub(super) struct Tables<'a> {
@@ -244,10 +242,8 @@ impl Mail {
         if logs.name(log) != Some(name) || self.postmark.other_home(name).is_none() {
             return;
         }
-        let id = u64::from(LogId::of_group(self.postmark.group, log).0);
-        let mut names = (id..).map(|number| format!("{name:.STEM_BYTES_MAX$}.recovered-{number}"));
-        let new = names.find(|new| logs.find(new).is_none() && self.pointers.get(new).is_none());
-        let new = new.expect("a group has finitely many names");
+        let is_free = |new: &str| logs.find(new).is_none() && self.pointers.get(new).is_none();
+        let new = recovered_name(name, LogId::of_group(self.postmark.group, log), is_free);
         self.release_name(name, log);
         logs.rename(log, &new);
         if let Some(home) = self.postmark.other_home(&new) {

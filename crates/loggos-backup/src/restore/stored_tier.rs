@@ -10,12 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
 
-use loggos_base::limits::{GROUPS_MAX, LOG_NAME_BYTES_MAX};
+use loggos_base::limits::GROUPS_MAX;
 use loggos_base::{Checksum, GroupId, LogId};
 use loggos_client::LogStatus;
 use loggos_client::blocking::Client;
 use loggos_io::tier::{ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind};
 use loggos_protocol::Token;
+use loggos_protocol::mail::recovered_name;
 use loggos_protocol::tier;
 use loggos_stores::tier::{OWNER, open_without_deadline};
 use loggos_tier::{Store, StoredGroup, decode_intact_blocks, object_name, read_stored_group};
@@ -227,7 +228,6 @@ fn rename_duplicates(
     groups: &mut [StoredGroup],
     newest_ms: impl Fn(GroupId, &StoredGroup, &StoredLog) -> Result<u64, BackupError>,
 ) -> Result<(), BackupError> {
-    const STEM_BYTES_MAX: usize = LOG_NAME_BYTES_MAX - 32;
     let mut places = BTreeMap::<String, Vec<_>>::new();
     for (group, stored) in (0..).map(GroupId).zip(&*groups) {
         for (index, log) in stored.logs.iter().enumerate() {
@@ -244,9 +244,8 @@ fn rename_duplicates(
         dated.pop_last();
         for (_, group, index) in dated {
             let StoredGroup { logs, damage, .. } = &mut groups[usize::from(group.0)];
-            let id = u64::from(LogId::of_group(group, logs[index].log).0);
-            let mut names = (id..).map(|id| format!("{name:.STEM_BYTES_MAX$}.recovered-{id}"));
-            let new = names.find(|new| !places.contains_key(new)).expect("some name is free");
+            let id = LogId::of_group(group, logs[index].log);
+            let new = recovered_name(name, id, |new| !places.contains_key(new));
             damage.push(format!("two groups have a log {name:?}, so the older becomes {new:?}"));
             logs[index].config.name = new;
         }

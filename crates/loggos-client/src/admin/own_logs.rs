@@ -34,7 +34,7 @@ impl Client {
     pub async fn audit_logs(&self) -> Result<Vec<LogStatus>, ClientError> {
         let (homes, mut logs) = (self.group_count().await?, Vec::new());
         for group in self.groups().await? {
-            let name = Token::audit_log(group, homes.max(group.0 + 1));
+            let name = Token::audit_log(group, homes);
             logs.extend(self.of_group(group).find_own_log(&name).await?);
         }
         Ok(logs)

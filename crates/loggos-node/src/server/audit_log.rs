@@ -127,10 +127,7 @@ impl AuditLog {
     pub(super) fn new(node: &Node) -> AuditLog {
         // No name hashes to the control group, unless it is counted.
         let group = node.options().group;
-        AuditLog {
-            name: Token::audit_log(group, node.identity().group_count.max(group.0 + 1)),
-            log: None,
-        }
+        AuditLog { name: Token::audit_log(group, node.identity().group_count), log: None }
     }
 
     /// Whether `log` is the audit log, which may have been created since the last call.
