@@ -41,6 +41,8 @@ pub struct GroupRoom {
     pub has_full_member: bool,
     /// A huge append does not fit, although ordinary ones may.
     pub refuses_huge: bool,
+    /// Whether the full members of an accept quorum still have their room for compaction by key.
+    pub has_cleaning_room: bool,
 }
 
 impl Log {
@@ -101,8 +103,17 @@ impl Log {
         self.allocator.cleaning_need = need;
     }
 
-    /// Whether the disk is nearly full, but some of the room for compaction by key is left.
+    /// Whether the disks that limit appends, this one or those of an accept quorum, have some of
+    /// their room for compaction by key left.
     pub fn has_cleaning_room(&self) -> bool {
+        if self.group_room.quorum == RoomLevel::Appends {
+            return self.has_own_cleaning_room();
+        }
+        self.group_room.has_cleaning_room && (self.has_room() || self.has_own_cleaning_room())
+    }
+
+    /// Whether this disk is nearly full, but some of the room for compaction by key is left.
+    pub fn has_own_cleaning_room(&self) -> bool {
         let kept = self.allocator.cleaning_segments();
         kept > 0 && self.capacity().possible_spares() > self.allocator.headroom() - kept + 1
     }

@@ -98,6 +98,7 @@ impl QuorumRoom {
             lacks_store: self.lacks_store,
             has_no_clients: self.has_no_clients,
             has_small_segments: !log.takes_huge_entries(),
+            has_cleaning_room: !log.has_room() && log.has_own_cleaning_room(),
             first_needed,
         };
         peers.set_own_resources(now, own);
@@ -111,7 +112,14 @@ impl QuorumRoom {
         let has_full_member = self.members.iter().any(|(_, of)| of.level < RoomLevel::Appends);
         // After refusing an oversized append, reclaim space as on a full disk, so that it can fit.
         let is_refusing = self.refused_bytes.get().is_some();
-        log.set_group_room(GroupRoom { quorum, has_full_member, refuses_huge: is_refusing });
+        let can_clean = |of: &Resources| of.level == RoomLevel::Appends || of.has_cleaning_room;
+        let has_cleaning_room = has_full_member && self.of_quorum(core, can_clean) == Some(true);
+        log.set_group_room(GroupRoom {
+            quorum,
+            has_full_member,
+            refuses_huge: is_refusing,
+            has_cleaning_room,
+        });
 
         let bytes = self.of_quorum(core, |of| {
             (of.level == RoomLevel::Appends).then(|| of.append_bytes.unwrap_or(u64::MAX))

@@ -317,6 +317,8 @@ pub struct Resources {
     pub has_no_clients: bool,
     /// Whether the member's segments are too small for huge entries.
     pub has_small_segments: bool,
+    /// Whether the member's disk is full, except for the room that it keeps for compaction by key.
+    pub has_cleaning_room: bool,
     /// The first slot that holds a record which the member still retains.
     pub first_needed: Slot,
 }
@@ -327,6 +329,7 @@ impl Resources {
     const LACKS_STORE: u8 = 2;
     const NO_CLIENTS: u8 = 4;
     const SMALL_SEGMENTS: u8 = 8;
+    const CLEANING_ROOM: u8 = 16;
 
     #[inline]
     pub(crate) fn has_shortage(&self) -> bool {
@@ -349,7 +352,8 @@ impl Resources {
         let store = if self.lacks_store { Resources::LACKS_STORE } else { 0 };
         let clients = if self.has_no_clients { Resources::NO_CLIENTS } else { 0 };
         let segments = if self.has_small_segments { Resources::SMALL_SEGMENTS } else { 0 };
-        out.put_u8(memory | store | clients | segments);
+        let cleaning = if self.has_cleaning_room { Resources::CLEANING_ROOM } else { 0 };
+        out.put_u8(memory | store | clients | segments | cleaning);
         out.put_u64(self.append_bytes.unwrap_or(u64::MAX));
         out.put_u64(self.first_needed.0);
     }
@@ -369,6 +373,7 @@ impl Resources {
             lacks_key_memory: flags & Resources::LACKS_KEY_MEMORY != 0,
             lacks_store: flags & Resources::LACKS_STORE != 0,
             has_small_segments: flags & Resources::SMALL_SEGMENTS != 0,
+            has_cleaning_room: flags & Resources::CLEANING_ROOM != 0,
             has_no_clients: flags & Resources::NO_CLIENTS != 0,
             append_bytes: Some(fields.u64()?).filter(|bytes| *bytes != u64::MAX),
             first_needed: fields.slot()?,

@@ -2,9 +2,9 @@
 
 use loggos_client::{LogConfig, NewRecord};
 
-use super::{DISK_BYTES, OnSmallDisks, is_full};
+use super::{DISK_BYTES, OnSmallDisks, is_full, unequal};
 use crate::harness::segments::read_own;
-use crate::harness::wait_for;
+use crate::harness::{Cluster, loggos, wait_for};
 
 /// Twenty of these fill a segment.
 fn update(key: u64) -> NewRecord {
@@ -67,16 +67,39 @@ fn writer_that_outruns_later_cleanings_does_not_fill_the_disk_for_good() {
     }
 }
 
+/// Writes a table with this many keys to the default log, and waits until it is cleaned.
+fn write_table(cluster: &Cluster, keys: u64) {
+    let client = cluster.client();
+    (0..keys).for_each(|key| _ = client.append(&[update(key)]).unwrap());
+    cluster.command("log set default --compact --compaction-lag-min 0").unwrap();
+    wait_for("the table is cleaned", || {
+        cluster.command("log show default").ok().filter(|text| text.contains(" 0%"))
+    });
+}
+
+#[test]
+fn leader_with_a_larger_disk_uses_the_room_that_its_followers_have_kept() {
+    let Some(small) = unequal::start([128, 128, 256], loggos) else { return };
+    let (cluster, client) = (&small.cluster, small.cluster.default_client());
+    write_table(cluster, 100);
+    cluster.command("log set default --compaction-lag-min 60s").unwrap();
+    wait_for("the followers are full", || {
+        while !is_full(&cluster.nodes[0]) && client.append(&[update(0), update(1)]).is_ok() {}
+        (client.append(&[update(0)]).is_err() && cluster.nodes[..2].iter().all(is_full))
+            .then_some(())
+    });
+    let set = || cluster.command("log set default --compaction-lag-min 0").ok();
+    wait_for("the setting is taken on full disks", set);
+    heals(&small);
+    assert!(!cluster.nodes[2].log().contains("the disks are too full"));
+}
+
 #[test]
 fn idle_table_keeps_no_room_that_other_logs_need() {
     let Some(small) = OnSmallDisks::start(1, DISK_BYTES) else { return };
     let (cluster, client) = (&small.cluster, small.cluster.default_client());
-    (0..120).for_each(|key| _ = client.append(&[update(key)]).unwrap());
-    cluster.command("log set default --compact --compaction-lag-min 0").unwrap();
+    write_table(cluster, 120);
     let other = client.of_log(client.create_log(&LogConfig::named("other")).unwrap());
-    wait_for("the table is cleaned", || {
-        cluster.command("log show default").ok().filter(|text| text.contains(" 0%"))
-    });
     for _ in 0..290 {
         wait_for("appends go on", || other.append(&[update(0)]).ok());
     }

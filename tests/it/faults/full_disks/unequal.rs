@@ -10,7 +10,7 @@ use super::{OnSmallDisks, is_full};
 use crate::harness::segments::{check_records, record};
 use crate::harness::{Cluster, loggos, read_log, wait_for};
 
-fn start(sizes_mib: [u64; 3], program: impl Fn() -> Command) -> Option<OnSmallDisks> {
+pub(super) fn start(sizes_mib: [u64; 3], program: impl Fn() -> Command) -> Option<OnSmallDisks> {
     let mut small = OnSmallDisks::formatted(&sizes_mib.map(|mib| mib << 20))?;
     (0..3).for_each(|index| small.cluster.spawn(index, program(), &[]));
     wait_for("the largest leads", || small.cluster.command("transfer-leader --to 3").ok());

@@ -338,7 +338,7 @@ impl Compaction {
     /// The slot from which a pass leaves a full disk to the cleaner. Copying a log that is about to
     /// be cleaned would use up the room for its sweep.
     fn first_awaited(&self, log: &Log) -> Option<Slot> {
-        self.census.first_awaited().filter(|_| {
+        self.census.first_awaited(log, self.slack_bytes_min).filter(|_| {
             log.refuses_appends() && log.has_cleaning_room() && !self.cleaner.is_postponed()
         })
     }
@@ -366,8 +366,12 @@ impl Compaction {
             pass.moving
                 .retain(|log, _| logs.cleanings().get(*log).is_none() || !logs.can_sweep(*log));
         }
+        let saves_room = is_awaited
+            && !log.admits_appends()
+            && self.census.awaits_joint_cleaning(self.clocks.day_ms);
         if !self.cleaner.has_job()
             && self.pass.is_none()
+            && !saves_room
             && let Some((log, end)) = self.cleaner.survey(machine.logs(), self.clocks)
         {
             let (last, moving) = (machine.applied(), [(log, MovingLog::up_to(end))].into());

@@ -13,11 +13,19 @@ const LOGS_PER_STEP: usize = 256;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 /// Appends and segment compaction wait only for cleanings whose minimum lag is at most this.
 const AWAITED_LAG_MS_MAX: u64 = 60_000;
+/// A cleaning with at most this minimum lag comes before clients time out by default.
+const IMMINENT_LAG_MS_MAX: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Totals {
     need: CleaningNeed,
+    live_bytes: u64,
     first_awaited: Option<Slot>,
+    /// The logs whose cleaning is imminent: their number, their oldest slot, and the time of day at
+    /// which all their records are old enough.
+    imminent: usize,
+    first_imminent: Option<Slot>,
+    ripe_at_ms: u64,
 }
 
 impl Totals {
@@ -25,7 +33,9 @@ impl Totals {
         let settings = logs.cleanings().get(log).and_then(|cleaning| cleaning.settings);
         let awaited =
             settings.filter(|of| of.lag_ms_min <= AWAITED_LAG_MS_MAX && of.uncleaned_percent < 100);
-        let Some(backlog) = awaited.and_then(|_| logs.backlog(log)) else {
+        self.live_bytes += logs.live_bytes(log);
+        let Some((settings, backlog)) = awaited.and_then(|of| Some((of, logs.backlog(log)?)))
+        else {
             self.need.other_bytes += logs.live_bytes(log);
             return;
         };
@@ -36,7 +46,13 @@ impl Totals {
         self.need.bytes += cleaned_bytes.max(sweep_bytes.saturating_sub(expected_gain));
         self.need.cleaned_bytes += cleaned_bytes;
         if cleaned_bytes > 0 && is_due_on_full_disk(backlog) {
-            self.first_awaited = logs.runs(log).map(|run| run.slot).chain(self.first_awaited).min();
+            let slots = || logs.runs(log).map(|run| run.slot);
+            self.first_awaited = slots().chain(self.first_awaited).min();
+            if settings.lag_ms_min <= IMMINENT_LAG_MS_MAX {
+                self.imminent += 1;
+                self.first_imminent = slots().chain(self.first_imminent).min();
+                self.ripe_at_ms = self.ripe_at_ms.max(backlog.newest_ms + settings.lag_ms_min);
+            }
         }
     }
 }
@@ -51,9 +67,19 @@ pub(crate) struct Census {
 }
 
 impl Census {
-    /// The oldest slot of the logs that a full disk will soon cause to be cleaned again.
-    pub(super) fn first_awaited(&self) -> Option<Slot> {
-        self.last.first_awaited
+    /// The oldest slot of the logs that a full disk will soon cause to be cleaned again. If most of
+    /// `log` is dead already, only an imminent cleaning is worth waiting for.
+    pub(super) fn first_awaited(&self, log: &Log, slack_bytes: u64) -> Option<Slot> {
+        let first = self.last.first_awaited?;
+        let is_mostly_dead = first <= log.last_slot_beyond(2 * self.last.live_bytes + slack_bytes);
+        if is_mostly_dead { self.last.first_imminent } else { Some(first) }
+    }
+
+    /// Whether several logs can be cleaned together and completely in a few seconds. They share
+    /// their segments, so a sweep of only some would use up a full disk's room and free nothing.
+    pub(super) fn awaits_joint_cleaning(&self, day_ms: Option<u64>) -> bool {
+        let wait_ms = day_ms.map_or(0, |day_ms| self.last.ripe_at_ms.saturating_sub(day_ms));
+        self.last.imminent > 1 && (1..=IMMINENT_LAG_MS_MAX).contains(&wait_ms)
     }
 
     #[inline]

@@ -315,16 +315,19 @@ impl Cleaner {
 }
 
 impl Job {
-    /// On a full disk, a sweep must free segments as it goes. If its next round starts with its
-    /// logs' oldest slot, any older records of other logs are therefore moved first.
+    /// On a full disk, a sweep must free segments as it goes. Any records of other logs that are
+    /// older than all of its own are therefore moved first.
     fn roll(&mut self, round: Round, machine: &StateMachine) -> Round {
-        let mut runs = self.mapping.logs.keys().flat_map(|log| machine.logs().runs(*log));
-        if runs.any(|run| run.slot < round.cursor()) {
-            return round;
+        let runs = self.mapping.logs.keys().flat_map(|log| machine.logs().runs(*log));
+        let oldest = runs.map(|run| run.slot).fold(round.cursor(), Ord::min);
+        if let Some(others) = Round::below(machine, oldest) {
+            self.round = RoundKind::OtherLogs;
+            return others;
         }
-        let others = Round::below(machine, round.cursor());
-        self.round = if others.is_some() { RoundKind::OtherLogs } else { RoundKind::Oldest };
-        others.unwrap_or(round)
+        if oldest == round.cursor() {
+            self.round = RoundKind::Oldest;
+        }
+        round
     }
 
     fn next_round(&mut self, logs: &Logs) -> Option<Round> {
