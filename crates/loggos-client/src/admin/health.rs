@@ -10,7 +10,7 @@ mod summary;
 use std::fmt;
 
 use loggos_protocol::tier::TierStatus;
-use loggos_protocol::{LimitStatus, LostRecords, NodeStatus, RoleStatus};
+use loggos_protocol::{GroupId, LimitStatus, LostRecords, NodeStatus, RoleStatus};
 use serde::{Serialize, Serializer};
 
 #[doc(hidden)]
@@ -218,6 +218,7 @@ impl Client {
         let mut dangers = Danger::in_reports(&statuses, &tier);
         if status.all_groups().iter().all(|group| group.leader.is_some()) {
             dangers.extend(catalogs::dangers(self).await);
+            dangers.extend(Box::pin(self.missing_tiers(&statuses, &tier)).await);
         }
         let map = self.known_map();
         if let Some(map) = &map {
@@ -225,6 +226,18 @@ impl Client {
             dangers.extend(Box::pin(placement::dangers(self, map, &status)).await);
         }
         ClusterHealth { status, dangers, placement: map.as_deref().map(PlacementSummary::of) }
+    }
+
+    /// Finds the groups that lack the others' tier, after `recover` or an interrupted command.
+    async fn missing_tiers(&self, statuses: &[&NodeStatus], tier: &[TierStatus]) -> Vec<Danger> {
+        let mut unreported = Vec::from_iter(statuses.iter().map(|of| GroupId(of.group)));
+        unreported.dedup();
+        unreported.retain(|group| !tier.is_empty() && tier.iter().all(|of| of.group != group.0));
+        let danger = |GroupId(group)| {
+            let text = format!("group {group} has no tier: repeat `loggos cluster set --tier`");
+            Danger { kind: DangerKind::Tier, node: None, group, text }
+        };
+        self.tier().groups_without_tier(unreported).await.into_iter().map(danger).collect()
     }
 }
 

@@ -49,6 +49,17 @@ pub struct Tier {
     client: Client,
 }
 
+/// The groups that have a tier, each with its URL. A new group may be waiting for a take-over
+/// before it gets its tier, and `recover` can take any group back to a time before it had one.
+async fn with_urls(groups: Vec<Tier>) -> Result<Vec<(Tier, String)>, ClientError> {
+    let mut found = Vec::new();
+    for group in groups {
+        let settings = group.status().await?.settings;
+        found.extend(settings.map(|settings| (group, settings.url)));
+    }
+    if found.is_empty() { Err(refused("the cluster has no tier")) } else { Ok(found) }
+}
+
 fn refused(text: &str) -> ClientError {
     ClientError::Server { code: ErrorCode::BadRequest, text: text.to_owned() }
 }

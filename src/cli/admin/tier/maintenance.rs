@@ -24,6 +24,8 @@ pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), Cl
             );
         }
     };
+    let groups = client.groups().map_err(CliError::failed)?;
+    let skipped = client.block_on(async |client| client.tier().groups_without_tier(groups).await);
     let mut has_switched = false;
     if let Some(url) = replica {
         let switched = client
@@ -42,6 +44,12 @@ pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), Cl
         }
     })?;
     note!("The tier belongs to this cluster now. Check it with `loggos tier verify`.");
+    for group in skipped {
+        warning!(
+            "group {group} has no tier: save any records that it has lost with `loggos restore \
+             --from-tier`, and then repeat `loggos cluster set --tier`"
+        );
+    }
     if let Some(unknown) = describe_unknown(report.unknown_objects) {
         warning!("{unknown}; they may hold the last copy of records that this cluster lacks");
     }

@@ -8,7 +8,7 @@ use loggos_protocol::tier::{
     HEADS_FEATURE_LEVEL, MaintenanceReport, TierMaintenance, TierReply, TierRequest,
 };
 
-use super::Tier;
+use super::{Tier, with_urls};
 use crate::client::bad_answer;
 use crate::error::ClientError;
 use crate::network::session::Reply;
@@ -38,8 +38,8 @@ impl Tier {
         &self,
         mut on_watching: impl FnMut(Duration),
     ) -> Result<MaintenanceReport, ClientError> {
-        let url = self.url().await?;
         if !self.supports_maintenance().await? {
+            let url = self.url().await?;
             self.ask(TierRequest::Claim { url, takes_over: true }).await?;
             return Ok(done());
         }
@@ -106,17 +106,14 @@ impl Tier {
         task: TierMaintenance,
         on_watching: &mut impl FnMut(Duration),
     ) -> Result<MaintenanceReport, ClientError> {
-        let (mut all, groups) = (done(), self.groups().await?);
-        for group in &groups {
-            // A new group may be waiting for this take-over before it gets its tier.
-            if group.is_added().await? && group.status().await?.settings.is_none() {
-                continue;
-            }
+        // A group that is added meanwhile starts with a folder of its own, and needs no repair.
+        let mut all = done();
+        for (group, _) in with_urls(self.groups().await?).await? {
             let report = group.maintain(task, on_watching).await?;
             all.unknown_objects += report.unknown_objects;
             all.loss = all.loss.or(report.loss);
         }
-        self.check_all_visited(groups.len()).await.map(|()| all)
+        Ok(all)
     }
 
     async fn maintain(

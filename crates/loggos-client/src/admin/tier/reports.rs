@@ -36,7 +36,7 @@ struct Source {
 }
 
 impl Source {
-    /// Queries each group's tier status. Stops at the first group without a tier, since groups are
+    /// Queries each group's tier status. Stops if the first group has no tier, since groups are
     /// configured in order. Returns `None` if the node did not answer at all.
     async fn reports(self) -> Option<Vec<TierStatus>> {
         let mut reports = Vec::new();
@@ -45,7 +45,8 @@ impl Source {
                 // The replica has just moved away, and the node has relayed the request.
                 Some((node, report)) if report.node != node.0 => {}
                 Some((_, report)) if report.settings.is_some() => reports.push(report),
-                Some(_) => return Some(reports),
+                Some(_) if reports.is_empty() => return Some(reports),
+                Some(_) => {}
                 None => break,
             }
         }
@@ -74,6 +75,19 @@ fn groups_to_ask<'a>(statuses: impl IntoIterator<Item = &'a NodeStatus>) -> Vec<
 }
 
 impl Tier {
+    /// Those of these groups that confirm within two seconds that they have no tier.
+    #[doc(hidden)]
+    pub async fn groups_without_tier(&self, groups: Vec<GroupId>) -> Vec<GroupId> {
+        let (deadline, mut found) = (Instant::now() + TIME_MAX, Vec::new());
+        for group in groups {
+            let tier = self.client.of_group(group).tier();
+            if let Ok(Ok(status)) = tokio::time::timeout_at(deadline, tier.status()).await {
+                found.extend(status.settings.is_none().then_some(group));
+            }
+        }
+        found
+    }
+
     /// The reports of the node at `target`, which has just returned these statuses of its groups.
     /// Empty if the cluster has no tier, or the node does not answer within two seconds.
     pub async fn reports_of(&self, target: &str, statuses: &[&NodeStatus]) -> Vec<TierStatus> {

@@ -9,7 +9,7 @@ use loggos_protocol::{ErrorCode, NodeId};
 use tokio::time::Instant;
 
 use super::maintenance::{POLL_INTERVAL, new_task_id};
-use super::{Tier, refused};
+use super::{Tier, refused, with_urls};
 use crate::admin::operator::after_effect;
 use crate::client::bad_answer;
 use crate::error::ClientError;
@@ -68,12 +68,9 @@ impl Tier {
         url: &str,
         on_watching: impl FnMut(Duration),
     ) -> Result<bool, ClientError> {
-        let (mut pending, groups) = (Vec::new(), self.groups().await?);
-        let visited = groups.len();
-        for group in groups {
-            let old_url = group.url().await?;
-            pending.extend((old_url != url).then_some((group, old_url)));
-        }
+        let groups = self.groups().await?;
+        let (visited, mut pending) = (groups.len(), with_urls(groups).await?);
+        pending.retain(|(_, old_url)| old_url != url);
         if pending.is_empty() {
             return Ok(false);
         }
