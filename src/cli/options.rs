@@ -75,6 +75,8 @@ pub(crate) struct ServeOptions {
     pub listen: Option<HostPort>,
     /// Overrides for the member addresses stored in the data directory.
     pub addresses: Vec<Member>,
+    /// The operator has confirmed that nodes at new addresses may contact the others.
+    pub not_a_copy: bool,
     /// Where to serve HTTP, and etcd's clients.
     pub gateways: GatewayAddresses,
     /// Where to serve Kafka's clients.
@@ -301,6 +303,7 @@ mod tests {
             data: "/data".into(),
             listen: None,
             addresses: Vec::new(),
+            not_a_copy: false,
             clock_jump_hold: Duration::ZERO,
             gateways: GatewayAddresses::default(),
             kafka: KafkaPortArgs::default(),

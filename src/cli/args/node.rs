@@ -162,6 +162,10 @@ pub(crate) struct ServeArgs {
     /// work. Pass the same list to every node; each logs a message once it has recorded them
     #[arg(long, value_name = "1=HOST:PORT,…")]
     pub addresses: Option<MemberList>,
+    /// With placement on, let --addresses move only some nodes. Never use this on a copy of the
+    /// disks, which would join the original cluster
+    #[arg(long)]
+    pub not_a_copy: bool,
     /// Also serve HTTP on this address: a JSON API, the S2 API, metrics and a console. Uses the
     /// node's TLS and access token settings [default: no HTTP]
     #[arg(long, value_name = "HOST:PORT", value_parser = listener)]
@@ -314,6 +318,7 @@ impl ServeArgs {
             init_file: self.bootstrap.init_file,
             data: self.data[0].clone(),
             listen: self.listen,
+            not_a_copy: self.not_a_copy,
             addresses: self.addresses.map(|list| list.0).unwrap_or_default(),
             etcd_advertised: self.etcd_advertise.or(self.etcd.clone()),
             gateways: GatewayAddresses::new(self.http, self.etcd),

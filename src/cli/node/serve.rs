@@ -134,7 +134,27 @@ fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u6
             identity.address()
         );
     }
+    if !options.addresses.is_empty() && !options.not_a_copy {
+        let map = DataDir::read_map(&mut storage, &identity);
+        if let Some(map) = map.map_err(|error| unusable(options, &error))? {
+            check_all_or_none_move(options, &map)?;
+        }
+    }
     Ok((storage, identity, filesystem.free_bytes))
+}
+
+/// A copy of the disks must not reach the original cluster through an address in its map.
+fn check_all_or_none_move(options: &ServeOptions, map: &ClusterMap) -> Result<(), CliError> {
+    let (moved, staying): (Vec<_>, Vec<_>) = map.nodes.iter().partition(|node| {
+        options.address_of(node.id).is_some_and(|address| address.to_string() != node.address)
+    });
+    let Some(node) = staying.first().filter(|_| !moved.is_empty()) else { return Ok(()) };
+    Err(CliError::usage(format!(
+        "--addresses leaves node {} at {}. If these disks are a copy, give every node a new \
+         address, and an unused one to each node that was not copied. If nodes of the original \
+         cluster have moved, add --not-a-copy",
+        node.id, node.address
+    )))
 }
 
 /// Runs the node until a signal asks it to stop.

@@ -169,6 +169,25 @@ fn appends_and_restarts_need_no_control_group() {
 }
 
 #[test]
+fn only_a_confirmed_move_may_leave_nodes_at_their_addresses() {
+    let mut cluster = placed();
+    wait_for("the node has the map", || (cluster.files_of(2, GROUPS) > 0).then_some(()));
+    cluster.kill_node(2);
+    cluster.nodes[2].address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let numbered = (1..).zip(&cluster.nodes).map(|(id, node)| format!("{id}={}", node.address));
+    let list = Vec::from_iter(numbered).join(",");
+    let data = cluster.nodes[2].data.to_str().unwrap();
+    let refusal = run(&["serve", "--check", "--data", data, "--addresses", &list]).stderr;
+    assert!(String::from_utf8(refusal).unwrap().contains("--addresses leaves node 1 at"));
+
+    (0..2).for_each(|index| cluster.kill_node(index));
+    (0..3)
+        .for_each(|index| cluster.start_node_with(index, &["--addresses", &list, "--not-a-copy"]));
+    cluster.kill_node(0);
+    cluster.client().append(&["needs the moved node"]).unwrap();
+}
+
+#[test]
 fn host_with_two_disks_runs_two_nodes_that_restart_and_end_with_it() {
     let folder = scratch_dir();
     let keys = secure::Keys::make(folder.path().join("keys"), "test", 5);

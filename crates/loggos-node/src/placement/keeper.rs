@@ -26,7 +26,7 @@ impl Keeper {
     /// Reads the directory's map, and notes the replicas whose files are gone.
     ///
     /// # Errors
-    /// When the directory cannot be read, or `addresses` moves only a part of the cluster.
+    /// When the directory cannot be read.
     pub fn open(
         storage: &mut dyn Storage,
         identity: &Identity,
@@ -37,14 +37,6 @@ impl Keeper {
         let mut keeper = Keeper { board, entry_bytes_max, addresses, is_map_dirty: false };
         let Some(mut map) = DataDir::read_map(storage, identity)? else { return Ok(keeper) };
         keeper.is_map_dirty = keeper.override_addresses(&mut map);
-        // A copy of the disks must not reach the original cluster through an address in its map.
-        let is_omitted = |id: &NodeId| keeper.addresses.iter().all(|(given, _)| given != id);
-        if keeper.is_map_dirty
-            && let Some(node) = map.nodes.iter().map(|node| node.id).find(is_omitted)
-        {
-            let text = format!("with placement on, --addresses must list every node, also {node}");
-            return Err(IdentityError::Request(text));
-        }
         keeper.board.set_map(map);
         for &StoredReplica { group, id, stage, .. } in identity.replicas.iter().flatten() {
             if stage == ReplicaStage::Live && DataDir::files_of(storage, group)?.is_empty() {
