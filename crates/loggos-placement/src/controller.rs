@@ -166,6 +166,7 @@ impl Controller {
                 placement.founders.iter_mut().for_each(|founder| founder.address.clear());
             }
             Err(_) if self.timers.await_activation(group) => {}
+            Err(why) if self.map.settings.is_paused => placement.obstacle = Some(why),
             Err(why) => _ = placement.obstacle.get_or_insert(why),
         }
     }

@@ -170,7 +170,7 @@ impl MapStore {
     /// if that is given. Returns that id and the map.
     ///
     /// # Errors
-    /// When the id was used before, or the map is full.
+    /// When the id was used before, the host is in another zone, or the map is full.
     pub async fn register(
         &self,
         wanted: Option<NodeId>,
@@ -179,7 +179,7 @@ impl MapStore {
         let mut id = NodeId(0);
         let map = self.update(|map| {
             // An earlier attempt may have registered this address, and failed before it formatted.
-            let address = make(map.next_node).address;
+            let PlacedNode { address, host, zone, .. } = make(wanted.unwrap_or(map.next_node));
             let earlier = map.nodes.iter().find(|node| node.address == address && node.is_new);
             let earlier = earlier.map(|node| node.id);
             id = wanted.or(earlier).unwrap_or(map.next_node);
@@ -187,6 +187,11 @@ impl MapStore {
                 return Err(format!("the id {id} was used before: the next is {}", map.next_node));
             }
             map.nodes.retain(|node| Some(node.id) != earlier);
+            if let Some((known, zone)) = map.zone_of(&host).zip(zone)
+                && *known != zone
+            {
+                return Err(format!("the host {host} is in zone {known}, not in zone {zone}"));
+            }
             if map.nodes.len() >= NODES_MAX || id.0 == u16::MAX {
                 return Err(format!(
                     "a cluster has at most {NODES_MAX} nodes, with ids below 65535"

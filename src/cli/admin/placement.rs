@@ -53,9 +53,9 @@ pub(crate) fn cached_map(client: &Client) -> Result<Option<ClusterMap>, ClientEr
 pub(crate) fn explain(error: ClientError) -> CliError {
     match error {
         ClientError::Refused { reason: RefuseReason::Unauthenticated, .. }
-        | ClientError::Server { code: ErrorCode::Denied, .. } => CliError::failed(format!(
-            "{error}; changes of placement need the root token, from the nodes' --root-token-file"
-        )),
+        | ClientError::Server { code: ErrorCode::Denied, .. } => CliError::failed(
+            "changes of placement need the root token, from the nodes' --root-token-file",
+        ),
         _ => CliError::operation(&error),
     }
 }
@@ -165,7 +165,7 @@ pub(crate) fn warn_of_layout(map: &ClusterMap) {
 fn warn_of_zones(map: &ClusterMap) {
     let active = map.nodes.iter().filter(|node| node.state == NodeState::Active);
     // A host without a zone counts as a zone of its own.
-    let zones = BTreeSet::from_iter(active.map(|node| node.zone.as_ref().ok_or(&node.host)));
+    let zones = BTreeSet::from_iter(active.map(|node| map.zone_of(&node.host).ok_or(&node.host)));
     if zones.len() == 2 {
         warning!(
             "the hosts are in exactly two zones, so losing one stops the groups that have their \

@@ -416,6 +416,10 @@ impl BenchArgs {
         } else if usize::from(self.groups) == GROUPS_MAX {
             Err(CliError::usage(format!("--replicas allows at most {} groups", GROUPS_MAX - 1)))
         } else {
+            let largest = self.local.iter().copied().fold(self.hosts.hosts.len() as u16, u16::max);
+            if self.groups < largest {
+                warning!("with fewer groups than nodes, the load cannot spread: raise --groups");
+            }
             Ok(())
         }
     }

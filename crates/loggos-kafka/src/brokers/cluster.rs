@@ -56,7 +56,7 @@ impl Broker {
     }
 
     pub(super) fn set_rack(&mut self, map: &ClusterMap) {
-        self.rack = self.node_in(map).and_then(|node| node.zone.clone());
+        self.rack = self.node_in(map).and_then(|node| map.zone_of(&node.host).cloned());
     }
 
     /// Whether the broker's node is silent or has left. An id that the map has yet to assign

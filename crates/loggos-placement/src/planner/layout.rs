@@ -59,9 +59,10 @@ pub(super) struct Layout<'a> {
 impl<'a> Layout<'a> {
     pub(super) fn new(map: &'a ClusterMap, facts: &'a Facts) -> Layout<'a> {
         let count = map.nodes.len();
-        let labels = map.nodes.iter().map(|node| {
+        let zones = Vec::from_iter(map.nodes.iter().map(|node| map.zone_of(&node.host)));
+        let labels = map.nodes.iter().zip(&zones).map(|(node, zone)| {
             let host = map.nodes.iter().position(|other| other.host == node.host).unwrap_or(0);
-            let zone = map.nodes.iter().position(|of| of.zone.is_some() && of.zone == node.zone);
+            let zone = zones.iter().position(|other| other.is_some() && other == zone);
             (host, zone.unwrap_or(host))
         });
         let facts_of = |node: &PlacedNode| facts.nodes.get(&node.id).copied().unwrap_or_default();
@@ -267,7 +268,15 @@ impl<'a> Layout<'a> {
             match nodes.map(|to| (self.objection(group, from, to, reason), to)).max() {
                 Some((Some(why), to)) if why > Objection::SameHost => {
                     let PlacedNode { id, host, .. } = &self.map.nodes[to];
-                    format!("no node can take a replica: node {id} on {host} {}", why.text())
+                    let zone = from.and_then(|from| self.map.zone_of(&self.map.nodes[from].host));
+                    let remedy = match zone {
+                        Some(zone) if why == Objection::Zone => {
+                            format!(": add a host in zone {zone}")
+                        }
+                        _ => String::new(),
+                    };
+                    let why = why.text();
+                    format!("no node can take a replica: node {id} on {host} {why}{remedy}")
                 }
                 _ => format!("its {0} replicas need {0} hosts: add a host", self.wanted(group)),
             }
@@ -301,7 +310,7 @@ fn outage(map: &ClusterMap) -> Option<String> {
         BTreeSet::from_iter(nodes.map(|node| &node.host)).len()
     };
     let is_dark = |zone: &&String| {
-        let is_inside = |node: &PlacedNode| node.zone.as_ref() == Some(*zone);
+        let is_inside = |node: &PlacedNode| map.zone_of(&node.host) == Some(*zone);
         hosts(&is_inside) > 1 && hosts(&|node| is_inside(node) && !node.is_silent) == 0
     };
     let silent = hosts(&|node| node.is_silent);

@@ -119,6 +119,17 @@ fn joining_host_gets_its_share_and_nothing_else_moves() {
 }
 
 #[test]
+fn second_node_of_a_host_is_in_its_zone() {
+    for zones in ["abcb-", "abcbd"] {
+        let mut world = World::new(zones, 8);
+        world.map.nodes[4].host = "h4".to_owned();
+        world.settle();
+        world.map.nodes[4].zone = Some("b".to_owned());
+        assert_eq!(world.fewest(|node| node.zone.clone()), 3);
+    }
+}
+
+#[test]
 fn groups_spread_over_zones_and_hosts() {
     let world = World::settled("aaabbbccc", 18);
     assert_eq!((world.loads(), world.fewest(|node| node.zone.clone())), (vec![(6, 2); 9], 3));

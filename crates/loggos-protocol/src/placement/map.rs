@@ -230,6 +230,11 @@ pub struct ClusterMap {
 }
 
 impl ClusterMap {
+    /// The zone of a host, which is that of its first node with a zone.
+    pub fn zone_of(&self, host: &str) -> Option<&String> {
+        self.nodes.iter().filter(|node| node.host == host).find_map(|node| node.zone.as_ref())
+    }
+
     /// The first map of a cluster with `homes` groups, in which every founder holds everything.
     pub fn first(seed: Seed, homes: u16) -> ClusterMap {
         let Seed { cluster, settings, founders, next_node } = seed;

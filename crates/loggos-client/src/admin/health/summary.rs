@@ -57,7 +57,7 @@ impl PlacementSummary {
             node: node.id,
             address: node.address.clone(),
             host: node.host.clone(),
-            zone: node.zone.clone(),
+            zone: map.zone_of(&node.host).cloned(),
             state: node.state,
             silent: node.is_silent,
             replicas: active.iter().filter(|group| group.nodes.contains(&node.id)).count(),
