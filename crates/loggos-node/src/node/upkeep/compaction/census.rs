@@ -6,13 +6,11 @@ use loggos_base::{Instant, LogId, Slot};
 use loggos_log::{CleaningNeed, Log};
 use loggos_state::{Backlog, Logs};
 
-use super::cleaner::is_due_on_full_disk;
+use super::cleaner::{AWAITED_LAG_MS_MAX, is_due_on_full_disk};
 
 /// Each step examines this many logs, and is followed by a pause.
 const LOGS_PER_STEP: usize = 256;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
-/// Appends and segment compaction wait only for cleanings whose minimum lag is at most this.
-const AWAITED_LAG_MS_MAX: u64 = 60_000;
 /// A cleaning with at most this minimum lag comes before clients time out by default.
 const IMMINENT_LAG_MS_MAX: u64 = 5_000;
 
@@ -21,10 +19,8 @@ struct Totals {
     need: CleaningNeed,
     live_bytes: u64,
     first_awaited: Option<Slot>,
-    /// The logs whose cleaning is imminent: their number, their oldest slot, and the time of day at
-    /// which all their records are old enough.
-    imminent: usize,
     first_imminent: Option<Slot>,
+    /// The time of day at which all records of the awaited logs are old enough to be cleaned.
     ripe_at_ms: u64,
 }
 
@@ -49,10 +45,9 @@ impl Totals {
             let slots = || logs.runs(log).map(|run| run.slot);
             self.first_awaited = slots().chain(self.first_awaited).min();
             if settings.lag_ms_min <= IMMINENT_LAG_MS_MAX {
-                self.imminent += 1;
                 self.first_imminent = slots().chain(self.first_imminent).min();
-                self.ripe_at_ms = self.ripe_at_ms.max(backlog.newest_ms + settings.lag_ms_min);
             }
+            self.ripe_at_ms = self.ripe_at_ms.max(backlog.newest_ms + settings.lag_ms_min);
         }
     }
 }
@@ -75,11 +70,11 @@ impl Census {
         if is_mostly_dead { self.last.first_imminent } else { Some(first) }
     }
 
-    /// Whether several logs can be cleaned together and completely in a few seconds. They share
-    /// their segments, so a sweep of only some would use up a full disk's room and free nothing.
-    pub(super) fn awaits_joint_cleaning(&self, day_ms: Option<u64>) -> bool {
+    /// Whether some records are too young to be cleaned, but not for long. They hold on to their
+    /// segments, so an earlier sweep could use up a full disk's room and free nothing.
+    pub(super) fn awaits_young_records(&self, day_ms: Option<u64>) -> bool {
         let wait_ms = day_ms.map_or(0, |day_ms| self.last.ripe_at_ms.saturating_sub(day_ms));
-        self.last.imminent > 1 && (1..=IMMINENT_LAG_MS_MAX).contains(&wait_ms)
+        (1..=AWAITED_LAG_MS_MAX).contains(&wait_ms)
     }
 
     #[inline]

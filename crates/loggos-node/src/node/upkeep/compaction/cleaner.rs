@@ -28,8 +28,8 @@ use tracing::warn;
 use self::budget::Budget;
 use self::chunks::{CHUNK_BYTES, Chunks};
 use self::key_table::KeyTable;
-pub(super) use self::mapping::is_due_on_full_disk;
-use self::mapping::{MappedLog, Mapping, SeenTails};
+pub(super) use self::mapping::{AWAITED_LAG_MS_MAX, is_due_on_full_disk};
+use self::mapping::{MappedLog, Mapping, Sightings};
 use self::sieve::Sieve;
 use super::copies::Copies;
 use super::round::Round;
@@ -108,7 +108,7 @@ pub(super) struct Cleaner {
     output_bytes_max: usize,
     pub budget: Budget,
     next_log: LogId,
-    seen: SeenTails,
+    seen: Sightings,
     surveys_to_skip: u32,
     /// Whether each job takes only one log. Set after a failed job until every log has had its
     /// turn, so that one failing log does not block the others.
@@ -125,7 +125,7 @@ impl Cleaner {
             output_bytes_max: 2 * options.compaction_round_bytes,
             budget: Budget::new(options.log.segment_bytes),
             next_log: LogId(0),
-            seen: SeenTails::new(),
+            seen: Sightings::default(),
             surveys_to_skip: 0,
             takes_turns: false,
             job: None,
@@ -156,7 +156,7 @@ impl Cleaner {
     }
 
     pub(super) fn stop(&mut self) {
-        self.seen.clear();
+        self.seen = Sightings::default();
         self.budget.forget_shortage();
         self.job = None;
     }
@@ -183,7 +183,7 @@ impl Cleaner {
         }
         let (mut mapping, first) = (Mapping::default(), std::mem::take(&mut self.next_log));
         if first == LogId(0) {
-            self.seen.retain(|log, _| logs.tail(*log).is_some());
+            self.seen.forget_deleted(logs);
         }
         for (count, (log, cleaning)) in logs.cleanings().starting_at(first).enumerate() {
             let due = MappedLog::if_due(

@@ -19,13 +19,37 @@ const SHARED_BYTES_MAX: u64 = 256 * MIB as u64;
 /// twice the cleaned data if that is more.
 const MAPPED_BYTES_MIN: u64 = 512 * MIB as u64;
 
+/// Appends and segment compaction wait only for cleanings whose minimum lag is at most this.
+pub(crate) const AWAITED_LAG_MS_MAX: u64 = 60_000;
+
 /// Timestamps that are further ahead of the clocks say nothing about a record's age.
 const AHEAD_MS_MAX: u64 = 1000;
 
-/// For each log whose timestamps cannot be trusted: a past tail, and the log time at which this
-/// leader saw it. The records below that tail are at least that old, so a wrong clock does not stop
-/// cleaning.
-pub(super) type SeenTails = BTreeMap<LogId, (Position, u64)>;
+/// What this leader has seen of the logs, and at which log time.
+#[derive(Debug, Default)]
+pub(super) struct Sightings {
+    /// A past tail of each log whose timestamps cannot be trusted. The records below that tail are
+    /// at least that old, so a wrong clock does not stop cleaning.
+    tails: BTreeMap<LogId, (Position, u64)>,
+    /// The generation in which each log reached its uncleaned share, including young records.
+    shares: BTreeMap<LogId, (u64, u64)>,
+}
+
+impl Sightings {
+    pub(super) fn forget_deleted(&mut self, logs: &Logs) {
+        self.tails.retain(|log, _| logs.tail(*log).is_some());
+        self.shares.retain(|log, _| logs.tail(*log).is_some());
+    }
+
+    /// Notes that the log has its uncleaned share, and returns for how long it has had it.
+    fn share_age_ms(&mut self, log: LogId, generation: u64, now_ms: u64) -> u64 {
+        let seen = self.shares.entry(log).or_insert((generation, now_ms));
+        if seen.0 != generation {
+            *seen = (generation, now_ms);
+        }
+        now_ms.saturating_sub(seen.1)
+    }
+}
 
 /// The mapping of one log.
 #[derive(Clone, Copy, Debug)]
@@ -50,21 +74,21 @@ impl MappedLog {
         log: LogId,
         cleaning: &Cleaning,
         clocks: Clocks,
-        seen: &mut SeenTails,
+        seen: &mut Sightings,
         is_disk_full: bool,
     ) -> Option<MappedLog> {
         let (settings, tail) = (cleaning.settings?, logs.tail(log)?);
         let backlog @ Backlog { first, cleaned_bytes, oldest_ms, .. } = logs.backlog(log)?;
         let day_ms = clocks.day_ms.filter(|day_ms| backlog.newest_ms <= day_ms + AHEAD_MS_MAX);
-        if day_ms.is_some() || seen.get(&log).is_some_and(|(tail, _)| *tail <= first) {
-            seen.remove(&log);
+        if day_ms.is_some() || seen.tails.get(&log).is_some_and(|(tail, _)| *tail <= first) {
+            seen.tails.remove(&log);
         }
         let (limit, until_ms, age_ms) = match day_ms {
             Some(day_ms) => {
                 (tail, day_ms.saturating_sub(settings.lag_ms_min), day_ms.saturating_sub(oldest_ms))
             }
             None => {
-                let (tail, seen_ms) = *seen.entry(log).or_insert((tail, clocks.log_ms));
+                let (tail, seen_ms) = *seen.tails.entry(log).or_insert((tail, clocks.log_ms));
                 let age_ms = clocks.log_ms.saturating_sub(seen_ms);
                 (if age_ms >= settings.lag_ms_min { tail } else { first }, u64::MAX, age_ms)
             }
@@ -74,9 +98,17 @@ impl MappedLog {
         let size_limit = logs.get(log)?.config.retention.bytes;
         let is_trimmed = logs.first(log) > Some(Position(0));
         let is_near = |limit| nears_size_limit(backlog, bytes as u64, limit, is_trimmed);
-        let has_share = percent < 100
-            && (bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes))
-                || size_limit.is_some_and(is_near));
+        let is_share = |bytes: u128| bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes));
+        // After a pause and a burst, `bytes` is far too high. A sweep would copy the whole table
+        // and free nothing, so a short lag is waited out unless the cleaner is far behind.
+        let is_confirmed = backlog.newest_ms <= until_ms
+            || settings.lag_ms_min > AWAITED_LAG_MS_MAX
+            || bytes >= MAPPED_BYTES_MIN.max(2 * cleaned_bytes).into()
+            || (is_share(backlog.bytes.into())
+                && seen.share_age_ms(log, cleaning.generation, clocks.log_ms)
+                    >= settings.lag_ms_min);
+        let has_share =
+            percent < 100 && ((is_share(bytes) && is_confirmed) || size_limit.is_some_and(is_near));
         // There may be room for only one sweep, so it waits until it can take every record.
         let frees_disk = is_disk_full
             && backlog.newest_ms <= until_ms
@@ -238,7 +270,33 @@ impl Mapping {
 
 #[cfg(test)]
 mod tests {
+    use loggos_base::BlockPool;
+    use loggos_protocol::compaction::CompactionSettings;
+    use loggos_state::{BatchBuilder, CleaningChange, Command, CommandKind, StateMachine};
+
     use super::*;
+
+    #[test]
+    fn burst_after_a_pause_is_due_only_after_the_minimum_lag() {
+        let (mut machine, mut seen, log) = (StateMachine::new(), Sightings::default(), LogId(0));
+        let mut is_due_after = |command: Command<'_>, now_ms| {
+            let mut builder = BatchBuilder::new(BlockPool::new(0));
+            builder.push(&command);
+            let (slot, batch) = (machine.applied().next(), builder.seal_at(now_ms, now_ms));
+            machine.apply(slot, batch.value(), &mut Vec::new()).unwrap();
+            let (logs, clocks) = (machine.logs(), Clocks { log_ms: now_ms, day_ms: Some(now_ms) });
+            logs.cleanings().get(log).is_some_and(|cleaning| {
+                MappedLog::if_due(logs, log, cleaning, clocks, &mut seen, false).is_some()
+            })
+        };
+        let append = Command::append(log, 1, &[0; 100]);
+        let turn_on = CleaningChange::Set(Some(CompactionSettings::default())).encode();
+        is_due_after(append, 1);
+        is_due_after(append, 100_000);
+        assert!(!is_due_after(Command::new(CommandKind::SetRetention, log, &turn_on), 100_000));
+        assert!(!is_due_after(append, 104_999));
+        assert!(is_due_after(append, 105_000));
+    }
 
     #[test]
     fn log_is_due_halfway_to_its_size_limit_unless_little_would_be_gained() {
