@@ -5,7 +5,7 @@
 //! starting the next step. Leaders keep no state for a request, and each step describes a desired
 //! state, so an interrupted change can be finished by repeating it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -211,7 +211,9 @@ impl Client {
         let Some((map, known)) = self.known_map().zip(self.link().addresses.welcome()) else {
             return Ok(status);
         };
-        let groups = Vec::from_iter(map.log_groups());
+        // A recovered group serves its logs even before it is active again.
+        let recovered = map.placements().filter(|(_, of)| of.is_recovered).map(|(group, _)| group);
+        let groups = Vec::from_iter(BTreeSet::from_iter(map.log_groups().chain(recovered)));
         Ok(self.ask_groups(&known, &map, &groups).await)
     }
 

@@ -192,18 +192,21 @@ impl Tier {
         Ok(self.latest_head(&settings.url).await?.0.is_some())
     }
 
-    /// Fails if `url` is group 0's store, and this added group must not begin to use it.
+    /// Fails if `url` is group 0's store or a copy of it, which this added group must not use.
     pub(super) async fn check_may_share(&self, url: &str) -> Result<(), ClientError> {
-        let shared = self.client.of_group(GroupId(0)).tier().status().await?.settings;
-        // If the group has got its tier meanwhile, the heads are its own.
-        if shared.is_some_and(|shared| shared.url == url)
-            && Box::pin(self.has_predecessor()).await?
-            && self.status().await?.settings.is_none()
+        let has_predecessor = match self.client.of_group(GroupId(0)).tier().status().await?.settings
         {
+            Some(shared) if shared.url == url => Box::pin(self.has_predecessor()).await?,
+            // The move or the claim reports a store that cannot be read.
+            Some(_) => matches!(self.latest_head(url).await, Ok((Some(_), _))),
+            None => false,
+        };
+        // If the group has got its tier meanwhile, the heads are its own.
+        if has_predecessor && self.status().await?.settings.is_none() {
             let group = self.client.log().group();
             return Err(refused(&format!(
                 "the tier describes the logs of an earlier group {group}: first save them with \
-                 `loggos restore --from-tier`, then move that group's objects and heads away"
+                 `loggos restore --from-tier --allow-gaps`, then move its two folders away"
             )));
         }
         Ok(())

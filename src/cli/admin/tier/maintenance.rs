@@ -47,7 +47,9 @@ pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), Cl
     for group in skipped {
         warning!(
             "group {group} has no tier: save any records that it has lost with `loggos restore \
-             --from-tier`, and then repeat `loggos cluster set --tier`"
+             --from-tier --allow-gaps`, move group-{0:04} and heads-{0:04} out of the store, and \
+             repeat `loggos cluster set --tier`",
+            group.0
         );
     }
     if let Some(unknown) = describe_unknown(report.unknown_objects) {

@@ -59,7 +59,7 @@ fn in_map(map: &ClusterMap, status: &ClusterStatus) -> Vec<Danger> {
         let mut add = |kind, text| found.push(Danger { kind, node: None, group, text });
         let seen = status.group(GroupId(group));
         let voters = seen.map_or(placement.nodes.len(), |seen| seen.quorum.members);
-        if voters < wanted && placement.stage.is_active() {
+        if voters < wanted && (placement.stage.is_active() || placement.is_recovered) {
             add(DangerKind::TooFewVoters, format!("group {group} has {voters} of {wanted} voters"));
         }
         if let Some(why) = &placement.obstacle

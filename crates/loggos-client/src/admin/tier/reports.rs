@@ -36,8 +36,8 @@ struct Source {
 }
 
 impl Source {
-    /// Queries each group's tier status. Stops if the first group has no tier, since groups are
-    /// configured in order. Returns `None` if the node did not answer at all.
+    /// Queries each group's tier status. Without placement, it stops if the first group has no
+    /// tier, since groups are configured in order. Returns `None` if the node gave no report.
     async fn reports(self) -> Option<Vec<TierStatus>> {
         let mut reports = Vec::new();
         for group in &self.groups {
@@ -45,7 +45,7 @@ impl Source {
                 // The replica has just moved away, and the node has relayed the request.
                 Some((node, report)) if report.node != node.0 => {}
                 Some((_, report)) if report.settings.is_some() => reports.push(report),
-                Some(_) if reports.is_empty() => return Some(reports),
+                Some(_) if reports.is_empty() && !self.tier.is_placed() => return Some(reports),
                 Some(_) => {}
                 None => break,
             }
@@ -75,6 +75,11 @@ fn groups_to_ask<'a>(statuses: impl IntoIterator<Item = &'a NodeStatus>) -> Vec<
 }
 
 impl Tier {
+    /// With placement on, `recover` can take each group back to a different time.
+    fn is_placed(&self) -> bool {
+        self.client.known_map().is_some()
+    }
+
     /// Those of these groups that confirm within two seconds that they have no tier.
     #[doc(hidden)]
     pub async fn groups_without_tier(&self, groups: Vec<GroupId>) -> Vec<GroupId> {
@@ -126,7 +131,7 @@ impl Tier {
         let mut sources = sources.into_iter();
         let Some(newest) = sources.next() else { return Vec::new() };
         let mut reports = match newest.reports().await {
-            Some(reports) if reports.is_empty() => return reports,
+            Some(reports) if reports.is_empty() && !self.is_placed() => return reports,
             reports => reports.unwrap_or_default(),
         };
         let mut others = JoinSet::from_iter(sources.map(Source::reports));
