@@ -11,6 +11,7 @@ pub(crate) mod inspect;
 mod join;
 mod kafka;
 pub(crate) mod listen;
+mod new_addresses;
 mod ownership;
 pub(crate) mod recover;
 pub(crate) mod resources;

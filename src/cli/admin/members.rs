@@ -125,6 +125,14 @@ impl FromStr for MemberList {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<MemberList, AddressError> {
+        let list = MemberList::of_any_size(text)?;
+        if list.0.len() > MEMBERS_MAX { Err(AddressError::Count(list.0.len())) } else { Ok(list) }
+    }
+}
+
+impl MemberList {
+    /// With placement on, a cluster may have more nodes than a group can have members.
+    pub(crate) fn of_any_size(text: &str) -> Result<MemberList, AddressError> {
         let mut members = Vec::new();
         let mut addresses = BTreeSet::new();
         for part in text.split(',') {
@@ -142,9 +150,6 @@ impl FromStr for MemberList {
                 return Err(AddressError::AddressTwice(address));
             }
             members.push(Member { node: NodeId(node), address });
-        }
-        if members.is_empty() || members.len() > MEMBERS_MAX {
-            return Err(AddressError::Count(members.len()));
         }
         members.sort_by_key(|member| member.node);
         match members.windows(2).find(|pair| pair[0].node == pair[1].node) {

@@ -160,7 +160,7 @@ pub(crate) struct ServeArgs {
     pub listen: Option<HostPort>,
     /// Override the addresses of these members, if too many have moved for `member set-address` to
     /// work. Pass the same list to every node; each logs a message once it has recorded them
-    #[arg(long, value_name = "1=HOST:PORT,…")]
+    #[arg(long, value_name = "1=HOST:PORT,…", value_parser = MemberList::of_any_size)]
     pub addresses: Option<MemberList>,
     /// With placement on, let --addresses move only some nodes. Never use this on a copy of the
     /// disks, which would join the original cluster

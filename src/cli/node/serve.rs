@@ -29,7 +29,7 @@ use super::join::Joiner;
 use super::kafka::KafkaPort;
 use super::ownership::OwnerGuard;
 use super::security::NodeSecurity;
-use super::{backend, bootstrap, format, gateway, listen, resources};
+use super::{backend, bootstrap, format, gateway, listen, new_addresses, resources};
 use crate::cli::admin::members::HostPort;
 use crate::cli::admin::membership;
 use crate::cli::args::NodeSecurityArgs;
@@ -51,7 +51,9 @@ pub(crate) fn check(
         note!("the directory is not formatted yet, so it and the certificates were not checked");
     } else {
         let (mut storage, identity, _) = check_data(options)?;
-        DataDir::read_map(&mut storage, &identity).map_err(|error| unusable(options, &error))?;
+        let map = DataDir::read_map(&mut storage, &identity);
+        let map = map.map_err(|error| unusable(options, &error))?;
+        let options = &new_addresses::resolve(options, map.as_ref())?;
         let listen = listen::ListenAddress::of(options, &identity)?;
         let member = (identity.cluster.as_str(), identity.node);
         NodeSecurity::load(security, member, exposed(options, &listen)?)?;
@@ -134,27 +136,7 @@ fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u6
             identity.address()
         );
     }
-    if !options.addresses.is_empty() && !options.not_a_copy {
-        let map = DataDir::read_map(&mut storage, &identity);
-        if let Some(map) = map.map_err(|error| unusable(options, &error))? {
-            check_all_or_none_move(options, &map)?;
-        }
-    }
     Ok((storage, identity, filesystem.free_bytes))
-}
-
-/// A copy of the disks must not reach the original cluster through an address in its map.
-fn check_all_or_none_move(options: &ServeOptions, map: &ClusterMap) -> Result<(), CliError> {
-    let (moved, staying): (Vec<_>, Vec<_>) = map.nodes.iter().partition(|node| {
-        options.address_of(node.id).is_some_and(|address| address.to_string() != node.address)
-    });
-    let Some(node) = staying.first().filter(|_| !moved.is_empty()) else { return Ok(()) };
-    Err(CliError::usage(format!(
-        "--addresses leaves node {} at {}. If these disks are a copy, give every node a new \
-         address, and an unused one to each node that was not copied. If nodes of the original \
-         cluster have moved, add --not-a-copy",
-        node.id, node.address
-    )))
 }
 
 /// Runs the node until a signal asks it to stop.
@@ -180,7 +162,12 @@ pub(crate) fn run(
     let lock = lock_data_dir(&options.data).map_err(CliError::usage)?;
     let identity = DataDir::open(&mut storage).map_err(|error| unusable(options, &error))?;
     let map = DataDir::open_map(&mut storage, &identity);
-    let nodes = known_nodes(options, &identity, map.map_err(|error| unusable(options, &error))?);
+    let map = map.map_err(|error| unusable(options, &error))?;
+    let options = &new_addresses::resolve(options, map.as_ref())?;
+    if map.is_some() {
+        new_addresses::store(options)?;
+    }
+    let nodes = known_nodes(options, &identity, map);
     resources::watch_disk(options.data.clone()).map_err(CliError::failed)?;
     let listen = listen::ListenAddress::of(options, &identity)?;
     let member = (identity.cluster.as_str(), identity.node);

@@ -185,6 +185,22 @@ fn only_a_confirmed_move_may_leave_nodes_at_their_addresses() {
         .for_each(|index| cluster.start_node_with(index, &["--addresses", &list, "--not-a-copy"]));
     cluster.kill_node(0);
     cluster.client().append(&["needs the moved node"]).unwrap();
+
+    // Without a quorum, no group can record the next addresses. They must still outlast a restart.
+    (1..3).for_each(|index| cluster.kill_node(index));
+    let [old, new] = [cluster.nodes[1].address.as_str(), "127.0.0.1:0"].map(|address| {
+        let listener = TcpListener::bind(address).unwrap();
+        listener.set_nonblocking(true).unwrap();
+        listener
+    });
+    let list = format!("2={}", new.local_addr().unwrap());
+    for flags in [&["--addresses", &list, "--not-a-copy"][..], &[]] {
+        cluster.start_node_with(2, flags);
+        (0..2 * GROUPS).for_each(|_| _ = wait_for("the node calls", || new.accept().ok()));
+        cluster.kill_node(2);
+        while new.accept().is_ok() {}
+    }
+    assert!(old.accept().is_err(), "the node has called the old address");
 }
 
 #[test]
