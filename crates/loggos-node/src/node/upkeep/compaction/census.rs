@@ -13,6 +13,8 @@ const LOGS_PER_STEP: usize = 256;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 /// A cleaning with at most this minimum lag comes before clients time out by default.
 const IMMINENT_LAG_MS_MAX: u64 = 5_000;
+/// A smaller log is cheap to move, so a full disk does not wait long for its cleaning.
+const AWAITED_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Totals {
@@ -41,10 +43,12 @@ impl Totals {
         let expected_gain = if is_space_short { 0 } else { cleaned_bytes };
         self.need.bytes += cleaned_bytes.max(sweep_bytes.saturating_sub(expected_gain));
         self.need.cleaned_bytes += cleaned_bytes;
-        if cleaned_bytes > 0 && is_due_on_full_disk(backlog) {
+        let is_imminent = settings.lag_ms_min <= IMMINENT_LAG_MS_MAX;
+        let is_worth_waiting = is_imminent || logs.live_bytes(log) >= AWAITED_BYTES_MIN;
+        if cleaned_bytes > 0 && is_worth_waiting && is_due_on_full_disk(backlog) {
             let slots = || logs.runs(log).map(|run| run.slot);
             self.first_awaited = slots().chain(self.first_awaited).min();
-            if settings.lag_ms_min <= IMMINENT_LAG_MS_MAX {
+            if is_imminent {
                 self.first_imminent = slots().chain(self.first_imminent).min();
             }
             self.ripe_at_ms = self.ripe_at_ms.max(backlog.newest_ms + settings.lag_ms_min);

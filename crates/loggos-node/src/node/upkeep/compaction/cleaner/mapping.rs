@@ -32,18 +32,27 @@ pub(super) struct Sightings {
     /// at least that old, so a wrong clock does not stop cleaning.
     tails: BTreeMap<LogId, (Position, u64)>,
     /// The generation in which each log reached its uncleaned share, including young records.
-    shares: BTreeMap<LogId, (u64, u64)>,
+    shares: Generations,
+    /// The generation in which each log with a maximum lag was first seen without a sweep.
+    rests: Generations,
 }
 
 impl Sightings {
     pub(super) fn forget_deleted(&mut self, logs: &Logs) {
         self.tails.retain(|log, _| logs.tail(*log).is_some());
-        self.shares.retain(|log, _| logs.tail(*log).is_some());
+        for seen in [&mut self.shares, &mut self.rests] {
+            seen.0.retain(|log, _| logs.tail(*log).is_some());
+        }
     }
+}
 
-    /// Notes that the log has its uncleaned share, and returns for how long it has had it.
-    fn share_age_ms(&mut self, log: LogId, generation: u64, now_ms: u64) -> u64 {
-        let seen = self.shares.entry(log).or_insert((generation, now_ms));
+#[derive(Debug, Default)]
+struct Generations(BTreeMap<LogId, (u64, u64)>);
+
+impl Generations {
+    /// Notes the log's generation, and returns how long ago it was first noted.
+    fn age_ms(&mut self, log: LogId, generation: u64, now_ms: u64) -> u64 {
+        let seen = self.0.entry(log).or_insert((generation, now_ms));
         if seen.0 != generation {
             *seen = (generation, now_ms);
         }
@@ -101,11 +110,12 @@ impl MappedLog {
         let is_share = |bytes: u128| bytes * 100 >= percent * (bytes + u128::from(cleaned_bytes));
         // After a pause and a burst, `bytes` is far too high. A sweep would copy the whole table
         // and free nothing, so a short lag is waited out unless the cleaner is far behind.
-        let is_confirmed = backlog.newest_ms <= until_ms
+        let need_not_wait = backlog.newest_ms <= until_ms
             || settings.lag_ms_min > AWAITED_LAG_MS_MAX
-            || bytes >= MAPPED_BYTES_MIN.max(2 * cleaned_bytes).into()
+            || bytes >= MAPPED_BYTES_MIN.max(2 * cleaned_bytes).into();
+        let is_confirmed = need_not_wait
             || (is_share(backlog.bytes.into())
-                && seen.share_age_ms(log, cleaning.generation, clocks.log_ms)
+                && seen.shares.age_ms(log, cleaning.generation, clocks.log_ms)
                     >= settings.lag_ms_min);
         let has_share =
             percent < 100 && ((is_share(bytes) && is_confirmed) || size_limit.is_some_and(is_near));
@@ -114,11 +124,13 @@ impl MappedLog {
             && backlog.newest_ms <= until_ms
             && percent < 100
             && is_due_on_full_disk(backlog);
-        let is_dirty = first < limit
-            && oldest_ms <= until_ms
-            && (has_share
-                || frees_disk
-                || settings.lag_ms_max.is_some_and(|lag_ms| lag_ms <= age_ms));
+        // A sweep frees the last one's copies only if the records before those are old enough.
+        let is_overdue = settings.lag_ms_max.is_some_and(|lag_ms| {
+            let rest_ms = seen.rests.age_ms(log, cleaning.generation, clocks.log_ms);
+            lag_ms <= age_ms && (need_not_wait || rest_ms >= settings.lag_ms_min)
+        });
+        let is_dirty =
+            first < limit && oldest_ms <= until_ms && (has_share || frees_disk || is_overdue);
         let purges = cleaning.purgeable(tail, clocks.log_ms) > cleaning.purged
             && Some(first) > logs.first_local(log);
         let began_ms = clocks.day_ms.unwrap_or(backlog.newest_ms);
