@@ -8,7 +8,7 @@ use loggos_protocol::placement::{ClusterMap, FEATURE_LEVEL, PlacementReply, Plac
 use loggos_protocol::{Epoch, GroupId, MemberChange, NodeId, Token};
 use tokio::time::timeout;
 
-use crate::admin::member_status::member_session;
+use crate::admin::member_status::{ask_status, member_session};
 use crate::client::{Client, bad_answer};
 use crate::error::ClientError;
 use crate::network::session::{NoAnswer, Operation, Reply};
@@ -128,6 +128,14 @@ impl Client {
         let deadline = self.deadline();
         let known = &self.link().session(deadline).await?.welcome;
         let session = member_session(self.link(), known, member, deadline).await.map_err(silent)?;
+        // A member that has a map relays the connection while its replica is not running. The seed
+        // must not reach the other node, which may have no map yet.
+        let asked = match asked {
+            PlacementRequest::Adopt(_) if ask_status(&session, deadline).await.is_err() => {
+                PlacementRequest::Map { after: None }
+            }
+            asked => asked,
+        };
         let reply = session.call(Operation::Placing(Box::new(asked)), deadline).await;
         match reply.map_err(|NoAnswer { why, .. }| silent(why))? {
             Reply::Failed { code, text, .. } => Err(ClientError::Server { code, text }),
