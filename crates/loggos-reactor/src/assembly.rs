@@ -184,6 +184,9 @@ impl Assembly {
         let mut options = NodeOptions::of_disk(replica, group, BlockPool::new(0), seed);
         options.identity.founding = replica.founding.as_ref().or(self.founding.get()).cloned();
         options.new_addresses.clone_from(&plan.addresses);
+        if let Some(map) = self.board.map() {
+            options.map_addresses.extend(map.nodes.iter().map(|of| (of.id, of.address.clone())));
+        }
         options.fresh_cluster = self.fresh_cluster;
         options.spreads_leaders = groups > 1;
         self.set_budgets(&mut options, self.parts(group));

@@ -40,6 +40,8 @@ pub struct NodeOptions {
     /// Member addresses from `--addresses`. They take precedence over those in `identity`, and the
     /// leader writes them to the configuration.
     pub new_addresses: Vec<(NodeId, String)>,
+    /// With placement on, the nodes' addresses in the map when this replica started.
+    pub map_addresses: Vec<(NodeId, String)>,
     /// The group that this replica belongs to.
     pub group: GroupId,
     /// The parameters of the consensus core.
@@ -98,6 +100,7 @@ impl NodeOptions {
             spreads_leaders: false,
             reachability: None,
             new_addresses: Vec::new(),
+            map_addresses: Vec::new(),
             log,
             identity,
             group,
@@ -193,9 +196,23 @@ impl NodeOptions {
         self.identity.members.iter().map(reached).collect()
     }
 
-    /// Like [`NodeOptions::addresses`], with the ids of the members' nodes.
+    /// Like [`NodeOptions::addresses`], but prefers the map to the configuration. In a copy of a
+    /// cluster, the configuration keeps the original's addresses for nodes that were not copied.
+    pub(crate) fn peer_addresses(&self) -> Vec<(NodeId, String)> {
+        let mut members = self.identity.members.clone();
+        for (replica, address) in &mut members {
+            let node = self.identity.node_of(*replica);
+            let mut overrides = self.new_addresses.iter().chain(&self.map_addresses);
+            if let Some((_, newer)) = overrides.find(|(id, _)| *id == node) {
+                address.clone_from(newer);
+            }
+        }
+        members
+    }
+
+    /// Like [`NodeOptions::peer_addresses`], with the ids of the members' nodes.
     pub(crate) fn node_addresses(&self) -> Vec<(NodeId, String)> {
-        let mut nodes = self.addresses();
+        let mut nodes = self.peer_addresses();
         nodes.iter_mut().for_each(|(id, _)| *id = self.identity.node_of(*id));
         nodes.sort_unstable();
         nodes

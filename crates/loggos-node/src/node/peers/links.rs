@@ -72,7 +72,7 @@ impl Peers {
     pub(crate) fn new(options: &NodeOptions, extent: Extent) -> Peers {
         let (identity, group, pool) =
             (options.identity.clone(), options.group, options.pool.clone());
-        let others = options.addresses().into_iter().filter(|(id, _)| *id != identity.node);
+        let others = options.peer_addresses().into_iter().filter(|(id, _)| *id != identity.node);
         let outbound: Vec<_> = others.map(|(id, address)| Outbound::new(id, address)).collect();
         let timing = Timing::of(options.paxos.election_timeout);
         let rng = Rng::new(options.seed ^ 0x7065_6572);
@@ -118,7 +118,7 @@ impl Peers {
     /// removed or changed their address.
     pub(crate) fn set_members(&mut self, options: &NodeOptions) -> Vec<NodeId> {
         let Peers { outbound, inbound, closing, .. } = self;
-        let (identity, addresses) = (&options.identity, options.addresses());
+        let (identity, addresses) = (&options.identity, options.peer_addresses());
         let gone: Vec<_> = outbound.extract_if(.., |peer| !peer.is_among(&addresses)).collect();
         closing.extend(gone.iter().flat_map(Outbound::conns));
         closing.extend(

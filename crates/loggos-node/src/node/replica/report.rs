@@ -234,7 +234,7 @@ impl NodeReport<'_> {
 
     fn members_status(&self, now: Instant) -> Vec<MemberStatus> {
         let (core, identity) = (self.core.status(), &self.options.identity);
-        let addresses = self.options.addresses();
+        let addresses = self.options.peer_addresses();
         let members = addresses.iter().map(|(id, address)| {
             let role = self.options.identity.role_of(*id).unwrap_or_default();
             if *id == identity.node {
