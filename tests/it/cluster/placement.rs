@@ -9,7 +9,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::harness::load::Load;
-use crate::harness::{Cluster, free_ports, patient_options, run, scratch_dir, secure, wait_for};
+use crate::harness::{
+    Cluster, free_ports, loggos, patient_options, run, scratch_dir, secure, stderr, wait_for,
+};
 
 const GROUPS: u16 = 4;
 const PAUSE: Duration = Duration::from_millis(20);
@@ -177,8 +179,10 @@ fn only_a_confirmed_move_may_leave_nodes_at_their_addresses() {
     let numbered = (1..).zip(&cluster.nodes).map(|(id, node)| format!("{id}={}", node.address));
     let list = Vec::from_iter(numbered).join(",");
     let data = cluster.nodes[2].data.to_str().unwrap();
-    let refusal = run(&["serve", "--check", "--data", data, "--addresses", &list]).stderr;
-    assert!(String::from_utf8(refusal).unwrap().contains("--addresses leaves node 1 at"));
+    let check = ["serve", "--check", "--data", data, "--addresses", &list];
+    // The harness's variables are a client's TLS settings, which are incomplete for a node.
+    let refusal = stderr(&loggos().env_clear().args(check).output().unwrap());
+    assert!(refusal.contains("--addresses leaves node 1 at"), "{refusal}");
 
     (0..2).for_each(|index| cluster.kill_node(index));
     (0..3)
@@ -189,7 +193,7 @@ fn only_a_confirmed_move_may_leave_nodes_at_their_addresses() {
     // Without a quorum, no group can record the next addresses. They must still outlast a restart.
     (1..3).for_each(|index| cluster.kill_node(index));
     let [old, new] = [cluster.nodes[1].address.as_str(), "127.0.0.1:0"].map(|address| {
-        let listener = TcpListener::bind(address).unwrap();
+        let listener = wait_for("the port is free", || TcpListener::bind(address).ok());
         listener.set_nonblocking(true).unwrap();
         listener
     });
