@@ -147,8 +147,8 @@ mod tests {
     fn the_map_adds_racks_and_hides_nodes_that_are_gone_unless_they_lead() {
         let brokers = [1, 2, 3, 4, 5].map(|id| Broker::new(Some(NodeId(id)), (String::new(), id)));
         let nodes = [1, 2, 3].map(|id| {
-            let zone = Some(format!("z{id}"));
-            PlacedNode { id: NodeId(id), zone, is_silent: id > 1, ..Default::default() }
+            let (host, zone) = (format!("h{id}"), Some(format!("z{id}")));
+            PlacedNode { id: NodeId(id), host, zone, is_silent: id > 1, ..Default::default() }
         });
         let map = ClusterMap { nodes: nodes.to_vec(), next_node: NodeId(5), ..Default::default() };
         let groups = vec![GroupView { leader: Some(2), ..GroupView::default() }];
