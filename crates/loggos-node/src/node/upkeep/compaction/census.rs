@@ -102,3 +102,54 @@ impl Census {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::records::{Timestamps, push_timestamp};
+    use loggos_base::{BlockPool, Position};
+    use loggos_protocol::compaction::CompactionSettings;
+    use loggos_state::{
+        BatchBuilder, CleaningChange, Command, CommandKind, Relocation, StateMachine, SweepPlan,
+        Swept,
+    };
+
+    use super::*;
+
+    /// Whether a full disk waits for a log that has one cleaned record, and one new record.
+    fn awaits_tiny_log(lag_ms_min: u64) -> bool {
+        let (mut machine, log, records) = (StateMachine::new(), LogId(0), &[0; 4]);
+        let mut apply = |command: Command<'_>| {
+            let mut builder = BatchBuilder::new(BlockPool::new(0));
+            builder.push(&command);
+            let (slot, batch) = (machine.applied().next(), builder.seal_at(1, 1));
+            machine.apply(slot, batch.value(), &mut Vec::new()).unwrap();
+            machine.logs().cleanings().generation(log)
+        };
+        let mut settings = CompactionSettings::default();
+        settings.lag_ms_min = lag_ms_min;
+        apply(Command::append(log, 1, records));
+        let turn_on = CleaningChange::Set(Some(settings)).encode();
+        let generation = apply(Command::new(CommandKind::SetRetention, log, &turn_on));
+        let plan = SweepPlan { end: Position(1), bytes: 4, rest_ms: 1, began_ms: 1 };
+        let begin = CleaningChange::Begin(generation, plan).encode();
+        let generation = apply(Command::new(CommandKind::SetRetention, log, &begin));
+        let mut times = Vec::new();
+        push_timestamp(&mut times, 1, 1);
+        let (first, rest_from, timestamps) = (Position(0), Slot::NONE, Timestamps::new(&times));
+        let swept = Some(Swept::default());
+        let copy = Relocation { first, rest_from, timestamps, records, generation, swept }.encode();
+        apply(Command { kind: CommandKind::Relocate, ..Command::append(log, 1, &copy) });
+        apply(Command::append(log, 1, records));
+
+        let mut totals = Totals::default();
+        totals.add(machine.logs(), log, true);
+        assert!(totals.need.cleaned_bytes > 0, "the sweep has completed");
+        totals.first_awaited.is_some()
+    }
+
+    #[test]
+    fn full_disk_waits_for_a_tiny_log_only_if_its_cleaning_is_imminent() {
+        assert!(awaits_tiny_log(IMMINENT_LAG_MS_MAX));
+        assert!(!awaits_tiny_log(AWAITED_LAG_MS_MAX));
+    }
+}

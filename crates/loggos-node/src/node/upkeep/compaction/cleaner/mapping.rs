@@ -290,6 +290,18 @@ mod tests {
 
     #[test]
     fn burst_after_a_pause_is_due_only_after_the_minimum_lag() {
+        assert_waits_for_five_seconds(CompactionSettings::default());
+    }
+
+    #[test]
+    fn overdue_log_rests_for_the_minimum_lag_while_it_has_young_records() {
+        let mut settings = CompactionSettings::default();
+        (settings.uncleaned_percent, settings.lag_ms_max) = (100, Some(6_000));
+        assert_waits_for_five_seconds(settings);
+    }
+
+    /// Turns compaction on for a log with one old record and a steady supply of young ones.
+    fn assert_waits_for_five_seconds(settings: CompactionSettings) {
         let (mut machine, mut seen, log) = (StateMachine::new(), Sightings::default(), LogId(0));
         let mut is_due_after = |command: Command<'_>, now_ms| {
             let mut builder = BatchBuilder::new(BlockPool::new(0));
@@ -302,7 +314,7 @@ mod tests {
             })
         };
         let append = Command::append(log, 1, &[0; 100]);
-        let turn_on = CleaningChange::Set(Some(CompactionSettings::default())).encode();
+        let turn_on = CleaningChange::Set(Some(settings)).encode();
         is_due_after(append, 1);
         is_due_after(append, 100_000);
         assert!(!is_due_after(Command::new(CommandKind::SetRetention, log, &turn_on), 100_000));
