@@ -47,7 +47,6 @@ struct Agent<M> {
     founder_incarnation: Incarnation,
     /// The controller, while this node leads the control group.
     controller: JoinSet<()>,
-    has_recorded_addresses: bool,
     last_warning: String,
 }
 
@@ -61,7 +60,6 @@ pub async fn run(keeper: Keeper, mut machine: impl Machine, options: AgentOption
         machine,
         options,
         controller: JoinSet::new(),
-        has_recorded_addresses: false,
         last_warning: String::new(),
     };
     let mut client = None;
@@ -120,6 +118,7 @@ impl<M: Machine> Agent<M> {
             node: self.node,
             incarnation: board.identity().incarnation,
             founder_incarnation: self.founder_incarnation,
+            address: map.node(self.node).map(|own| own.address.clone()),
             host: self.options.host.clone(),
             zone: self.options.zone.clone(),
             free_bytes: self.machine.free_bytes(),
@@ -142,13 +141,6 @@ impl<M: Machine> Agent<M> {
             self.controller = JoinSet::new();
         } else if self.controller.try_join_next().is_some() || self.controller.is_empty() {
             self.controller.spawn(controller::run(client.clone(), store.clone()));
-        }
-        if !self.has_recorded_addresses {
-            let record = |map: &mut ClusterMap| {
-                self.keeper.override_addresses(map);
-                Ok(())
-            };
-            self.has_recorded_addresses = store.update(record).await.is_ok();
         }
         Ok(())
     }

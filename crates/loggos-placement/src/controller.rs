@@ -202,8 +202,9 @@ impl Controller {
             let (report, is_heard) = (self.reports.get(&node.id), heard.contains(&node.id));
             let silence = self.timers.node_silence(node.id, is_heard);
             node.is_silent = !is_heard && (node.is_silent || silence >= FRESH_FOR);
-            if let Some(NodeReport { host, zone, .. }) = report {
+            if let Some(NodeReport { address, host, zone, .. }) = report {
                 node.is_new = false;
+                address.iter().for_each(|address| node.address.clone_from(address));
                 host.iter().for_each(|host| node.host.clone_from(host));
                 node.zone = zone.clone().or(node.zone.take());
             }

@@ -183,9 +183,11 @@ impl Assembly {
         let seed = random_u128().map_err(RunError::setup)? as u64;
         let mut options = NodeOptions::of_disk(replica, group, BlockPool::new(0), seed);
         options.identity.founding = replica.founding.as_ref().or(self.founding.get()).cloned();
-        options.new_addresses.clone_from(&plan.addresses);
-        if let Some(map) = self.board.map() {
-            options.map_addresses.extend(map.nodes.iter().map(|of| (of.id, of.address.clone())));
+        // A placed node that moves alone publishes its address in the map. It rejoins the same
+        // cluster, so the tier need not become read-only.
+        let names_others = plan.addresses.iter().any(|(node, _)| *node != plan.identity.node);
+        if names_others || self.board.map().is_none() {
+            options.new_addresses.clone_from(&plan.addresses);
         }
         options.fresh_cluster = self.fresh_cluster;
         options.spreads_leaders = groups > 1;

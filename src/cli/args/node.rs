@@ -162,8 +162,8 @@ pub(crate) struct ServeArgs {
     /// work. Pass the same list to every node; each logs a message once it has recorded them
     #[arg(long, value_name = "1=HOST:PORT,…", value_parser = MemberList::of_any_size)]
     pub addresses: Option<MemberList>,
-    /// With placement on, let --addresses move only some nodes. Never use this on a copy of the
-    /// disks, which would join the original cluster
+    /// With placement on, confirm that --addresses moves the original nodes. A copy of the disks
+    /// could write to the original cluster, and needs `loggos recover` instead
     #[arg(long)]
     pub not_a_copy: bool,
     /// Also serve HTTP on this address: a JSON API, the S2 API, metrics and a console. Uses the

@@ -53,7 +53,7 @@ pub(crate) fn check(
         let (mut storage, identity, _) = check_data(options)?;
         let map = DataDir::read_map(&mut storage, &identity);
         let map = map.map_err(|error| unusable(options, &error))?;
-        let options = &new_addresses::resolve(options, map.as_ref())?;
+        new_addresses::check(options, map.as_ref())?;
         let listen = listen::ListenAddress::of(options, &identity)?;
         let member = (identity.cluster.as_str(), identity.node);
         NodeSecurity::load(security, member, exposed(options, &listen)?)?;
@@ -163,10 +163,7 @@ pub(crate) fn run(
     let identity = DataDir::open(&mut storage).map_err(|error| unusable(options, &error))?;
     let map = DataDir::open_map(&mut storage, &identity);
     let map = map.map_err(|error| unusable(options, &error))?;
-    let options = &new_addresses::resolve(options, map.as_ref())?;
-    if map.is_some() {
-        new_addresses::store(options)?;
-    }
+    new_addresses::check(options, map.as_ref())?;
     let nodes = known_nodes(options, &identity, map);
     resources::watch_disk(options.data.clone()).map_err(CliError::failed)?;
     let listen = listen::ListenAddress::of(options, &identity)?;

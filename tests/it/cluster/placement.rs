@@ -8,9 +8,11 @@ use loggos_client::{ClientOptions, Secret};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use super::tier::copy_folder;
 use crate::harness::load::Load;
 use crate::harness::{
-    Cluster, free_ports, loggos, patient_options, run, scratch_dir, secure, stderr, wait_for,
+    Cluster, NodeProcess, free_ports, loggos, patient_options, run, scratch_dir, secure, stderr,
+    wait_for,
 };
 
 const GROUPS: u16 = 4;
@@ -113,6 +115,24 @@ fn replica_moves_away_and_back_with_tls_and_forgets_no_revocation() {
     }
 }
 
+/// Recovers the stopped nodes with these indexes. The last one repeats the command.
+fn recover(cluster: &Cluster, survivors: &[usize], abandoned: &str) {
+    let recover = |index: usize, flags: &[&str]| {
+        let data = cluster.nodes[index].data.to_str().unwrap();
+        let output = run(&[&["recover", "--data", data], flags].concat());
+        assert!(output.status.success(), "{output:?}");
+        output.stdout
+    };
+    let inventories = Vec::from_iter(survivors.iter().map(|&index| {
+        let file = cluster.dir.path().join(format!("{index}.json"));
+        std::fs::write(&file, recover(index, &["--inventory"])).unwrap();
+        file.display().to_string()
+    }));
+    for &index in survivors.iter().chain(survivors.last()) {
+        recover(index, &["--plan", &inventories.join(","), "--abandon-members", abandoned]);
+    }
+}
+
 #[test]
 fn recover_forces_the_groups_that_lost_their_quorum_during_a_move() {
     let mut cluster = placed();
@@ -125,20 +145,7 @@ fn recover_forces_the_groups_that_lost_their_quorum_during_a_move() {
     cluster.command("group move 3 --from 2 --to 4 --no-wait").unwrap();
     (0..4).for_each(|index| cluster.kill_node(index));
 
-    let recover = |index: usize, flags: &[&str]| {
-        let data = cluster.nodes[index].data.to_str().unwrap();
-        let output = run(&[&["recover", "--data", data], flags].concat());
-        assert!(output.status.success(), "{output:?}");
-        output.stdout
-    };
-    let inventories = [2, 3].map(|index| {
-        let file = cluster.dir.path().join(format!("{index}.json"));
-        std::fs::write(&file, recover(index, &["--inventory"])).unwrap();
-        file.display().to_string()
-    });
-    for index in [2, 3, 3] {
-        recover(index, &["--plan", &inventories.join(","), "--abandon-members", "1,2"]);
-    }
+    recover(&cluster, &[2, 3], "1,2");
     (2..4).for_each(|index| cluster.start_node(index));
     load.check(&cluster.client());
     cluster.join();
@@ -170,41 +177,87 @@ fn appends_and_restarts_need_no_control_group() {
     assert!(inspected.status.success(), "{inspected:?}");
 }
 
-#[test]
-fn only_a_confirmed_move_may_leave_nodes_at_their_addresses() {
+fn address_list(cluster: &Cluster) -> String {
+    let numbered = cluster.nodes.iter().map(|node| format!("{}={}", node.id, node.address));
+    Vec::from_iter(numbered).join(",")
+}
+
+fn refusal_of_addresses(node: &NodeProcess, list: &str) -> String {
+    let check = ["serve", "--check", "--data", node.data.to_str().unwrap(), "--addresses", list];
+    // The harness's variables are a client's TLS settings, which are incomplete for a node.
+    stderr(&loggos().env_clear().args(check).output().unwrap())
+}
+
+fn wait_for_addresses(cluster: &Cluster) {
+    wait_for("the map has the nodes' addresses", || {
+        let listed = cluster.command("host list").ok()?;
+        cluster.nodes.iter().all(|node| listed.contains(&node.address)).then_some(())
+    });
+}
+
+fn placed_and_stopped() -> Cluster {
     let mut cluster = placed();
-    wait_for("the node has the map", || (cluster.files_of(2, GROUPS) > 0).then_some(()));
+    cluster.client().append(&["first"]).unwrap();
+    for index in 0..3 {
+        wait_for("the node has the map", || (cluster.files_of(index, GROUPS) > 0).then_some(()));
+    }
+    (0..3).for_each(|index| cluster.kill_node(index));
+    cluster
+}
+
+#[test]
+fn nodes_move_together_or_alone_and_an_outdated_list_changes_nothing() {
+    let mut cluster = placed_and_stopped();
+    for (node, port) in cluster.nodes.iter_mut().zip(free_ports(3)) {
+        node.address = format!("127.0.0.1:{port}");
+    }
+    let list = address_list(&cluster);
+    let flags = ["--addresses", &list, "--not-a-copy"];
+    (0..3).for_each(|index| cluster.start_node_with(index, &flags));
+    wait_for_addresses(&cluster);
+
+    // Node 2 keeps running, and must follow node 3 to its next address.
+    cluster.kill_node(1);
+    cluster.start_node(1);
     cluster.kill_node(2);
     cluster.nodes[2].address = format!("127.0.0.1:{}", free_ports(1)[0]);
-    let numbered = (1..).zip(&cluster.nodes).map(|(id, node)| format!("{id}={}", node.address));
-    let list = Vec::from_iter(numbered).join(",");
-    let data = cluster.nodes[2].data.to_str().unwrap();
-    let check = ["serve", "--check", "--data", data, "--addresses", &list];
-    // The harness's variables are a client's TLS settings, which are incomplete for a node.
-    let refusal = stderr(&loggos().env_clear().args(check).output().unwrap());
-    assert!(refusal.contains("--addresses leaves node 1 at"), "{refusal}");
-
-    (0..2).for_each(|index| cluster.kill_node(index));
-    (0..3)
-        .for_each(|index| cluster.start_node_with(index, &["--addresses", &list, "--not-a-copy"]));
+    let own = format!("3={}", cluster.nodes[2].address);
+    cluster.start_node_with(2, &["--addresses", &own, "--not-a-copy"]);
+    wait_for_addresses(&cluster);
     cluster.kill_node(0);
     cluster.client().append(&["needs the moved node"]).unwrap();
 
-    // Without a quorum, no group can record the next addresses. They must still outlast a restart.
-    (1..3).for_each(|index| cluster.kill_node(index));
-    let [old, new] = [cluster.nodes[1].address.as_str(), "127.0.0.1:0"].map(|address| {
-        let listener = wait_for("the port is free", || TcpListener::bind(address).ok());
-        listener.set_nonblocking(true).unwrap();
-        listener
-    });
-    let list = format!("2={}", new.local_addr().unwrap());
-    for flags in [&["--addresses", &list, "--not-a-copy"][..], &[]] {
-        cluster.start_node_with(2, flags);
-        (0..2 * GROUPS).for_each(|_| _ = wait_for("the node calls", || new.accept().ok()));
-        cluster.kill_node(2);
-        while new.accept().is_ok() {}
+    cluster.kill_node(2);
+    cluster.start_node(2);
+    cluster.nodes[0].address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let outdated = format!("1={},{}", cluster.nodes[0].address, list.split_once(',').unwrap().1);
+    cluster.start_node_with(0, &["--addresses", &outdated, "--not-a-copy"]);
+    wait_for_addresses(&cluster);
+    cluster.kill_node(0);
+    cluster.client().append(&["needs it again"]).unwrap();
+}
+
+#[test]
+fn copy_starts_only_with_its_own_cluster_id() {
+    let mut original = placed_and_stopped();
+    let mut copy = Cluster::blank(2);
+    for (from, to) in original.nodes.iter().zip(&copy.nodes) {
+        copy_folder(&from.data, &to.data);
     }
-    assert!(old.accept().is_err(), "the node has called the old address");
+    (0..3).for_each(|index| original.start_node(index));
+    let list = address_list(&copy);
+    let refusal = refusal_of_addresses(&copy.nodes[0], &list);
+    assert!(refusal.contains("give the copy its own id"), "{refusal}");
+
+    recover(&copy, &[0, 1], "3");
+    let refusal = refusal_of_addresses(&copy.nodes[0], list.split_once(',').unwrap().0);
+    assert!(refusal.contains("lacks node 2"), "{refusal}");
+    (0..2).for_each(|index| copy.start_node_with(index, &["--addresses", &list]));
+    copy.client().append(&["only in the copy"]).unwrap();
+    wait_for_addresses(&copy);
+    assert_eq!(copy.command("read").unwrap().lines().count(), 2);
+    assert_eq!(original.command("read").unwrap().trim(), "first");
+    wait_for_addresses(&original);
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub struct NodeOptions {
     /// Member addresses from `--addresses`. They take precedence over those in `identity`, and the
     /// leader writes them to the configuration.
     pub new_addresses: Vec<(NodeId, String)>,
-    /// With placement on, the nodes' addresses in the map when this replica started.
+    /// With placement on, the nodes' addresses in the newest known map.
     pub map_addresses: Vec<(NodeId, String)>,
     /// The group that this replica belongs to.
     pub group: GroupId,
@@ -196,14 +196,13 @@ impl NodeOptions {
         self.identity.members.iter().map(reached).collect()
     }
 
-    /// Like [`NodeOptions::addresses`], but prefers the map to the configuration. In a copy of a
-    /// cluster, the configuration keeps the original's addresses for nodes that were not copied.
+    /// Like [`NodeOptions::addresses`], but prefers the map, in which a node that has moved
+    /// publishes its address.
     pub(crate) fn peer_addresses(&self) -> Vec<(NodeId, String)> {
-        let mut members = self.identity.members.clone();
+        let mut members = self.addresses();
         for (replica, address) in &mut members {
             let node = self.identity.node_of(*replica);
-            let mut overrides = self.new_addresses.iter().chain(&self.map_addresses);
-            if let Some((_, newer)) = overrides.find(|(id, _)| *id == node) {
+            if let Some((_, newer)) = self.map_addresses.iter().find(|(id, _)| *id == node) {
                 address.clone_from(newer);
             }
         }

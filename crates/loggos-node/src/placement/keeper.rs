@@ -16,7 +16,7 @@ use super::Board;
 pub struct Keeper {
     board: Board,
     entry_bytes_max: usize,
-    /// The addresses of `--addresses`, which override those in every map.
+    /// The addresses of `--addresses` and the node's own, which override those in every map.
     addresses: Vec<(NodeId, String)>,
     /// Whether the board's map has yet to be written.
     is_map_dirty: bool,
@@ -30,9 +30,13 @@ impl Keeper {
     pub fn open(
         storage: &mut dyn Storage,
         identity: &Identity,
-        addresses: Vec<(NodeId, String)>,
+        mut addresses: Vec<(NodeId, String)>,
         entry_bytes_max: usize,
     ) -> Result<Keeper, IdentityError> {
+        if identity.replicas.is_some() {
+            // The control group may not have heard of this node's last move yet.
+            addresses.push((identity.node, identity.address().to_owned()));
+        }
         let board = Board::new(identity.clone());
         let mut keeper = Keeper { board, entry_bytes_max, addresses, is_map_dirty: false };
         let Some(mut map) = DataDir::read_map(storage, identity)? else { return Ok(keeper) };
@@ -51,8 +55,8 @@ impl Keeper {
         &self.board
     }
 
-    /// Applies `--addresses` to a map, and returns whether that has changed it.
-    pub fn override_addresses(&self, map: &mut ClusterMap) -> bool {
+    /// Applies the known addresses to a map, and returns whether that has changed it.
+    fn override_addresses(&self, map: &mut ClusterMap) -> bool {
         let mut has_changed = false;
         for node in &mut map.nodes {
             if let Some((_, address)) = self.addresses.iter().find(|(id, _)| *id == node.id) {

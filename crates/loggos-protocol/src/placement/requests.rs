@@ -144,6 +144,9 @@ pub struct NodeReport {
     /// The incarnation with which this process founds added groups. Each start draws a new one,
     /// so neither an old map nor an old copy of the disk makes the node a founder again.
     pub founder_incarnation: Incarnation,
+    /// The address at which others reach the node. Only the node itself changes it in the map.
+    #[serde(default)]
+    pub address: Option<String>,
     /// The labels that the node was started with, if any.
     pub host: Option<String>,
     pub zone: Option<String>,

@@ -1,8 +1,8 @@
 //! Collects what replicas report about the tier, for monitoring.
 //!
 //! Collection needs no quorum, never retries, and omits replicas that do not answer in time. It
-//! costs no request if the feature level is too low for tiering, and only one if the cluster has no
-//! tier.
+//! costs no request if the feature level is too low for tiering, and only one if the cluster has
+//! neither a tier nor placement.
 
 use std::time::Duration;
 

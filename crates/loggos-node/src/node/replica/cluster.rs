@@ -259,13 +259,17 @@ impl Node {
                 self.applier.halt_at_level(known.feature_level);
             }
         }
-        let disconnected = self.peers.set_members(&self.options);
-        self.inputs.extend(disconnected.into_iter().map(Input::PeerDisconnected));
         self.applier.set_members(&members);
         self.checkpoints.set_members(identity.node, &members);
         self.log.set_has_peers(identity.has_had_peers());
         self.member_file.on_members_changed(identity);
+        self.update_peers();
         self.tune_core();
+    }
+
+    fn update_peers(&mut self) {
+        let disconnected = self.peers.set_members(&self.options);
+        self.inputs.extend(disconnected.into_iter().map(Input::PeerDisconnected));
     }
 
     fn tune_core(&mut self) {
@@ -278,6 +282,11 @@ impl Node {
     // ---- placement --------------------------------------------------------------------------
 
     pub(crate) fn set_map(&mut self, map: Arc<ClusterMap>) {
+        let addresses = Vec::from_iter(map.nodes.iter().map(|of| (of.id, of.address.clone())));
+        if addresses != self.options.map_addresses {
+            self.options.map_addresses = addresses;
+            self.update_peers();
+        }
         (self.map, self.member_file.is_placed) = (Some(map), true);
         self.tune_core();
     }
