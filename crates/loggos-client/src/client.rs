@@ -183,9 +183,11 @@ impl Client {
     fn unconnected(targets: Vec<String>, options: ClientOptions) -> Client {
         let nonce = options.transport.draw_client_nonce().max(1);
         let seed = options.client_id.unwrap_or(nonce) as u64;
+        let addresses = AddressBook::new(targets);
+        options.transport.own_cluster().inspect(|cluster| addresses.bind(*cluster));
         let inner = Inner {
             nonce,
-            addresses: AddressBook::new(targets),
+            addresses,
             options,
             groups: (0..GROUPS_MAX).map(|_| OnceLock::new()).collect(),
             group_count: OnceLock::new(),

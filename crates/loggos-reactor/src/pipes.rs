@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use loggos_base::GroupId;
+use loggos_base::{ClusterId, GroupId};
 use loggos_client::pipe::{ClientEnd, NodeEnd, pipe};
 use loggos_client::{Dialing, Transport};
 use loggos_io::ConnId;
@@ -59,8 +59,14 @@ pub struct Pipes(Arc<Mutex<BTreeMap<GroupId, Weak<Port>>>>);
 
 impl Pipes {
     /// A transport that uses pipes for the node's `own` addresses, and `sockets` for all others.
-    pub fn transport(&self, own: Vec<String>, sockets: Arc<dyn Transport>) -> Arc<dyn Transport> {
-        Arc::new(PipeTransport { pipes: self.clone(), own, sockets })
+    /// Its clients use only the node's `cluster`, if that is founded.
+    pub fn transport(
+        &self,
+        own: Vec<String>,
+        cluster: Option<ClusterId>,
+        sockets: Arc<dyn Transport>,
+    ) -> Arc<dyn Transport> {
+        Arc::new(PipeTransport { pipes: self.clone(), own, cluster, sockets })
     }
 }
 
@@ -68,6 +74,7 @@ impl Pipes {
 struct PipeTransport {
     pipes: Pipes,
     own: Vec<String>,
+    cluster: Option<ClusterId>,
     sockets: Arc<dyn Transport>,
 }
 
@@ -78,6 +85,10 @@ impl Transport for PipeTransport {
 
     fn dial_group(&self, target: String, group: GroupId) -> Dialing {
         self.sockets.dial_group(target, group)
+    }
+
+    fn own_cluster(&self) -> Option<ClusterId> {
+        self.cluster
     }
 
     fn open_pipe(&self, target: &str, group: GroupId) -> Option<ClientEnd> {

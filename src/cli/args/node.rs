@@ -159,7 +159,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = listener)]
     pub listen: Option<HostPort>,
     /// Override the addresses of these members, if too many have moved for `member set-address` to
-    /// work. Pass the same list to every node; each logs a message once it has recorded them
+    /// work. Pass the same list to every node; each logs a message once it has recorded them. With
+    /// placement on, a node that moves alone needs only its own address
     #[arg(long, value_name = "1=HOST:PORT,…", value_parser = MemberList::of_any_size)]
     pub addresses: Option<MemberList>,
     /// With placement on, confirm that --addresses moves the original nodes. A copy of the disks

@@ -142,6 +142,8 @@ pub(crate) fn listen(gateways: &GatewayAddresses) -> Result<Vec<(Api, TcpListene
 
 /// The node in whose process the gateways run.
 pub(crate) struct OwnNode<'a> {
+    /// `None` if the node is blank.
+    pub cluster: Option<loggos_base::ClusterId>,
     pub listen: &'a ListenAddress,
     /// Its address in the list of members.
     pub address: Option<String>,
@@ -160,9 +162,8 @@ pub(crate) fn start_beside_node(
 ) -> Result<Gateways, CliError> {
     let own = node.listen.reached_at();
     let mut client = client_options(&security.credentials());
-    client.transport = node
-        .pipes
-        .transport(node.address.into_iter().chain([own.clone()]).collect(), client.transport);
+    let addresses = node.address.into_iter().chain([own.clone()]).collect();
+    client.transport = node.pipes.transport(addresses, node.cluster, client.transport);
     let targets = std::iter::once(own.clone()).chain(others);
     let options = GatewayOptions {
         targets: targets.collect(),

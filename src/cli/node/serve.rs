@@ -183,11 +183,11 @@ pub(crate) fn run(
     let files = FileBudget::claim(&identity, of_http as u64 + of_kafka).map_err(CliError::usage)?;
     let http_connections_max = of_http.min(gateway::connections_within(files.files));
     let others = nodes.into_iter().filter(|(node, _)| *node != identity.node).map(|(_, at)| at);
-    let pipes = Pipes::default();
+    let (pipes, cluster) = (Pipes::default(), identity.founding.as_ref().map(|of| of.cluster));
     let gateways = gateway::start_beside_node(
         http,
         kafka,
-        gateway::OwnNode { listen: &listen, address: own_address, pipes: &pipes },
+        gateway::OwnNode { cluster, listen: &listen, address: own_address, pipes: &pipes },
         others,
         &security,
         http_connections_max,

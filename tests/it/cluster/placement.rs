@@ -252,7 +252,13 @@ fn copy_starts_only_with_its_own_cluster_id() {
     recover(&copy, &[0, 1], "3");
     let refusal = refusal_of_addresses(&copy.nodes[0], list.split_once(',').unwrap().0);
     assert!(refusal.contains("lacks node 2"), "{refusal}");
-    (0..2).for_each(|index| copy.start_node_with(index, &["--addresses", &list]));
+    // Until the copy has a quorum, its groups still have a member at an address of the original.
+    copy.start_node_with(0, &["--addresses", &list]);
+    let early = ClientOptions { operation_timeout: Duration::from_secs(2), ..patient_options() };
+    let client = wait_for("it answers", || Client::connect(copy.addresses(), early.clone()).ok());
+    assert!(client.members().unwrap().iter().all(|(_, at)| copy.addresses().contains(at)));
+    client.append(&["too early"]).unwrap_err();
+    copy.start_node_with(1, &["--addresses", &list]);
     copy.client().append(&["only in the copy"]).unwrap();
     wait_for_addresses(&copy);
     assert_eq!(copy.command("read").unwrap().lines().count(), 2);

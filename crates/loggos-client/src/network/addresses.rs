@@ -39,6 +39,8 @@ struct Known {
     /// The cluster that this client is bound to: the first one that reported a leader or returned a
     /// position.
     cluster: Option<ClusterId>,
+    /// The cluster of the node that supplied `members`.
+    members_cluster: Option<ClusterId>,
     /// The newest map that a call has fetched. Routing never depends on it.
     map: Option<Arc<ClusterMap>>,
     /// The most recent handshake reply, from any group.
@@ -68,8 +70,13 @@ impl AddressBook {
 
     /// Rejects a node that belongs to a different cluster from the one this client has used. After
     /// a recovery or a restore, the same positions may hold different records.
-    pub(crate) fn check_cluster(&self, welcome: &Welcome) -> Result<(), OpenError> {
+    ///
+    /// Until the client is bound, only its targets may lead to a new cluster. A recovered copy of a
+    /// cluster may still list the addresses of the original, which must not get its appends.
+    pub(crate) fn check_cluster(&self, route: &Route, welcome: &Welcome) -> Result<(), OpenError> {
         let mut known = self.known();
+        let is_target =
+            || route.relayed_to().is_none() && known.targets.iter().any(|at| at == route.address());
         match (known.cluster, welcome.standing.cluster) {
             (Some(used), Some(found)) if used != found => Err(OpenError::Refused {
                 reason: RefuseReason::OtherCluster,
@@ -78,6 +85,11 @@ impl AddressBook {
                      positions may have gone back, so create a new client"
                 ),
             }),
+            (None, Some(found))
+                if known.members_cluster.is_some_and(|listed| listed != found) && !is_target() =>
+            {
+                Err(OpenError::Failed(format!("{route} belongs to another cluster")))
+            }
             // Bind only to a cluster with a leader. A node that was started on the wrong disk has
             // none, and would bind the client to the wrong cluster.
             (None, found) if welcome.leader.is_some() => {
@@ -103,7 +115,9 @@ impl AddressBook {
     pub(crate) fn learn(&self, route: &Route, welcome: &Welcome) {
         self.learn_members(&welcome.members);
         self.learn_route(route, welcome.node);
-        self.known().welcome = Some(welcome.clone());
+        let mut known = self.known();
+        known.members_cluster = welcome.standing.cluster.or(known.members_cluster);
+        known.welcome = Some(welcome.clone());
     }
 
     pub(crate) fn welcome(&self) -> Option<Welcome> {
@@ -261,6 +275,19 @@ mod tests {
         assert_eq!(book.routes_to(node), [relayed.clone(), direct("two"), guess.clone()]);
         book.learn_route(&guess, node);
         assert_eq!(book.routes_to(node), [direct("b"), direct("two"), relayed]);
+    }
+
+    #[test]
+    fn only_a_target_leads_an_unbound_client_to_another_cluster() {
+        let members = [(NodeId(1), "copy".to_owned()), (NodeId(2), "original".to_owned())];
+        let book = AddressBook::new(vec!["copy".to_owned(), "target".to_owned()]);
+        book.learn(&Route::Any("copy".to_owned()), &welcome_of(1, None, &members));
+        let mut foreign = welcome_of(2, Some(2), &members);
+        foreign.standing.cluster = Some(ClusterId(2));
+        let accepts = |route| book.check_cluster(&route, &foreign).is_ok();
+        assert!(!accepts(Route::Any("original".to_owned())));
+        assert!(!accepts(Route::Relayed("copy".to_owned(), NodeId(2))));
+        assert!(accepts(Route::Any("target".to_owned())));
     }
 
     #[test]

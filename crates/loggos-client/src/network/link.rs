@@ -289,7 +289,7 @@ impl Link {
     /// Updates the address book from a new connection, and checks that `route` reached the intended
     /// node.
     fn accept(&self, route: &Route, session: Session) -> Result<Session, OpenError> {
-        let session = self.founded(session)?;
+        let session = self.founded(route, session)?;
         let node = session.welcome.node;
         if !route.is_for(node) {
             self.addresses.learn_route(route, node);
@@ -300,8 +300,8 @@ impl Link {
     }
 
     /// Rejects a node of another cluster, and a blank node unless `allow_blank` is set.
-    fn founded(&self, session: Session) -> Result<Session, OpenError> {
-        self.addresses.check_cluster(&session.welcome)?;
+    fn founded(&self, route: &Route, session: Session) -> Result<Session, OpenError> {
+        self.addresses.check_cluster(route, &session.welcome)?;
         if session.welcome.standing.cluster.is_some() || self.options.allow_blank {
             return Ok(session);
         }

@@ -95,7 +95,7 @@ impl Prober {
             match timeout(REFRESH_TIMEOUT, connect::<()>(&route, &self.destination, 1)).await {
                 Ok(Ok((_, _, welcome)))
                     if welcome.leader.is_some()
-                        && self.addresses.check_cluster(&welcome).is_ok() =>
+                        && self.addresses.check_cluster(&route, &welcome).is_ok() =>
                 {
                     return self.addresses.learn(&route, &welcome);
                 }
@@ -116,7 +116,7 @@ impl Prober {
 async fn ask(route: &Route, addresses: &AddressBook, destination: &Destination) -> Option<Welcome> {
     let connected = timeout(PROBE_TIMEOUT, connect::<()>(route, destination, 1)).await;
     let (_, _, welcome) = connected.ok()?.ok()?;
-    addresses.check_cluster(&welcome).ok()?;
+    addresses.check_cluster(route, &welcome).ok()?;
     addresses.learn(route, &welcome);
     Some(welcome)
 }

@@ -140,6 +140,12 @@ pub trait Transport: Debug + Send + Sync {
         None
     }
 
+    /// The only cluster that clients may use, if this process runs one of its nodes.
+    #[doc(hidden)]
+    fn own_cluster(&self) -> Option<loggos_protocol::ClusterId> {
+        None
+    }
+
     /// Draws the number that identifies a new client's sessions and key changes. Only a simulated
     /// network should replace the random default. Two clients with the same number, even one after
     /// the other, would have their writes mistaken for each other's retries.

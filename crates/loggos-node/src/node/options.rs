@@ -9,6 +9,7 @@ use loggos_base::{BlockPool, ClusterId, GroupId, NodeId};
 use loggos_log::{Identity, LogOptions, Reachability};
 use loggos_paxos::{Config, ConfigError};
 use loggos_protocol::placement::ClusterMap;
+use loggos_protocol::placement::ClusterMap;
 use loggos_protocol::{FenceGuard, ProducerBatch};
 use loggos_state::{
     BATCH_HEADER_SIZE, LOGS_MAX, Relocation, STATE_HASH_INTERVAL, SessionLimits, command_size_max,
@@ -209,9 +210,20 @@ impl NodeOptions {
         members
     }
 
-    /// Like [`NodeOptions::peer_addresses`], with the ids of the members' nodes.
-    pub(crate) fn node_addresses(&self) -> Vec<(NodeId, String)> {
+    /// The members' nodes and addresses, for clients. Nodes that `loggos recover` has given up are
+    /// omitted: in a copy of a cluster, their addresses lead to the original.
+    pub(crate) fn node_addresses(&self, map: Option<&ClusterMap>) -> Vec<(NodeId, String)> {
+        let has_left = |node| {
+            map.is_some_and(|map| {
+                node < map.next_node && !map.skipped.contains(&node) && map.node(node).is_none()
+            })
+        };
         let mut nodes = self.peer_addresses();
+        nodes.retain(|(replica, _)| {
+            let is_gone = self.paxos.abandonment.abandoned.contains(replica)
+                || has_left(self.identity.node_of(*replica));
+            *replica == self.identity.node || !is_gone
+        });
         nodes.iter_mut().for_each(|(id, _)| *id = self.identity.node_of(*id));
         nodes.sort_unstable();
         nodes

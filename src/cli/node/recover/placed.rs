@@ -159,7 +159,8 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), CliError> {
     if applies {
         note!(
             "The cluster's id is {} now. Every survivor must print this id for the same command. \
-             Then start them all, restart their clients, and run `loggos cluster set --moves on`.",
+             Then start them all, restart their clients, and run `loggos cluster set --moves on`. \
+             If the nodes have new addresses, as those of a copy must, pass them with --addresses.",
             plan.map.cluster
         );
     } else {

@@ -329,7 +329,7 @@ impl NodeIdentity {
         {
             let text = format!(
                 "node {node} belongs to cluster {other}, and node {} to {own}, of the same name: \
-                 one of them has the disk of another cluster; put its own disk back",
+                 one of them is a copy, or has the disk of another cluster; put its own disk back",
                 self.node
             );
             return Err((RefuseReason::OtherCluster, text));

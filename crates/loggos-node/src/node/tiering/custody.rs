@@ -76,13 +76,14 @@ pub(crate) fn unrecorded_hold(options: &NodeOptions, tier: &Tier) -> Option<u64>
     if options.new_addresses.is_empty() {
         return None;
     }
-    let addresses = options.addresses();
     // A tier with objects but no lineage predates ownership tracking, so a move may be unrecorded.
     let is_adopted = tier.lineage().is_empty() && !tier.root().is_empty();
-    let text = String::from_iter(addresses.iter().map(|(node, at)| format!("{node}={at},")));
+    // The digest does not depend on the members, so that changing them does not undo a take-over.
+    let listed = options.new_addresses.iter();
+    let text = String::from_iter(listed.map(|(node, at)| format!("{node}={at},")));
     let digest = u64::from(Checksum::of(text.as_bytes()).0) + 1;
     let is_new = digest != Lineage::decode(tier.lineage()).addresses;
-    (is_new && (is_adopted || addresses != options.identity.members)).then_some(digest)
+    (is_new && (is_adopted || options.addresses() != options.identity.members)).then_some(digest)
 }
 
 /// The parts of the store's state that change when any cluster writes.

@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use loggos_base::{Instant, NodeId};
+use loggos_base::{ClusterId, Instant, NodeId};
 use loggos_io::{ConnId, Io, LookupId, Net};
 use loggos_protocol::placement::{ClusterMap, PlacedNode};
 use loggos_protocol::{FrameDecoder, decode_hello_reply};
@@ -33,6 +33,7 @@ pub(super) struct Search {
     pub client: ClientHello,
     /// The node that the client is told it has reached, unless it has named one itself.
     answers_as: Option<NodeId>,
+    cluster: ClusterId,
     /// The nodes still to try, the best one last.
     untried: Vec<(NodeId, String)>,
     pub attempt: Attempt,
@@ -60,6 +61,7 @@ impl Search {
         Search {
             client: client.clone(),
             answers_as: client.to.is_none().then_some(own),
+            cluster: map.cluster,
             untried: nodes.iter().map(|node| (node.id, node.address.clone())).collect(),
             attempt: Attempt::Exhausted,
             deadline: Instant::default(),
@@ -96,6 +98,10 @@ impl Search {
         let Some(frame) = decoder.next(&mut rest, &()).map_err(drop)? else { return Ok(None) };
         let mut reply = decode_hello_reply(&frame).map_err(drop)?;
         match &mut reply {
+            // The map of a recovered copy may list the original's addresses.
+            HelloReply::Welcome(welcome) if welcome.standing.cluster != Some(self.cluster) => {
+                return Err(());
+            }
             HelloReply::Welcome(welcome) => welcome.node = self.answers_as.unwrap_or(welcome.node),
             HelloReply::Refused { reason, .. } => {
                 use RefuseReason::{NoSuchGroup, NotFounded, Starting, WrongNode};

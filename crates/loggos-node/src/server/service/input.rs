@@ -435,7 +435,8 @@ fn hello_reply(node: &Node, hello: &Hello) -> HelloReply {
     let limits = Limits { append_bytes_max, ..Limits::default() };
     let mut reply = options.identity.reply_to(hello, options.group, node.leading_node(), limits);
     let HelloReply::Welcome(welcome) = &mut reply else { return reply };
-    (welcome.node, welcome.members) = (options.identity.own_node(), options.node_addresses());
+    (welcome.node, welcome.members) =
+        (options.identity.own_node(), options.node_addresses(node.map()));
     node.map().inspect(|map| map.fill_members(&mut welcome.members));
     if let HelloRole::Peer { node: peer, standing, .. } = &hello.role {
         let durability = node.peers().durability();
