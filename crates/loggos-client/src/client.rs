@@ -172,9 +172,13 @@ impl Client {
 
     /// A client of the cluster in `map`, which works even while no replica of group 0 answers.
     #[doc(hidden)]
-    pub fn of_map(map: &loggos_protocol::placement::ClusterMap, options: ClientOptions) -> Client {
-        let targets = map.nodes.iter().map(|node| node.address.clone()).collect();
-        let client = Client::unconnected(targets, options);
+    pub fn of_map(
+        map: &loggos_protocol::placement::ClusterMap,
+        more_targets: &[String],
+        options: ClientOptions,
+    ) -> Client {
+        let targets = map.nodes.iter().map(|node| &node.address).chain(more_targets);
+        let client = Client::unconnected(targets.cloned().collect(), options);
         client.inner.addresses.bind(map.cluster);
         client.inner.group_count.get_or_init(|| map.control_group().0);
         client

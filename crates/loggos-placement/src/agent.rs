@@ -35,6 +35,8 @@ pub trait Machine {
 pub struct AgentOptions {
     /// How the node connects to others. With access tokens, this must have the root token.
     pub client: ClientOptions,
+    /// Further addresses of the cluster, in case every node of the cached map has left it.
+    pub targets: Vec<String>,
     pub host: Option<String>,
     pub zone: Option<String>,
 }
@@ -81,7 +83,7 @@ impl<M: Machine> Agent<M> {
     fn connect(&self, map: &ClusterMap) -> Client {
         let options =
             ClientOptions { operation_timeout: REQUEST_TIMEOUT, ..self.options.client.clone() };
-        Client::of_map(map, options)
+        Client::of_map(map, &self.options.targets, options)
     }
 
     fn on_disk(

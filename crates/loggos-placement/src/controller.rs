@@ -307,7 +307,8 @@ fn log_changes(before: &ClusterMap, after: &ClusterMap) {
         if let Some(plan) = now.pending.filter(|_| now.pending != earlier.pending) {
             let (from, to) = (plan.from.map(|node| node.0), plan.to.map(|node| node.0));
             let verb = if plan.is_cancelled { "cancelling" } else { "starting" };
-            info!(%group, from, to, reason = plan.reason.name(), "{verb} a move");
+            let obstacle = now.obstacle.as_deref();
+            info!(%group, from, to, reason = plan.reason.name(), obstacle, "{verb} a move");
         }
     }
 }

@@ -65,10 +65,10 @@ impl Courier {
         // This node comes first, because it is known to run.
         let mut targets = ClusterMap::clone(&map);
         targets.nodes.sort_by_key(|other| other.id != node);
-        let cluster = Client::of_map(&targets, options.clone());
+        let cluster = Client::of_map(&targets, &[], options.clone());
         targets.nodes.truncate(1);
         let pinned = ClientOptions { pin_to_targets: true, ..options.clone() };
-        Courier { map, cluster, local: Client::of_map(&targets, pinned) }
+        Courier { map, cluster, local: Client::of_map(&targets, &[], pinned) }
     }
 
     async fn carry(&self, errand: Errand) -> Result<(), ClientError> {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use loggos_client::{Client, ClientError, GroupId, MemberRole, NodeId};
+use loggos_client::{Client, ClientError, ErrorCode, GroupId, MemberRole, NodeId};
 use loggos_protocol::placement::{
     ClusterMap, Founder, GroupState, Move, MoveReason, NODES_MAX, NodeState, PlacedNode,
     PlacementRequest, Seed, Settings,
@@ -38,6 +38,10 @@ pub async fn turn_on(client: &Client, settings: Settings) -> Result<ClusterMap, 
         return Ok(map);
     }
     let status = client.status().await?;
+    if status.security.requires_token && !client.has_root_token().await {
+        let text = "turning placement on needs the root token".to_owned();
+        return Err(ClientError::Server { code: ErrorCode::Denied, text });
+    }
     check_members(&status, client.group_count().await?, settings)?;
     for member in &status.members {
         client.status_of_member(NodeId(member.id)).await?;

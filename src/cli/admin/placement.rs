@@ -3,7 +3,7 @@
 mod listing;
 mod moves;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use loggos_client::blocking::Client;
@@ -109,6 +109,13 @@ fn await_groups(client: &Client, map: &ClusterMap) {
     while active < wanted {
         if map.settings.is_paused || grown_at.elapsed() > GROUP_WAIT_MAX {
             note!("Only {active} of {wanted} groups take logs so far: see `loggos group list`.");
+            let recent = client.block_on(async |client| client.known_map());
+            let mut groups = recent.iter().flat_map(|map| map.placements());
+            if let Some((group, why)) =
+                groups.find_map(|(id, of)| Some((id, of.obstacle.as_ref()?)))
+            {
+                warning!("group {group} is blocked: {why}");
+            }
             return;
         }
         std::thread::sleep(GROUP_POLL_INTERVAL);
@@ -163,13 +170,55 @@ pub(crate) fn warn_of_layout(map: &ClusterMap) {
 }
 
 fn warn_of_zones(map: &ClusterMap) {
-    let active = map.nodes.iter().filter(|node| node.state == NodeState::Active);
-    // A host without a zone counts as a zone of its own.
-    let zones = BTreeSet::from_iter(active.map(|node| map.zone_of(&node.host).ok_or(&node.host)));
+    if let Some(text) = zone_warning(map) {
+        warning!("{text}");
+    }
+}
+
+/// Says so if there are several zones, but every group must have its majority in one of them.
+fn zone_warning(map: &ClusterMap) -> Option<String> {
+    let mut zones = BTreeMap::<_, BTreeSet<_>>::new();
+    for node in map.nodes.iter().filter(|node| node.state == NodeState::Active) {
+        // A host without a zone counts as a zone of its own.
+        zones.entry(map.zone_of(&node.host).ok_or(&node.host)).or_default().insert(&node.host);
+    }
+    let replicas = usize::from(map.settings.replicas);
     if zones.len() == 2 {
-        warning!(
-            "the hosts are in exactly two zones, so losing one stops the groups that have their \
-             majority there; use three zones"
-        );
+        let text = "the hosts are in exactly two zones, so losing one stops the groups that have \
+                    their majority there; use three zones";
+        return Some(text.to_owned());
+    }
+    let minorities: usize = zones.values().map(|hosts| hosts.len().min(replicas / 2)).sum();
+    let (largest, _) = zones.iter().find(|(_, hosts)| hosts.len() > replicas / 2)?;
+    let largest = largest.ok().filter(|_| zones.len() > 2 && minorities < replicas)?;
+    Some(format!(
+        "with {replicas} replicas, every group has its majority in zone {largest}, so losing that \
+         zone stops the cluster; add hosts in the other zones"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::placement::PlacedNode;
+
+    use super::*;
+
+    fn warning_for(zones: &str, replicas: u8) -> Option<String> {
+        let nodes = zones.char_indices().map(|(index, zone)| PlacedNode {
+            host: format!("h{index}"),
+            zone: Some(zone.to_string()),
+            ..PlacedNode::default()
+        });
+        let settings = Settings { replicas, ..Settings::default() };
+        zone_warning(&ClusterMap { nodes: nodes.collect(), settings, ..ClusterMap::default() })
+    }
+
+    #[test]
+    fn layout_that_gives_one_zone_every_majority_gets_a_warning() {
+        assert!(warning_for("aaabc", 5).unwrap().contains("majority in zone a"));
+        assert!(warning_for("aabb", 3).unwrap().contains("exactly two zones"));
+        for (zones, replicas) in [("aaabc", 3), ("aaabbc", 5), ("aaabcd", 5), ("aaa", 3)] {
+            assert_eq!(warning_for(zones, replicas), None, "{zones}");
+        }
     }
 }

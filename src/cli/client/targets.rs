@@ -44,7 +44,9 @@ pub(crate) fn connect_pinned(args: &TargetArgs) -> Result<Client, CliError> {
     let has_records = |target: &HostPort| {
         client.status_of(&target.to_string()).is_ok_and(|status| !is_witness(status))
     };
-    if client.status().is_ok_and(is_witness) && !args.target.iter().any(has_records) {
+    // A cluster with placement has no witnesses, and its group 0 may be down.
+    let is_placed = client.block_on(async |client| client.known_map().is_some());
+    if !is_placed && client.status().is_ok_and(is_witness) && !args.target.iter().any(has_records) {
         return connect(args);
     }
     Ok(client)

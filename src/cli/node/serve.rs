@@ -210,6 +210,7 @@ pub(crate) fn run(
         addresses: options.addresses.iter().map(|of| (of.node, of.address.to_string())).collect(),
         agent: AgentOptions {
             client: security.credentials().client_options(),
+            targets: options.placement.join.iter().map(ToString::to_string).collect(),
             host: options.placement.host.clone(),
             zone: options.placement.zone.clone(),
         },

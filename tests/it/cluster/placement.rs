@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use loggos_client::blocking::Client;
-use loggos_client::{ClientOptions, Secret};
+use loggos_client::{ClientOptions, MemberChange, NodeId, Secret};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -17,10 +17,15 @@ use crate::harness::{
 
 const GROUPS: u16 = 4;
 const PAUSE: Duration = Duration::from_millis(20);
+const FORMAT: [&str; 4] = ["--groups", "4", "--segment-bytes", "4194304"];
+
+fn turn_on(cluster: &Cluster) {
+    wait_for("placement is on", || cluster.command("cluster set --replicas 3 --groups 4").ok());
+}
 
 fn placed() -> Cluster {
-    let cluster = Cluster::start_with(3, &["--groups", "4", "--segment-bytes", "4194304"], &[]);
-    wait_for("placement is on", || cluster.command("cluster set --replicas 3 --groups 4").ok());
+    let cluster = Cluster::start_with(3, &FORMAT, &[]);
+    turn_on(&cluster);
     cluster
 }
 
@@ -68,6 +73,34 @@ fn cluster_grows_and_outlives_its_founders() {
 }
 
 #[test]
+fn node_returns_through_join_after_all_that_it_knew_have_left() {
+    let mut cluster = placed();
+    cluster.join();
+    wait_for_replicas(&cluster, &[3; 4]);
+    cluster.kill_node(3);
+    (0..3).for_each(|_| cluster.join());
+    cluster.command("host drain node-1 node-2 node-3").unwrap();
+    (0..3).for_each(|index| cluster.kill_node(index));
+    let target = cluster.nodes[4].address.clone();
+    cluster.start_node_with(3, &["--join", &target]);
+    wait_for("the node reports again", || cluster.command("status --check healthy").ok());
+}
+
+#[test]
+fn placement_commands_need_no_replica_of_group_0() {
+    let mut cluster = placed();
+    cluster.command("cluster set --moves off").unwrap();
+    for from in 1..=3 {
+        cluster.join();
+        let command = format!("group move 0 --from {from} --to {}", from + 3);
+        wait_for("the replica has moved", || cluster.command(&command).ok());
+    }
+    (3..6).for_each(|index| cluster.kill_node(index));
+    assert_eq!(listed(&cluster, "host", "nodes").len(), 6);
+    cluster.command("cluster set --repair-after 1h").unwrap();
+}
+
+#[test]
 fn lost_host_and_lost_folder_are_repaired_without_an_operator() {
     let mut cluster = placed();
     let mut load = Load::start(&cluster, "log", GROUPS, PAUSE);
@@ -92,7 +125,18 @@ fn replica_moves_away_and_back_with_tls_and_forgets_no_revocation() {
     let folder = scratch_dir();
     let keys = secure::Keys::make(folder.path().join("keys"), "test", 4);
     secure::choose(Some(&keys));
-    let mut cluster = placed();
+    let mut cluster = Cluster::start_with(3, &FORMAT, &[]);
+    let admin = cluster.command("token create operator --allow admin").unwrap();
+    let admin = ClientOptions { token: Secret::new(&admin), ..patient_options() };
+    let admin = Client::connect(cluster.addresses(), admin).unwrap();
+    let denial = admin.block_on(async |admin| {
+        let turned_on = loggos_placement::operator::turn_on(admin, Default::default()).await;
+        let step = admin.step_move(&MemberChange::Remove(NodeId(3)), Default::default()).await;
+        [turned_on.unwrap_err(), step.unwrap_err()]
+    });
+    assert!(denial.iter().all(|why| why.to_string().contains("root token")), "{denial:?}");
+    assert!(cluster.command("host list").unwrap_err().contains("placement is off"));
+    turn_on(&cluster);
     let mut load = Load::start(&cluster, "log", GROUPS, PAUSE);
     let [kept, revoked] = ["kept", "revoked"].map(|name| {
         let secret = cluster.command(&format!("token create {name} --allow read --log *")).unwrap();
@@ -105,7 +149,7 @@ fn replica_moves_away_and_back_with_tls_and_forgets_no_revocation() {
     wait_for_replicas(&cluster, &[3, 4, 4, 1]);
     cluster.command("group move 0 --from 2 --to 1").unwrap();
     wait_for("replica 5 leads as node 1", || {
-        drop(cluster.client().transfer_leadership(loggos_client::NodeId(1)));
+        drop(cluster.client().transfer_leadership(NodeId(1)));
         cluster.client().status().ok().filter(|status| status.leader == Some(1))
     });
     for address in cluster.addresses() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use loggos_protocol::placement::{ClusterMap, FEATURE_LEVEL, PlacementReply, PlacementRequest};
 use loggos_protocol::{Epoch, GroupId, MemberChange, NodeId, Token};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::admin::member_status::{ask_status, member_session};
 use crate::client::{Client, bad_answer};
@@ -38,7 +38,8 @@ impl Client {
 
     /// Whether the client has the only token that the control group accepts. Trying that group
     /// instead would count as a failed authentication.
-    pub(crate) async fn has_root_token(&self) -> bool {
+    #[doc(hidden)]
+    pub async fn has_root_token(&self) -> bool {
         let Some(secret) = &self.link().options.token else { return false };
         let checked = timeout(TOKEN_CHECK_TIME_MAX, self.check_token(secret, false)).await;
         matches!(checked, Ok(Ok(Some(token))) if token.name == Token::ROOT_NAME)
@@ -85,6 +86,19 @@ impl Client {
     /// The map that the connected node has cached, or `None` if placement is off. It needs no
     /// quorum, and may be outdated.
     pub async fn cluster_map(&self) -> Result<Option<ClusterMap>, ClientError> {
+        if let Some(known) = self.known_map() {
+            // All replicas of this client's group may be down.
+            let elsewhere = async {
+                sleep(NEWER_MAP_TIME_MAX).await;
+                let other = self.of_group(farthest_from(&known, self.log().group()));
+                other.cluster_map_after(None).await
+            };
+            return tokio::select! {
+                biased;
+                map = Box::pin(self.cluster_map_after(None)) => map,
+                Ok(Some(map)) = Box::pin(elsewhere) => Ok(Some(map)),
+            };
+        }
         // A blank node would refuse.
         if self.status().await?.cluster_id.is_none() || !self.may_ask_for_map() {
             return Ok(None);

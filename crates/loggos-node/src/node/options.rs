@@ -9,7 +9,6 @@ use loggos_base::{BlockPool, ClusterId, GroupId, NodeId};
 use loggos_log::{Identity, LogOptions, Reachability};
 use loggos_paxos::{Config, ConfigError};
 use loggos_protocol::placement::ClusterMap;
-use loggos_protocol::placement::ClusterMap;
 use loggos_protocol::{FenceGuard, ProducerBatch};
 use loggos_state::{
     BATCH_HEADER_SIZE, LOGS_MAX, Relocation, STATE_HASH_INTERVAL, SessionLimits, command_size_max,

@@ -74,7 +74,7 @@ impl AuditEntry {
             }
             Request::ConfirmClock { .. } => AuditEntry::new("confirm-clock", "clocks", Value::Null),
             Request::ChangeMembers { change, .. } => {
-                let change = describe(&MemberChange::decode(change).ok()?);
+                let change = describe(&MemberChange::decode(change).ok()?, node);
                 AuditEntry::new(
                     "change-members",
                     &change,
@@ -100,14 +100,22 @@ pub(super) fn prepares_new_group(node: &Node, request: &Request<'_>) -> bool {
         && node.machine().timestamp_ms() == 0
 }
 
-fn describe(change: &MemberChange) -> String {
+/// Names nodes, also where placement has given their replicas other ids.
+fn describe(change: &MemberChange, node: &Node) -> String {
+    let (identity, is_placed) = (node.identity(), node.map().is_some());
     match change {
-        MemberChange::Add(member) => format!("add {}={}", member.node, member.address),
+        MemberChange::Add(member) => {
+            format!("add {}={}", member.incarnation.node().unwrap_or(member.node), member.address)
+        }
         MemberChange::SetVotes { promote, demote } => {
+            let [promote, demote] = [promote, demote].map(|id| id.map(|id| identity.node_of(id)));
             let promote = promote.iter().map(|node| format!("promote {node}"));
             Vec::from_iter(promote.chain(demote.map(|node| format!("demote {node}")))).join(", ")
         }
-        MemberChange::Remove(node) => format!("remove {node}"),
+        MemberChange::Remove(id) if identity.is_member(*id) || !is_placed => {
+            format!("remove {}", identity.node_of(*id))
+        }
+        MemberChange::Remove(id) => format!("retire replica {id}"),
         MemberChange::SetAddress(node, address) => format!("set-address {node}={address}"),
         MemberChange::SetAcceptQuorum(size) => format!("accept-quorum {size}"),
         MemberChange::RaiseFeatureLevel(level) => format!("feature-level {level}"),

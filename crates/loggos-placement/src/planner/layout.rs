@@ -267,11 +267,14 @@ impl<'a> Layout<'a> {
             let nodes = 0..self.counts.len();
             match nodes.map(|to| (self.objection(group, from, to, reason), to)).max() {
                 Some((Some(why), to)) if why > Objection::SameHost => {
-                    let PlacedNode { id, host, .. } = &self.map.nodes[to];
+                    let PlacedNode { id, host, address, .. } = &self.map.nodes[to];
                     let zone = from.and_then(|from| self.map.zone_of(&self.map.nodes[from].host));
                     let remedy = match zone {
                         Some(zone) if why == Objection::Zone => {
                             format!(": add a host in zone {zone}")
+                        }
+                        _ if why == Objection::Avoided => {
+                            format!(", and check that the other nodes reach it at {address}")
                         }
                         _ => String::new(),
                     };

@@ -73,7 +73,8 @@ impl Machine for SimMachine {
 /// Starts the node's agent. It stands still while the node is paused, and ends with its process.
 pub(super) fn start(shared: &Shared, world: &mut World, id: NodeId, keeper: Keeper) {
     let (host, zone) = (Some(world.plan.host(id)), Some(zone(id)));
-    let options = AgentOptions { client: world.client_options(Some(id)), host, zone };
+    let client = world.client_options(Some(id));
+    let options = AgentOptions { client, targets: Vec::new(), host, zone };
     let (machine, node) = (SimMachine { shared: shared.clone(), id }, world.node_mut(id));
     let mut paused = node.paused.subscribe();
     let task = async move {

@@ -22,8 +22,9 @@ fn fetch(args: &MapArgs) -> Result<ClusterMap, CliError> {
         let cached = client.cluster_map().await.map_err(CliError::failed)?;
         let cached = cached.ok_or_else(|| CliError::failed(OFF))?;
         // The control group would count any token but the root token as a failed login.
-        if client.status().await.map_err(CliError::failed)?.security.requires_token {
-            return Ok(cached);
+        match timeout(CONTROL_TIMEOUT, client.status()).await {
+            Ok(Ok(status)) if !status.security.requires_token => {}
+            _ => return Ok(cached),
         }
         let store = MapStore::new(client, &cached);
         let Ok(Ok(newest)) = timeout(CONTROL_TIMEOUT, store.read()).await else {

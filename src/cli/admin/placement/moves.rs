@@ -29,12 +29,15 @@ struct Watch<'a> {
     unblocked_at: Instant,
     /// The last progress line, and when it was printed.
     printed: (String, Instant),
+    /// The last obstacle that was printed.
+    obstacle: String,
 }
 
 impl<'a> Watch<'a> {
     fn new(client: &'a Client, map: ClusterMap) -> Watch<'a> {
         let (store, now) = (MapStore::new(client, &map), Instant::now());
-        Watch { client, store, map, began: now, unblocked_at: now, printed: (String::new(), now) }
+        let (printed, obstacle) = ((String::new(), now), String::new());
+        Watch { client, store, map, began: now, unblocked_at: now, printed, obstacle }
     }
 
     /// Prints the progress, and fetches the next map. Fails if `groups` stay blocked.
@@ -51,6 +54,10 @@ impl<'a> Watch<'a> {
                     "{obstacle}; the cluster keeps trying: repeat the command to wait again, or \
                      use --cancel"
                 )));
+            }
+            Err(obstacle) if obstacle != self.obstacle => {
+                note!("{} s: {obstacle}", self.began.elapsed().as_secs());
+                self.obstacle = obstacle;
             }
             Err(_) => {}
         }

@@ -54,8 +54,11 @@ fn has_answered(status: &ClusterStatus, node: NodeId) -> Option<bool> {
 }
 
 fn in_map(map: &ClusterMap, status: &ClusterStatus) -> Vec<Danger> {
-    let (mut found, wanted) = (Vec::new(), usize::from(map.settings.replicas));
+    let mut found = Vec::new();
     for (GroupId(group), placement) in map.placements() {
+        // The control group has five voters only if the zones allow it.
+        let is_control = GroupId(group) == map.control_group();
+        let wanted = if is_control { 3 } else { usize::from(map.settings.replicas) };
         let mut add = |kind, text| found.push(Danger { kind, node: None, group, text });
         let seen = status.group(GroupId(group));
         let voters = seen.map_or(placement.nodes.len(), |seen| seen.quorum.members);

@@ -64,11 +64,13 @@ impl Server {
     ) -> Result<(), RequestError> {
         let (conn, request) = (caller.handle.conn, RequestId(caller.handle.request));
         let asked = serde_json::from_slice(json).map_err(|_| unsupported())?;
-        if let Some(token) = self.authorizer.token_of(&self.node, caller.principal)?
-            && !token.has(Action::Admin)
-            && !matches!(asked, PlacementRequest::Map { .. })
-        {
-            return Err(denied(token, "administer the cluster"));
+        if let Some(token) = self.authorizer.token_of(&self.node, caller.principal)? {
+            match asked {
+                PlacementRequest::Map { .. } => {}
+                PlacementRequest::Describe if token.has(Action::Admin) => {}
+                PlacementRequest::Describe => return Err(denied(token, "administer the cluster")),
+                _ => return Err(denied(token, "change the placement, which needs the root token")),
+            }
         }
         let reply = match asked {
             PlacementRequest::Map { after } => self.map_after(after),

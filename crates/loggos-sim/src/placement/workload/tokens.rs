@@ -40,7 +40,7 @@ pub(super) async fn create_and_revoke(
     let secret = Secret::of_certificate(&name).expect("the subject is valid").vouched_by(&root);
     let options = admin.shared.borrow_mut().client_options(None);
     let options = ClientOptions { token: Some(secret), ..options };
-    let client = Client::of_map(&admin.shared.borrow().map(), options);
+    let client = Client::of_map(&admin.shared.borrow().map(), &[], options);
     let log = pick(rng, admin.workload.lasting.borrow().as_slice());
     let holder = Caller { client, ..*admin }.worker(log);
     let [before, during, after] = [(); 3].map(|()| rng.next_u64().to_le_bytes().to_vec());
