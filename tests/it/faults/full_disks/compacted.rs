@@ -1,10 +1,13 @@
 //! Compaction by key on a disk that is already full.
 
+use std::time::Instant;
+
 use loggos_client::{LogConfig, NewRecord};
+use loggos_protocol::compaction::CompactionSettings;
 
 use super::{DISK_BYTES, OnSmallDisks, is_full, unequal};
 use crate::harness::segments::read_own;
-use crate::harness::{Cluster, loggos, wait_for};
+use crate::harness::{Cluster, TEST_TIMEOUT, loggos, wait_for};
 
 /// Twenty of these fill a segment.
 fn update(key: u64) -> NewRecord {
@@ -92,6 +95,39 @@ fn leader_with_a_larger_disk_uses_the_room_that_its_followers_have_kept() {
     wait_for("the setting is taken on full disks", set);
     heals(&small);
     assert!(!cluster.nodes[2].log().contains("the disks are too full"));
+}
+
+#[test]
+fn cancelled_cleaning_does_not_leave_the_disk_full() {
+    let Some(small) = OnSmallDisks::start(1, 2 * DISK_BYTES) else { return };
+    let (cluster, client) = (&small.cluster, small.cluster.default_client());
+    let copied_bytes = || client.status().unwrap().compaction.written_bytes;
+    (0..200).for_each(|key| _ = client.append(&[update(key)]).unwrap());
+    // With a lag, some uncleaned records stay in front of the table's copy.
+    cluster.command("log set default --compact --compaction-lag-min 2s").unwrap();
+    wait_for("the table is copied", || {
+        client.append(&[NewRecord::new("small").with_key("small")]).unwrap();
+        (copied_bytes() > 200 * 200_000).then_some(())
+    });
+    cluster.command("log set default --compaction-lag-min 60s").unwrap();
+    wait_for("the disk is full", || {
+        while !is_full(&cluster.nodes[0]) && client.append(&[update(0), update(1)]).is_ok() {}
+        client.append(&[update(0)]).err()
+    });
+
+    let set_lag = |lag_ms| {
+        let mut settings = CompactionSettings::default();
+        settings.lag_ms_min = lag_ms;
+        client.block_on(async |client| client.set_compaction(Some(settings)).await).unwrap();
+    };
+    let before = copied_bytes();
+    set_lag(0);
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while copied_bytes() < before + 100 * 200_000 {
+        assert!(Instant::now() < deadline, "the cleaning has not begun");
+    }
+    set_lag(1);
+    heals(&small);
 }
 
 #[test]

@@ -80,8 +80,8 @@ enum RoundKind {
     Ordinary,
     /// On a full disk, the round sweeps the group's oldest slots.
     Oldest,
-    /// On a full disk, the round moves the records of other logs out of those slots, unchanged.
-    OtherLogs,
+    /// On a full disk, the round moves other records out of the oldest slots, unchanged.
+    Unchanged,
 }
 
 #[derive(Debug)]
@@ -264,6 +264,11 @@ impl Cleaner {
                 && logs.cleanings().sweeping().len() == job.mapping.logs.len();
             return JobStep::Scan(if rolls { job.roll(round, machine) } else { round });
         } else if job.phase == Phase::Mapping {
+            if self.budget.is_disk_full()
+                && let Some(round) = job.free_replaced_copies(machine)
+            {
+                return JobStep::Scan(round);
+            }
             job.end_mapping();
         }
         if job.mapping.logs.is_empty() {
@@ -282,7 +287,7 @@ impl Cleaner {
     /// Maps or cleans some of a round's records, and returns whether all are done.
     pub(super) fn sift(&mut self, round: &mut Round, machine: &StateMachine) -> bool {
         let job = self.job.as_mut().expect("the round belongs to a job");
-        if job.round == RoundKind::OtherLogs {
+        if job.round == RoundKind::Unchanged {
             return true;
         }
         let mut cost = 0;
@@ -315,13 +320,32 @@ impl Cleaner {
 }
 
 impl Job {
+    /// Before sweeps begin on a full disk, moves every record that is older than the copies of the
+    /// previous sweeps. Returns `None` once that is done.
+    ///
+    /// A full disk has room for one copy of the tables. If a sweep was cancelled, or stopped at a
+    /// full key table, the copies that it has replaced still take that room, because older records
+    /// hold on to their segments. Another sweep would run out of space half way. Segment compaction
+    /// could then free nothing either, because it must first finish the interrupted lap.
+    fn free_replaced_copies(&mut self, machine: &StateMachine) -> Option<Round> {
+        let starting = self.mapping.logs.iter().filter(|(_, of)| of.is_useful);
+        let first_runs = starting.filter_map(|(log, _)| machine.logs().runs(*log).next());
+        let oldest = first_runs.min_by_key(|run| run.slot)?;
+        if oldest.is_original || self.mapping.is_resumed {
+            return None;
+        }
+        let round = Round::below(machine, oldest.slot)?;
+        self.round = RoundKind::Unchanged;
+        Some(round)
+    }
+
     /// On a full disk, a sweep must free segments as it goes. Any records of other logs that are
     /// older than all of its own are therefore moved first.
     fn roll(&mut self, round: Round, machine: &StateMachine) -> Round {
         let runs = self.mapping.logs.keys().flat_map(|log| machine.logs().runs(*log));
         let oldest = runs.map(|run| run.slot).fold(round.cursor(), Ord::min);
         if let Some(others) = Round::below(machine, oldest) {
-            self.round = RoundKind::OtherLogs;
+            self.round = RoundKind::Unchanged;
             return others;
         }
         if oldest == round.cursor() {

@@ -2,6 +2,7 @@
 //! uncleaned records to their latest positions.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use loggos_base::limits::MIB;
 use loggos_base::{LogId, Position, Slot};
@@ -31,28 +32,33 @@ pub(super) struct Sightings {
     /// A past tail of each log whose timestamps cannot be trusted. The records below that tail are
     /// at least that old, so a wrong clock does not stop cleaning.
     tails: BTreeMap<LogId, (Position, u64)>,
-    /// The generation in which each log reached its uncleaned share, including young records.
-    shares: Generations,
+    /// The tail at which each log reached its uncleaned share, including young records. It counts
+    /// until the log is cleaned up to there, which takes several sweeps if there are many keys.
+    shares: BTreeMap<LogId, (Position, u64)>,
     /// The generation in which each log with a maximum lag was first seen without a sweep.
-    rests: Generations,
+    rests: BTreeMap<LogId, (u64, u64)>,
 }
 
 impl Sightings {
     pub(super) fn forget_deleted(&mut self, logs: &Logs) {
-        self.tails.retain(|log, _| logs.tail(*log).is_some());
-        for seen in [&mut self.shares, &mut self.rests] {
-            seen.0.retain(|log, _| logs.tail(*log).is_some());
-        }
+        let exists = |log: &LogId| logs.tail(*log).is_some();
+        self.tails.retain(|log, _| exists(log));
+        self.shares.retain(|log, _| exists(log));
+        self.rests.retain(|log, _| exists(log));
     }
-}
 
-#[derive(Debug, Default)]
-struct Generations(BTreeMap<LogId, (u64, u64)>);
+    /// Notes that a log has its uncleaned share, and returns for how long that has been so.
+    fn share_age_ms(&mut self, log: LogId, uncleaned: Range<Position>, now_ms: u64) -> u64 {
+        let seen = self.shares.entry(log).or_insert((uncleaned.end, now_ms));
+        if seen.0 <= uncleaned.start {
+            *seen = (uncleaned.end, now_ms);
+        }
+        now_ms.saturating_sub(seen.1)
+    }
 
-impl Generations {
     /// Notes the log's generation, and returns how long ago it was first noted.
-    fn age_ms(&mut self, log: LogId, generation: u64, now_ms: u64) -> u64 {
-        let seen = self.0.entry(log).or_insert((generation, now_ms));
+    fn rest_ms(&mut self, log: LogId, generation: u64, now_ms: u64) -> u64 {
+        let seen = self.rests.entry(log).or_insert((generation, now_ms));
         if seen.0 != generation {
             *seen = (generation, now_ms);
         }
@@ -115,8 +121,7 @@ impl MappedLog {
             || bytes >= MAPPED_BYTES_MIN.max(2 * cleaned_bytes).into();
         let is_confirmed = need_not_wait
             || (is_share(backlog.bytes.into())
-                && seen.shares.age_ms(log, cleaning.generation, clocks.log_ms)
-                    >= settings.lag_ms_min);
+                && seen.share_age_ms(log, first..tail, clocks.log_ms) >= settings.lag_ms_min);
         let has_share =
             percent < 100 && ((is_share(bytes) && is_confirmed) || size_limit.is_some_and(is_near));
         // There may be room for only one sweep, so it waits until it can take every record.
@@ -126,7 +131,7 @@ impl MappedLog {
             && is_due_on_full_disk(backlog);
         // A sweep frees the last one's copies only if the records before those are old enough.
         let is_overdue = settings.lag_ms_max.is_some_and(|lag_ms| {
-            let rest_ms = seen.rests.age_ms(log, cleaning.generation, clocks.log_ms);
+            let rest_ms = seen.rest_ms(log, cleaning.generation, clocks.log_ms);
             lag_ms <= age_ms && (need_not_wait || rest_ms >= settings.lag_ms_min)
         });
         let is_dirty =
@@ -320,6 +325,14 @@ mod tests {
         assert!(!is_due_after(Command::new(CommandKind::SetRetention, log, &turn_on), 100_000));
         assert!(!is_due_after(append, 104_999));
         assert!(is_due_after(append, 105_000));
+    }
+
+    #[test]
+    fn sweep_that_stops_early_is_followed_by_the_next_without_a_wait() {
+        let mut seen = Sightings::default();
+        let mut age_ms =
+            |first, now_ms| seen.share_age_ms(LogId(0), Position(first)..Position(now_ms), now_ms);
+        assert_eq!([age_ms(0, 1000), age_ms(400, 6000), age_ms(1000, 7000)], [0, 5000, 0]);
     }
 
     #[test]
