@@ -78,6 +78,10 @@ fn node_returns_through_join_after_all_that_it_knew_have_left() {
     cluster.join();
     wait_for_replicas(&cluster, &[3; 4]);
     cluster.kill_node(3);
+    // A move to a node that has just stopped would wait a minute for it.
+    wait_for("the node is silent", || {
+        cluster.command("host list").ok().filter(|text| text.contains("silent"))
+    });
     (0..3).for_each(|_| cluster.join());
     cluster.command("host drain node-1 node-2 node-3").unwrap();
     (0..3).for_each(|index| cluster.kill_node(index));
