@@ -224,6 +224,26 @@ fn separate_gateway_moves_on_to_the_cluster_that_replaces_its_own() {
 }
 
 #[test]
+fn separate_gateway_moves_on_to_the_survivor_of_a_recovery() {
+    secure::choose(None);
+    let mut cluster = Cluster::start(2);
+    run(&cluster, &["log create orders"]);
+    let http = free_address();
+    let line = ["gateway", "--target", &cluster.nodes[0].address, "--http", &http];
+    let _gateway = KillOnDrop(loggos().args(line).spawn().unwrap());
+    wait_until_ready(&http);
+    write(&http, "kept");
+
+    (0..2).for_each(|index| cluster.kill_node(index));
+    let data = cluster.nodes[0].data.to_str().unwrap();
+    assert!(harness::run(&["recover", "--data", data, "--abandon-members", "2"]).status.success());
+    cluster.start_node(0);
+    wait_for("the gateway serves the survivor", || {
+        try_request(&http, &format!("GET {RECORDS}"), &[], &[]).ok().filter(|of| of.status == 200)
+    });
+}
+
+#[test]
 fn event_streams_start_without_a_quorum() {
     secure::choose(None);
     let (mut cluster, http) = start_cluster();

@@ -306,6 +306,8 @@ fn copy_starts_only_with_its_own_cluster_id() {
     let client = wait_for("it answers", || Client::connect(copy.addresses(), early.clone()).ok());
     assert!(client.members().unwrap().iter().all(|(_, at)| copy.addresses().contains(at)));
     client.append(&["too early"]).unwrap_err();
+    client.status_of_member(NodeId(3)).unwrap_err();
+    copy.command("status --check").unwrap_err();
     copy.start_node_with(1, &["--addresses", &list]);
     copy.client().append(&["only in the copy"]).unwrap();
     wait_for_addresses(&copy);

@@ -33,7 +33,12 @@ pub(crate) async fn ask_status(
     }
 }
 
+const OTHER_CLUSTER: &str = "a node of another cluster answers at its address";
+
 /// The status of `node`, which advertises `address`, in the cluster of the node that sent `known`.
+///
+/// Without placement, this may be the status of a member that runs from another cluster's disk,
+/// which `loggos status` shows. With placement, such an answer would supply a group's members.
 ///
 /// # Errors
 /// If no route reaches the member, returns the error from its direct address.
@@ -43,12 +48,30 @@ pub(crate) async fn member_status(
     (node, address): (NodeId, &str),
     deadline: Instant,
 ) -> Result<NodeStatus, String> {
-    let session = member_session(link, known, (node, address), deadline).await?;
+    let session = match link.addresses.map() {
+        Some(_) => member_session(link, known, (node, address), deadline).await?,
+        None => best_session(link, known, (node, address), deadline).await?,
+    };
     ask_status(&session, deadline).await.map_err(|error| error.to_string())
 }
 
-/// Opens a separate connection to a member. The arguments are those of [`member_status`].
+/// Opens a separate connection to a member, and never to another cluster. The arguments are those
+/// of [`member_status`].
 pub(crate) async fn member_session(
+    link: &Link,
+    known: &Welcome,
+    member: (NodeId, &str),
+    deadline: Instant,
+) -> Result<Session, String> {
+    let session = best_session(link, known, member, deadline).await?;
+    match known.standing.cluster.zip(session.welcome.standing.cluster) {
+        Some((own, found)) if own != found => Err(OTHER_CLUSTER.to_owned()),
+        _ => Ok(session),
+    }
+}
+
+/// Connects to the member, or else to a node with its id at its address.
+async fn best_session(
     link: &Link,
     known: &Welcome,
     (node, address): (NodeId, &str),
@@ -78,7 +101,7 @@ pub(crate) async fn member_session(
                 break;
             }
             Ok(other) if link.addresses.is_translated() && !is_founding(known, &other.welcome) => {
-                Err("a node of another cluster answers at its address".to_owned())
+                Err(OTHER_CLUSTER.to_owned())
             }
             // The member itself is blank or runs from a wrong disk, which its status will show.
             other => other,

@@ -18,7 +18,7 @@ use loggos_protocol::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::cluster_status::{ClusterStatus, GroupStatus};
-use crate::admin::member_status::{ask_status, member_status};
+use crate::admin::member_status::{ask_status, member_session};
 use crate::admin::replicas::{DIRECT_SILENCE_MAX, SILENCE_MAX};
 use crate::client::{Client, bad_answer};
 use crate::error::{ClientError, TrimError};
@@ -126,8 +126,11 @@ impl Client {
             let text = format!("there is no node {node}");
             return Err(ClientError::Server { code: ErrorCode::BadRequest, text });
         };
-        let status = member_status(self.link(), known, (node, address), deadline).await;
-        status.map_err(|why| ClientError::Unavailable { why: format!("node {node}: {why}") })
+        let status = async {
+            let session = member_session(self.link(), known, (node, address), deadline).await?;
+            ask_status(&session, deadline).await.map_err(|error| error.to_string())
+        };
+        status.await.map_err(|why| ClientError::Unavailable { why: format!("node {node}: {why}") })
     }
 
     /// The members and their addresses, as reported by the connected node. With placement on, these

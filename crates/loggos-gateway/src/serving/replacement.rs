@@ -22,8 +22,12 @@ pub(crate) async fn replaced(app: Arc<App>) -> ClusterId {
     }
     loop {
         sleep(CHECK_INTERVAL).await;
-        let status = watcher.status().await;
-        if matches!(status, Err(ClientError::Refused { reason: RefuseReason::OtherCluster, .. })) {
+        // After `loggos recover`, the lost members refuse nothing, so the call only times out.
+        if let Err(
+            ClientError::Refused { reason: RefuseReason::OtherCluster, .. }
+            | ClientError::Unavailable { .. },
+        ) = watcher.status().await
+        {
             let (_, found) = connect(&app).await;
             if found != first {
                 return found;
