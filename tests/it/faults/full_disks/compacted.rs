@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use loggos_client::blocking::Client;
 use loggos_client::{LogConfig, NewRecord};
 use loggos_protocol::compaction::CompactionSettings;
 
@@ -97,37 +98,55 @@ fn leader_with_a_larger_disk_uses_the_room_that_its_followers_have_kept() {
     assert!(!cluster.nodes[2].log().contains("the disks are too full"));
 }
 
-#[test]
-fn cancelled_cleaning_does_not_leave_the_disk_full() {
+/// Cancels the sweep that should free a full disk. A second, small table may become due then.
+fn cancel_cleaning(cleans_second_table: bool) {
     let Some(small) = OnSmallDisks::start(1, 2 * DISK_BYTES) else { return };
     let (cluster, client) = (&small.cluster, small.cluster.default_client());
     let copied_bytes = || client.status().unwrap().compaction.written_bytes;
     (0..200).for_each(|key| _ = client.append(&[update(key)]).unwrap());
+    cluster.command("log create second --compact --compaction-lag-min 0").unwrap();
+    let second = client.of_log(client.create_log(&LogConfig::named("second")).unwrap());
+    second.append(&[update(0)]).unwrap();
     // With a lag, some uncleaned records stay in front of the table's copy.
     cluster.command("log set default --compact --compaction-lag-min 2s").unwrap();
     wait_for("the table is copied", || {
         client.append(&[NewRecord::new("small").with_key("small")]).unwrap();
-        (copied_bytes() > 200 * 200_000).then_some(())
+        (copied_bytes() > 201 * 200_000).then_some(())
     });
     cluster.command("log set default --compaction-lag-min 60s").unwrap();
+    cluster.command("log set second --compaction-lag-min 1h").unwrap();
+    second.append(&[update(0)]).unwrap();
     wait_for("the disk is full", || {
         while !is_full(&cluster.nodes[0]) && client.append(&[update(0), update(1)]).is_ok() {}
         client.append(&[update(0)]).err()
     });
 
-    let set_lag = |lag_ms| {
+    let set_lag = |client: &Client, lag_ms| {
         let mut settings = CompactionSettings::default();
         settings.lag_ms_min = lag_ms;
         client.block_on(async |client| client.set_compaction(Some(settings)).await).unwrap();
     };
     let before = copied_bytes();
-    set_lag(0);
+    set_lag(&client, 0);
     let deadline = Instant::now() + TEST_TIMEOUT;
     while copied_bytes() < before + 100 * 200_000 {
         assert!(Instant::now() < deadline, "the cleaning has not begun");
     }
-    set_lag(1);
+    if cleans_second_table {
+        set_lag(&second, 0);
+    }
+    set_lag(&client, 1);
     heals(&small);
+}
+
+#[test]
+fn cancelled_cleaning_does_not_leave_the_disk_full() {
+    cancel_cleaning(false);
+}
+
+#[test]
+fn second_table_does_not_keep_a_cancelled_cleaning_from_its_room() {
+    cancel_cleaning(true);
 }
 
 #[test]

@@ -157,7 +157,7 @@ impl Cleaner {
 
     pub(super) fn stop(&mut self) {
         self.seen = Sightings::default();
-        self.budget.forget_shortage();
+        self.budget.stop();
         self.job = None;
     }
 
@@ -264,7 +264,8 @@ impl Cleaner {
                 && logs.cleanings().sweeping().len() == job.mapping.logs.len();
             return JobStep::Scan(if rolls { job.roll(round, machine) } else { round });
         } else if job.phase == Phase::Mapping {
-            if self.budget.is_disk_full()
+            if self.budget.may_lack_room()
+                && !job.mapping.is_resumed
                 && let Some(round) = job.free_replaced_copies(machine)
             {
                 return JobStep::Scan(round);
@@ -320,23 +321,30 @@ impl Cleaner {
 }
 
 impl Job {
-    /// Before sweeps begin on a full disk, moves every record that is older than the copies of the
-    /// previous sweeps. Returns `None` once that is done.
+    /// Wins back the room for the job's sweeps, by moving every record that is older than the
+    /// earliest copy of its tables. Returns `None` once that is done.
     ///
-    /// A full disk has room for one copy of the tables. If a sweep was cancelled, or stopped at a
+    /// A full disk has room for one copy of each table. If a sweep was cancelled, or stopped at a
     /// full key table, the copies that it has replaced still take that room, because older records
     /// hold on to their segments. Another sweep would run out of space half way. Segment compaction
     /// could then free nothing either, because it must first finish the interrupted lap.
+    ///
+    /// Moving a table's own copy would need that room too. So a table that still has records in
+    /// front of its copy leaves the job, and waits until its copy is the earliest.
     fn free_replaced_copies(&mut self, machine: &StateMachine) -> Option<Round> {
+        let logs = machine.logs();
+        let copy_of = |log| Some(logs.runs(log).next().filter(|run| !run.is_original)?.slot);
         let starting = self.mapping.logs.iter().filter(|(_, of)| of.is_useful);
-        let first_runs = starting.filter_map(|(log, _)| machine.logs().runs(*log).next());
-        let oldest = first_runs.min_by_key(|run| run.slot)?;
-        if oldest.is_original || self.mapping.is_resumed {
-            return None;
+        let earliest = starting.filter_map(|(log, _)| copy_of(*log)).min()?;
+        if let Some(round) = Round::below(machine, earliest) {
+            self.round = RoundKind::Unchanged;
+            return Some(round);
         }
-        let round = Round::below(machine, oldest.slot)?;
-        self.round = RoundKind::Unchanged;
-        Some(round)
+        self.mapping.logs.retain(|&log, _| {
+            let later_copy = copy_of(log).filter(|copy| *copy > earliest);
+            later_copy.is_none_or(|copy| logs.runs(log).all(|run| run.slot >= copy))
+        });
+        None
     }
 
     /// On a full disk, a sweep must free segments as it goes. Any records of other logs that are

@@ -13,6 +13,9 @@ pub(crate) struct Budget {
     segment_bytes: u64,
     /// `None` while appends are accepted.
     full: Option<FullDisk>,
+    /// Whether this leader has seen appends accepted, and no job has written since they stopped.
+    /// The room that appends leave for sweeps is then still free.
+    is_room_unused: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,11 +32,12 @@ struct FullDisk {
 
 impl Budget {
     pub(super) fn new(segment_bytes: u64) -> Budget {
-        Budget { segment_bytes, full: None }
+        Budget { segment_bytes, full: None, is_room_unused: false }
     }
 
     pub(crate) fn observe(&mut self, log: &Log) {
         self.full = log.refuses_appends().then(|| self.full.unwrap_or_default());
+        self.is_room_unused |= self.full.is_none();
         let Some(full) = &mut self.full else { return };
         // The budget starts only once the room that appends have left for sweeps is used up.
         if log.has_cleaning_room() {
@@ -49,10 +53,15 @@ impl Budget {
         self.full.is_some()
     }
 
+    /// Whether the disk is full, and earlier sweeps may have used the room for the next ones.
+    pub(super) fn may_lack_room(&self) -> bool {
+        self.is_disk_full() && !self.is_room_unused
+    }
+
     /// Accounts for a job's batch. It costs nothing if it releases the group's oldest slots.
     pub(super) fn spend(&mut self, bytes: usize, releases_oldest: bool) {
         if let Some(full) = &mut self.full {
-            full.has_written = true;
+            (full.has_written, self.is_room_unused) = (true, false);
             full.spent_bytes += if releases_oldest { 0 } else { bytes as u64 };
         }
     }
@@ -102,7 +111,9 @@ impl Budget {
         Some(LimitStatus { name, key_space: None, used: max + needed_bytes?, max })
     }
 
-    pub(super) fn forget_shortage(&mut self) {
+    /// Called when this replica stops leading.
+    pub(super) fn stop(&mut self) {
+        self.is_room_unused = false;
         self.full.iter_mut().for_each(|full| full.needed_bytes = None);
     }
 }
