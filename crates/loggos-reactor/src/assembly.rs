@@ -205,7 +205,9 @@ impl Assembly {
         let (plan, share) = (&self.plan, |bytes: u64| bytes / u64::from(parts));
         let is_control = options.group.0 == plan.identity.group_count;
         options.pool.set_idle_bytes_max(POOL_IDLE_BYTES_MAX / usize::from(parts));
-        options.cache_bytes_max = MemoryBudget::new(plan.memory_bytes, parts).slot_cache_bytes;
+        let memory = MemoryBudget::new(plan.memory_bytes, parts);
+        options.cache_bytes_max = memory.slot_cache_bytes;
+        options.limits.cleaner_table_bytes_max = memory.read_cache_bytes;
         options.compaction_slack_bytes = share(plan.compaction_slack_bytes);
         options.log.held_bytes_max = share(plan.held_bytes);
         options.log.preallocate_bytes = if is_control { 0 } else { share(plan.preallocate_bytes) };

@@ -24,6 +24,8 @@ pub struct NodeLimits {
     pub snapshot_chunk_bytes: usize,
     /// The most keys that compaction by key maps at once, in all groups. Each takes 30 bytes.
     pub cleaner_keys_max: usize,
+    /// The size to which this group's key table may grow on a full disk.
+    pub cleaner_table_bytes_max: usize,
 }
 
 impl Default for NodeLimits {
@@ -36,6 +38,7 @@ impl Default for NodeLimits {
             peer_read_bytes_max: 4 * MIB,
             snapshot_chunk_bytes: 64 * KIB,
             cleaner_keys_max: 2 * MIB,
+            cleaner_table_bytes_max: 0,
         }
     }
 }

@@ -161,6 +161,7 @@ impl Focus {
                 plan.library_clients = plan.library_clients.min(2);
                 plan.log.compaction_round_bytes = pick(rng, &[KIB, 16 * KIB]);
                 plan.environment.limits.node.cleaner_keys_max = pick(rng, &[5, 20, 1000]);
+                plan.environment.limits.node.cleaner_table_bytes_max = KIB;
                 plan.environment.has_changelogs = true;
             }
             Focus::Tiering => shape_tiering(plan, rng),

@@ -43,6 +43,8 @@ const FAILURES_MAX: u32 = 5;
 const SURVEYS_SKIPPED: u32 = 10;
 /// The memory for key tables is divided among a node's groups, into at most this many parts.
 const TABLE_PARTS_MAX: u16 = 8;
+/// The factor by which a key table grows if it is too small for an urgent job.
+const TABLE_GROWTH: usize = 4;
 /// Handling a record or a block takes about as long as copying this many bytes.
 const RECORD_COST: usize = 128;
 
@@ -89,6 +91,8 @@ struct Job {
     phase: Phase,
     round: RoundKind,
     mapping: Mapping,
+    /// The mapping as it began, and the limit of its table, for another attempt with a larger one.
+    start: (Mapping, usize),
     table: KeyTable,
     /// Commands that have yet to be proposed.
     commands: Vec<(LogId, CleaningChange)>,
@@ -102,6 +106,8 @@ struct Job {
 #[derive(Debug)]
 pub(super) struct Cleaner {
     keys_max: usize,
+    /// The limit for a job that must not stop early.
+    urgent_keys_max: usize,
     secret: [u64; 2],
     append_bytes_max: usize,
     /// Survivors may be larger than their compressed batches, so a round's output has a limit.
@@ -120,6 +126,7 @@ impl Cleaner {
     pub(super) fn new(options: &NodeOptions) -> Cleaner {
         Cleaner {
             keys_max: Cleaner::keys_max(options, options.identity.group_count),
+            urgent_keys_max: KeyTable::keys_within(options.limits.cleaner_table_bytes_max),
             secret: [options.seed, options.fresh_cluster.0 as u64],
             append_bytes_max: options.append_bytes_max,
             output_bytes_max: 2 * options.compaction_round_bytes,
@@ -138,6 +145,7 @@ impl Cleaner {
 
     pub(super) fn divide_table(&mut self, options: &NodeOptions, parts: u16) {
         self.keys_max = Cleaner::keys_max(options, parts);
+        self.urgent_keys_max = KeyTable::keys_within(options.limits.cleaner_table_bytes_max);
     }
 
     pub(super) fn has_job(&self) -> bool {
@@ -170,7 +178,7 @@ impl Cleaner {
                 mapping.add(logs, log, mapped, self.keys_max);
             }
         }
-        self.start(mapping);
+        self.start(mapping, self.keys_max);
     }
 
     /// Examines the next logs, and starts a job for those that are due. If a log has too many
@@ -206,17 +214,18 @@ impl Cleaner {
             }
         }
         self.takes_turns &= self.next_log != LogId(0);
-        self.start(mapping);
+        self.start(mapping, self.keys_max);
         None
     }
 
-    fn start(&mut self, mut mapping: Mapping) {
+    fn start(&mut self, mut mapping: Mapping, limit: usize) {
         mapping.is_disk_full = self.budget.is_disk_full();
-        let keys_max = mapping.positions.min(self.keys_max as u64) as usize;
+        let keys_max = mapping.positions.min(limit as u64) as usize;
         self.job = (!mapping.logs.is_empty()).then(|| {
             Box::new(Job {
                 phase: Phase::Mapping,
                 round: RoundKind::Ordinary,
+                start: (mapping.clone(), limit),
                 mapping,
                 table: KeyTable::new(keys_max, self.secret),
                 commands: Vec::new(),
@@ -264,6 +273,16 @@ impl Cleaner {
                 && logs.cleanings().sweeping().len() == job.mapping.logs.len();
             return JobStep::Scan(if rolls { job.roll(round, machine) } else { round });
         } else if job.phase == Phase::Mapping {
+            // A sweep that stops early may free nothing, and a full disk has room for only one. A
+            // running sweep may have been begun for that reason, by a leader with a larger table.
+            if job.mapping.is_cut_short
+                && (self.budget.is_disk_full() || job.mapping.is_resumed)
+                && job.start.1 < self.urgent_keys_max
+            {
+                let (mapping, limit) = self.job.take().expect("it was there").start;
+                self.start(mapping, (TABLE_GROWTH * limit).min(self.urgent_keys_max));
+                return JobStep::Continue;
+            }
             if self.budget.may_lack_room()
                 && !job.mapping.is_resumed
                 && let Some(round) = job.free_replaced_copies(machine)

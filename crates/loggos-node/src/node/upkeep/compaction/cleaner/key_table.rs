@@ -50,6 +50,11 @@ impl KeyTable {
         KeyTable { hasher, entries: Vec::with_capacity(size), size, room: keys_max }
     }
 
+    /// How many keys a table of this size holds.
+    pub(super) fn keys_within(bytes: usize) -> usize {
+        bytes / size_of::<Entry>() / 5 * 4
+    }
+
     /// Clears some entries, and returns whether the table is ready for use.
     pub(super) fn prepare(&mut self) -> bool {
         self.entries.resize(self.size.min(self.entries.len() + ENTRIES_PER_TURN), Entry::default());

@@ -199,7 +199,7 @@ fn bytes_until(Backlog { bytes, oldest_ms, newest_ms, .. }: Backlog, until_ms: u
 }
 
 /// The logs that are cleaned together.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Mapping {
     pub logs: BTreeMap<LogId, MappedLog>,
     /// Whether the keys are mapped for sweeps that are already running. Their ranges are fixed, so
@@ -207,6 +207,8 @@ pub(super) struct Mapping {
     pub is_resumed: bool,
     /// On a full disk there may be no room for a second sweep, so the first maps all that it can.
     pub is_disk_full: bool,
+    /// Whether some records were left out only because the mapping had reached its size limits.
+    pub is_cut_short: bool,
     /// An upper bound on the number of keys.
     pub positions: u64,
     cleaned_bytes: u64,
@@ -264,6 +266,7 @@ impl Mapping {
         let is_young = mapped.plan.rest_ms > mapped.until_ms;
         if chunk.begins_block && (is_young || has_enough) && !self.is_resumed {
             mapped.limit = mapped.plan.end;
+            self.is_cut_short |= !is_young;
             return false;
         }
         mapped.is_useful = true;
@@ -272,6 +275,7 @@ impl Mapping {
             let insert = |key| table.insert(block.log, key, position, framed.len());
             let Some(growth) = key.map_or(Some(framed.len() as i64), insert) else {
                 (mapped.plan.end, mapped.limit) = (position, position);
+                self.is_cut_short = true;
                 return false;
             };
             self.distinct_bytes = self.distinct_bytes.saturating_add_signed(growth);
