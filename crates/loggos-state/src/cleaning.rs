@@ -28,10 +28,15 @@ use loggos_protocol::kv::{Encoded, Reader};
 
 use super::cleaning_change::{SweepPlan, Swept};
 use super::kept_records::Boundary;
+use super::relocation::Relocation;
 use super::snapshot::COUNTER_MAX;
+use crate::command_size_max;
 
 /// The maximum size that compaction by key adds to a log in a snapshot, including unfinished laps.
 pub(super) const ENCODED_SIZE_MAX: usize = 256;
+
+/// A copy of even the smallest lone survivors takes at most this many times their size.
+const COPY_FACTOR_MAX: u64 = 4;
 
 /// The state of a log that is compacted by key, or once was.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,6 +51,9 @@ pub struct Cleaning {
     /// `end`.
     completed: SweepPlan,
     running: Option<SweepPlan>,
+    /// The size of the commands in which those two sweeps have written their copies.
+    completed_copy_bytes: u64,
+    running_copy_bytes: u64,
     /// No tombstone that a sweep has kept is at this position or later.
     tombstones_end: Position,
     /// By the log time `expiring_ms`, sweeps had removed all records that the tombstones below this
@@ -60,6 +68,9 @@ pub struct Backlog {
     /// The first uncleaned position.
     pub first: Position,
     pub cleaned_bytes: u64,
+    /// The disk space that a copy of the cleaned records takes. It is much more than their size if
+    /// they are small, and each is the only survivor of its append.
+    pub copy_bytes: u64,
     /// The current size of the records up to the end of the running sweep, or 0 without one.
     pub sweep_bytes: u64,
     pub bytes: u64,
@@ -91,6 +102,12 @@ impl Cleaning {
         self.running.map(|sweep| sweep.bytes)
     }
 
+    /// See [`Backlog::copy_bytes`]. The upper bound matters if the log was trimmed after its sweep.
+    pub(super) fn copy_bytes(&self, cleaned_bytes: u64) -> u64 {
+        self.completed_copy_bytes
+            .clamp(cleaned_bytes, cleaned_bytes.saturating_mul(COPY_FACTOR_MAX))
+    }
+
     /// The value that `purged` gets if a sweep begins at this log time. The last record always
     /// stays, so that a reader which waits for it does not wait for ever.
     pub fn purgeable(&self, tail: Position, time_ms: u64) -> Position {
@@ -109,6 +126,7 @@ impl Cleaning {
 
     pub(super) fn begin(&mut self, sweep: SweepPlan, tail: Position, time_ms: u64) {
         self.generation += 1;
+        self.running_copy_bytes = 0;
         self.purged = self.purgeable(tail, time_ms);
         (self.horizon, self.running) = (self.horizon.max(sweep.end), Some(sweep));
     }
@@ -118,8 +136,12 @@ impl Cleaning {
         (self.generation, self.running) = (self.generation + 1, None);
     }
 
-    /// Accounts for a relocation of the running sweep that begins at `first`.
-    pub(super) fn note_swept(&mut self, first: Position, swept: &Swept) {
+    /// Accounts for a relocation of the running sweep.
+    pub(super) fn note_swept(&mut self, relocation: &Relocation<'_>, swept: &Swept) {
+        let Relocation { first, timestamps, records, .. } = relocation;
+        let block_bytes = Relocation::OVERHEAD_BYTES + timestamps.bytes().len() + records.len();
+        self.running_copy_bytes =
+            self.running_copy_bytes.saturating_add(command_size_max(block_bytes) as u64);
         if swept.tombstones_end > 0 {
             self.tombstones_end = self.tombstones_end.max(first.plus(swept.tombstones_end.into()));
         }
@@ -136,6 +158,7 @@ impl Cleaning {
     pub(super) fn advance(&mut self, next: Position, is_tiered: bool, time_ms: u64) {
         let Some(sweep) = self.running.filter(|sweep| sweep.end <= next) else { return };
         self.completed = sweep;
+        self.completed_copy_bytes = self.running_copy_bytes;
         self.cancel();
         if self.expiring <= self.purged && !is_tiered {
             (self.expiring, self.expiring_ms) = (self.tombstones_end.min(sweep.end), time_ms);
@@ -156,6 +179,8 @@ impl Encoded for Cleaning {
         [self.generation, self.horizon.0, self.purged.0].iter().for_each(|field| field.put(out));
         self.completed.put(out);
         self.running.put(out);
+        self.completed_copy_bytes.put(out);
+        self.running_copy_bytes.put(out);
         [self.tombstones_end.0, self.expiring.0, self.expiring_ms]
             .iter()
             .for_each(|field| field.put(out));
@@ -169,6 +194,8 @@ impl Encoded for Cleaning {
             purged: Position(Encoded::take(from)?),
             completed: Encoded::take(from)?,
             running: Encoded::take(from)?,
+            completed_copy_bytes: Encoded::take(from)?,
+            running_copy_bytes: Encoded::take(from)?,
             tombstones_end: Position(Encoded::take(from)?),
             expiring: Position(Encoded::take(from)?),
             expiring_ms: Encoded::take(from)?,

@@ -377,7 +377,7 @@ impl Logs {
         let records = relocation.timestamps.records() as u32;
         self.spans.push(Span { log, first: relocation.first, records });
         if let Some(swept) = &relocation.swept {
-            self.note_swept(log, relocation.first, swept);
+            self.note_swept(log, relocation, swept);
         }
         true
     }

@@ -54,11 +54,14 @@ impl Logs {
         let [local, uncleaned, end] = self.cleaning_boundaries(log)?;
         let newest_ms = self.tails.get(log)?.timestamp_ms;
         let oldest_ms = uncleaned.timestamp_ms.max(self.timestamp_ms_min(log, uncleaned.position));
-        let sweep_end = self.cleanings.get(log)?.sweep_end_bytes().unwrap_or(0);
+        let cleaning = self.cleanings.get(log)?;
+        let sweep_end = cleaning.sweep_end_bytes().unwrap_or(0);
+        let cleaned_bytes = uncleaned.bytes.saturating_sub(local.bytes);
         Some(Backlog {
             sweep_bytes: sweep_end.min(end.bytes).saturating_sub(local.bytes),
             first: uncleaned.position,
-            cleaned_bytes: uncleaned.bytes.saturating_sub(local.bytes),
+            cleaned_bytes,
+            copy_bytes: cleaning.copy_bytes(cleaned_bytes),
             bytes: end.bytes - uncleaned.bytes,
             appended_bytes: end.bytes,
             oldest_ms: oldest_ms.min(newest_ms),
@@ -123,12 +126,13 @@ impl Logs {
             && sweep_end.is_none_or(continues_sweep)
     }
 
-    pub(super) fn note_swept(&mut self, log: LogId, first: Position, swept: &Swept) {
+    pub(super) fn note_swept(&mut self, log: LogId, relocation: &Relocation<'_>, swept: &Swept) {
+        let first = relocation.first;
         let state = self.tails.get_mut(log).expect("its copies were accepted");
         for (offset, bytes) in &swept.freed {
             self.kept.shrink(log, first.plus((*offset).into()), *bytes, &mut state.bytes);
         }
-        self.cleanings.update(log, |cleaning| cleaning.note_swept(first, swept));
+        self.cleanings.update(log, |cleaning| cleaning.note_swept(relocation, swept));
     }
 
     /// Completes the log's sweep if a relocation or a trim has left nothing for it.

@@ -37,12 +37,12 @@ impl Totals {
             self.need.other_bytes += logs.live_bytes(log);
             return;
         };
-        let Backlog { cleaned_bytes, sweep_bytes, .. } = backlog;
+        let Backlog { cleaned_bytes, copy_bytes, sweep_bytes, .. } = backlog;
         // A running sweep usually removes about as much as the last one has kept. Once the writers
         // have filled the disk, it is not safe to count on that.
         let expected_gain = if is_space_short { 0 } else { cleaned_bytes };
-        self.need.bytes += cleaned_bytes.max(sweep_bytes.saturating_sub(expected_gain));
-        self.need.cleaned_bytes += cleaned_bytes;
+        self.need.bytes += copy_bytes.max(sweep_bytes.saturating_sub(expected_gain));
+        self.need.cleaned_bytes += copy_bytes;
         let is_imminent = settings.lag_ms_min <= IMMINENT_LAG_MS_MAX;
         let is_worth_waiting = is_imminent || logs.live_bytes(log) >= AWAITED_BYTES_MIN;
         if cleaned_bytes > 0 && is_worth_waiting && is_due_on_full_disk(backlog) {
@@ -143,7 +143,7 @@ mod tests {
 
         let mut totals = Totals::default();
         totals.add(machine.logs(), log, true);
-        assert!(totals.need.cleaned_bytes > 0, "the sweep has completed");
+        assert_eq!(totals.need.cleaned_bytes, 16, "the copy's framing counts, up to a limit");
         totals.first_awaited.is_some()
     }
 

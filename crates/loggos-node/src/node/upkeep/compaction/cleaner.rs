@@ -55,6 +55,17 @@ fn parts_of(framed: &[u8]) -> RecordParts<'_> {
         .unwrap_or_default()
 }
 
+/// The newest records of a log whose earlier uncleaned records were moved, if they are few enough
+/// to fit the room for a sweep. They are now in older slots than those, so a sweep could free
+/// nothing after them until it had copied every survivor.
+fn stranded_originals(logs: &Logs, log: LogId) -> Option<KeptRun> {
+    let backlog = logs.backlog(log)?;
+    let rest = logs.rest_of_lap(log).filter(|run| run.is_original && run.first > backlog.first)?;
+    let bytes = u128::from(backlog.bytes) * u128::from(rest.end.0 - rest.first.0)
+        / u128::from(rest.end.0 - backlog.first.0);
+    (bytes <= backlog.copy_bytes.into()).then_some(rest)
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Clocks {
     pub log_ms: u64,
@@ -97,6 +108,8 @@ struct Job {
     /// Commands that have yet to be proposed.
     commands: Vec<(LogId, CleaningChange)>,
     failures: u32,
+    /// Whether [`Job::free_replaced_copies`] must finish before the sweeps begin.
+    wins_back_room: bool,
     /// The log that is being sifted. `sifted` has the round's finished logs and their total size.
     input: Option<Chunks>,
     sieve: Option<Sieve>,
@@ -230,6 +243,7 @@ impl Cleaner {
                 table: KeyTable::new(keys_max, self.secret),
                 commands: Vec::new(),
                 failures: 0,
+                wins_back_room: false,
                 input: None,
                 sieve: None,
                 sifted: Default::default(),
@@ -283,8 +297,9 @@ impl Cleaner {
                 self.start(mapping, (TABLE_GROWTH * limit).min(self.urgent_keys_max));
                 return JobStep::Continue;
             }
-            if self.budget.may_lack_room()
-                && !job.mapping.is_resumed
+            job.wins_back_room |=
+                !job.mapping.is_resumed && self.budget.may_lack_room(&job.mapping);
+            if job.wins_back_room
                 && let Some(round) = job.free_replaced_copies(machine)
             {
                 return JobStep::Scan(round);
@@ -355,7 +370,14 @@ impl Job {
         let copy_of = |log| Some(logs.runs(log).next().filter(|run| !run.is_original)?.slot);
         let starting = self.mapping.logs.iter().filter(|(_, of)| of.is_useful);
         let earliest = starting.filter_map(|(log, _)| copy_of(*log)).min()?;
-        if let Some(round) = Round::below(machine, earliest) {
+        // Later appends are left alone, or a steady writer would keep the sweeps from beginning.
+        let rests = self.start.0.logs.iter().filter_map(|(&log, mapped)| {
+            let rest = stranded_originals(logs, log).filter(|run| run.first < mapped.limit)?;
+            let rest = KeptRun { end: rest.end.min(mapped.limit), ..rest };
+            Some((log, Copies::new(rest, logs.cleanings().generation(log))))
+        });
+        if let Some(round) = Round::below(machine, earliest).or_else(|| Round::of(rests.collect()))
+        {
             self.round = RoundKind::Unchanged;
             return Some(round);
         }

@@ -16,6 +16,8 @@ pub(crate) struct Budget {
     /// Whether this leader has seen appends accepted, and no job has written since they stopped.
     /// The room that appends leave for sweeps is then still free.
     is_room_unused: bool,
+    /// The current room for copies, if this node's disk is full and a quorum has some room left.
+    own_room_bytes: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,12 +34,13 @@ struct FullDisk {
 
 impl Budget {
     pub(super) fn new(segment_bytes: u64) -> Budget {
-        Budget { segment_bytes, full: None, is_room_unused: false }
+        Budget { segment_bytes, full: None, is_room_unused: false, own_room_bytes: None }
     }
 
     pub(crate) fn observe(&mut self, log: &Log) {
         self.full = log.refuses_appends().then(|| self.full.unwrap_or_default());
         self.is_room_unused |= self.full.is_none();
+        self.own_room_bytes = log.room_for_copies().filter(|_| log.has_cleaning_room());
         let Some(full) = &mut self.full else { return };
         // The budget starts only once the room that appends have left for sweeps is used up.
         if log.has_cleaning_room() {
@@ -53,9 +56,11 @@ impl Budget {
         self.full.is_some()
     }
 
-    /// Whether the disk is full, and earlier sweeps may have used the room for the next ones.
-    pub(super) fn may_lack_room(&self) -> bool {
-        self.is_disk_full() && !self.is_room_unused
+    /// Whether the disk is full, and earlier sweeps may have used the room for the job's copies.
+    pub(super) fn may_lack_room(&self, mapping: &Mapping) -> bool {
+        let needed_bytes = mapping.cleaned_bytes + mapping.cleaned_bytes / 16;
+        let lacks_room = self.own_room_bytes.is_none_or(|bytes| bytes < needed_bytes);
+        self.is_disk_full() && !self.is_room_unused && lacks_room
     }
 
     /// Accounts for a job's batch. It costs nothing if it releases the group's oldest slots.

@@ -211,7 +211,8 @@ pub(super) struct Mapping {
     pub is_cut_short: bool,
     /// An upper bound on the number of keys.
     pub positions: u64,
-    cleaned_bytes: u64,
+    /// The space that a copy of the already cleaned records takes.
+    pub cleaned_bytes: u64,
     mapped_bytes: u64,
     /// The size of the newest record of each mapped key, and of those without a key.
     distinct_bytes: u64,
@@ -227,7 +228,7 @@ impl Mapping {
         keys_max: usize,
     ) -> bool {
         let positions = self.positions.saturating_add(mapped.limit.0 - mapped.plan.end.0);
-        let cleaned_bytes = self.cleaned_bytes + logs.backlog(log).map_or(0, |of| of.cleaned_bytes);
+        let cleaned_bytes = self.cleaned_bytes + logs.backlog(log).map_or(0, |of| of.copy_bytes);
         let fits = self.logs.is_empty()
             || self.is_resumed
             || cleaned_bytes <= SHARED_BYTES_MAX
