@@ -35,7 +35,8 @@ use crate::command_size_max;
 /// The maximum size that compaction by key adds to a log in a snapshot, including unfinished laps.
 pub(super) const ENCODED_SIZE_MAX: usize = 256;
 
-/// A copy of even the smallest lone survivors takes at most this many times their size.
+/// A copy of even the smallest lone survivors takes at most this many times their size, unless they
+/// come from a compressed batch.
 const COPY_FACTOR_MAX: u64 = 4;
 
 /// The state of a log that is compacted by key, or once was.
@@ -102,10 +103,11 @@ impl Cleaning {
         self.running.map(|sweep| sweep.bytes)
     }
 
-    /// See [`Backlog::copy_bytes`]. The upper bound matters if the log was trimmed after its sweep.
-    pub(super) fn copy_bytes(&self, cleaned_bytes: u64) -> u64 {
-        self.completed_copy_bytes
-            .clamp(cleaned_bytes, cleaned_bytes.saturating_mul(COPY_FACTOR_MAX))
+    /// See [`Backlog::copy_bytes`]. A trimmed log may have lost any share of its last copy.
+    pub(super) fn copy_bytes(&self, cleaned_bytes: u64, is_trimmed: bool) -> u64 {
+        let limit =
+            if is_trimmed { cleaned_bytes.saturating_mul(COPY_FACTOR_MAX) } else { u64::MAX };
+        self.completed_copy_bytes.clamp(cleaned_bytes, limit)
     }
 
     /// The value that `purged` gets if a sweep begins at this log time. The last record always

@@ -150,7 +150,7 @@ fn read_log(bytes: &mut Bytes<'_>) -> Result<FoundLog, String> {
         read_compaction(bytes)?;
         // The last of these says whether the four numbers of a running sweep follow.
         let numbers = bytes.varints(8)?;
-        bytes.varints(4 * numbers[7] + 3)?;
+        bytes.varints(4 * numbers[7] + 5)?;
         (size, generation) = (size % (1 << 15), numbers[0]);
     }
     let name = String::from_utf8_lossy(bytes.take(size)?).into_owned();

@@ -61,7 +61,7 @@ impl Logs {
             sweep_bytes: sweep_end.min(end.bytes).saturating_sub(local.bytes),
             first: uncleaned.position,
             cleaned_bytes,
-            copy_bytes: cleaning.copy_bytes(cleaned_bytes),
+            copy_bytes: cleaning.copy_bytes(cleaned_bytes, local.position > Position(0)),
             bytes: end.bytes - uncleaned.bytes,
             appended_bytes: end.bytes,
             oldest_ms: oldest_ms.min(newest_ms),

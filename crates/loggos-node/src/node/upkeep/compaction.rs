@@ -366,9 +366,8 @@ impl Compaction {
             pass.moving
                 .retain(|log, _| logs.cleanings().get(*log).is_none() || !logs.can_sweep(*log));
         }
-        let saves_room = log.has_cleaning_room()
-            && !log.admits_appends()
-            && self.census.awaits_young_records(self.clocks.day_ms);
+        let saves_room =
+            !log.admits_appends() && self.census.awaits_young_records(self.clocks.day_ms);
         if !self.cleaner.has_job()
             && self.pass.is_none()
             && !saves_room
