@@ -236,10 +236,15 @@ fn refusal_of_addresses(node: &NodeProcess, list: &str) -> String {
     stderr(&loggos().env_clear().args(check).output().unwrap())
 }
 
+/// Waits until the map of node 2 has every node's address. A node that has just moved would show
+/// its own address before the control group has recorded it.
 fn wait_for_addresses(cluster: &Cluster) {
+    let options = ClientOptions { pin_to_targets: true, ..patient_options() };
+    let client = Client::connect([cluster.nodes[1].address.clone()], options).unwrap();
     wait_for("the map has the nodes' addresses", || {
-        let listed = cluster.command("host list").ok()?;
-        cluster.nodes.iter().all(|node| listed.contains(&node.address)).then_some(())
+        let map = client.block_on(async |client| client.cluster_map().await).ok()??;
+        let is_listed = |node: &NodeProcess| map.nodes.iter().any(|of| of.address == node.address);
+        cluster.nodes.iter().all(is_listed).then_some(())
     });
 }
 
