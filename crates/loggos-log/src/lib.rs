@@ -74,7 +74,6 @@ pub(crate) use recovery::replay::ReplayVisitor;
 pub use recovery::truncation::{TruncationKind, TruncationRecord};
 pub use shared::group_of_token;
 pub use space::capacity::{RESERVED_ENTRY_BYTES, RoomLeft, entry_cost};
-pub use space::headroom::CleaningNeed;
 pub use space::resource_retry::RESOURCE_RETRY_INTERVAL;
 pub use space::room::{GroupRoom, RoomLevel};
 pub use types::{AppendId, LayoutLookup, LogRecovered, LogStats, PromiseId, ReadEntry, ReadHandle};

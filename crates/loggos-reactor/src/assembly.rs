@@ -207,7 +207,6 @@ impl Assembly {
         options.pool.set_idle_bytes_max(POOL_IDLE_BYTES_MAX / usize::from(parts));
         let memory = MemoryBudget::new(plan.memory_bytes, parts);
         options.cache_bytes_max = memory.slot_cache_bytes;
-        options.limits.cleaner_table_bytes_max = memory.read_cache_bytes;
         options.compaction_slack_bytes = share(plan.compaction_slack_bytes);
         options.log.held_bytes_max = share(plan.held_bytes);
         options.log.preallocate_bytes = if is_control { 0 } else { share(plan.preallocate_bytes) };

@@ -368,7 +368,7 @@ impl Model {
         let first = log.first.max(before).min(log.tail);
         self.firsts.insert((id, first));
         self.put_log(id, Log { first, first_local: log.first_local.max(first), fence, ..log });
-        self.advance_sweep(id, first);
+        self.advance_sweep(id);
         Decision::Trimmed { first }
     }
 

@@ -1,8 +1,8 @@
 //! The replicated state of compaction by key.
 //!
-//! A log is cleaned in *sweeps*. A sweep copies the log to new slots, starting at its first local
-//! record (one lap of [`crate::relocation`]). The copies have gaps in place of the records that a
-//! later record with the same key has replaced.
+//! A log is cleaned in *sweeps*. A sweep relocates all local records below its end, in any order
+//! ([`crate::runs`]). The copies have gaps in place of the records that a later record with the same
+//! key has replaced.
 //!
 //! ```text
 //!   first         purged            cleaned               end of the sweep       tail
@@ -22,22 +22,16 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_base::{LogId, Position};
+use loggos_base::{LogId, Position, Slot};
 use loggos_protocol::compaction::CompactionSettings;
 use loggos_protocol::kv::{Encoded, Reader};
 
-use super::cleaning_change::{SweepPlan, Swept};
+use super::cleaning_change::SweepPlan;
 use super::kept_records::Boundary;
-use super::relocation::Relocation;
 use super::snapshot::COUNTER_MAX;
-use crate::command_size_max;
 
-/// The maximum size that compaction by key adds to a log in a snapshot, including unfinished laps.
+/// The maximum size that compaction by key adds to a log in a snapshot.
 pub(super) const ENCODED_SIZE_MAX: usize = 256;
-
-/// A copy of even the smallest lone survivors takes at most this many times their size, unless they
-/// come from a compressed batch.
-const COPY_FACTOR_MAX: u64 = 4;
 
 /// The state of a log that is compacted by key, or once was.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,9 +46,8 @@ pub struct Cleaning {
     /// `end`.
     completed: SweepPlan,
     running: Option<SweepPlan>,
-    /// The size of the commands in which those two sweeps have written their copies.
-    completed_copy_bytes: u64,
-    running_copy_bytes: u64,
+    /// The slot in which the latest sweep began, even if it was cancelled.
+    sweep_slot: Slot,
     /// No tombstone that a sweep has kept is at this position or later.
     tombstones_end: Position,
     /// By the log time `expiring_ms`, sweeps had removed all records that the tombstones below this
@@ -69,11 +62,6 @@ pub struct Backlog {
     /// The first uncleaned position.
     pub first: Position,
     pub cleaned_bytes: u64,
-    /// The disk space that a copy of the cleaned records takes. It is much more than their size if
-    /// they are small, and each is the only survivor of its append.
-    pub copy_bytes: u64,
-    /// The current size of the records up to the end of the running sweep, or 0 without one.
-    pub sweep_bytes: u64,
     pub bytes: u64,
     /// The cumulative size at the tail, which only appends raise.
     pub appended_bytes: u64,
@@ -98,18 +86,6 @@ impl Cleaning {
         self.running.map(|sweep| sweep.end)
     }
 
-    /// The cumulative size at the end of the running sweep.
-    pub(super) fn sweep_end_bytes(&self) -> Option<u64> {
-        self.running.map(|sweep| sweep.bytes)
-    }
-
-    /// See [`Backlog::copy_bytes`]. A trimmed log may have lost any share of its last copy.
-    pub(super) fn copy_bytes(&self, cleaned_bytes: u64, is_trimmed: bool) -> u64 {
-        let limit =
-            if is_trimmed { cleaned_bytes.saturating_mul(COPY_FACTOR_MAX) } else { u64::MAX };
-        self.completed_copy_bytes.clamp(cleaned_bytes, limit)
-    }
-
     /// The value that `purged` gets if a sweep begins at this log time. The last record always
     /// stays, so that a reader which waits for it does not wait for ever.
     pub fn purgeable(&self, tail: Position, time_ms: u64) -> Position {
@@ -126,9 +102,8 @@ impl Cleaning {
         if position > local.position { Boundary { position, bytes, timestamp_ms } } else { local }
     }
 
-    pub(super) fn begin(&mut self, sweep: SweepPlan, tail: Position, time_ms: u64) {
-        self.generation += 1;
-        self.running_copy_bytes = 0;
+    pub(super) fn begin(&mut self, sweep: SweepPlan, tail: Position, (slot, time_ms): (Slot, u64)) {
+        (self.generation, self.sweep_slot) = (self.generation + 1, slot);
         self.purged = self.purgeable(tail, time_ms);
         (self.horizon, self.running) = (self.horizon.max(sweep.end), Some(sweep));
     }
@@ -139,38 +114,38 @@ impl Cleaning {
     }
 
     /// Accounts for a relocation of the running sweep.
-    pub(super) fn note_swept(&mut self, relocation: &Relocation<'_>, swept: &Swept) {
-        let Relocation { first, timestamps, records, .. } = relocation;
-        let block_bytes = Relocation::OVERHEAD_BYTES + timestamps.bytes().len() + records.len();
-        self.running_copy_bytes =
-            self.running_copy_bytes.saturating_add(command_size_max(block_bytes) as u64);
-        if swept.tombstones_end > 0 {
-            self.tombstones_end = self.tombstones_end.max(first.plus(swept.tombstones_end.into()));
+    pub(super) fn note_swept(
+        &mut self,
+        first: Position,
+        tombstones_end: u32,
+        freed: &[(u32, u64)],
+    ) {
+        if tombstones_end > 0 {
+            self.tombstones_end = self.tombstones_end.max(first.plus(tombstones_end.into()));
         }
-        for (offset, bytes) in &swept.freed {
+        for (offset, bytes) in freed {
             if first.plus((*offset).into()) >= self.cleaned() {
                 self.completed.bytes = self.completed.bytes.saturating_add(*bytes);
             }
         }
     }
 
-    /// Completes the running sweep if `next`, the next position to copy, has reached its end.
-    /// Tombstones do not start to expire while the log has tiered records, because those may
-    /// include older values of the deleted keys.
-    pub(super) fn advance(&mut self, next: Position, is_tiered: bool, time_ms: u64) {
-        let Some(sweep) = self.running.filter(|sweep| sweep.end <= next) else { return };
+    /// Completes the running sweep. Tombstones do not start to expire while the log has tiered
+    /// records, because those may include older values of the deleted keys.
+    pub(super) fn complete(&mut self, is_tiered: bool, time_ms: u64) {
+        let Some(sweep) = self.running else { return };
         self.completed = sweep;
-        self.completed_copy_bytes = self.running_copy_bytes;
         self.cancel();
         if self.expiring <= self.purged && !is_tiered {
             (self.expiring, self.expiring_ms) = (self.tombstones_end.min(sweep.end), time_ms);
         }
     }
 
-    /// Whether a decoded state fits a log with this tail.
-    pub(super) fn is_valid(&self, tail: Position) -> bool {
+    /// Whether a decoded state fits a log with this tail, and the last applied slot.
+    pub(super) fn is_valid(&self, tail: Position, applied: Slot) -> bool {
         let end = self.sweep_end().unwrap_or(self.horizon);
         self.generation <= COUNTER_MAX
+            && self.sweep_slot <= applied
             && [self.purged.max(self.expiring), self.cleaned(), end, self.horizon, tail].is_sorted()
     }
 }
@@ -181,9 +156,7 @@ impl Encoded for Cleaning {
         [self.generation, self.horizon.0, self.purged.0].iter().for_each(|field| field.put(out));
         self.completed.put(out);
         self.running.put(out);
-        self.completed_copy_bytes.put(out);
-        self.running_copy_bytes.put(out);
-        [self.tombstones_end.0, self.expiring.0, self.expiring_ms]
+        [self.sweep_slot.0, self.tombstones_end.0, self.expiring.0, self.expiring_ms]
             .iter()
             .for_each(|field| field.put(out));
     }
@@ -196,8 +169,7 @@ impl Encoded for Cleaning {
             purged: Position(Encoded::take(from)?),
             completed: Encoded::take(from)?,
             running: Encoded::take(from)?,
-            completed_copy_bytes: Encoded::take(from)?,
-            running_copy_bytes: Encoded::take(from)?,
+            sweep_slot: Slot(Encoded::take(from)?),
             tombstones_end: Position(Encoded::take(from)?),
             expiring: Position(Encoded::take(from)?),
             expiring_ms: Encoded::take(from)?,
@@ -221,6 +193,15 @@ impl Cleanings {
 
     pub fn generation(&self, log: LogId) -> u64 {
         self.get(log).map_or(0, |cleaning| cleaning.generation)
+    }
+
+    /// Where the log's running sweep ends, if it has one.
+    pub fn sweep_end(&self, log: LogId) -> Option<Position> {
+        self.get(log)?.sweep_end()
+    }
+
+    pub(super) fn sweep_slot(&self, log: LogId) -> Slot {
+        self.get(log).map_or(Slot::NONE, |cleaning| cleaning.sweep_slot)
     }
 
     #[inline]

@@ -10,15 +10,18 @@
 //! a quarter of the slots that it could free, and the next trim frees those.
 //!
 //! The index shows where records were originally appended. For records that have moved since, see
-//! [`super::relocation`] and [`boundary`].
+//! [`super::runs`] and [`boundary`].
 
 mod boundary;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use loggos_base::{IdMap, LogId, Position, Slot};
 
-use super::relocation::{self, KeptRun, Relocated, Relocation};
+use super::relocation::Relocation;
+use super::runs::{self, KeptRun, Runs};
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 use super::tier_change::Eviction;
 
@@ -31,14 +34,13 @@ const POINTS_MAX: usize = 8;
 const POINT_SIZE: usize = 32;
 /// The maximum encoded size of a [`KeptLog`].
 pub(super) const ENCODED_SIZE_MAX: usize =
-    9 + POINTS_MAX * POINT_SIZE + relocation::ENCODED_SIZE + boundary::ENCODED_SIZE;
+    9 + POINTS_MAX * POINT_SIZE + runs::ENCODED_SIZE + boundary::ENCODED_SIZE;
 /// A flag in a log's encoded point count: some of the log's records were relocated.
 const RELOCATED_BIT: u8 = 0x80;
 /// A flag in a log's encoded point count: the log has a [`Boundary`].
 const TIERED_BIT: u8 = 0x40;
-/// A flag in a log's encoded point count: the log has unfinished laps (passes that copy it to new
-/// slots), because compaction by key restarted the copying from its first local record.
-const INTERRUPTED_BIT: u8 = 0x20;
+/// A flag in a log's encoded point count: the log has [`Runs::extra`] runs.
+const EXTRA_RUNS_BIT: u8 = 0x20;
 
 /// An entry of the sparse index: a slot with records of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +62,13 @@ pub(super) struct LogEnd {
     pub(super) bytes: u32,
 }
 
+/// What a log adds to the totals of [`KeptRecords`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Footprint {
+    first_slot: Option<Slot>,
+    extra_runs: usize,
+}
+
 /// Where one log's retained records begin, and which slots hold them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct KeptLog {
@@ -69,7 +78,7 @@ struct KeptLog {
     /// record is retained.
     points: Vec<IndexPoint>,
     /// Where the records are now, if any were copied to newer slots or moved to the object store.
-    relocated: Option<Box<Relocated>>,
+    relocated: Option<Box<Runs>>,
     /// The first record still on local disk. `None` unless earlier ones are in the object store.
     local: Option<Box<Boundary>>,
 }
@@ -90,14 +99,18 @@ impl KeptLog {
         Some([first, local, end])
     }
 
-    fn first_slot(&self) -> Option<Slot> {
-        Some(self.runs()?.first_slot(self.first_local())?.max(self.points[0].slot))
+    fn footprint(&self) -> Footprint {
+        let first_slot = self.runs().and_then(|runs| runs.first_slot());
+        Footprint {
+            first_slot: first_slot.map(|slot| slot.max(self.points[0].slot)),
+            extra_runs: self.relocated.as_ref().map_or(0, |runs| runs.extra().count()),
+        }
     }
 
     /// The slots that hold the log's records. `None` if the log retains no records.
-    fn runs(&self) -> Option<Relocated> {
-        let unmoved = Relocated::new(self.first, self.points.first()?.slot);
-        Some(self.relocated.as_deref().cloned().unwrap_or(unmoved))
+    fn runs(&self) -> Option<Cow<'_, Runs>> {
+        let unmoved = Cow::Owned(Runs::new(self.first, self.points.first()?.slot));
+        Some(self.relocated.as_deref().map_or(unmoved, Cow::Borrowed))
     }
 
     /// The first slot in which an append needs a new index point.
@@ -126,6 +139,8 @@ pub(super) struct KeptRecords {
     logs: IdMap<LogId, KeptLog>,
     /// The oldest needed slot of each log with local records, in ascending order.
     first_slots: BTreeSet<(Slot, LogId)>,
+    /// The number of [`Runs::extra`] runs in all logs.
+    extra_runs: usize,
 }
 
 impl KeptRecords {
@@ -180,7 +195,7 @@ impl KeptRecords {
         tail: Position,
     ) -> (Position, Slot) {
         let kept = self.logs.get_mut(&log).expect("the log exists");
-        let first_slot = kept.first_slot();
+        let old = kept.footprint();
         kept.first = kept.first.max(before);
         kept.relocated.take_if(|_| kept.first == tail);
         kept.local.take_if(|local| kept.first == tail || kept.first > local.position);
@@ -193,10 +208,8 @@ impl KeptRecords {
         };
         kept.points.drain(..dropped);
         let result = (kept.first, kept.next_point());
-        let is_first = kept.first_slot();
-        if is_first != first_slot {
-            self.replace_first_slot(log, first_slot, is_first);
-        }
+        let new = kept.footprint();
+        self.replace_footprint(log, old, new);
         result
     }
 
@@ -207,28 +220,21 @@ impl KeptRecords {
         slot: Slot,
         (log, tail): (LogId, Position),
         relocation: &Relocation<'_>,
+        sweep_slot: Slot,
     ) -> Option<Slot> {
         let kept = self.logs.get_mut(&log)?;
-        let (mut runs, before) = (kept.runs()?, kept.first_slot());
-        if before.is_none() || !runs.apply(slot, relocation, (kept.first_local(), tail)) {
+        let (mut runs, old) = (kept.runs()?.into_owned(), kept.footprint());
+        if old.first_slot.is_none() || !runs.apply(slot, relocation, tail, sweep_slot) {
             return None;
         }
         kept.relocated = Some(Box::new(runs));
-        let (now, due) = (kept.first_slot(), kept.next_point());
-        self.replace_first_slot(log, before, now);
+        let (new, due) = (kept.footprint(), kept.next_point());
+        self.replace_footprint(log, old, new);
         Some(due)
     }
 
-    pub(super) fn can_restart_lap(&self, log: LogId) -> bool {
-        self.logs.get(&log).and_then(KeptLog::runs).is_some_and(|runs| runs.can_restart())
-    }
-
-    /// Begins a new lap (a pass that copies the log to new slots) at the first local record, even
-    /// if the current lap is unfinished.
-    pub(super) fn restart_lap(&mut self, log: LogId) {
-        let kept = self.logs.get_mut(&log).expect("the log exists");
-        let first = kept.first_local();
-        kept.relocated.iter_mut().for_each(|runs| runs.restart(first));
+    pub(super) fn may_begin_lap(&self, log: LogId) -> bool {
+        self.logs.get(&log).and_then(KeptLog::runs).is_some_and(|runs| runs.may_begin_lap())
     }
 
     /// Accounts for `bytes` that were removed near `position`. It raises the earlier cumulative
@@ -266,13 +272,13 @@ impl KeptRecords {
         if !(local.position..=end.position).contains(&position) {
             return None;
         }
-        let (mut runs, before) = (kept.runs()?, kept.first_slot());
+        let (mut runs, old) = (kept.runs()?.into_owned(), kept.footprint());
         runs.evict((position, end.position), rest_from);
         kept.relocated = Some(Box::new(runs));
         let local = Boundary { position, bytes: local.bytes.saturating_add(bytes), timestamp_ms };
         kept.local = Some(Box::new(local.within(&kept.points, end)));
-        let (now, due) = (kept.first_slot(), kept.next_point());
-        self.replace_first_slot(log, before, now);
+        let (new, due) = (kept.footprint(), kept.next_point());
+        self.replace_footprint(log, old, new);
         Some(due)
     }
 
@@ -298,20 +304,27 @@ impl KeptRecords {
         })
     }
 
-    /// The logs whose lowest needed slot is `slot`.
-    pub(super) fn beginning_in(&self, slot: Slot) -> impl Iterator<Item = LogId> + '_ {
-        self.first_slots.range((slot, LogId(0))..(slot.next(), LogId(0))).map(|(_, log)| *log)
+    /// The logs whose lowest needed slot is one of `slots`.
+    pub(super) fn beginning_in(&self, slots: RangeInclusive<Slot>) -> impl Iterator<Item = LogId> {
+        let range = (*slots.start(), LogId(0))..(slots.end().next(), LogId(0));
+        self.first_slots.range(range).map(|(_, log)| *log)
     }
 
-    /// Calls `pick` with the log's [`Relocated`] state and first local position, to select a range.
+    /// The run of a log whose number `pick` returns.
     pub(super) fn run(
         &self,
-        log: LogId,
-        pick: impl FnOnce(Relocated, Position) -> Option<KeptRun>,
+        (log, tail): (LogId, Position),
+        pick: impl FnOnce(&Runs) -> Option<usize>,
     ) -> Option<KeptRun> {
         let kept = self.logs.get(&log)?;
-        let run = pick(kept.runs()?, kept.first_local())?;
+        let runs = kept.runs()?;
+        let run = runs.get(pick(&runs)?, tail)?;
         Some(KeptRun { slot: run.slot.max(kept.points[0].slot), ..run })
+    }
+
+    /// The size of all logs' [`Runs::extra`] runs in a snapshot, at most.
+    pub(super) fn extra_bytes_max(&self) -> usize {
+        self.extra_runs * runs::EXTRA_SIZE_MAX
     }
 
     /// The points of a log's index, by slot. Empty when no record is kept.
@@ -333,24 +346,26 @@ impl KeptRecords {
     /// Forgets a deleted log.
     pub(super) fn remove(&mut self, log: LogId) {
         if let Some(kept) = self.logs.remove(&log) {
-            self.replace_first_slot(log, kept.first_slot(), None);
+            self.replace_footprint(log, kept.footprint(), Footprint::default());
         }
     }
 
-    fn replace_first_slot(&mut self, log: LogId, old: Option<Slot>, new: Option<Slot>) {
-        if let Some(slot) = old {
+    fn replace_footprint(&mut self, log: LogId, old: Footprint, new: Footprint) {
+        if old == new {
+            return;
+        }
+        if let Some(slot) = old.first_slot {
             self.first_slots.remove(&(slot, log));
         }
-        if let Some(slot) = new {
-            self.first_slots.insert((slot, log));
-        }
+        self.first_slots.extend(new.first_slot.map(|slot| (slot, log)));
+        self.extra_runs = self.extra_runs + new.extra_runs - old.extra_runs;
     }
 
     pub(super) fn encode(&self, log: LogId, out: &mut Encoder) {
         let kept = &self.logs[&log];
         out.put_u64(kept.first.0);
         let relocated_bit = match &kept.relocated {
-            Some(runs) if runs.is_interrupted() => RELOCATED_BIT | INTERRUPTED_BIT,
+            Some(runs) if runs.extra().next().is_some() => RELOCATED_BIT | EXTRA_RUNS_BIT,
             Some(_) => RELOCATED_BIT,
             None => 0,
         };
@@ -381,7 +396,7 @@ impl KeptRecords {
         let wrong = |what| Err(DecodeError::Wrong(what));
         let first = Position(from.u64()?);
         let stated = from.u8()?;
-        let count = usize::from(stated & !(RELOCATED_BIT | TIERED_BIT | INTERRUPTED_BIT));
+        let count = usize::from(stated & !(RELOCATED_BIT | TIERED_BIT | EXTRA_RUNS_BIT));
         if first > tail || count > POINTS_MAX || (count == 0) != (first == tail) {
             return wrong("a log's first position does not fit its tail or its index");
         }
@@ -411,9 +426,9 @@ impl KeptRecords {
             return wrong("the index of a log's records begins too early");
         }
         let (is_tiered, is_relocated) = (stated & TIERED_BIT != 0, stated & RELOCATED_BIT != 0);
-        let is_interrupted = stated & INTERRUPTED_BIT != 0;
+        let has_extra_runs = stated & EXTRA_RUNS_BIT != 0;
         if (is_relocated && first == tail)
-            || (is_interrupted && !(is_relocated && from.parts() >= Parts::Cleaning))
+            || (has_extra_runs && !(is_relocated && from.parts() >= Parts::Cleaning))
             || (is_tiered && !(is_relocated && from.parts() >= Parts::Tier))
         {
             return wrong("a log's moved records do not fit the rest of the state");
@@ -422,14 +437,11 @@ impl KeptRecords {
             kept.local = Some(Box::new(Boundary::decode(from, (first, tail))?));
         }
         if is_relocated {
-            let local = (kept.first_local(), tail);
-            kept.relocated =
-                Some(Box::new(Relocated::decode(from, local, applied, is_interrupted)?));
+            let runs = Runs::decode(from, kept.first_local()..tail, applied, has_extra_runs)?;
+            kept.relocated = Some(Box::new(runs));
         }
         let next = kept.next_point();
-        if let Some(slot) = kept.first_slot() {
-            self.first_slots.insert((slot, log));
-        }
+        self.replace_footprint(log, Footprint::default(), kept.footprint());
         self.logs.insert(log, kept);
         Ok(next)
     }

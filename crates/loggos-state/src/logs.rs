@@ -3,6 +3,7 @@
 //! They are a part of the state. A log is identified by its number, which is never used again. Log
 //! 0, `default`, exists from the first slot on and cannot be deleted.
 
+mod relocations;
 mod sweeps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,7 @@ use loggos_protocol::kv::Encoded;
 use super::cleaning::{self, Cleaning, Cleanings};
 use super::kept_records::{self, KeptRecords, LogEnd, TierSplit};
 use super::outcome::{AppendRejection, AppendResult, PositionRange};
-use super::relocation::{KeptRun, Relocation};
+use super::runs::KeptRun;
 use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder, Parts};
 use super::tier_change::Eviction;
 
@@ -364,42 +365,10 @@ impl Logs {
         is_taken
     }
 
-    /// Records that `slot` holds copies of the log's records. Returns `false` if they are ignored.
-    pub(super) fn relocate(&mut self, slot: Slot, log: LogId, relocation: &Relocation<'_>) -> bool {
-        if !self.is_current(log, relocation) {
-            return false;
-        }
-        let Some(state) = self.tails.get_mut(log) else { return false };
-        let Some(due) = self.kept.relocate(slot, (log, state.tail), relocation) else {
-            return false;
-        };
-        state.next_point_slot = due;
-        let records = relocation.timestamps.records() as u32;
-        self.spans.push(Span { log, first: relocation.first, records });
-        if let Some(swept) = &relocation.swept {
-            self.note_swept(log, relocation, swept);
-        }
-        true
-    }
-
-    /// The logs whose lowest needed slot is `slot`, each with the records to copy first to free it.
-    pub fn beginning_in(&self, slot: Slot) -> impl Iterator<Item = (LogId, KeptRun)> + '_ {
-        self.kept.beginning_in(slot).filter_map(|log| {
-            let tail = self.tail(log)?;
-            Some((log, self.kept.run(log, |runs, first| Some(runs.oldest_run(first, tail)))?))
-        })
-    }
-
-    /// The records that segment compaction copies next, after those that it copied last.
-    pub fn rest_of_lap(&self, log: LogId) -> Option<KeptRun> {
-        let tail = self.tail(log)?;
-        self.kept.run(log, |runs, _| runs.rest_of_lap(tail))
-    }
-
     /// The log's local records, as a few [`KeptRun`]s in position order.
     pub fn runs(&self, log: LogId) -> impl Iterator<Item = KeptRun> + '_ {
         let tail = self.tail(log).unwrap_or_default();
-        (0..).map_while(move |at| self.kept.run(log, |runs, first| runs.all(first, tail).nth(at)))
+        (0..).map_while(move |at| self.kept.run((log, tail), |_| Some(at)))
     }
 
     /// Caps the timestamps that retention uses at `limit_ms`, in all logs.
@@ -526,6 +495,7 @@ impl Logs {
     pub(super) fn encoded_bytes_max(&self) -> usize {
         8 + self.count() * (ENCODED_LOG_SIZE_MAX + LOG_NAME_BYTES_MAX)
             + self.cleanings.count() * cleaning::ENCODED_SIZE_MAX
+            + self.kept.extra_bytes_max()
     }
 
     /// Encodes the table's header, and returns the logs in encoding order. Call only between slots.
@@ -596,7 +566,10 @@ impl Logs {
             let stated = from.u16()?;
             if stated & CLEANING_BIT != 0 {
                 let is_known = from.parts() >= Parts::Cleaning;
-                match from.take_with(Cleaning::take).filter(|of| is_known && of.is_valid(tail)) {
+                match from
+                    .take_with(Cleaning::take)
+                    .filter(|of| is_known && of.is_valid(tail, applied))
+                {
                     Some(cleaning) => logs.cleanings.update(log, |stored| *stored = cleaning),
                     None => return wrong("a log's compaction does not fit the log"),
                 }

@@ -21,7 +21,7 @@
 //!                bytes since the last point, u64 x 3 retention, u64 first, u8 points of its index,
 //!                each u64 slot, u64 position, u64 timestamp, u64 bytes before; if bit 6 of their
 //!                count is set, u64 x 3 for the first local record; if bit 7 is set,
-//!                u64 x 5 for relocated records; with bit 5, u8 interrupted laps, each u64 end,
+//!                u64 x 5 for relocated records; with bit 5, u8 further runs, each u64 end,
 //!                u64 slot; u16 name size; if its bit 15 is set, the state of `cleaning.rs`; name
 //!      sessions: u64 last number, u32 how many, by number:
 //!                u64 number, u32 timeout in ms, u32 window, u64 owner if bit 31 of that is set,

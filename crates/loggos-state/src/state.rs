@@ -232,13 +232,18 @@ impl StateMachine {
         &self.producers
     }
 
+    /// Whether relocations may set [`crate::Relocation::takes_any_run`].
+    pub fn relocates_any_run(&self) -> bool {
+        self.feature_level() >= compaction::FEATURE_LEVEL || self.logs.cleanings().count() > 0
+    }
+
     /// The lowest format version that can hold this state.
     pub(super) fn parts(&self) -> Parts {
         if self.mail.is_some() {
             return Parts::Mail;
         }
         let level = self.feature_level();
-        if level >= compaction::FEATURE_LEVEL || self.logs.cleanings().count() > 0 {
+        if self.relocates_any_run() {
             return Parts::Cleaning;
         }
         if level >= spanning::FEATURE_LEVEL {
@@ -561,7 +566,8 @@ impl StateMachine {
                     return self.change_mail(change);
                 }
                 if let Some(change) = CleaningChange::decode(command.block) {
-                    return self.logs.change_cleaning(command.log, change, self.time_ms);
+                    let now = (self.applied, self.time_ms);
+                    return self.logs.change_cleaning(command.log, change, now);
                 }
                 let retention = Retention::decode(command.block.try_into().expect("parsed"));
                 match self.logs.set_retention(command.log, retention) {

@@ -165,6 +165,12 @@ impl Log {
         beyond.map(|segment| segment.slot_max).max().unwrap_or_default()
     }
 
+    /// The last slot of the oldest segment that reaches `slot`.
+    pub fn segment_end_from(&self, slot: Slot) -> Slot {
+        let mut ends = self.shared.index.segments().iter().map(|segment| segment.slot_max);
+        ends.find(|end| *end >= slot).unwrap_or(slot)
+    }
+
     /// Whether dropping all records before the slot `keep_from` would free more segments.
     pub fn would_free_segments(&self, keep_from: Slot) -> bool {
         let mut segments = self.shared.index.segments().iter();

@@ -39,9 +39,9 @@ use loggos_base::{BlockBuf, Instant};
 use loggos_io::{Disk, DiskError, DiskEvent, FileId, FileOptions, Sync, WritePart};
 use tracing::{debug, warn};
 
-use super::headroom::{CleaningNeed, headroom};
 use super::recycle::{DeadSegments, Recycling, RecyclingStep};
 use super::resource_retry::{RESOURCE_RETRY_INTERVAL, ResourceRetry};
+use super::room::headroom;
 use super::sparse::marker_name;
 use crate::error::LogFailure;
 use crate::format::headers::{segment_name, segment_temporary};
@@ -247,10 +247,6 @@ pub(crate) struct SegmentAllocator {
     /// The headroom to allocate. It never decreases during an allocation, because an abandoned
     /// allocation would keep its deadline due and the disk marked as full forever.
     wanted_headroom: u64,
-    /// The room that compaction by key asks for, and the segments that it gets while the disk is
-    /// nearly full. They stay free space, because they may be a large part of the disk.
-    pub cleaning_need: CleaningNeed,
-    cleaning_segments: u64,
     /// When the free space is measured again. Other groups and programs use it too.
     measure_at: Instant,
     retry: ResourceRetry,
@@ -295,8 +291,6 @@ impl SegmentAllocator {
             is_near_end: false,
             headroom: 0,
             wanted_headroom: 0,
-            cleaning_need: CleaningNeed::default(),
-            cleaning_segments: 0,
             measure_at: Instant::default(),
             retry: ResourceRetry::default(),
             full_count: 0,
@@ -328,12 +322,7 @@ impl SegmentAllocator {
     /// How many spare segments appends must leave unused, besides the reserve for trims.
     #[inline]
     pub(crate) fn headroom(&self) -> u64 {
-        self.headroom + self.cleaning_segments
-    }
-
-    /// The part of the headroom that is kept for compaction by key.
-    pub(crate) fn cleaning_segments(&self) -> u64 {
-        self.cleaning_segments
+        self.headroom
     }
 
     /// The highest segment that exists, or already has its disk space and soon will.
@@ -472,12 +461,9 @@ impl SegmentAllocator {
             (self.last_possible, self.measure_at) = (None, now + MEASURE_INTERVAL);
         }
         let end = *self.last_possible.get_or_insert_with(|| measure(&shared.options, disk));
-        let (used, free) =
-            (shared.index.segments().len(), end.saturating_sub(shared.index.active().number));
-        let cleaning = self.cleaning_need.segments(used, free, shared.options.segment_bytes);
-        self.is_near_end = FREE_SEGMENTS_MIN + headroom + cleaning > free;
-        (self.headroom, self.cleaning_segments) =
-            if self.is_near_end { (headroom, cleaning) } else { (0, 0) };
+        let free = end.saturating_sub(shared.index.active().number);
+        self.is_near_end = FREE_SEGMENTS_MIN + headroom > free;
+        self.headroom = if self.is_near_end { headroom } else { 0 };
         if self.headroom > self.wanted_headroom || self.allocation.is_none() {
             self.wanted_headroom = self.headroom;
         }

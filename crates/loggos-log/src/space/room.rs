@@ -5,13 +5,12 @@
 //!
 //! | up to | may be used by |
 //! |---|---|
-//! | a quarter | slots that were chosen without this replica |
+//! | a quarter | slots that were chosen without this replica, and copies of compaction by key |
 //! | half | copies of segment compaction |
 //! | all but a sixteenth | large values that were already proposed |
 //! | all of it | small values, such as trims |
 //!
-//! Before the reserve, a longer log has whole segments of *headroom* for segment compaction, and
-//! for compaction by key ([`CleaningNeed`]).
+//! Before the reserve, a longer log has whole segments of *headroom* for copies ([`headroom`]).
 //!
 //! Sizes are in the bytes of [`entry_cost`].
 
@@ -19,7 +18,17 @@ use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::sectors::entry_size;
 
 use super::capacity::{Capacity, RoomLeft, entry_cost};
-use crate::{CleaningNeed, Log, layout_bytes_worst};
+use crate::{Log, layout_bytes_worst};
+
+/// A log with fewer segments is never compacted to free space, so it keeps no headroom.
+const LONG_LOG_SEGMENTS: usize = 6;
+
+/// How many spare segments a log of `used` segments keeps for copies on a full disk. One is
+/// for the oldest segment, which may be entirely live. The others are needed because copies may take
+/// a little more space than they free, and that adds up over a long stretch of live segments.
+pub(super) fn headroom(used: usize) -> u64 {
+    if used < LONG_LOG_SEGMENTS { 0 } else { 1 + (used as u64 + 24) / 32 }
+}
 
 /// The kinds of entry that a log has room for. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +50,7 @@ pub struct GroupRoom {
     pub has_full_member: bool,
     /// A huge append does not fit, although ordinary ones may.
     pub refuses_huge: bool,
-    /// Whether the full members of an accept quorum still have their room for compaction by key.
+    /// Whether the full members of an accept quorum still have room for compaction by key.
     pub has_cleaning_room: bool,
 }
 
@@ -86,36 +95,32 @@ impl Log {
         (is_half_free || self.shared.hole.is_some()) && self.room_left().is_none_or(fits)
     }
 
-    /// About how many bytes of copies still fit this log, or `None` unless its own disk is full.
-    pub fn room_for_copies(&self) -> Option<u64> {
-        let (capacity, segment_bytes) = (self.capacity(), self.shared.options.segment_bytes);
-        let left = || capacity.active_bytes_left() + capacity.whole_spares() * segment_bytes;
-        (!self.has_room()).then(|| left().saturating_sub(segment_bytes / 2))
-    }
-
-    /// Whether the log is long enough that each member keeps headroom on a full disk.
-    pub fn keeps_headroom(&self) -> bool {
-        super::headroom::headroom(self.shared.index.segments().len()) > 0
-    }
-
-    /// Reports the room that appends must leave to compaction by key.
-    pub fn set_cleaning_need(&mut self, need: CleaningNeed) {
-        self.allocator.cleaning_need = need;
-    }
-
-    /// Whether the disks that limit appends, this one or those of an accept quorum, have some of
-    /// their room for compaction by key left.
+    /// Whether compaction by key may write, here and on an accept quorum. It stops before segment
+    /// compaction does, so that a trim can still free the disk.
     pub fn has_cleaning_room(&self) -> bool {
-        if self.group_room.quorum == RoomLevel::Appends {
-            return self.has_own_cleaning_room();
-        }
-        self.group_room.has_cleaning_room && (self.has_room() || self.has_own_cleaning_room())
+        (self.group_room.quorum == RoomLevel::Appends || self.group_room.has_cleaning_room)
+            && (self.has_room() || self.has_own_cleaning_room())
     }
 
-    /// Whether this disk is nearly full, but some of the room for compaction by key is left.
+    /// Whether the existing segments have room for compaction by key.
     pub fn has_own_cleaning_room(&self) -> bool {
-        let kept = self.allocator.cleaning_segments();
-        kept > 0 && self.capacity().possible_spares() > self.allocator.headroom() - kept + 1
+        let capacity = self.capacity();
+        capacity.whole_spares() > 0
+            || capacity.active_bytes_left() > self.shared.options.segment_bytes / 4 * 3
+    }
+
+    /// The part of a full disk's headroom that is not needed to copy one whole segment.
+    pub fn extra_headroom_bytes(&self) -> u64 {
+        headroom(self.shared.index.segments().len()).saturating_sub(1)
+            * self.shared.options.segment_bytes
+    }
+
+    /// How much space a full disk needs to have its headroom and its reserve again, if both are
+    /// used up. A short log must first grow long enough to keep any headroom.
+    pub fn bytes_to_restore_headroom(&self) -> u64 {
+        let used = self.shared.index.segments().len();
+        let growth = LONG_LOG_SEGMENTS.saturating_sub(used);
+        (growth as u64 + headroom(used + growth) + 1) * self.shared.options.segment_bytes
     }
 
     /// Whether the segments are large enough for huge entries.

@@ -24,8 +24,9 @@ pub struct NodeLimits {
     pub snapshot_chunk_bytes: usize,
     /// The most keys that compaction by key maps at once, in all groups. Each takes 30 bytes.
     pub cleaner_keys_max: usize,
-    /// The size to which this group's key table may grow on a full disk.
-    pub cleaner_table_bytes_max: usize,
+    /// In this share of all slots, compaction copies the oldest runs first even if the disk has
+    /// room. The simulator raises it, because its disks are seldom full.
+    pub oldest_first_percent: u8,
 }
 
 impl Default for NodeLimits {
@@ -38,7 +39,7 @@ impl Default for NodeLimits {
             peer_read_bytes_max: 4 * MIB,
             snapshot_chunk_bytes: 64 * KIB,
             cleaner_keys_max: 2 * MIB,
-            cleaner_table_bytes_max: 0,
+            oldest_first_percent: 0,
         }
     }
 }
@@ -79,6 +80,9 @@ pub struct CompactionCounters {
     pub interrupted: u64,
     /// Times that compaction stopped early because a slot was unreadable.
     pub waits: u64,
+    /// Batches that were proposed while the oldest runs came first, and rounds that merged two runs.
+    pub oldest_first_batches: u64,
+    pub merges: u64,
     /// Records that were copied to new slots.
     pub records: u64,
     /// The total size of the log entries that hold the copied records.

@@ -317,7 +317,7 @@ pub struct Resources {
     pub has_no_clients: bool,
     /// Whether the member's segments are too small for huge entries.
     pub has_small_segments: bool,
-    /// Whether the member's disk is full, except for the room that it keeps for compaction by key.
+    /// Whether the member's disk is full, but compaction by key may still write to it.
     pub has_cleaning_room: bool,
     /// The first slot that holds a record which the member still retains.
     pub first_needed: Slot,

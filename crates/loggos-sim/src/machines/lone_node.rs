@@ -250,8 +250,12 @@ impl LoneNode {
 
     /// Reads some records of a log, from the node's own disk or its tier.
     pub(crate) fn read(&mut self, log: LogId, from: Position) -> Reply {
+        self.read_up_to(log, from, 64)
+    }
+
+    pub(crate) fn read_up_to(&mut self, log: LogId, from: Position, records_max: u32) -> Reply {
         let log = LogId::of_group(self.node().options().group, log);
-        let (records_max, bytes_max, level) = (64, 1 << 20, ReadLevel::Local);
+        let (bytes_max, level) = (1 << 20, ReadLevel::Local);
         let read = ReadRequest { log, from, records_max, bytes_max, level, wait_ms: 0 };
         self.ask(|client| client.read((), &read))
     }

@@ -21,6 +21,10 @@ pub(crate) fn address() -> SocketAddr {
 
 /// Formats a founded cluster of one, and starts the server of each group at time 1.
 pub(crate) fn start(group_count: u16) -> (Vec<Server>, SimIo) {
+    start_with_segments(group_count, 64 * KIB as u64)
+}
+
+pub(crate) fn start_with_segments(group_count: u16, segment_bytes: u64) -> (Vec<Server>, SimIo) {
     let mut disk = SimDisk::new(1, DiskOptions::default());
     let node = NodeId(1);
     let request = FormatRequest {
@@ -29,7 +33,7 @@ pub(crate) fn start(group_count: u16) -> (Vec<Server>, SimIo) {
         node,
         members: vec![Member { node, address: address().to_string() }],
         group_count,
-        segment_bytes: 64 * KIB as u64,
+        segment_bytes,
         entry_bytes_max: 16 * KIB,
         preallocate_bytes: 0,
     };
@@ -51,7 +55,7 @@ pub(crate) fn restart(disk: SimDisk, offset_ms: i64) -> (Vec<Server>, SimIo) {
         let pool = BlockPool::new(1 << 20);
         let options = NodeOptions::new(identity.clone(), pool.clone(), 1);
         let mut options = options.for_group(group);
-        options.log.segment_bytes = 64 * KIB as u64;
+        options.log.segment_bytes = found.segment_bytes;
         options.log.entry_bytes_max = 16 * KIB;
         options.log.spare_segments = 1;
         options.cache_bytes_max = 64 * KIB;

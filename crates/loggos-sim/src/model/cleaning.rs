@@ -2,19 +2,18 @@
 //!
 //! Properties:
 //! - Only a sweep removes a record, and none ever returns.
-//! - It removes a record if and only if a later one before the sweep's end has the same key. It may
-//!   also remove a tombstone whose key has had no earlier record for the tombstone retention.
+//! - It removes a record if and only if a later one, which is still there and lies before the
+//!   sweep's end, has the same key. It may also remove a tombstone whose key has had no earlier record for the tombstone retention.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use loggos_base::records::{LOST_HEADER, RecordParts};
-use loggos_base::{LogId, Position};
+use loggos_base::{LogId, Position, Slot};
 use loggos_protocol::ErrorCode;
 
 use super::batch::{CleaningCommand, Relocate};
 use super::{Decision, Log, Model, refused};
-use crate::parts::changelog::{change, is_replaced, versions};
+use crate::parts::changelog::{change, versions};
 
 /// Whether this is the placeholder that the model sees in a gap.
 pub(crate) fn is_removed(record: &RecordParts<'_>) -> bool {
@@ -25,8 +24,8 @@ pub(crate) fn is_removed(record: &RecordParts<'_>) -> bool {
 pub(super) struct Cleaning {
     /// The first setting is the tombstone retention.
     settings: Option<Vec<u64>>,
-    /// The positions that the running sweep has yet to copy.
-    sweep: Option<Range<Position>>,
+    /// The end of the running sweep.
+    sweep: Option<Position>,
     horizon: Position,
     cleaned: Position,
     /// The log time at which each record was removed.
@@ -40,9 +39,10 @@ impl Cleaning {
         first: u64,
         now_ms: u64,
     ) -> Result<(), String> {
-        let end = self.sweep.as_ref().map(|sweep| sweep.end.0);
-        let must_go = self.removed_ms.contains_key(&position)
-            || end.is_some_and(|end| is_replaced(position, end));
+        let end = self.sweep.map(|end| end.0).filter(|end| position < *end);
+        let is_gone = |position| self.removed_ms.contains_key(&position);
+        let is_replaced = |end| !versions(position, position + 1..end).all(is_gone);
+        let must_go = is_gone(position) || end.is_some_and(is_replaced);
         let retention_ms = self.settings.as_ref().map_or(0, |settings| settings[0]);
         let is_long_gone =
             |earlier| self.removed_ms.get(&earlier).is_some_and(|ms| ms + retention_ms <= now_ms);
@@ -78,9 +78,8 @@ impl Model {
             CleaningCommand::Begin(generation, end)
                 if generation == log.generation && log.first_local < end =>
             {
-                (cleaning.sweep, cleaning.horizon) =
-                    (Some(log.first_local..end), cleaning.horizon.max(end));
-                self.copies.entry(id).or_default().restart();
+                (cleaning.sweep, cleaning.horizon) = (Some(end), cleaning.horizon.max(end));
+                self.copies.entry(id).or_default().begin_sweep(Slot(self.states.len() as u64 + 1));
             }
             _ => return Decision::Done,
         }
@@ -96,9 +95,9 @@ impl Model {
     /// Whether copies fit the generation and the sweep of their log, which exists.
     pub(super) fn is_current(&self, copies: &Relocate<'_>) -> bool {
         let log = &self.logs[&copies.log];
-        let next = self.cleanings.get(&copies.log).and_then(|of| Some(of.sweep.as_ref()?.start));
-        copies.generation == log.generation
-            && next == copies.is_swept.then_some(copies.first.max(log.first_local))
+        let sweep_end = self.cleanings.get(&copies.log).and_then(|of| of.sweep);
+        let is_in_sweep = sweep_end.is_some_and(|end| copies.first < end);
+        copies.generation == log.generation && copies.is_swept == is_in_sweep
     }
 
     /// Checks the gaps in copies that take effect.
@@ -110,16 +109,17 @@ impl Model {
         for copy in all.filter(|(position, _)| *position >= log.first_local.0) {
             cleaning.check_copy(copy, log.first.0, self.time_ms)?;
         }
-        self.advance_sweep(copies.log, copies.first.plus(copies.records.len() as u64));
+        self.advance_sweep(copies.log);
         Ok(())
     }
 
-    /// Notes that the records below `next` were copied or trimmed.
-    pub(super) fn advance_sweep(&mut self, id: LogId, next: Position) {
+    /// Completes the log's sweep if all of its records were copied or trimmed.
+    pub(super) fn advance_sweep(&mut self, id: LogId) {
         let Some(cleaning) = self.cleanings.get_mut(&id) else { return };
-        cleaning.sweep.iter_mut().for_each(|sweep| sweep.start = sweep.start.max(next));
-        if let Some(sweep) = cleaning.sweep.take_if(|sweep| sweep.is_empty()) {
-            cleaning.cleaned = sweep.end;
+        let is_done =
+            |end: &mut Position| self.copies[&id].is_swept(self.logs[&id].first_local..*end);
+        if let Some(end) = cleaning.sweep.take_if(is_done) {
+            cleaning.cleaned = end;
             self.raise_generation(id);
         }
     }

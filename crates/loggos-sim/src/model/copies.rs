@@ -2,11 +2,12 @@
 //!
 //! Owned by [`super::Model`]. A relocation takes effect if it continues where the log's previous
 //! one ended. It may also restart at the first local record, if no older relocation reaches beyond
-//! that end.
+//! that end. From feature level 8 on, it may instead begin at the front of any run of records.
 //!
 //! Property: neither a command nor a state ever says that a kept record is in a later slot than its
 //! newest copy. Nodes drop slots based on these claims.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use loggos_base::{Position, Slot};
@@ -20,8 +21,10 @@ pub(super) struct Copies {
     newest: Vec<Slot>,
     /// The end position of the latest relocation.
     last_end: Position,
-    /// The highest end position of any relocation.
-    end_max: Position,
+    /// The end of each run of copies, and whether the run is newer than the latest sweep's start.
+    ends: BTreeMap<Position, bool>,
+    /// The slot in which the latest sweep began.
+    sweep_slot: Slot,
 }
 
 impl Copies {
@@ -47,22 +50,40 @@ impl Copies {
         }
         self.check(end..end.plus(1), copies.rest_from)?;
         let [from, last_end, end_max] =
-            [copies.first, self.last_end, self.end_max].map(|at| at.max(kept.start));
-        let counts = from == last_end || (from == kept.start && last_end == end_max);
+            [copies.first, self.last_end, self.end_max()].map(|at| at.max(kept.start));
+        let counts = if copies.takes_any_run {
+            from == kept.start || self.ends.contains_key(&from)
+        } else {
+            from == last_end || (from == kept.start && last_end == end_max)
+        };
         if counts {
-            self.newest[copies.first.0 as usize..end.0 as usize].fill(slot);
-            (self.last_end, self.end_max) = (end, end_max.max(end));
+            self.newest[from.0 as usize..end.0 as usize].fill(slot);
+            self.last_end = end;
+        }
+        if counts && from < end {
+            self.ends.retain(|at, is_new| *at < from || *at > end || (*at == from && !*is_new));
+            self.ends.insert(end, true);
         }
         Ok(counts)
     }
 
-    /// A sweep begins again at the first record, wherever the previous relocation has ended.
-    pub(super) fn restart(&mut self) {
-        self.last_end = Position(0);
+    pub(super) fn begin_sweep(&mut self, slot: Slot) {
+        self.sweep_slot = slot;
+        self.ends.values_mut().for_each(|is_new| *is_new = false);
+    }
+
+    /// Whether all of these records have been copied since the latest sweep began.
+    pub(super) fn is_swept(&self, records: Range<Position>) -> bool {
+        (records.start.0..records.end.0).all(|at| self.newest[at as usize] > self.sweep_slot)
+    }
+
+    /// The highest end position of any relocation.
+    fn end_max(&self) -> Position {
+        self.ends.keys().next_back().copied().unwrap_or_default()
     }
 
     pub(super) fn was_relocated(&self, position: Position) -> bool {
-        position < self.end_max
+        position < self.end_max()
     }
 
     /// The lowest slot that the records from `first` on need.

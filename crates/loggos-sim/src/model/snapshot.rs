@@ -131,26 +131,26 @@ fn read_log(bytes: &mut Bytes<'_>) -> Result<FoundLog, String> {
         first_local = Position(bytes.number(8)?);
         bytes.take(16)?;
     }
-    let mut runs = Vec::new();
+    // The end of each run, with its lowest slot. Some may be empty.
+    let mut ends = Vec::new();
     if count >= 128 {
         // Relocated records: two positions divide the log, and a slot follows for each part.
-        let ends = [first_local, Position(bytes.number(8)?), Position(bytes.number(8)?), tail];
-        for part in ends.windows(2) {
-            runs.push((part[0]..part[1], Slot(bytes.number(8)?)));
+        for end in [Position(bytes.number(8)?), Position(bytes.number(8)?), tail] {
+            ends.push((end, Slot(bytes.number(8)?)));
         }
     }
-    // Each interrupted lap takes the front of the last lap's part.
     for _ in 0..if count & 32 != 0 { bytes.number(1)? } else { 0 } {
-        let (end, slot) = (Position(bytes.number(8)?), Slot(bytes.number(8)?));
-        let start = std::mem::replace(&mut runs[1].0.start, end);
-        runs.push((start..end, slot));
+        ends.push((Position(bytes.number(8)?), Slot(bytes.number(8)?)));
     }
+    ends.sort_by_key(|(end, _)| *end);
+    let starts = [first_local].into_iter().chain(ends.iter().map(|(end, _)| *end));
+    let runs = starts.zip(&ends).map(|(start, &(end, slot))| (start..end, slot)).collect();
     let (mut size, mut generation) = (bytes.number(2)? as usize, 0);
     if size >> 15 == 1 {
         read_compaction(bytes)?;
         // The last of these says whether the four numbers of a running sweep follow.
         let numbers = bytes.varints(8)?;
-        bytes.varints(4 * numbers[7] + 5)?;
+        bytes.varints(4 * numbers[7] + 4)?;
         (size, generation) = (size % (1 << 15), numbers[0]);
     }
     let name = String::from_utf8_lossy(bytes.take(size)?).into_owned();

@@ -189,6 +189,8 @@ named! {
         ChangeStruck = "node struck within a change of the members",
         FoundersReplaced = "every founder replaced, and then all nodes lost power",
         RemovedStopped = "removed node stopped by itself",
+        OldestRunsFirst = "compaction copied the oldest runs first",
+        RunsMerged = "compaction merged runs of a fragmented log",
         CompactionEnded = "compaction finished",
         CompactionInterrupted = "compaction ended with its leadership or its process",
         CompactionWaited = "compaction met a slot that it could not read",

@@ -124,7 +124,9 @@ impl Focus {
         let of_hosts = [Kill, PowerCut, PowerCutAll, PowerCutAllBitRot, Pause, DiskStall, HostSlow];
         let aimed =
             [Succession, LeftBehind, AwayForLong, AwayForLong, SnapshotStruck, CrashInStart];
-        let all = of_network.into_iter().chain(of_hosts).chain(aimed).chain([DamageSealed]);
+        let of_disks =
+            [DamageSealed].into_iter().chain((self == Focus::Changelogs).then_some(DiskFull));
+        let all = of_network.into_iter().chain(of_hosts).chain(aimed).chain(of_disks);
         all.filter(|_| match self {
             Focus::Members => rng.below(3) == 0,
             Focus::Changelogs => rng.below(6) == 0,
@@ -161,7 +163,7 @@ impl Focus {
                 plan.library_clients = plan.library_clients.min(2);
                 plan.log.compaction_round_bytes = pick(rng, &[KIB, 16 * KIB]);
                 plan.environment.limits.node.cleaner_keys_max = pick(rng, &[5, 20, 1000]);
-                plan.environment.limits.node.cleaner_table_bytes_max = KIB;
+                plan.environment.limits.node.oldest_first_percent = pick(rng, &[0, 50, 100]);
                 plan.environment.has_changelogs = true;
             }
             Focus::Tiering => shape_tiering(plan, rng),

@@ -1,5 +1,7 @@
 //! A node whose disk is full, by its own appends or by another program's file.
 
+mod compacted;
+
 use std::time::Duration;
 
 use loggos_base::limits::KIB;

@@ -1,12 +1,15 @@
 //! Sweeps, applied command by command.
 
+use std::ops::Range;
+
 use loggos_base::records::{Timestamps, push_timestamp};
-use loggos_base::{BlockPool, Retention, Slot};
+use loggos_base::{BlockPool, Retention};
 use loggos_protocol::sparse::gap;
 
 use super::*;
 use crate::{
     BatchBuilder, CleaningChange, Command, CommandKind, CommandOutcome, Relocation, StateMachine,
+    Swept,
 };
 
 const LOG: LogId = LogId(0);
@@ -51,21 +54,28 @@ impl Fixture {
         self.change(CleaningChange::Begin(self.state().generation, plan));
     }
 
-    /// Copies the positions from 0 up to `end`, and returns whether that counts.
-    fn copy(&mut self, generation: u64, end: u32, swept: Option<Swept>) -> bool {
-        let (mut runs, records) = (Vec::new(), &gap(end));
-        push_timestamp(&mut runs, end, 0);
-        let timestamps = Timestamps::new(&runs);
-        let block =
-            Relocation { timestamps, records, generation, swept, ..Relocation::default() }.encode();
-        let outcome = self
-            .apply(Command { records: end, ..Command::new(CommandKind::Relocate, LOG, &block) });
+    /// Copies these positions, and returns whether that counts.
+    fn copy(&mut self, generation: u64, positions: Range<u32>, swept: Option<Swept>) -> bool {
+        let (mut runs, records) = (Vec::new(), positions.len() as u32);
+        push_timestamp(&mut runs, records, 0);
+        let relocation = Relocation {
+            first: Position(positions.start.into()),
+            rest_from: Slot::NONE,
+            timestamps: Timestamps::new(&runs),
+            records: &gap(records),
+            generation,
+            swept,
+            takes_any_run: true,
+        };
+        let block = relocation.encode();
+        let outcome =
+            self.apply(Command { records, ..Command::new(CommandKind::Relocate, LOG, &block) });
         outcome == CommandOutcome::Relocated { is_taken: true }
     }
 
     fn sweep(&mut self, end: u32, swept: Swept) {
         self.begin(end.into());
-        assert!(self.copy(self.state().generation, end, Some(swept)));
+        assert!(self.copy(self.state().generation, 0..end, Some(swept)));
     }
 }
 
@@ -73,7 +83,7 @@ fn accepts_copies_from_before_a_sweep() -> bool {
     let mut log = Fixture::new();
     let before = log.state().generation;
     log.sweep(10, Swept::default());
-    log.copy(before, 10, None)
+    log.copy(before, 0..10, None)
 }
 
 #[test]
@@ -115,17 +125,35 @@ fn tombstones_expire_a_day_after_their_sweep_except_for_the_last_record() {
 }
 
 #[test]
-fn interrupted_laps_keep_their_slots_and_are_limited() {
+fn cancelled_sweeps_keep_their_slots() {
     let mut log = Fixture::new();
     let mut slots = Vec::new();
     for end in [9, 7, 5, 3, 1] {
         log.begin(10);
-        assert!(log.copy(log.state().generation, end, Some(Swept::default())));
+        assert!(log.copy(log.state().generation, 0..end, Some(Swept::default())));
         slots.insert(0, log.machine.applied());
         log.change(CleaningChange::Cancel(log.state().generation));
     }
     let lowest: [Slot; 5] = [0, 2, 4, 6, 8].map(|at| log.machine.logs().floor(LOG, Position(at)));
     assert_eq!(lowest[..], slots);
-    log.begin(10);
-    assert_eq!(log.state().sweep_end(), None);
+}
+
+#[test]
+fn sweep_takes_its_runs_in_any_order_and_counts_each_once() {
+    let mut log = Fixture::new();
+    log.sweep(4, Swept::default());
+    log.begin(8);
+    let (generation, swept) =
+        (log.state().generation, Swept { tombstones_end: 0, freed: vec![(0, 50)] });
+    assert!(!log.copy(generation, 4..8, None), "only the sweep copies its range");
+    assert!(!log.copy(generation, 4..9, Some(swept.clone())), "and nothing else");
+    for _ in 0..2 {
+        assert!(log.copy(generation, 4..8, Some(swept.clone())));
+    }
+    assert!(log.copy(generation, 8..10, None));
+    assert_eq!(log.machine.logs().get(LOG).unwrap().bytes, 950);
+    assert_eq!(log.state().cleaned(), Position(4));
+
+    assert!(log.copy(generation, 0..4, Some(Swept::default())));
+    assert_eq!(log.state().cleaned(), Position(8));
 }

@@ -1,14 +1,15 @@
 //! Applies sweeps (passes of compaction by key; see [`crate::cleaning`]) to the logs, and updates
-//! the logs' sizes and laps (see [`crate::relocation`]) to match.
+//! the logs' sizes to match.
 
 use loggos_base::{LogId, Position, Slot};
 
 use super::Logs;
 use crate::cleaning::{Backlog, Cleanings};
-use crate::cleaning_change::{CleaningChange, SweepPlan, Swept};
+use crate::cleaning_change::{CleaningChange, SweepPlan};
 use crate::kept_records::{Boundary, LogEnd};
 use crate::outcome::{AppendRejection, CommandOutcome};
 use crate::relocation::Relocation;
+use crate::runs::KeptRun;
 
 impl Logs {
     #[inline]
@@ -36,9 +37,17 @@ impl Logs {
         self.has_gaps(log) || self.cleanings.get(log).is_some_and(|of| of.settings.is_some())
     }
 
-    /// Whether the log has few enough unfinished laps for a sweep to begin.
+    /// Whether the log has few enough runs for a sweep to begin.
     pub fn can_sweep(&self, log: LogId) -> bool {
-        self.kept.can_restart_lap(log)
+        self.kept.may_begin_lap(log)
+    }
+
+    /// The first records that the log's running sweep has yet to copy. They are the ones whose
+    /// slots are older than the sweep.
+    pub fn unswept(&self, log: LogId) -> Option<KeptRun> {
+        let (end, sweep_slot) = (self.cleanings.sweep_end(log)?, self.cleanings.sweep_slot(log));
+        let run = self.runs(log).find(|run| run.slot < sweep_slot).filter(|run| run.first < end)?;
+        Some(KeptRun { end: run.end.min(end), ..run })
     }
 
     /// The positions at which the state knows the log's cumulative size, in order.
@@ -54,14 +63,9 @@ impl Logs {
         let [local, uncleaned, end] = self.cleaning_boundaries(log)?;
         let newest_ms = self.tails.get(log)?.timestamp_ms;
         let oldest_ms = uncleaned.timestamp_ms.max(self.timestamp_ms_min(log, uncleaned.position));
-        let cleaning = self.cleanings.get(log)?;
-        let sweep_end = cleaning.sweep_end_bytes().unwrap_or(0);
-        let cleaned_bytes = uncleaned.bytes.saturating_sub(local.bytes);
         Some(Backlog {
-            sweep_bytes: sweep_end.min(end.bytes).saturating_sub(local.bytes),
             first: uncleaned.position,
-            cleaned_bytes,
-            copy_bytes: cleaning.copy_bytes(cleaned_bytes, local.position > Position(0)),
+            cleaned_bytes: uncleaned.bytes.saturating_sub(local.bytes),
             bytes: end.bytes - uncleaned.bytes,
             appended_bytes: end.bytes,
             oldest_ms: oldest_ms.min(newest_ms),
@@ -82,7 +86,7 @@ impl Logs {
         &mut self,
         log: LogId,
         change: CleaningChange,
-        time_ms: u64,
+        (slot, time_ms): (Slot, u64),
     ) -> CommandOutcome {
         let Some(tail) = self.tail(log) else {
             return CommandOutcome::Rejected(AppendRejection::NoSuchLog(log));
@@ -102,8 +106,7 @@ impl Logs {
                     && self.can_sweep(log)
                 {
                     let bytes = uncleaned.bytes.saturating_add(plan.bytes);
-                    cleaning.begin(SweepPlan { bytes, ..plan }, tail, time_ms);
-                    self.kept.restart_lap(log);
+                    cleaning.begin(SweepPlan { bytes, ..plan }, tail, (slot, time_ms));
                 }
             }
             _ => return CommandOutcome::RetentionSet,
@@ -113,35 +116,34 @@ impl Logs {
     }
 
     /// Whether the relocation may be applied. It must have been built in the log's current
-    /// generation. While a sweep is running, it must also belong to that sweep, continue where the
-    /// sweep's last copies ended, and stay within the sweep's range.
+    /// generation. Only a running sweep may copy the records in its range, and it copies no others.
     pub(super) fn is_current(&self, log: LogId, relocation: &Relocation<'_>) -> bool {
-        let sweep_end = self.cleanings.get(log).and_then(|cleaning| cleaning.sweep_end());
-        let continues_sweep = |end| {
-            let next = self.rest_of_lap(log).map(|run| run.first);
-            relocation.end() <= end && self.first_local(log).max(Some(relocation.first)) == next
-        };
+        let sweep_end = self.cleanings.sweep_end(log).filter(|end| relocation.first < *end);
         relocation.generation == self.cleanings.generation(log)
             && relocation.swept.is_some() == sweep_end.is_some()
-            && sweep_end.is_none_or(continues_sweep)
+            && sweep_end.is_none_or(|end| relocation.end() <= end)
     }
 
-    pub(super) fn note_swept(&mut self, log: LogId, relocation: &Relocation<'_>, swept: &Swept) {
-        let first = relocation.first;
+    /// Accounts for a sweep's relocation, which begins at `first`. See [`crate::Swept`].
+    pub(super) fn note_swept(
+        &mut self,
+        log: LogId,
+        first: Position,
+        tombstones_end: u32,
+        freed: &[(u32, u64)],
+    ) {
         let state = self.tails.get_mut(log).expect("its copies were accepted");
-        for (offset, bytes) in &swept.freed {
+        for (offset, bytes) in freed {
             self.kept.shrink(log, first.plus((*offset).into()), *bytes, &mut state.bytes);
         }
-        self.cleanings.update(log, |cleaning| cleaning.note_swept(relocation, swept));
+        self.cleanings.update(log, |cleaning| cleaning.note_swept(first, tombstones_end, freed));
     }
 
     /// Completes the log's sweep if a relocation or a trim has left nothing for it.
     pub(crate) fn advance_sweep(&mut self, log: LogId, time_ms: u64) {
-        if self.cleanings.sweeping().contains(&log)
-            && let Some(next) = self.rest_of_lap(log).map(|run| run.first).or(self.tail(log))
-        {
+        if self.cleanings.sweeping().contains(&log) && self.unswept(log).is_none() {
             let is_tiered = self.first(log) < self.first_local(log);
-            self.cleanings.update(log, |cleaning| cleaning.advance(next, is_tiered, time_ms));
+            self.cleanings.update(log, |cleaning| cleaning.complete(is_tiered, time_ms));
         }
     }
 

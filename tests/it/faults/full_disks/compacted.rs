@@ -17,7 +17,7 @@ fn update(key: u64) -> NewRecord {
 
 /// Fills a disk with updates, and then lets them be cleaned. Another log has a small record in
 /// each of the first segments.
-fn fill_and_clean(key_of: fn(u64) -> u64, check: fn(&OnSmallDisks)) {
+fn fill_and_clean(key_of: fn(u64) -> u64) {
     let Some(small) = OnSmallDisks::start(1, DISK_BYTES / 2) else { return };
     let (cluster, client) = (&small.cluster, small.cluster.default_client());
     cluster.command("log set default --compact --compaction-lag-min 1h").unwrap();
@@ -36,7 +36,7 @@ fn fill_and_clean(key_of: fn(u64) -> u64, check: fn(&OnSmallDisks)) {
 
     let set = || cluster.command("log set default --compaction-lag-min 0").ok();
     wait_for("the setting is taken on a full disk", set);
-    check(&small);
+    heals(&small);
     assert_eq!(read_own(cluster, 0, other, 0).unwrap().iter().count(), 100);
 }
 
@@ -49,12 +49,12 @@ fn heals(small: &OnSmallDisks) {
 
 #[test]
 fn disk_that_is_full_of_replaced_records_heals() {
-    fill_and_clean(|number| number % 10, heals);
+    fill_and_clean(|number| number % 10);
 }
 
 #[test]
 fn disk_heals_although_its_oldest_segments_are_all_live() {
-    fill_and_clean(|number| number.min(60), heals);
+    fill_and_clean(|number| number.min(60));
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn write_table(cluster: &Cluster, keys: u64) {
 }
 
 #[test]
-fn leader_with_a_larger_disk_uses_the_room_that_its_followers_have_kept() {
+fn leader_with_a_larger_disk_frees_those_of_its_followers() {
     let Some(small) = unequal::start([128, 128, 256], loggos) else { return };
     let (cluster, client) = (&small.cluster, small.cluster.default_client());
     write_table(cluster, 100);
@@ -145,27 +145,53 @@ fn cancelled_cleaning_does_not_leave_the_disk_full() {
 }
 
 #[test]
-fn second_table_does_not_keep_a_cancelled_cleaning_from_its_room() {
+fn second_table_does_not_keep_a_cancelled_cleaning_from_freeing_the_disk() {
     cancel_cleaning(true);
 }
 
-#[test]
-fn idle_table_keeps_no_room_that_other_logs_need() {
-    let Some(small) = OnSmallDisks::start(1, DISK_BYTES) else { return };
-    let (cluster, client) = (&small.cluster, small.cluster.default_client());
-    write_table(cluster, 120);
-    let other = client.of_log(client.create_log(&LogConfig::named("other")).unwrap());
-    for _ in 0..290 {
-        wait_for("appends go on", || other.append(&[update(0)]).ok());
-    }
+/// Appends updates until the first node's disk is full.
+fn fill(cluster: &Cluster, key_of: fn(u64) -> u64) {
+    let (client, mut appended) = (cluster.default_client(), 0);
+    wait_for("the full disk refuses an append", || {
+        let is_taken = |number: &u64| client.append(&[update(key_of(*number))]).is_ok();
+        appended += (appended..).take_while(is_taken).count() as u64;
+        is_full(&cluster.nodes[0]).then_some(())
+    });
 }
 
 #[test]
-fn status_reports_a_cleaning_that_has_no_room() {
-    fill_and_clean(std::convert::identity, |small| {
-        wait_for("the status names the cleaning", || {
-            let status = small.cluster.command("status").ok();
-            status.filter(|text| text.contains("compaction by key is waiting for disk space"))
-        });
+fn disk_that_filled_while_compaction_was_off_heals() {
+    let Some(small) = OnSmallDisks::start(1, DISK_BYTES) else { return };
+    let (cluster, client) = (&small.cluster, small.cluster.default_client());
+    (0..120).for_each(|key| _ = client.append(&[update(key)]).unwrap());
+    // With a lag, some uncleaned records stay in front of the table's copy.
+    cluster.command("log set default --compact --compaction-lag-min 1s").unwrap();
+    wait_for("the table is copied", || {
+        client.append(&[NewRecord::new("small").with_key("small")]).unwrap();
+        (client.status().unwrap().compaction.written_bytes > 120 * 200_000).then_some(())
     });
+    cluster.command("log set default --no-compact").unwrap();
+    fill(cluster, |number| number % 10);
+
+    let set = || cluster.command("log set default --compact --compaction-lag-min 0").ok();
+    wait_for("the setting is taken on a full disk", set);
+    heals(&small);
+}
+
+#[test]
+fn status_reports_a_cleaning_that_has_no_room_and_a_trim_still_frees_the_disk() {
+    // This disk is too small for any headroom.
+    let Some(small) = OnSmallDisks::start(1, DISK_BYTES / 4) else { return };
+    let cluster = &small.cluster;
+    cluster.command("log set default --compact --compaction-lag-min 1h").unwrap();
+    fill(cluster, std::convert::identity);
+    let set = || cluster.command("log set default --compaction-lag-min 0").ok();
+    wait_for("the setting is taken on a full disk", set);
+    wait_for("the status names the cleaning", || {
+        let status = cluster.command("status").ok();
+        status.filter(|text| text.contains("compaction by key is waiting for disk space"))
+    });
+
+    cluster.default_client().trim_all(None).unwrap();
+    heals(&small);
 }

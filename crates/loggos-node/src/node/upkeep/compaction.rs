@@ -1,7 +1,7 @@
 //! Segment compaction: the leader proposes the oldest retained records again, so that the segments
 //! which they share with trimmed records can be removed.
 //!
-//! Owned by the proposer. The copies are chosen like any value (`relocation.rs` in `loggos-state`),
+//! Owned by the proposer. The copies are chosen like any value (`runs.rs` in `loggos-state`),
 //! and the log only ever loses its beginning. So recovery, snapshots, the scrub and repairs need no
 //! second kind of file, and a crash or a new leader at any moment loses nothing but work.
 //!
@@ -20,16 +20,17 @@
 //! goes past that slot, and puts a marked record without a body at each lost position. Slots that
 //! no member has fetched after a snapshot are abandoned together ([`Gaps`]).
 //!
-//! Compaction by key ([`cleaner`]) uses the same rounds. Its jobs alternate with the passes.
+//! Compaction by key ([`cleaner`]) uses the same rounds. Its jobs alternate with the passes. On a
+//! full disk, both take the oldest segment first ([`full_disk`]).
 //!
 //! Guarantee: one read or one proposal is under way at a time, at [`BYTES_PER_S`] unless the log
 //! nears twice its records' size. Except for a new leader's first two passes, a pass copies each
 //! record once, after at least a sixteenth of the retained bytes was appended or trimmed.
 
-mod census;
 mod cleaner;
 mod copies;
 mod credit;
+mod full_disk;
 mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,10 +38,10 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
-use self::census::Census;
 pub(crate) use self::cleaner::Clocks;
 use self::cleaner::{Cleaner, JobStep};
 use self::credit::Credit;
+use self::full_disk::FullDisk;
 use crate::node::catch_up::gaps::Gaps;
 use crate::node::catch_up::log_reader::LogReader;
 use crate::node::limits::CompactionCounters;
@@ -50,7 +51,7 @@ use loggos_base::{Batch, Instant, LogId, Slot};
 use loggos_io::Io;
 use loggos_log::{Log, NotStored};
 use loggos_protocol::LimitStatus;
-use loggos_state::{BatchBuilder, StateMachine};
+use loggos_state::{BatchBuilder, CopyOrder, StateMachine};
 
 use round::{Horizons, MovingLog, Round, ScanStep, first_unscanned};
 
@@ -66,7 +67,7 @@ const URGENT_BATCH_BYTES_MAX: usize = MIB;
 const LOGS_PER_TURN_MAX: usize = 1024;
 /// The minimum slack in segments, since the first and last segments are only partly used.
 const SLACK_SEGMENTS_MIN: u64 = 4;
-/// The pause before retrying a read that the log could not accept.
+/// The pause before retrying a read that the log could not accept, or a job that lacks room.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 // Thresholds for how far the log exceeds the size of its records. One unit is a sixteenth of that
@@ -93,7 +94,7 @@ enum CompactionStep {
     Proposing(Round),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Pass {
     /// The last applied slot when the pass began.
     last: Slot,
@@ -103,6 +104,8 @@ struct Pass {
     live_bytes: u64,
     /// Bytes of the entries that were proposed.
     written_bytes: u64,
+    /// The size of the records that the pass has copied a second time.
+    recopied_bytes: u64,
 }
 
 /// The segment compaction state of a group, used while this replica leads.
@@ -121,7 +124,7 @@ pub(crate) struct Compaction {
     step: CompactionStep,
     pass: Option<Pass>,
     cleaner: Cleaner,
-    pub(crate) census: Census,
+    disk: FullDisk,
     /// The time for the cleaner's next step. It is set only if a log is compacted by key.
     pub(crate) clocks: Clocks,
     credit: Credit,
@@ -164,7 +167,7 @@ impl Compaction {
             step: CompactionStep::Idle,
             pass: None,
             cleaner: Cleaner::new(options),
-            census: Census::default(),
+            disk: FullDisk::new(options),
             clocks: Clocks::default(),
             credit: Credit::default(),
             scanned: Slot::NONE,
@@ -188,7 +191,7 @@ impl Compaction {
     }
 
     pub(crate) fn counters(&self) -> CompactionCounters {
-        self.counters
+        CompactionCounters { merges: self.disk.merges, ..self.counters }
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -197,7 +200,12 @@ impl Compaction {
 
     /// The disk space that compaction by key needs, if it is waiting for more than there is.
     pub(crate) fn cleaning_shortage(&self, log: &Log) -> Option<LimitStatus> {
-        self.cleaner.budget.shortage().filter(|_| log.refuses_appends())
+        let is_waiting = self.cleaner.awaits_room && self.disk.reports_stall();
+        (is_waiting && !log.has_cleaning_room()).then(|| {
+            let (name, max) =
+                (LimitStatus::CLEANING_ROOM_BYTES.to_owned(), log.spare_bytes().max(1));
+            LimitStatus { name, key_space: None, used: max + log.bytes_to_restore_headroom(), max }
+        })
     }
 
     /// Called when this replica stops leading. The next leader resumes from the replicated state.
@@ -207,6 +215,7 @@ impl Compaction {
         (self.has_finished_a_pass, self.scanned) = (false, Slot::NONE);
         self.abandoned.clear();
         self.cleaner.stop();
+        self.disk.stop();
         self.clocks = Clocks::default();
     }
 
@@ -247,11 +256,11 @@ impl Compaction {
         if now < self.resume_at || machine.applied() < self.proposed {
             return None;
         }
-        if machine.logs().cleanings().count() > 0 {
-            self.cleaner.budget.observe(log);
-            if self.is_idle() {
-                self.begin_cleaning(now, machine, log);
-            }
+        if matches!(self.step, CompactionStep::Idle | CompactionStep::Measuring { .. }) {
+            self.disk.observe(now, machine, log);
+        }
+        if machine.logs().cleanings().count() > 0 && self.is_idle() {
+            self.begin_cleaning(machine);
         }
         let of_clients = log.appended_bytes().saturating_sub(self.appended_bytes);
         if self.cleaner.has_job() {
@@ -262,16 +271,22 @@ impl Compaction {
         let mut value = None;
         self.step = match std::mem::take(&mut self.step) {
             CompactionStep::Idle if self.cleaner.has_job() && !log.has_room_for_copies() => {
+                self.cleaner.awaits_room = true;
                 self.pause(now)
             }
             CompactionStep::Idle if self.cleaner.has_job() => {
                 self.credit.settle(machine.logs());
-                match self.cleaner.step(machine, &mut self.builder) {
+                self.is_urgent = log.is_space_short();
+                match self.cleaner.step(machine, (log, &mut self.disk), &mut self.builder) {
                     JobStep::Continue => {
-                        value = self.seal(now, next_slot, machine);
+                        value = self.seal(now, next_slot, machine, log);
                         CompactionStep::Idle
                     }
                     JobStep::Scan(round) => CompactionStep::Scanning(round),
+                    JobStep::AwaitRoom => {
+                        self.resume_at = now + BUSY_PAUSE;
+                        CompactionStep::Idle
+                    }
                     JobStep::Done => self.begin_measuring(now, machine, log),
                 }
             }
@@ -299,13 +314,17 @@ impl Compaction {
             CompactionStep::Scanning(round) => self.scan(io, round, machine, (log, reader), lost),
             CompactionStep::Reading(round) => self.take_read(now, round, reader),
             CompactionStep::Proposing(_) if !log.has_room_for_copies() => self.pause(now),
+            CompactionStep::Proposing(_) if self.disk.must_reorder(machine, log) => {
+                CompactionStep::Idle
+            }
             CompactionStep::Proposing(mut round) => {
                 let hurries = (self.is_urgent || self.cleaner.has_job()) && !log.is_space_short();
                 let bytes_max = if hurries { URGENT_BATCH_BYTES_MAX } else { BATCH_BYTES };
                 let batch_bytes = (of_clients as usize).clamp(BATCH_BYTES, bytes_max);
-                round.fill(&mut self.builder, batch_bytes, self.value_bytes_max);
+                let any_run = machine.relocates_any_run();
+                round.fill(&mut self.builder, batch_bytes, self.value_bytes_max, any_run);
                 if log.has_room_for_copy(self.builder.size()) {
-                    value = self.seal(now, next_slot, machine);
+                    value = self.seal(now, next_slot, machine, log);
                     value
                         .as_ref()
                         .map_or(CompactionStep::Idle, |_| CompactionStep::Proposing(round))
@@ -330,17 +349,7 @@ impl Compaction {
         // While appends are refused, even a small gain is worth copying everything.
         let share = if log.refuses_appends() { needed / 16 } else { needed / 4 };
         let allowed = ((share + slack / 2).saturating_mul(excess) / 4).saturating_add(needed);
-        let limit = self.first_awaited(log).map_or(u64::MAX, |slot| slot.0.saturating_sub(1));
-        let last = log.last_slot_beyond(allowed).min(Slot(limit));
-        last.max(self.abandoned.last().copied().unwrap_or_default())
-    }
-
-    /// The slot from which a pass leaves a full disk to the cleaner. Copying a log that is about to
-    /// be cleaned would use up the room for its sweep.
-    fn first_awaited(&self, log: &Log) -> Option<Slot> {
-        self.census.first_awaited(log, self.slack_bytes_min).filter(|_| {
-            log.refuses_appends() && log.has_cleaning_room() && !self.cleaner.is_postponed()
-        })
+        log.last_slot_beyond(allowed).max(self.abandoned.last().copied().unwrap_or_default())
     }
 
     fn pause(&mut self, now: Instant) -> CompactionStep {
@@ -357,28 +366,14 @@ impl Compaction {
         }
     }
 
-    /// Starts a job of the cleaner if one is due. A job ends the current pass, because the state
-    /// machine ignores a pass's copies of a log that is being cleaned.
-    fn begin_cleaning(&mut self, now: Instant, machine: &StateMachine, log: &Log) {
+    /// Starts a job of the cleaner if one is due. A running sweep ends the current pass, because the
+    /// state machine ignores a pass's copies of a log that is being cleaned.
+    fn begin_cleaning(&mut self, machine: &StateMachine) {
         self.cleaner.resume(machine.logs());
-        let (logs, is_awaited) = (machine.logs(), self.first_awaited(log).is_some());
-        if let Some(pass) = self.pass.as_mut().filter(|_| is_awaited) {
-            pass.moving
-                .retain(|log, _| logs.cleanings().get(*log).is_none() || !logs.can_sweep(*log));
-        }
-        let saves_room =
-            !log.admits_appends() && self.census.awaits_young_records(self.clocks.day_ms);
-        if !self.cleaner.has_job()
-            && self.pass.is_none()
-            && !saves_room
-            && let Some((log, end)) = self.cleaner.survey(machine.logs(), self.clocks)
-        {
-            let (last, moving) = (machine.applied(), [(log, MovingLog::up_to(end))].into());
-            self.pass = Some(Pass { last, moving, live_bytes: self.live_bytes, written_bytes: 0 });
-            self.measure_at = now;
-        }
         if self.cleaner.has_job() {
-            (self.pass, self.is_urgent) = (None, log.is_space_short());
+            self.pass = None;
+        } else if self.pass.is_none() {
+            self.cleaner.survey(machine.logs(), self.clocks, &self.disk);
         }
     }
 
@@ -404,7 +399,9 @@ impl Compaction {
         // Trims will soon free these logs' slots anyway, so their threshold is a sixth higher.
         let copy_trimmed =
             self.last_slot_over(EXCESS_TO_BEGIN, live_bytes * 7 / 6, log).min(trimmed);
-        let is_due = first_unscanned(machine, self.scanned) <= to_begin || first <= copy_trimmed;
+        let order = self.disk.order;
+        let is_due =
+            first_unscanned(machine, self.scanned, order) <= to_begin || first <= copy_trimmed;
         if !log.has_room_for_copies() || (self.pass.is_none() && !is_due) {
             return self.pause(now);
         }
@@ -412,19 +409,26 @@ impl Compaction {
         let pass = self.pass.get_or_insert_with(|| {
             info!(%first, live_bytes, "compacting the log");
             self.scanned = Slot::NONE;
-            Pass { last: machine.applied(), moving: BTreeMap::new(), live_bytes, written_bytes: 0 }
+            Pass { last: machine.applied(), live_bytes, ..Pass::default() }
         });
         let [usual, trimmed, copy_trimmed] =
             [usual, trimmed, copy_trimmed].map(|horizon| horizon.min(pass.last));
         let horizons = Horizons { usual, trimmed, copy_trimmed };
-        if let Some(round) = Round::begin(machine, &pass.moving, horizons, self.scanned) {
-            return CompactionStep::Scanning(round);
+        if order == CopyOrder::Slots {
+            pass.moving.clear();
+        }
+        if let Some(round) = Round::begin(machine, &pass.moving, horizons, self.scanned, order) {
+            return CompactionStep::Scanning(match order {
+                CopyOrder::Positions => round,
+                CopyOrder::Slots => self.disk.confine(round, machine, log),
+            });
         }
         info!(%first, written_bytes = pass.written_bytes, "compacted the log");
         if std::mem::replace(&mut self.has_finished_a_pass, true) && first > pass.last {
             let live_bytes = live_bytes.max(pass.live_bytes);
             self.overhead_live_bytes_min = live_bytes - live_bytes / 4;
-            self.overhead_bytes = pass.written_bytes.saturating_sub(live_bytes);
+            self.overhead_bytes =
+                pass.written_bytes.saturating_sub(live_bytes + pass.recopied_bytes);
         }
         self.counters.passes += 1;
         self.pass = None;
@@ -492,7 +496,13 @@ impl Compaction {
                     return self.end_early(now, round, "its layout is not known");
                 };
                 self.counters.slot_read_max = self.counters.slot_read_max.max(round.cursor().0);
+                let (slot, bytes_before) = (round.cursor(), round.bytes());
                 round.collect(layout, entry.batch.value());
+                if let Some(pass) = self.pass.as_mut().filter(|of| slot > of.last)
+                    && layout.is_relocated()
+                {
+                    pass.recopied_bytes += (round.bytes() - bytes_before) as u64;
+                }
                 self.throttle(now, entry.batch.entry_size());
                 CompactionStep::Scanning(round)
             }
@@ -520,7 +530,13 @@ impl Compaction {
         CompactionStep::Proposing(round)
     }
 
-    fn seal(&mut self, now: Instant, slot: Slot, machine: &StateMachine) -> Option<Batch> {
+    fn seal(
+        &mut self,
+        now: Instant,
+        slot: Slot,
+        machine: &StateMachine,
+        log: &Log,
+    ) -> Option<Batch> {
         if self.builder.is_empty() {
             return None;
         }
@@ -531,7 +547,8 @@ impl Compaction {
         let waste = if value.value_size() > self.value_bytes_max { bytes / 2 } else { 0 };
         self.pass.iter_mut().for_each(|pass| pass.written_bytes += (bytes + waste) as u64);
         self.counters.bytes += bytes as u64;
-        self.cleaner.note_written(bytes);
+        self.counters.oldest_first_batches += u64::from(self.disk.order == CopyOrder::Slots);
+        self.disk.note_written(bytes as u64, log);
         self.proposed = slot;
         self.throttle(now, bytes);
         Some(value)

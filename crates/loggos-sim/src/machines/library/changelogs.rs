@@ -18,7 +18,9 @@ use tokio::time::sleep;
 
 use super::workload::{Report, Reports};
 use super::{ClientSetup, batches};
-use crate::parts::changelog::{PREFIX, RECORD_BYTES_MAX, check_replay, is_replaced, record};
+use crate::parts::changelog::{
+    PREFIX, RECORD_BYTES_MAX, check_replay, is_replaced, record, versions,
+};
 
 const PAUSE_MAX: Duration = Duration::from_millis(80);
 const RECORDS_MAX: usize = 12;
@@ -103,9 +105,12 @@ async fn scan(log: &Client, rng: &mut Rng) -> Option<Result<(), String>> {
         check.check(&batch).ok()?;
         for read in batch.iter() {
             let Position(at) = read.position;
-            if read.as_record() != record(at).as_record()
-                || is_replaced(at, batch.marks().cleaned.0)
-            {
+            // A cancelled sweep may have removed the record's successors in favour of a later one,
+            // which then replaces this record only when a sweep reaches that far.
+            let (cleaned, horizon) = (batch.marks().cleaned.0, batch.marks().horizon.0);
+            let is_outdated =
+                is_replaced(at, cleaned) && versions(at, cleaned..horizon).count() == 0;
+            if read.as_record() != record(at).as_record() || is_outdated {
                 return Some(Err(format!(
                     "{read:?} is wrong or outdated, with {:?}",
                     batch.marks()

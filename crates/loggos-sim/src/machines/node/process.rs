@@ -506,6 +506,8 @@ impl GroupServer {
             (Branch::ChunkReadAhead, log.chunks_read_ahead),
             (Branch::ReadByRecordIndex, log.indexed_reads),
             (Branch::RecordRelocated, own.compaction.records),
+            (Branch::OldestRunsFirst, own.compaction.oldest_first_batches),
+            (Branch::RunsMerged, own.compaction.merges),
             (Branch::CompactionEnded, own.compaction.passes),
             (Branch::CompactionInterrupted, own.compaction.interrupted),
             (Branch::CompactionInterrupted, u64::from(node.report().compaction_status().running)),

@@ -80,6 +80,7 @@ impl Copies {
     /// while `fits(block_bytes, pieces, positions)` holds. Returns `None` if not even one fits.
     pub(super) fn take(
         &mut self,
+        takes_any_run: bool,
         fits: impl Fn(usize, u32, u32) -> bool,
     ) -> Option<(u32, Vec<u8>)> {
         let overhead = Relocation::OVERHEAD_BYTES
@@ -107,7 +108,8 @@ impl Copies {
         let swept = self.removals.as_mut().map(|removals| removals.take(first, count));
         let (records, generation) = (&rest[..bytes], self.generation);
         let block =
-            Relocation { first, rest_from, timestamps, records, generation, swept }.encode();
+            Relocation { first, rest_from, timestamps, records, generation, swept, takes_any_run }
+                .encode();
         self.run.first = first.plus(count.into());
         self.taken_bytes += bytes;
         Some((count, block))

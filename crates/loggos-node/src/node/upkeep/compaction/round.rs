@@ -14,7 +14,7 @@ use loggos_log::{LayoutLookup, Log};
 use loggos_protocol::push_lost_record;
 use loggos_protocol::sparse::{BATCH_POSITIONS_MAX, BLOCK_POSITIONS_MAX, gap};
 use loggos_state::{
-    BatchBuilder, Command, CommandKind, KeptRun, Logs, StateMachine, StoredRecords,
+    BatchBuilder, Command, CommandKind, CopyOrder, KeptRun, Logs, StateMachine, StoredRecords,
     command_size_max, visit_records,
 };
 
@@ -50,12 +50,6 @@ pub(super) struct MovingLog {
     timestamp_ms: u64,
 }
 
-impl MovingLog {
-    pub(super) fn up_to(end: Position) -> MovingLog {
-        MovingLog { end, timestamp_ms: 0 }
-    }
-}
-
 /// The highest slots that a round should free.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Horizons {
@@ -78,15 +72,15 @@ fn copies_of(logs: &Logs, log: LogId, run: KeptRun, last_ms: Option<u64>) -> Cop
     Copies { is_trimmed: is_trimmed(logs, log, run), last_ms, ..copies }
 }
 
-fn begins_trimmed_log(logs: &Logs, slot: Slot) -> bool {
-    logs.beginning_in(slot).any(|(log, run)| is_trimmed(logs, log, run))
+fn begins_trimmed_log(logs: &Logs, slot: Slot, order: CopyOrder) -> bool {
+    logs.beginning_in(slot..=slot, order).any(|(log, run)| is_trimmed(logs, log, run))
 }
 
 /// The slot at which the next scan starts: the first needed slot, or `scanned` if the earlier scan
 /// deliberately left a trimmed log there.
-pub(super) fn first_unscanned(machine: &StateMachine, scanned: Slot) -> Slot {
+pub(super) fn first_unscanned(machine: &StateMachine, scanned: Slot, order: CopyOrder) -> Slot {
     let first = machine.first_needed_slot();
-    if begins_trimmed_log(machine.logs(), first) { first.max(scanned) } else { first }
+    if begins_trimmed_log(machine.logs(), first, order) { first.max(scanned) } else { first }
 }
 
 /// The scan of a round, and what it has collected.
@@ -100,6 +94,10 @@ pub(super) struct Round {
     horizon_trimmed: Slot,
     /// Records of trimmed logs are copied up to here.
     copy_trimmed: Slot,
+    /// No log joins after this slot, and the scan ends there once it has `bytes_min`.
+    last: Slot,
+    bytes_min: usize,
+    order: CopyOrder,
     logs: BTreeMap<LogId, Copies>,
     /// The number of logs whose records are still being collected.
     open: usize,
@@ -115,6 +113,7 @@ impl Round {
         moving: &BTreeMap<LogId, MovingLog>,
         Horizons { usual, trimmed, copy_trimmed }: Horizons,
         scanned: Slot,
+        order: CopyOrder,
     ) -> Option<Round> {
         let resume = |(log, MovingLog { end, timestamp_ms }): (&LogId, &MovingLog)| {
             let run = machine.logs().rest_of_lap(*log).filter(|run| run.first < *end)?;
@@ -123,34 +122,47 @@ impl Round {
         };
         let logs: BTreeMap<LogId, Copies> = moving.iter().filter_map(resume).collect();
         let first = machine.first_needed_slot();
-        let horizon = if begins_trimmed_log(machine.logs(), first) { trimmed } else { usual };
-        let oldest = if first <= copy_trimmed { first } else { first_unscanned(machine, scanned) };
+        let horizon =
+            if begins_trimmed_log(machine.logs(), first, order) { trimmed } else { usual };
+        let oldest =
+            if first <= copy_trimmed { first } else { first_unscanned(machine, scanned, order) };
         let oldest = Some(oldest).filter(|oldest| *oldest <= horizon);
         let cursor = logs.values().map(|copies| copies.run.slot).chain(oldest).min()?;
-        let (horizon_trimmed, open) = (trimmed, logs.len());
-        Some(Round { cursor, horizon, horizon_trimmed, copy_trimmed, open, logs, bytes: 0 })
+        let horizon_trimmed = trimmed;
+        Some(Round { horizon, horizon_trimmed, copy_trimmed, order, ..Round::new(cursor, logs) })
     }
 
-    /// Begins a round for the logs that need a slot below `end`. Returns `None` if there are none.
-    pub(super) fn below(machine: &StateMachine, end: Slot) -> Option<Round> {
-        let [usual, trimmed, copy_trimmed] = [Slot(end.0.checked_sub(1)?); 3];
+    /// Begins a round for the oldest run of every log. Returns `None` if no log has local records.
+    pub(super) fn of_oldest(machine: &StateMachine) -> Option<Round> {
+        let [usual, trimmed, copy_trimmed] = [machine.applied(); 3];
         let horizons = Horizons { usual, trimmed, copy_trimmed };
-        Round::begin(machine, &BTreeMap::new(), horizons, Slot::NONE)
+        Round::begin(machine, &BTreeMap::new(), horizons, Slot::NONE, CopyOrder::Slots)
     }
 
     /// Begins a round for exactly these logs. Returns `None` if there are none.
     pub(super) fn of(logs: BTreeMap<LogId, Copies>) -> Option<Round> {
-        let cursor = logs.values().map(|copies| copies.run.slot).min()?;
-        let [horizon, horizon_trimmed, copy_trimmed] = [Slot::NONE; 3];
-        Some(Round {
+        Some(Round::new(logs.values().map(|copies| copies.run.slot).min()?, logs))
+    }
+
+    fn new(cursor: Slot, logs: BTreeMap<LogId, Copies>) -> Round {
+        Round {
             cursor,
-            horizon,
-            horizon_trimmed,
-            copy_trimmed,
+            horizon: Slot::NONE,
+            horizon_trimmed: Slot::NONE,
+            copy_trimmed: Slot::NONE,
+            last: Slot::MAX,
+            bytes_min: 0,
+            order: CopyOrder::Positions,
             open: logs.len(),
             logs,
             bytes: 0,
-        })
+        }
+    }
+
+    /// Ends the scan after the slot `last`, even in the middle of a run. A round with fewer than
+    /// `bytes_min` looks further ahead, or each sparse run would cost an entry for every segment.
+    pub(super) fn ending_at(self, last: Slot, bytes_min: usize) -> Round {
+        Round { last, bytes_min, ..self }
     }
 
     /// The records that [`Round::fill`] will turn into commands.
@@ -160,7 +172,7 @@ impl Round {
 
     /// Every log that begins below this slot has joined this round, or an earlier one.
     pub(super) fn scanned(&self) -> Slot {
-        self.cursor.min(self.horizon.next())
+        self.cursor.min(self.horizon.min(self.last).next())
     }
 
     pub(super) fn cursor(&self) -> Slot {
@@ -173,10 +185,12 @@ impl Round {
         while looks < LOOKS_PER_TURN_MAX {
             let slot = self.cursor;
             let bytes_max = bytes_max.min(self.logs.len().max(1) * BYTES_PER_LOG_MAX);
-            if self.bytes >= bytes_max || (self.open == 0 && slot > self.horizon) {
+            let (looks_ahead, may_join) = (slot > self.last, slot <= self.horizon.min(self.last));
+            let enough_bytes = if looks_ahead { self.bytes_min } else { bytes_max };
+            if self.bytes >= enough_bytes || (self.open == 0 && !may_join) {
                 return ScanStep::Done;
             }
-            if slot <= self.horizon {
+            if may_join {
                 self.join(machine.logs());
             }
             looks += 1;
@@ -185,7 +199,9 @@ impl Round {
                     LayoutLookup::Known(_, layout) if self.wanted(&layout).next().is_none() => {
                         looks += layout.spans.len();
                     }
-                    LayoutLookup::Known(..) | LayoutLookup::OnDisk => return ScanStep::Read(slot),
+                    LayoutLookup::Known(..) => return ScanStep::Read(slot),
+                    _ if looks_ahead => return ScanStep::Done,
+                    LayoutLookup::OnDisk => return ScanStep::Read(slot),
                     LayoutLookup::Unknown => return ScanStep::Missing,
                 }
             }
@@ -196,7 +212,7 @@ impl Round {
 
     /// Adds the logs that begin at the cursor, which must not be past the horizon.
     fn join(&mut self, logs: &Logs) {
-        if begins_trimmed_log(logs, self.cursor) {
+        if begins_trimmed_log(logs, self.cursor, self.order) {
             // Lower the horizon, but not below the cursor: `pass_slot` acts when the cursor crosses
             // it.
             self.horizon = self.horizon_trimmed.max(self.cursor);
@@ -204,7 +220,7 @@ impl Round {
                 return;
             }
         }
-        for (log, run) in logs.beginning_in(self.cursor) {
+        for (log, run) in logs.beginning_in(self.cursor..=self.cursor, self.order) {
             self.open += usize::from(!self.logs.contains_key(&log));
             self.logs.entry(log).or_insert_with(|| copies_of(logs, log, run, None));
         }
@@ -214,6 +230,11 @@ impl Round {
         let is_wanted =
             |span: &&Span| self.logs.get(&span.log).is_some_and(|of| of.wants(self.cursor, span));
         layout.spans.iter().filter(is_wanted)
+    }
+
+    /// The size of the collected records.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Collects the wanted records from the slot at the cursor.
@@ -336,6 +357,7 @@ impl Round {
         builder: &mut BatchBuilder,
         batch_bytes: usize,
         value_bytes_max: usize,
+        takes_any_run: bool,
     ) {
         while let Some(mut next) = self.logs.first_entry() {
             let fits = |bytes: usize, pieces: u32, positions: u32| {
@@ -346,7 +368,7 @@ impl Round {
                         && builder.records() + positions <= BATCH_POSITIONS_MAX
                         && size <= value_bytes_max.min(batch_bytes))
             };
-            let Some((records, block)) = next.get_mut().take(fits) else { return };
+            let Some((records, block)) = next.get_mut().take(takes_any_run, fits) else { return };
             let append = Command::append(*next.key(), records, &block);
             builder.push(&Command { kind: CommandKind::Relocate, ..append });
             if !next.get().arrivals.is_empty() {
@@ -387,7 +409,8 @@ mod tests {
 
     fn begin(machine: &StateMachine, horizons: [u64; 3], scanned: Slot) -> Option<Round> {
         let [usual, trimmed, copy_trimmed] = horizons.map(Slot);
-        Round::begin(machine, &BTreeMap::new(), Horizons { usual, trimmed, copy_trimmed }, scanned)
+        let horizons = Horizons { usual, trimmed, copy_trimmed };
+        Round::begin(machine, &BTreeMap::new(), horizons, scanned, CopyOrder::Positions)
     }
 
     /// The logs that join a round whose usual horizon covers both logs. `None` if no round begins.

@@ -12,26 +12,10 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 const ENTRIES_PER_TURN: usize = 8 * 1024;
 
 #[derive(Clone, Copy, Debug, Default)]
-#[repr(C, packed(2))]
 struct Entry {
     hash: (u64, u64),
     /// The key's latest position plus one, or 0 if the entry is free.
     end: u64,
-    size: RoughSize,
-}
-
-/// A record's size to within 1%, as the upper half of an `f32`.
-#[derive(Clone, Copy, Debug, Default)]
-struct RoughSize(u16);
-
-impl RoughSize {
-    fn new(bytes: usize) -> RoughSize {
-        RoughSize(((bytes as f32).to_bits() >> 16) as u16)
-    }
-
-    fn bytes(self) -> u64 {
-        f32::from_bits(u32::from(self.0) << 16) as u64
-    }
 }
 
 /// A hash table with linear probing, which is at most four fifths full.
@@ -50,11 +34,6 @@ impl KeyTable {
         KeyTable { hasher, entries: Vec::with_capacity(size), size, room: keys_max }
     }
 
-    /// How many keys a table of this size holds.
-    pub(super) fn keys_within(bytes: usize) -> usize {
-        bytes / size_of::<Entry>() / 5 * 4
-    }
-
     /// Clears some entries, and returns whether the table is ready for use.
     pub(super) fn prepare(&mut self) -> bool {
         self.entries.resize(self.size.min(self.entries.len() + ENTRIES_PER_TURN), Entry::default());
@@ -66,22 +45,13 @@ impl KeyTable {
         self.room
     }
 
-    /// Notes a key's newest record. Returns by about how many bytes the newest records of all keys
-    /// have grown, or `None` if the key does not fit.
-    pub(super) fn insert(
-        &mut self,
-        log: LogId,
-        key: &[u8],
-        position: Position,
-        bytes: usize,
-    ) -> Option<i64> {
+    /// Notes a key's newest record. Returns `false` if the key does not fit.
+    pub(super) fn insert(&mut self, log: LogId, key: &[u8], position: Position) -> bool {
         let (index, hash) = self.find(log, key);
         let entry = &mut self.entries[index];
-        let is_new = entry.end == 0;
-        self.room = self.room.checked_sub(is_new.into())?;
-        let size = RoughSize::new(bytes);
-        let replaced = std::mem::replace(entry, Entry { hash, end: position.0 + 1, size });
-        Some(size.bytes() as i64 - replaced.size.bytes() as i64)
+        let Some(room) = self.room.checked_sub((entry.end == 0).into()) else { return false };
+        (self.room, *entry) = (room, Entry { hash, end: position.0 + 1 });
+        true
     }
 
     /// Whether the key has a record after `position`.
@@ -109,18 +79,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_table_keeps_the_newest_position_and_size_of_each_key() {
+    fn full_table_keeps_the_newest_position_of_each_key() {
         let (log, keys) = (LogId(0), 2 * ENTRIES_PER_TURN as u64);
         let mut table = KeyTable::new(keys as usize, [1, 2]);
         assert_eq!([(); 4].map(|()| table.prepare()), [false, false, true, true]);
         for key in 0..=keys {
-            let result = table.insert(log, &key.to_le_bytes(), Position(key + 1), 200);
-            assert_eq!(result, (key < keys).then_some(200));
+            assert_eq!(table.insert(log, &key.to_le_bytes(), Position(key + 1)), key < keys);
         }
         for key in 0..keys {
             let is_replaced = |at| table.is_replaced(log, &key.to_le_bytes(), Position(at));
             assert!(is_replaced(key) && !is_replaced(key + 1), "key {key}");
         }
-        assert_eq!(table.insert(log, &[0; 8], Position(keys + 2), 10), Some(-190));
+        assert!(table.insert(log, &[0; 8], Position(keys + 2)), "a known key needs no room");
     }
 }

@@ -20,8 +20,11 @@ const SHARED_BYTES_MAX: u64 = 256 * MIB as u64;
 /// twice the cleaned data if that is more.
 const MAPPED_BYTES_MIN: u64 = 512 * MIB as u64;
 
-/// Appends and segment compaction wait only for cleanings whose minimum lag is at most this.
-pub(crate) const AWAITED_LAG_MS_MAX: u64 = 60_000;
+/// A sweep waits for young records only if the log's minimum lag is at most this.
+const AWAITED_LAG_MS_MAX: u64 = 60_000;
+
+/// On a full disk, a log is cleaned once it has one new byte for every so many cleaned ones.
+const FULL_DISK_CLEANED_PER_NEW_BYTE: u64 = 16;
 
 /// Timestamps that are further ahead of the clocks say nothing about a record's age.
 const AHEAD_MS_MAX: u64 = 1000;
@@ -124,11 +127,11 @@ impl MappedLog {
                 && seen.share_age_ms(log, first..tail, clocks.log_ms) >= settings.lag_ms_min);
         let has_share =
             percent < 100 && ((is_share(bytes) && is_confirmed) || size_limit.is_some_and(is_near));
-        // There may be room for only one sweep, so it waits until it can take every record.
+        // A log cannot reach its share while appends are refused.
         let frees_disk = is_disk_full
-            && backlog.newest_ms <= until_ms
+            && need_not_wait
             && percent < 100
-            && is_due_on_full_disk(backlog);
+            && bytes > (cleaned_bytes / FULL_DISK_CLEANED_PER_NEW_BYTE).into();
         // A sweep frees the last one's copies only if the records before those are old enough.
         let is_overdue = settings.lag_ms_max.is_some_and(|lag_ms| {
             let rest_ms = seen.rest_ms(log, cleaning.generation, clocks.log_ms);
@@ -152,7 +155,7 @@ impl MappedLog {
     /// The mapping for the rest of a running sweep.
     pub(super) fn resumed(logs: &Logs, log: LogId) -> Option<MappedLog> {
         let cleaning = logs.cleanings().get(log)?;
-        let end = cleaning.cleaned().max(logs.rest_of_lap(log)?.first);
+        let end = cleaning.cleaned().max(logs.unswept(log)?.first);
         Some(MappedLog {
             generation: cleaning.generation,
             plan: SweepPlan { end, ..SweepPlan::default() },
@@ -175,12 +178,6 @@ impl MappedLog {
     }
 }
 
-/// Whether a log has enough uncleaned records to be cleaned early, once appends are refused and it
-/// cannot reach its `uncleaned_percent`.
-pub(crate) fn is_due_on_full_disk(backlog: Backlog) -> bool {
-    backlog.bytes > backlog.cleaned_bytes / 16
-}
-
 /// Whether a log should be cleaned early, because its retention would otherwise trim live keys to
 /// make room for replaced records. A log that is at its limit and has been trimmed is not: it stays
 /// there, and would be copied again and again.
@@ -199,23 +196,19 @@ fn bytes_until(Backlog { bytes, oldest_ms, newest_ms, .. }: Backlog, until_ms: u
 }
 
 /// The logs that are cleaned together.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Mapping {
     pub logs: BTreeMap<LogId, MappedLog>,
     /// Whether the keys are mapped for sweeps that are already running. Their ranges are fixed, so
     /// the mapping does not stop early at young records or once it has mapped enough bytes.
     pub is_resumed: bool,
-    /// On a full disk there may be no room for a second sweep, so the first maps all that it can.
+    /// On a full disk, each sweep may have to move all records of the group, so it maps all that it
+    /// can.
     pub is_disk_full: bool,
-    /// Whether some records were left out only because the mapping had reached its size limits.
-    pub is_cut_short: bool,
     /// An upper bound on the number of keys.
     pub positions: u64,
-    /// The space that a copy of the already cleaned records takes.
-    pub cleaned_bytes: u64,
+    cleaned_bytes: u64,
     mapped_bytes: u64,
-    /// The size of the newest record of each mapped key, and of those without a key.
-    distinct_bytes: u64,
 }
 
 impl Mapping {
@@ -228,7 +221,7 @@ impl Mapping {
         keys_max: usize,
     ) -> bool {
         let positions = self.positions.saturating_add(mapped.limit.0 - mapped.plan.end.0);
-        let cleaned_bytes = self.cleaned_bytes + logs.backlog(log).map_or(0, |of| of.copy_bytes);
+        let cleaned_bytes = self.cleaned_bytes + logs.backlog(log).map_or(0, |of| of.cleaned_bytes);
         let fits = self.logs.is_empty()
             || self.is_resumed
             || cleaned_bytes <= SHARED_BYTES_MAX
@@ -238,16 +231,6 @@ impl Mapping {
             self.logs.insert(log, mapped);
         }
         fits
-    }
-
-    /// Estimates how much the sweeps will write.
-    pub(super) fn surviving_bytes(&self) -> u64 {
-        self.cleaned_bytes + self.distinct_bytes
-    }
-
-    /// Estimates how much of the mapped data the sweeps will remove.
-    pub(super) fn replaced_bytes(&self) -> u64 {
-        self.mapped_bytes.saturating_sub(self.distinct_bytes)
     }
 
     /// Adds the keys of a chunk to `table`. Returns `false` if the mapping of the chunk's log must
@@ -267,19 +250,15 @@ impl Mapping {
         let is_young = mapped.plan.rest_ms > mapped.until_ms;
         if chunk.begins_block && (is_young || has_enough) && !self.is_resumed {
             mapped.limit = mapped.plan.end;
-            self.is_cut_short |= !is_young;
             return false;
         }
         mapped.is_useful = true;
         for (offset, framed) in chunk.records.iter() {
             let (position, key) = (block.first.plus(offset.into()), parts_of(framed).key());
-            let insert = |key| table.insert(block.log, key, position, framed.len());
-            let Some(growth) = key.map_or(Some(framed.len() as i64), insert) else {
+            if key.is_some_and(|key| !table.insert(block.log, key, position)) {
                 (mapped.plan.end, mapped.limit) = (position, position);
-                self.is_cut_short = true;
                 return false;
-            };
-            self.distinct_bytes = self.distinct_bytes.saturating_add_signed(growth);
+            }
         }
         if chunk.ends_block {
             mapped.plan.end = chunk.block_end();
