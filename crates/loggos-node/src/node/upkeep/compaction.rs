@@ -14,7 +14,7 @@
 //! them. Copying them would duplicate records that their trims are about to free, and so trigger
 //! another pass. A pass that reaches such a log therefore ends at a ratio of 1.44, and only notes
 //! the slot in which that log begins. Its records move only above a ratio of 1.75, and only if they
-//! are in the way.
+//! are in the way. None of this applies on a full disk.
 //!
 //! A slot that no member can read stops the compaction, until an operator abandons it. Then a pass
 //! goes past that slot, and puts a marked record without a body at each lost position. Slots that
@@ -117,6 +117,9 @@ pub(crate) struct Compaction {
     /// The round size on a full disk. Slots are freed only at the end of a round, so the whole
     /// round must fit the reserve.
     short_round_bytes: usize,
+    /// The batch size on a full disk. Smaller batches waste space on padding, and larger ones at
+    /// the end of a segment.
+    short_batch_bytes: usize,
     value_bytes_max: usize,
     /// How often the log's size on disk is compared with the size of its retained records.
     interval: Duration,
@@ -161,6 +164,8 @@ impl Compaction {
             short_round_bytes: options
                 .compaction_round_bytes
                 .min(options.log.segment_bytes as usize / 8),
+            short_batch_bytes: (options.log.segment_bytes as usize / 64)
+                .clamp(BATCH_BYTES, URGENT_BATCH_BYTES_MAX),
             value_bytes_max: options.value_bytes_max(),
             interval: options.paxos.election_timeout,
             builder: BatchBuilder::new(options.pool.clone()),
@@ -202,8 +207,8 @@ impl Compaction {
     pub(crate) fn cleaning_shortage(&self, log: &Log) -> Option<LimitStatus> {
         let is_waiting = self.cleaner.awaits_room && self.disk.reports_stall();
         (is_waiting && !log.has_cleaning_room()).then(|| {
-            let (name, max) =
-                (LimitStatus::CLEANING_ROOM_BYTES.to_owned(), log.spare_bytes().max(1));
+            let name = LimitStatus::CLEANING_ROOM_BYTES.to_owned();
+            let max = log.spare_bytes() + self.slack_bytes_min / SLACK_SEGMENTS_MIN;
             LimitStatus { name, key_space: None, used: max + log.bytes_to_restore_headroom(), max }
         })
     }
@@ -318,9 +323,13 @@ impl Compaction {
                 CompactionStep::Idle
             }
             CompactionStep::Proposing(mut round) => {
-                let hurries = (self.is_urgent || self.cleaner.has_job()) && !log.is_space_short();
-                let bytes_max = if hurries { URGENT_BATCH_BYTES_MAX } else { BATCH_BYTES };
-                let batch_bytes = (of_clients as usize).clamp(BATCH_BYTES, bytes_max);
+                let batch_bytes = if log.is_space_short() {
+                    self.short_batch_bytes
+                } else if self.is_urgent || self.cleaner.has_job() {
+                    (of_clients as usize).clamp(BATCH_BYTES, URGENT_BATCH_BYTES_MAX)
+                } else {
+                    BATCH_BYTES
+                };
                 let any_run = machine.relocates_any_run();
                 round.fill(&mut self.builder, batch_bytes, self.value_bytes_max, any_run);
                 if log.has_room_for_copy(self.builder.size()) {
@@ -372,7 +381,8 @@ impl Compaction {
         self.cleaner.resume(machine.logs());
         if self.cleaner.has_job() {
             self.pass = None;
-        } else if self.pass.is_none() {
+        } else if self.pass.is_none() || !self.disk.has_cleaning_room() {
+            // Without room, a survey starts no job. It only tells `status` that a log is waiting.
             self.cleaner.survey(machine.logs(), self.clocks, &self.disk);
         }
     }
@@ -396,12 +406,17 @@ impl Compaction {
         let over = |excess| self.last_slot_over(excess, live_bytes, log).min(machine.applied());
         let [usual, trimmed, to_begin, to_hurry] =
             [EXCESS_TO_END, EXCESS_TO_END_TRIMMED, EXCESS_TO_BEGIN, EXCESS_TO_HURRY].map(over);
-        // Trims will soon free these logs' slots anyway, so their threshold is a sixth higher.
-        let copy_trimmed =
-            self.last_slot_over(EXCESS_TO_BEGIN, live_bytes * 7 / 6, log).min(trimmed);
         let order = self.disk.order;
-        let is_due =
-            first_unscanned(machine, self.scanned, order) <= to_begin || first <= copy_trimmed;
+        let (trimmed, copy_trimmed, is_due) = if log.refuses_appends() || order == CopyOrder::Slots
+        {
+            // Copies from behind a trimmed log would free nothing, and a full disk has no room for
+            // them. Nor will further trims come while nothing is appended.
+            (usual, usual, first <= to_begin)
+        } else {
+            // Trims will soon free these logs' slots anyway, so their threshold is a sixth higher.
+            let copy = self.last_slot_over(EXCESS_TO_BEGIN, live_bytes * 7 / 6, log).min(trimmed);
+            (trimmed, copy, first_unscanned(machine, self.scanned) <= to_begin || first <= copy)
+        };
         if !log.has_room_for_copies() || (self.pass.is_none() && !is_due) {
             return self.pause(now);
         }

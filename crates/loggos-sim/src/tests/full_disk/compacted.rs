@@ -65,11 +65,15 @@ impl Writer {
     }
 
     fn try_append(&mut self, log: LogId, keys: &[u64]) -> bool {
+        self.try_append_sized(log, keys, VALUE_BYTES)
+    }
+
+    fn try_append_sized(&mut self, log: LogId, keys: &[u64], value_bytes: usize) -> bool {
         let logs = self.lone.node().machine().logs();
         self.runs_max = logs.runs(log).count().max(self.runs_max);
         let (mut block, mut written) = (Vec::new(), Vec::new());
         for (position, key) in (logs.tail(log).unwrap().0..).zip(keys) {
-            let value = format!("{position:VALUE_BYTES$}");
+            let value = format!("{position:value_bytes$}");
             let record = NewRecord::new(value).with_key(key.to_string());
             push_record_parts(&mut block, &record.as_record());
             written
@@ -97,6 +101,22 @@ impl Writer {
         panic!("seed {}: the disk stays full", self.seed);
     }
 
+    /// Appends this many records, each with its own key.
+    fn append_distinct(&mut self, log: LogId, records: u64) {
+        let first = self.lone.node().machine().logs().tail(log).unwrap().0;
+        for key in (first..first + records).step_by(RECORDS_PER_APPEND as usize) {
+            self.append(log, &Vec::from_iter(key..key + RECORDS_PER_APPEND));
+        }
+    }
+
+    /// Updates a few keys until the disk is full, and expects it to take more after a cleaning.
+    fn fill_and_heal(mut self, log: LogId) {
+        self.set_lag(log, Some(5_000));
+        while self.try_append(log, &[0, 1, 2, 3]) {}
+        (0..DISK_RECORDS / 32).for_each(|_| self.append(log, &[0, 1, 2, 3]));
+        self.check();
+    }
+
     fn restart(mut self, rng: &mut Rng) -> Writer {
         self.elapsed_ms += self.lone.now().0 / 1_000_000;
         self.lone.io.disk.kill(rng);
@@ -120,9 +140,7 @@ fn keep_full(seed: u64, trips: u64, has_mishaps: bool) -> usize {
     let (hot_keys, lag_ms) = (keys / [1, 2, 20][rng.below(3) as usize], rng.below(3) * 200);
     for log in TABLES {
         writer.set_lag(log, Some(lag_ms));
-        for first in (0..keys).step_by(RECORDS_PER_APPEND as usize) {
-            writer.append(log, &Vec::from_iter(first..first + RECORDS_PER_APPEND));
-        }
+        writer.append_distinct(log, keys);
     }
     let appends = trips * DISK_RECORDS / RECORDS_PER_APPEND;
     let permanent_every = appends / (DISK_RECORDS / RECORDS_PER_APPEND / 8);
@@ -167,4 +185,49 @@ fn disk_heals_after_cancelled_sweeps_restarts_and_times_without_compaction() {
 fn runs_do_not_pile_up_while_the_disk_stays_full() {
     let runs_max = keep_full(101, 10, false);
     assert!(runs_max <= 24, "{runs_max} runs");
+}
+
+#[test]
+fn small_trimmed_log_in_the_oldest_segment_does_not_keep_the_disk_full() {
+    // The share of dead records varies, because it decides whether a pass begins, and what it copies.
+    for dead_sixteenths in 2..6 {
+        let (mut writer, [table, trimmed]) = (Writer::new(dead_sixteenths), TABLES);
+        writer.append_distinct(trimmed, 8);
+        writer.lone.ask(|client| client.trim((), trimmed, Position(1), None)).unwrap();
+        writer.latest.clear();
+        writer.append_distinct(PERMANENT, DISK_RECORDS / 4);
+        writer.lone.ask(|client| client.create_log((), &LogConfig::named("dead"))).unwrap();
+        writer.append_distinct(LogId(3), DISK_RECORDS * dead_sixteenths / 16);
+        writer.latest.retain(|(log, _), _| *log == PERMANENT);
+        writer.lone.ask(|client| client.delete_log((), LogId(3))).unwrap();
+        writer.fill_and_heal(table);
+    }
+}
+
+#[test]
+fn quiet_logs_around_a_large_one_do_not_use_up_the_headroom() {
+    let mut writer = Writer::new(0);
+    let quiet = Vec::from_iter((3..253).map(LogId));
+    for log in &quiet {
+        let config = LogConfig::named(&format!("quiet-{log}"));
+        writer.lone.ask(|client| client.create_log((), &config)).unwrap();
+    }
+    quiet.iter().for_each(|log| assert!(writer.try_append_sized(*log, &[0], 1)));
+    writer.append_distinct(PERMANENT, DISK_RECORDS / 4);
+    quiet.iter().for_each(|log| assert!(writer.try_append_sized(*log, &[1], 1)));
+    writer.fill_and_heal(TABLES[0]);
+}
+
+#[test]
+fn small_records_that_replace_large_ones_free_a_full_disk() {
+    let (mut writer, keys) = (Writer::new(0), DISK_RECORDS / 4);
+    writer.append_distinct(TABLES[0], keys);
+    writer.set_lag(TABLES[0], Some(0));
+    writer.lone.run(5);
+    for first in (0..keys).step_by(128) {
+        assert!(writer.try_append_sized(TABLES[0], &Vec::from_iter(first..first + 128), 1));
+    }
+    writer.append_distinct(PERMANENT, DISK_RECORDS * 5 / 8);
+    assert!(writer.refusals > 0, "the disk was never full");
+    writer.check();
 }

@@ -25,6 +25,9 @@ use crate::node::catch_up::gaps::Gaps;
 const REPLACED_PER_TURN_MAX: u64 = 4096;
 /// Limits the work per turn: the number of slots and per-log ranges that are examined.
 const LOOKS_PER_TURN_MAX: usize = 512;
+/// A round that ends in the middle of more runs than this first finds their next records. Without
+/// that, each of them would cost a command in every round, however far away its records are.
+const UNFINISHED_RUNS_MAX: usize = 16;
 /// The size limit of a round for each of its logs. Larger rounds only help to keep the records of
 /// many logs together, and the allocator holds on to large freed buffers for a while.
 const BYTES_PER_LOG_MAX: usize = 1 << 20;
@@ -72,15 +75,16 @@ fn copies_of(logs: &Logs, log: LogId, run: KeptRun, last_ms: Option<u64>) -> Cop
     Copies { is_trimmed: is_trimmed(logs, log, run), last_ms, ..copies }
 }
 
-fn begins_trimmed_log(logs: &Logs, slot: Slot, order: CopyOrder) -> bool {
-    logs.beginning_in(slot..=slot, order).any(|(log, run)| is_trimmed(logs, log, run))
+fn begins_trimmed_log(logs: &Logs, slot: Slot) -> bool {
+    logs.beginning_in(slot..=slot, CopyOrder::Positions)
+        .any(|(log, run)| is_trimmed(logs, log, run))
 }
 
 /// The slot at which the next scan starts: the first needed slot, or `scanned` if the earlier scan
 /// deliberately left a trimmed log there.
-pub(super) fn first_unscanned(machine: &StateMachine, scanned: Slot, order: CopyOrder) -> Slot {
+pub(super) fn first_unscanned(machine: &StateMachine, scanned: Slot) -> Slot {
     let first = machine.first_needed_slot();
-    if begins_trimmed_log(machine.logs(), first, order) { first.max(scanned) } else { first }
+    if begins_trimmed_log(machine.logs(), first) { first.max(scanned) } else { first }
 }
 
 /// The scan of a round, and what it has collected.
@@ -94,7 +98,7 @@ pub(super) struct Round {
     horizon_trimmed: Slot,
     /// Records of trimmed logs are copied up to here.
     copy_trimmed: Slot,
-    /// No log joins after this slot, and the scan ends there once it has `bytes_min`.
+    /// After this slot, no log joins, and records are collected only up to `bytes_min`.
     last: Slot,
     bytes_min: usize,
     order: CopyOrder,
@@ -122,10 +126,8 @@ impl Round {
         };
         let logs: BTreeMap<LogId, Copies> = moving.iter().filter_map(resume).collect();
         let first = machine.first_needed_slot();
-        let horizon =
-            if begins_trimmed_log(machine.logs(), first, order) { trimmed } else { usual };
-        let oldest =
-            if first <= copy_trimmed { first } else { first_unscanned(machine, scanned, order) };
+        let horizon = if begins_trimmed_log(machine.logs(), first) { trimmed } else { usual };
+        let oldest = if first <= copy_trimmed { first } else { first_unscanned(machine, scanned) };
         let oldest = Some(oldest).filter(|oldest| *oldest <= horizon);
         let cursor = logs.values().map(|copies| copies.run.slot).chain(oldest).min()?;
         let horizon_trimmed = trimmed;
@@ -185,9 +187,16 @@ impl Round {
         while looks < LOOKS_PER_TURN_MAX {
             let slot = self.cursor;
             let bytes_max = bytes_max.min(self.logs.len().max(1) * BYTES_PER_LOG_MAX);
-            let (looks_ahead, may_join) = (slot > self.last, slot <= self.horizon.min(self.last));
-            let enough_bytes = if looks_ahead { self.bytes_min } else { bytes_max };
-            if self.bytes >= enough_bytes || (self.open == 0 && !may_join) {
+            if self.bytes >= bytes_max {
+                if self.last == Slot::MAX {
+                    return ScanStep::Done;
+                }
+                self.last = self.last.min(Slot(slot.0 - 1));
+            }
+            let may_join = slot <= self.horizon.min(self.last);
+            if (self.has_enough() && self.open <= UNFINISHED_RUNS_MAX)
+                || (self.open == 0 && !may_join)
+            {
                 return ScanStep::Done;
             }
             if may_join {
@@ -199,9 +208,8 @@ impl Round {
                     LayoutLookup::Known(_, layout) if self.wanted(&layout).next().is_none() => {
                         looks += layout.spans.len();
                     }
-                    LayoutLookup::Known(..) => return ScanStep::Read(slot),
-                    _ if looks_ahead => return ScanStep::Done,
-                    LayoutLookup::OnDisk => return ScanStep::Read(slot),
+                    LayoutLookup::Known(..) | LayoutLookup::OnDisk => return ScanStep::Read(slot),
+                    LayoutLookup::Unknown if slot > self.last => return ScanStep::Done,
                     LayoutLookup::Unknown => return ScanStep::Missing,
                 }
             }
@@ -210,9 +218,14 @@ impl Round {
         ScanStep::Continue
     }
 
+    /// Whether the scan only looks for the slots of further records, and collects no more.
+    fn has_enough(&self) -> bool {
+        self.cursor > self.last && self.bytes >= self.bytes_min
+    }
+
     /// Adds the logs that begin at the cursor, which must not be past the horizon.
     fn join(&mut self, logs: &Logs) {
-        if begins_trimmed_log(logs, self.cursor, self.order) {
+        if begins_trimmed_log(logs, self.cursor) {
             // Lower the horizon, but not below the cursor: `pass_slot` acts when the cursor crosses
             // it.
             self.horizon = self.horizon_trimmed.max(self.cursor);
@@ -308,13 +321,17 @@ impl Round {
     }
 
     fn add(&mut self, stored: StoredRecords<'_>) {
+        let has_enough = self.has_enough();
         let copies = self.logs.get_mut(&stored.log).expect("only wanted logs are visited");
-        if copies.is_trimmed && self.cursor > self.copy_trimmed {
-            self.open -= usize::from(copies.rest_from.replace(self.cursor).is_none());
+        if copies.rest_from.is_some() {
+            return;
+        }
+        if has_enough || (copies.is_trimmed && self.cursor > self.copy_trimmed) {
+            (copies.rest_from, self.open) = (Some(self.cursor), self.open - 1);
             return;
         }
         self.bytes += copies.add(stored);
-        if copies.next == copies.run.end && copies.rest_from.is_none() {
+        if copies.next == copies.run.end {
             // These records were moved before, so the log's next ones may be in any slot.
             copies.rest_from = Some(if copies.run.is_original { self.cursor } else { Slot::NONE });
             self.open -= 1;

@@ -23,8 +23,10 @@ const MAPPED_BYTES_MIN: u64 = 512 * MIB as u64;
 /// A sweep waits for young records only if the log's minimum lag is at most this.
 const AWAITED_LAG_MS_MAX: u64 = 60_000;
 
-/// On a full disk, a log is cleaned once it has one new byte for every so many cleaned ones.
+/// On a full disk, a log is cleaned once it has one new byte for every so many cleaned ones, or once
+/// nothing has been appended to it for this long.
 const FULL_DISK_CLEANED_PER_NEW_BYTE: u64 = 16;
+const FULL_DISK_IDLE_MS: u64 = 10_000;
 
 /// Timestamps that are further ahead of the clocks say nothing about a record's age.
 const AHEAD_MS_MAX: u64 = 1000;
@@ -127,11 +129,13 @@ impl MappedLog {
                 && seen.share_age_ms(log, first..tail, clocks.log_ms) >= settings.lag_ms_min);
         let has_share =
             percent < 100 && ((is_share(bytes) && is_confirmed) || size_limit.is_some_and(is_near));
-        // A log cannot reach its share while appends are refused.
-        let frees_disk = is_disk_full
-            && need_not_wait
-            && percent < 100
-            && bytes > (cleaned_bytes / FULL_DISK_CLEANED_PER_NEW_BYTE).into();
+        // A log cannot reach its share while appends are refused. Even a few bytes may be worth a
+        // sweep then, because a small tombstone can replace a large value.
+        let idle_ms = day_ms.map_or(age_ms, |day_ms| day_ms.saturating_sub(backlog.newest_ms));
+        let is_idle = idle_ms >= FULL_DISK_IDLE_MS.max(settings.lag_ms_min);
+        let has_much =
+            need_not_wait && bytes > (cleaned_bytes / FULL_DISK_CLEANED_PER_NEW_BYTE).into();
+        let frees_disk = is_disk_full && percent < 100 && (has_much || is_idle);
         // A sweep frees the last one's copies only if the records before those are old enough.
         let is_overdue = settings.lag_ms_max.is_some_and(|lag_ms| {
             let rest_ms = seen.rest_ms(log, cleaning.generation, clocks.log_ms);
