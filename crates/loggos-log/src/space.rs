@@ -1,6 +1,7 @@
 //! Disk space: preparing segments, and removing or recycling dead ones.
 
 pub(crate) mod capacity;
+pub(crate) mod headroom;
 pub(crate) mod needs;
 pub(crate) mod preallocate;
 pub(crate) mod reclaim;

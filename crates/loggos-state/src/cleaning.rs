@@ -1,8 +1,8 @@
 //! The replicated state of compaction by key.
 //!
 //! A log is cleaned in *sweeps*. A sweep relocates all local records below its end, in any order
-//! ([`crate::runs`]). The copies have gaps in place of the records that a later record with the same
-//! key has replaced.
+//! ([`crate::runs`]). The copies have gaps in place of the records that a later record with the
+//! same key has replaced.
 //!
 //! ```text
 //!   first         purged            cleaned               end of the sweep       tail

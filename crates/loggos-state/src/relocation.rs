@@ -2,8 +2,9 @@
 //! removed.
 //!
 //! The leader's segment compaction creates the commands (`node/upkeep/compaction.rs`);
-//! [`super::runs`] decides which of them take effect. Positions, timestamps and bytes of the records
-//! stay as they are. Source: Ongaro, *Consensus: Bridging Theory and Practice*, section 5.3.1.
+//! [`super::runs`] decides which of them take effect. Positions, timestamps and bytes of the
+//! records stay as they are. Source: Ongaro, *Consensus: Bridging Theory and Practice*, section
+//! 5.3.1.
 
 use loggos_base::records::{Piece, Timestamps};
 use loggos_base::{Position, Slot};

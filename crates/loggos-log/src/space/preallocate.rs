@@ -39,9 +39,9 @@ use loggos_base::{BlockBuf, Instant};
 use loggos_io::{Disk, DiskError, DiskEvent, FileId, FileOptions, Sync, WritePart};
 use tracing::{debug, warn};
 
+use super::headroom::headroom;
 use super::recycle::{DeadSegments, Recycling, RecyclingStep};
 use super::resource_retry::{RESOURCE_RETRY_INTERVAL, ResourceRetry};
-use super::room::headroom;
 use super::sparse::marker_name;
 use crate::error::LogFailure;
 use crate::format::headers::{segment_name, segment_temporary};
@@ -247,6 +247,7 @@ pub(crate) struct SegmentAllocator {
     /// The headroom to allocate. It never decreases during an allocation, because an abandoned
     /// allocation would keep its deadline due and the disk marked as full forever.
     wanted_headroom: u64,
+    pub has_compacted_logs: bool,
     /// When the free space is measured again. Other groups and programs use it too.
     measure_at: Instant,
     retry: ResourceRetry,
@@ -291,6 +292,7 @@ impl SegmentAllocator {
             is_near_end: false,
             headroom: 0,
             wanted_headroom: 0,
+            has_compacted_logs: false,
             measure_at: Instant::default(),
             retry: ResourceRetry::default(),
             full_count: 0,
@@ -453,7 +455,7 @@ impl SegmentAllocator {
         let measure = |options: &LogOptions, disk: &D| {
             last_segment + free_segments(activity.checkpoint_bytes, options, disk)
         };
-        let headroom = headroom(shared.index.segments().len());
+        let headroom = headroom(shared.index.segments().len(), self.has_compacted_logs);
         // A measurement during an allocation would miss that segment. Avoid it only when the disk
         // is nearly full, where the error matters.
         let may_measure = !self.is_near_end || self.allocation.is_none();

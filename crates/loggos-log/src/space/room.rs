@@ -5,12 +5,12 @@
 //!
 //! | up to | may be used by |
 //! |---|---|
-//! | a quarter | slots that were chosen without this replica, and copies of compaction by key |
+//! | a quarter | slots that were chosen without this replica |
 //! | half | copies of segment compaction |
 //! | all but a sixteenth | large values that were already proposed |
 //! | all of it | small values, such as trims |
 //!
-//! Before the reserve, a longer log has whole segments of *headroom* for copies ([`headroom`]).
+//! Before the reserve, a longer log has whole segments of *headroom* for copies (`headroom.rs`).
 //!
 //! Sizes are in the bytes of [`entry_cost`].
 
@@ -18,17 +18,8 @@ use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::sectors::entry_size;
 
 use super::capacity::{Capacity, RoomLeft, entry_cost};
+use super::headroom::{LONG_LOG_SEGMENTS, bytes_left_by_cleaning, extra_headroom, headroom};
 use crate::{Log, layout_bytes_worst};
-
-/// A log with fewer segments is never compacted to free space, so it keeps no headroom.
-const LONG_LOG_SEGMENTS: usize = 6;
-
-/// How many spare segments a log of `used` segments keeps for copies on a full disk. One is
-/// for the oldest segment, which may be entirely live. The others are needed because copies may take
-/// a little more space than they free, and that adds up over a long stretch of live segments.
-pub(super) fn headroom(used: usize) -> u64 {
-    if used < LONG_LOG_SEGMENTS { 0 } else { 1 + (used as u64 + 24) / 32 }
-}
 
 /// The kinds of entry that a log has room for. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,15 +95,20 @@ impl Log {
 
     /// Whether the existing segments have room for compaction by key.
     pub fn has_own_cleaning_room(&self) -> bool {
-        let capacity = self.capacity();
-        capacity.whole_spares() > 0
-            || capacity.active_bytes_left() > self.shared.options.segment_bytes / 4 * 3
+        let (index, options) = (&self.shared.index, &self.shared.options);
+        self.capacity().active_bytes_left() + self.spare_bytes()
+            > bytes_left_by_cleaning(index.segments().len(), options.segment_bytes)
     }
 
-    /// The part of a full disk's headroom that is not needed to copy one whole segment.
+    /// Reports whether the group has logs that are or were compacted by key.
+    #[inline]
+    pub fn set_has_compacted_logs(&mut self, has_compacted_logs: bool) {
+        self.allocator.has_compacted_logs = has_compacted_logs;
+    }
+
+    /// The part of a full disk's headroom that is not needed to copy whole segments.
     pub fn extra_headroom_bytes(&self) -> u64 {
-        headroom(self.shared.index.segments().len()).saturating_sub(1)
-            * self.shared.options.segment_bytes
+        extra_headroom(self.shared.index.segments().len()) * self.shared.options.segment_bytes
     }
 
     /// How much space a full disk needs to have its headroom and its reserve again, if both are
@@ -120,7 +116,7 @@ impl Log {
     pub fn bytes_to_restore_headroom(&self) -> u64 {
         let used = self.shared.index.segments().len();
         let growth = LONG_LOG_SEGMENTS.saturating_sub(used);
-        (growth as u64 + headroom(used + growth) + 1) * self.shared.options.segment_bytes
+        (growth as u64 + headroom(used + growth, true) + 1) * self.shared.options.segment_bytes
     }
 
     /// Whether the segments are large enough for huge entries.

@@ -80,8 +80,9 @@ pub struct CompactionCounters {
     pub interrupted: u64,
     /// Times that compaction stopped early because a slot was unreadable.
     pub waits: u64,
-    /// Batches that were proposed while the oldest runs came first, and rounds that merged two runs.
+    /// Batches that were proposed while the oldest runs came first.
     pub oldest_first_batches: u64,
+    /// Rounds that merged two runs of a fragmented log.
     pub merges: u64,
     /// Records that were copied to new slots.
     pub records: u64,

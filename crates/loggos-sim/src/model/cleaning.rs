@@ -3,7 +3,8 @@
 //! Properties:
 //! - Only a sweep removes a record, and none ever returns.
 //! - It removes a record if and only if a later one, which is still there and lies before the
-//!   sweep's end, has the same key. It may also remove a tombstone whose key has had no earlier record for the tombstone retention.
+//!   sweep's end, has the same key. It may also remove a tombstone whose key has had no
+//!   earlier record for the tombstone retention.
 
 use std::collections::BTreeMap;
 

@@ -95,6 +95,7 @@ impl Node {
         self.log.set_needs(keep_from, self.kept_slots().covered_elsewhere());
         let table_bytes = self.applier.layouts().bytes();
         self.log.set_state_bytes(self.machine().encoded_bytes_estimate() + table_bytes);
+        self.log.set_has_compacted_logs(self.machine().logs().cleanings().count() > 0);
         self.advance_snapshots(now, io);
         self.peers.tick(io);
         if self.may_propose() {

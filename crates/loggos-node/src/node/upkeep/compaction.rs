@@ -375,8 +375,8 @@ impl Compaction {
         }
     }
 
-    /// Starts a job of the cleaner if one is due. A running sweep ends the current pass, because the
-    /// state machine ignores a pass's copies of a log that is being cleaned.
+    /// Starts a job of the cleaner if one is due. A running sweep ends the current pass, because
+    /// the state machine ignores a pass's copies of a log that is being cleaned.
     fn begin_cleaning(&mut self, machine: &StateMachine) {
         self.cleaner.resume(machine.logs());
         if self.cleaner.has_job() {

@@ -189,7 +189,7 @@ fn runs_do_not_pile_up_while_the_disk_stays_full() {
 
 #[test]
 fn small_trimmed_log_in_the_oldest_segment_does_not_keep_the_disk_full() {
-    // The share of dead records varies, because it decides whether a pass begins, and what it copies.
+    // The share of dead records decides whether a pass begins, and what it copies.
     for dead_sixteenths in 2..6 {
         let (mut writer, [table, trimmed]) = (Writer::new(dead_sixteenths), TABLES);
         writer.append_distinct(trimmed, 8);

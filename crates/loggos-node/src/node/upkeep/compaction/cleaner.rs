@@ -314,7 +314,7 @@ impl Job {
             }
             Phase::Merging => disk.merge(logs, self.mapping.logs.keys().copied()),
             Phase::Copying => {
-                // The table was too small for the sweep, or another leader has begun a different one.
+                // The table was too small for the sweep, or another leader has begun a new one.
                 self.cancel_if(logs, |mapped, sweep_end| sweep_end != Some(mapped.plan.end));
                 let runs = self.mapping.logs.iter().filter_map(|(&log, mapped)| {
                     Some((log, Copies::new(logs.unswept(log)?, mapped.generation)))
@@ -348,8 +348,8 @@ impl Job {
         }
     }
 
-    /// Whether these records are to be mapped or cleaned. Others are only in the way, and are copied
-    /// unchanged.
+    /// Whether these records are to be mapped or cleaned. Others are only in the way, and are
+    /// copied unchanged.
     fn examines(&self, log: LogId, copies: &Copies) -> bool {
         let is_in_sweep =
             |of: &MappedLog| of.generation == copies.generation && copies.run.first < of.plan.end;

@@ -23,8 +23,8 @@ const MAPPED_BYTES_MIN: u64 = 512 * MIB as u64;
 /// A sweep waits for young records only if the log's minimum lag is at most this.
 const AWAITED_LAG_MS_MAX: u64 = 60_000;
 
-/// On a full disk, a log is cleaned once it has one new byte for every so many cleaned ones, or once
-/// nothing has been appended to it for this long.
+/// On a full disk, a log is cleaned once it has one new byte for every so many cleaned ones, or
+/// once nothing has been appended to it for this long.
 const FULL_DISK_CLEANED_PER_NEW_BYTE: u64 = 16;
 const FULL_DISK_IDLE_MS: u64 = 10_000;
 
