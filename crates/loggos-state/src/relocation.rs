@@ -18,6 +18,8 @@ const HEAD_SIZE: usize = 20;
 const CLEANING_BIT: u32 = 1 << 31;
 /// A flag in the size of the timestamps: [`Relocation::takes_any_run`].
 const ANY_RUN_BIT: u32 = 1 << 30;
+/// A flag in the size of the timestamps: [`Relocation::begins_run`].
+const NEW_RUN_BIT: u32 = 1 << 29;
 
 /// The payload of a [`super::CommandKind::Relocate`] command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +39,9 @@ pub struct Relocation<'a> {
     /// Whether the records may come from the front of any run, which needs feature level 8.
     /// Otherwise they must continue the current lap, or begin the next.
     pub takes_any_run: bool,
+    /// Whether the copies form a new run, even if they could extend the previous one. It needs
+    /// feature level 8 too.
+    pub begins_run: bool,
 }
 
 impl<'a> Relocation<'a> {
@@ -50,6 +55,9 @@ impl<'a> Relocation<'a> {
         let (mut size, mut cleaning) = (timestamps.len() as u32, Vec::new());
         if self.takes_any_run {
             size |= ANY_RUN_BIT;
+        }
+        if self.begins_run {
+            size |= NEW_RUN_BIT;
         }
         if self.generation > 0 {
             size |= CLEANING_BIT;
@@ -75,7 +83,7 @@ impl<'a> Relocation<'a> {
         } else {
             (u64::take(from)?, Encoded::take(from)?)
         };
-        let runs_size = size & !(CLEANING_BIT | ANY_RUN_BIT);
+        let runs_size = size & !(CLEANING_BIT | ANY_RUN_BIT | NEW_RUN_BIT);
         let (runs, rest) = from.rest().split_at_checked(runs_size as usize)?;
         let (first, timestamps) = (Position(u64::from_le_bytes(*first)), Timestamps::new(runs));
         first.0.checked_add(records.into())?;
@@ -90,6 +98,7 @@ impl<'a> Relocation<'a> {
             generation,
             swept,
             takes_any_run: size & ANY_RUN_BIT != 0,
+            begins_run: size & NEW_RUN_BIT != 0,
         })
     }
 

@@ -24,6 +24,10 @@
 //! Guarantee: from a run's slot on, no slot has a record that a sweep ([`super::cleaning`]) has
 //! removed from the run. So copies never extend a run that is older than the log's latest sweep.
 //! The argument `sweep_slot` is the slot in which that sweep began.
+//!
+//! From a run's slot on, each record also has only one relocated copy, unless the log has reached
+//! the limit on runs. The leader sees to that with [`Relocation::begins_run`]. If slots are lost
+//! for good, an older copy would otherwise hide the loss, although a scan of the run misses it.
 
 #[cfg(test)]
 mod tests;
@@ -150,9 +154,15 @@ impl Runs {
         usize::from(has_begun && is_second_older && self.extends_previous(1, sweep_slot))
     }
 
-    /// The second run, if the log is fragmented and copies of that run would extend the first.
-    pub(super) fn fragment(&self, sweep_slot: Slot) -> Option<usize> {
-        (self.copies.len() > UNFRAGMENTED_MAX && self.extends_previous(1, sweep_slot)).then_some(1)
+    pub(super) fn is_fragmented(&self) -> bool {
+        self.copies.len() > UNFRAGMENTED_MAX
+    }
+
+    /// A run that the following ones can be merged into, once it has been copied. Any `choice`
+    /// gives one, but never the first run, which is usually the largest.
+    pub(super) fn fragment(&self, choice: usize, sweep_slot: Slot) -> Option<usize> {
+        let choices = self.is_fragmented().then(|| self.copies.len() - 2)?;
+        [1 + choice % choices, 1].into_iter().find(|index| self.may_copy(*index, sweep_slot))
     }
 
     /// Notes that the record at `position`, the front of a run, is in `slot` or a later one.
@@ -214,7 +224,8 @@ impl Runs {
             return false;
         }
         let emptied = index..self.index_of(end);
-        if self.extends_previous(index, sweep_slot) {
+        let begins_run = relocation.begins_run && self.copies.len() < COPIES_MAX;
+        if !begins_run && self.extends_previous(index, sweep_slot) {
             self.copies.drain(emptied);
             self.copies[index - 1].0 = end;
         } else if from < end {

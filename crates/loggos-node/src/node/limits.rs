@@ -82,7 +82,7 @@ pub struct CompactionCounters {
     pub waits: u64,
     /// Batches that were proposed while the oldest runs came first.
     pub oldest_first_batches: u64,
-    /// Rounds that merged two runs of a fragmented log.
+    /// Rounds that merged runs of a fragmented log.
     pub merges: u64,
     /// Records that were copied to new slots.
     pub records: u64,

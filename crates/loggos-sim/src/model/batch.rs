@@ -106,6 +106,7 @@ pub(crate) struct Relocate<'a> {
     pub generation: u64,
     pub is_swept: bool,
     pub takes_any_run: bool,
+    pub begins_run: bool,
 }
 
 impl Command<'_> {
@@ -261,7 +262,8 @@ pub(super) fn read_record<'a>(block: &mut Bytes<'a>) -> Result<RecordParts<'a>, 
 /// records and u64 ms each), and the records.
 fn read_relocate<'a>(log: LogId, block: &mut Bytes<'a>) -> Result<Relocate<'a>, String> {
     let (first, rest_from) = (Position(block.number(8)?), Slot(block.number(8)?));
-    let takes_any_run = Bytes(block.0).number(4)? >> 30 & 1 == 1;
+    let flags = Bytes(block.0).number(4)?;
+    let [takes_any_run, begins_run] = [30, 29].map(|bit| flags >> bit & 1 == 1);
     let (size, generation, is_swept) = read_relocate_head(block)?;
     let (mut timestamps, mut records) = (Bytes(block.take(size)?), Vec::new());
     while !timestamps.0.is_empty() {
@@ -270,10 +272,10 @@ fn read_relocate<'a>(log: LogId, block: &mut Bytes<'a>) -> Result<Relocate<'a>, 
             records.push((timestamp_ms, read_record(block)?));
         }
     }
-    Ok(Relocate { log, first, rest_from, records, generation, is_swept, takes_any_run })
+    Ok(Relocate { log, first, rest_from, records, generation, is_swept, takes_any_run, begins_run })
 }
 
-/// Reads the size of the timestamps, in 30 bits. If bit 31 is set, varints follow: the generation,
+/// Reads the size of the timestamps, in 29 bits. If bit 31 is set, varints follow: the generation,
 /// a flag for a sweep, and with that flag an offset and a list of pairs.
 pub(super) fn read_relocate_head(block: &mut Bytes<'_>) -> Result<(usize, u64, bool), String> {
     let size = block.number(4)? as usize;
@@ -283,7 +285,7 @@ pub(super) fn read_relocate_head(block: &mut Bytes<'_>) -> Result<(usize, u64, b
         let pairs = block.varints(2)?[1];
         block.varints(2 * pairs)?;
     }
-    Ok((size % (1 << 30), generation, is_swept))
+    Ok((size % (1 << 29), generation, is_swept))
 }
 
 /// A flag, and if it is set, two times, an optional time and a percentage.

@@ -37,7 +37,7 @@ impl Copies {
     /// effect.
     ///
     /// # Errors
-    /// When `rest_from` is wrong for the record after the copies.
+    /// When `rest_from` is wrong for the record after the copies, or they extend the wrong run.
     pub(super) fn relocate(
         &mut self,
         slot: Slot,
@@ -56,15 +56,29 @@ impl Copies {
         } else {
             from == last_end || (from == kept.start && last_end == end_max)
         };
-        if counts {
-            self.newest[from.0 as usize..end.0 as usize].fill(slot);
-            self.last_end = end;
-        }
         if counts && from < end {
-            self.ends.retain(|at, is_new| *at < from || *at > end || (*at == from && !*is_new));
+            let extends = from > kept.start && !copies.begins_run && self.ends[&from];
+            if extends {
+                self.check_extension(from..end.min(end_max), kept.start)?;
+            }
+            self.newest[from.0 as usize..end.0 as usize].fill(slot);
+            self.ends.retain(|at, _| *at < from || *at > end || (*at == from && !extends));
             self.ends.insert(end, true);
         }
+        if counts {
+            self.last_end = end;
+        }
         Ok(counts)
+    }
+
+    /// Checks that the earlier copies of these records are older than the run that they extend.
+    fn check_extension(&self, records: Range<Position>, first: Position) -> Result<(), String> {
+        let front = self.ends.range(..records.start).next_back().map_or(first, |(end, _)| *end);
+        let run_slot = self.newest[front.max(first).0 as usize];
+        if (records.start.0..records.end.0).any(|at| self.newest[at as usize] >= run_slot) {
+            return Err(format!("one of {records:?} has two copies from slot {run_slot} on"));
+        }
+        Ok(())
     }
 
     pub(super) fn begin_sweep(&mut self, slot: Slot) {

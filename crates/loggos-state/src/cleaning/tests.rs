@@ -66,6 +66,7 @@ impl Fixture {
             generation,
             swept,
             takes_any_run: true,
+            begins_run: false,
         };
         let block = relocation.encode();
         let outcome =

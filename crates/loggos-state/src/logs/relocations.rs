@@ -50,9 +50,14 @@ impl Logs {
         self.run_to_copy(log, Runs::rest_of_lap)
     }
 
-    /// The records to copy in order to merge two runs, if the log has many.
-    pub fn fragment(&self, log: LogId) -> Option<KeptRun> {
-        self.run_to_copy(log, Runs::fragment)
+    /// The records to copy in order to merge runs, if the log has many. `choice` selects where a
+    /// merge begins. Without it, the merge continues after the latest copies.
+    pub fn fragment(&self, log: LogId, choice: Option<usize>) -> Option<KeptRun> {
+        let pick = |runs: &Runs, sweep_slot| match choice {
+            Some(choice) => runs.fragment(choice, sweep_slot),
+            None => runs.rest_of_lap(sweep_slot).filter(|_| runs.is_fragmented()),
+        };
+        self.run_to_copy(log, pick).filter(|run| !run.is_original)
     }
 
     /// The run that `pick` selects. It ends where a running sweep ends, because a relocation either

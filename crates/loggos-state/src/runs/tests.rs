@@ -116,7 +116,7 @@ fn log_at_the_limit_on_runs_still_frees_its_oldest_slot() {
     };
     assert_eq!((1..1000).rev().take(COPIES_MAX + 1).take_while(is_taken).count(), COPIES_MAX + 1);
     assert!(!log.runs.may_begin_lap());
-    assert_eq!(log.runs.fragment(log.sweep_slot), Some(1));
+    assert_eq!(log.runs.fragment(7, log.sweep_slot), Some(1));
 
     let newest_slot = log.slot;
     for _ in 0..2000 {

@@ -317,7 +317,7 @@ impl Compaction {
                 }
             }
             CompactionStep::Scanning(round) => self.scan(io, round, machine, (log, reader), lost),
-            CompactionStep::Reading(round) => self.take_read(now, round, reader),
+            CompactionStep::Reading(round) => self.take_read(now, round, machine, reader),
             CompactionStep::Proposing(_) if !log.has_room_for_copies() => self.pause(now),
             CompactionStep::Proposing(_) if self.disk.must_reorder(machine, log) => {
                 CompactionStep::Idle
@@ -465,7 +465,7 @@ impl Compaction {
             if log.is_space_short() { self.short_round_bytes } else { self.round_bytes };
         match round.scan(machine, log, bytes_max) {
             ScanStep::Continue => CompactionStep::Scanning(round),
-            ScanStep::Done => self.end_scan(round, false),
+            ScanStep::Done => self.end_scan(round, machine, false),
             ScanStep::Read(slot) => match reader.read_own(io, log, slot) {
                 Ok(()) => CompactionStep::Reading(round),
                 Err(NotStored::Busy | NotStored::NotDurable) => {
@@ -473,7 +473,7 @@ impl Compaction {
                     CompactionStep::Scanning(round)
                 }
                 Err(NotStored::Missing) => {
-                    self.end_early(now, round, "the slot is no longer in the log")
+                    self.end_early(now, round, machine, "the slot is no longer in the log")
                 }
             },
             ScanStep::Missing => {
@@ -492,7 +492,7 @@ impl Compaction {
                     round.pass_gap(gaps, logs);
                     CompactionStep::Scanning(round)
                 } else {
-                    self.end_early(now, round, "the log lacks the slot")
+                    self.end_early(now, round, machine, "the log lacks the slot")
                 }
             }
         }
@@ -502,13 +502,14 @@ impl Compaction {
         &mut self,
         now: Instant,
         mut round: Round,
+        machine: &StateMachine,
         reader: &mut LogReader,
     ) -> CompactionStep {
         match reader.take_own() {
             None => CompactionStep::Reading(round),
             Some(Ok(entry)) => {
                 let Some(layout) = &entry.layout else {
-                    return self.end_early(now, round, "its layout is not known");
+                    return self.end_early(now, round, machine, "its layout is not known");
                 };
                 self.counters.slot_read_max = self.counters.slot_read_max.max(round.cursor().0);
                 let (slot, bytes_before) = (round.cursor(), round.bytes());
@@ -521,20 +522,32 @@ impl Compaction {
                 self.throttle(now, entry.batch.entry_size());
                 CompactionStep::Scanning(round)
             }
-            Some(Err(error)) => self.end_early(now, round, &error.to_string()),
+            Some(Err(error)) => self.end_early(now, round, machine, &error.to_string()),
         }
     }
 
     /// Ends the round at an unreadable slot. The log reports and repairs the damage by itself, and
     /// a later round tries again.
-    fn end_early(&mut self, now: Instant, round: Round, why: &str) -> CompactionStep {
+    fn end_early(
+        &mut self,
+        now: Instant,
+        round: Round,
+        machine: &StateMachine,
+        why: &str,
+    ) -> CompactionStep {
         debug!(slot = %round.cursor(), why, "the compaction waits");
         self.counters.waits += 1;
         self.resume_at = now + self.interval;
-        self.end_scan(round, true)
+        self.end_scan(round, machine, true)
     }
 
-    fn end_scan(&mut self, mut round: Round, has_failed: bool) -> CompactionStep {
+    fn end_scan(
+        &mut self,
+        mut round: Round,
+        machine: &StateMachine,
+        has_failed: bool,
+    ) -> CompactionStep {
+        round.separate_runs(machine.logs());
         if self.cleaner.has_job() {
             self.cleaner.note_scan(has_failed);
             round.end_scan();

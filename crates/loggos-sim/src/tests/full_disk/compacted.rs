@@ -124,7 +124,7 @@ impl Writer {
         self
     }
 
-    fn check(mut self) {
+    fn check(&mut self) {
         for (&(log, key), &(position, record)) in &self.latest {
             let found = self.lone.read_up_to(log, position, 1).unwrap()[0].content;
             assert_eq!(found, Some(record), "seed {}: key {key} of log {log}", self.seed);
@@ -171,9 +171,8 @@ fn keep_full(seed: u64, trips: u64, has_mishaps: bool) -> usize {
         }
     }
     assert!(writer.refusals > 0, "seed {seed}: the disk was never full");
-    let runs_max = writer.runs_max;
     writer.check();
-    runs_max
+    writer.runs_max
 }
 
 #[test]
@@ -183,8 +182,9 @@ fn disk_heals_after_cancelled_sweeps_restarts_and_times_without_compaction() {
 
 #[test]
 fn runs_do_not_pile_up_while_the_disk_stays_full() {
+    // The copies go around the disk about sixty times.
     let runs_max = keep_full(101, 10, false);
-    assert!(runs_max <= 24, "{runs_max} runs");
+    assert!(runs_max <= 32, "{runs_max} runs");
 }
 
 #[test]
@@ -220,14 +220,14 @@ fn quiet_logs_around_a_large_one_do_not_use_up_the_headroom() {
 
 #[test]
 fn small_records_that_replace_large_ones_free_a_full_disk() {
-    let (mut writer, keys) = (Writer::new(0), DISK_RECORDS / 4);
+    let (mut writer, keys) = (Writer::new(0), DISK_RECORDS * 3 / 8);
     writer.append_distinct(TABLES[0], keys);
     writer.set_lag(TABLES[0], Some(0));
     writer.lone.run(5);
     for first in (0..keys).step_by(128) {
         assert!(writer.try_append_sized(TABLES[0], &Vec::from_iter(first..first + 128), 1));
     }
-    writer.append_distinct(PERMANENT, DISK_RECORDS * 5 / 8);
+    writer.append_distinct(PERMANENT, DISK_RECORDS / 2);
     assert!(writer.refusals > 0, "the disk was never full");
     writer.check();
 }

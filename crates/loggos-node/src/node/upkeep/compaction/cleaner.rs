@@ -73,7 +73,7 @@ pub(super) enum JobStep {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Mapping,
-    /// Fragmented logs merge some of their runs, which they cannot do during a sweep.
+    /// Fragmented logs merge some of their runs, because a sweep needs room for one more.
     Merging,
     Copying,
 }
@@ -312,7 +312,7 @@ impl Job {
                 });
                 Round::of(runs.collect())
             }
-            Phase::Merging => disk.merge(logs, self.mapping.logs.keys().copied()),
+            Phase::Merging => disk.merge(machine, log, self.mapping.logs.keys().copied()),
             Phase::Copying => {
                 // The table was too small for the sweep, or another leader has begun a new one.
                 self.cancel_if(logs, |mapped, sweep_end| sweep_end != Some(mapped.plan.end));

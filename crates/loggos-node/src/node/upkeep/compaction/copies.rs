@@ -19,6 +19,10 @@ pub(super) struct Copies {
     pub last_ms: Option<u64>,
     /// The first slot that may hold the log's remaining records. `None` while still collecting.
     pub rest_from: Option<Slot>,
+    /// Whether the next command must set [`Relocation::begins_run`].
+    pub begins_run: bool,
+    /// The latest slot in which the round has found one of the records.
+    pub source_slot: Slot,
     pub block: Vec<u8>,
     /// The bytes of `block` that have already been put into commands.
     pub taken_bytes: usize,
@@ -38,6 +42,8 @@ impl Copies {
             next: run.first,
             last_ms: None,
             rest_from: None,
+            begins_run: false,
+            source_slot: Slot::NONE,
             block: Vec::new(),
             taken_bytes: 0,
             arrivals: VecDeque::new(),
@@ -107,9 +113,18 @@ impl Copies {
         let (first, timestamps) = (self.run.first, Timestamps::new(&runs));
         let swept = self.removals.as_mut().map(|removals| removals.take(first, count));
         let (records, generation) = (&rest[..bytes], self.generation);
-        let block =
-            Relocation { first, rest_from, timestamps, records, generation, swept, takes_any_run }
-                .encode();
+        let begins_run = std::mem::take(&mut self.begins_run) && takes_any_run;
+        let block = Relocation {
+            first,
+            rest_from,
+            timestamps,
+            records,
+            generation,
+            swept,
+            takes_any_run,
+            begins_run,
+        }
+        .encode();
         self.run.first = first.plus(count.into());
         self.taken_bytes += bytes;
         Some((count, block))

@@ -6,13 +6,13 @@
 //! freed, however large the logs are and however their records are mixed.
 //!
 //! This order never merges runs, and a busy log gains one for each trip around the disk. A small
-//! share of the copies is therefore spent on merging the first runs of fragmented logs.
+//! share of the copies is therefore spent on short laps over some runs of fragmented logs.
 
 use std::time::Duration;
 
 use loggos_base::{Instant, LogId};
 use loggos_log::Log;
-use loggos_state::{CopyOrder, Logs, StateMachine};
+use loggos_state::{CopyOrder, StateMachine};
 
 use super::copies::Copies;
 use super::round::Round;
@@ -39,7 +39,9 @@ pub(super) struct FullDisk {
     /// extra headroom.
     merge_bytes: u64,
     /// Whether the current round is a merge.
-    pub is_merging: bool,
+    is_merging: bool,
+    /// The log whose merge continues in the next round.
+    merged_log: Option<LogId>,
     pub merges: u64,
     /// When compaction by key ran out of room, and how long ago that was.
     stall: Option<(Instant, Duration)>,
@@ -55,6 +57,7 @@ impl FullDisk {
             order: CopyOrder::Positions,
             merge_bytes: 0,
             is_merging: false,
+            merged_log: None,
             merges: 0,
             stall: None,
         }
@@ -78,7 +81,7 @@ impl FullDisk {
 
     /// Called when this replica stops leading.
     pub(super) fn stop(&mut self) {
-        self.stall = None;
+        (self.stall, self.merged_log) = (None, None);
     }
 
     pub(super) fn has_cleaning_room(&self) -> bool {
@@ -107,27 +110,32 @@ impl FullDisk {
         }
     }
 
-    /// A round that merges two runs of one of the `candidates`. A log that has too many runs for a
-    /// sweep is merged whatever that costs.
+    /// A round that continues a merge, or begins one in one of the `candidates` if enough bytes
+    /// have been saved up. A log that has too many runs for a sweep is merged whatever that costs.
     pub(super) fn merge(
         &mut self,
-        logs: &Logs,
+        machine: &StateMachine,
+        log: &Log,
         candidates: impl Iterator<Item = LogId>,
     ) -> Option<Round> {
-        let mut affordable = candidates.filter(|log| self.merge_bytes > 0 || !logs.can_sweep(*log));
-        let (log, run) = affordable.find_map(|log| Some((log, logs.fragment(log)?)))?;
-        (self.is_merging, self.merges) = (true, self.merges + 1);
-        Round::of([(log, Copies::new(run, logs.cleanings().generation(log)))].into())
+        let logs = machine.logs();
+        let unfinished = self.merged_log.take().filter(|_| self.merge_bytes > 0);
+        let may_begin = self.merge_bytes > log.extra_headroom_bytes() / 4;
+        // The sizes of the runs are not known, so each merge tries another place.
+        let choice = Some(machine.applied().0 as usize);
+        let new = candidates.filter(|id| may_begin || !logs.can_sweep(*id)).map(|id| (id, choice));
+        let mut all = unfinished.map(|id| (id, None)).into_iter().chain(new);
+        let (id, run) = all.find_map(|(id, choice)| Some((id, logs.fragment(id, choice)?)))?;
+        (self.is_merging, self.merged_log, self.merges) = (true, Some(id), self.merges + 1);
+        Round::of([(id, Copies::new(run, logs.cleanings().generation(id)))].into())
     }
 
-    /// Limits a round to the segment in which it begins. If that segment holds the first run of a
-    /// fragmented log, a merge comes first: that run is about to be split, and is whole only now.
+    /// Limits a round to the segment in which it begins, or replaces it with a merge.
     pub(super) fn confine(&mut self, round: Round, machine: &StateMachine, log: &Log) -> Round {
-        let (logs, first) = (machine.logs(), round.cursor());
+        let first = round.cursor();
         let last = log.segment_end_from(first).min(machine.applied()).max(first);
-        let oldest = logs.beginning_in(first..=last, CopyOrder::Slots).take(MERGE_CANDIDATES_MAX);
-        let restarting = oldest.filter(|(log, run)| logs.first_local(*log) == Some(run.first));
-        self.merge(logs, restarting.map(|(log, _)| log))
+        let oldest = machine.logs().beginning_in(first..=last, CopyOrder::Slots);
+        self.merge(machine, log, oldest.take(MERGE_CANDIDATES_MAX).map(|(id, _)| id))
             .unwrap_or_else(|| round.ending_at(last, self.round_bytes_min))
     }
 }

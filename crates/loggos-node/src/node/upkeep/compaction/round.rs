@@ -331,6 +331,7 @@ impl Round {
             return;
         }
         self.bytes += copies.add(stored);
+        copies.source_slot = self.cursor;
         if copies.next == copies.run.end {
             // These records were moved before, so the log's next ones may be in any slot.
             copies.rest_from = Some(if copies.run.is_original { self.cursor } else { Slot::NONE });
@@ -351,6 +352,14 @@ impl Round {
         for copies in self.logs.values_mut().filter(need_not_move) {
             copies.rest_from = Some(self.cursor);
             self.open -= 1;
+        }
+    }
+
+    /// Keeps copies from extending a run whose slots include those of their sources.
+    pub(super) fn separate_runs(&mut self, logs: &Logs) {
+        for (log, copies) in self.logs.iter_mut().filter(|(_, of)| !of.run.is_original) {
+            let previous = logs.runs(*log).find(|run| run.end == copies.run.first);
+            copies.begins_run = previous.is_some_and(|run| run.slot <= copies.source_slot);
         }
     }
 

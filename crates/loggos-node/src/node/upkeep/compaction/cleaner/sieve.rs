@@ -164,6 +164,11 @@ impl Sieve {
     pub(super) fn finish(mut self, input: &Copies) -> Copies {
         self.skip_to(input.run.first);
         let rest_from = if input.arrivals.is_empty() { input.rest_from } else { Some(Slot::NONE) };
-        Copies { rest_from, removals: Some(self.removals), ..self.out }
+        Copies {
+            rest_from,
+            begins_run: input.begins_run,
+            removals: Some(self.removals),
+            ..self.out
+        }
     }
 }
