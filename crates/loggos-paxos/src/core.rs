@@ -318,7 +318,7 @@ impl<V: Value> Core<V> {
         }
         let counters = &mut self.replica.counters;
         self.replica.transfer_backoff.note_given_away(peer, slow, &self.replica.view, counters);
-        self.replica.lease_grantor.end(now);
+        self.replica.lease_grantor.note_release(release, now);
         self.follow(None, fx);
         self.start_prepare(release, fx);
     }

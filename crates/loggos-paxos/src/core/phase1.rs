@@ -144,6 +144,7 @@ impl<V: Value> Core<V> {
             (self.replica.acceptor.report(), self.replica.own_truncation.is_some());
         let promise = Message::Promise { ballot, chosen: self.chosen(), accepted, truncated };
         if is_new {
+            self.replica.lease_grantor.note_release(release, now);
             self.role.end_transfer(Some(ballot.node), &self.replica, fx);
             self.follow(None, fx);
             self.replica.schedule_election();

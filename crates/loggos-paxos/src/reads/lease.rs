@@ -114,9 +114,12 @@ impl LeaseGrantor {
         now < self.forgotten_until
     }
 
-    /// Ends the current grant early, because the leader has released it.
-    pub(crate) fn end(&mut self, now: Instant) {
-        self.until = self.until.min(now);
+    /// Ends the current grant early if `release` covers it. A new leader that changes the members
+    /// campaigns a second time, without the release, and must not be ignored then.
+    pub(crate) fn note_release(&mut self, release: Release, now: Instant) {
+        if self.asked <= release {
+            self.until = self.until.min(now);
+        }
     }
 
     /// The unexpired grant, if any. Grants from before a restart are honoured too, but are unknown
