@@ -317,6 +317,8 @@ mutants! {
     UncleanedCopyServed = 15 "uncleaned-copy-served",
     /// A new leader continues a sweep without mapping its keys again.
     SweepResumedWithoutKeys = 15 "sweep-resumed-without-keys",
+    /// Copies extend a run whose slots also hold their sources, which can hide a lost copy.
+    RunHoldsTwoCopies = 15 "run-holds-two-copies",
     /// A scan or a backup misses a tombstone unnoticed, so that a deleted key returns.
     PurgeNotReported = 15 "purge-not-reported",
     /// A backup that a sweep overtakes lacks every version of a key.
@@ -516,6 +518,9 @@ mutants! {
     MailAppliedTwice = 16 "mail-applied-twice",
     /// The list of groups omits the added ones, so a backup covers only the homes.
     OnlyHomesBackedUp = 16 "only-homes-backed-up",
+    /// A replica honours a leader lease that a transfer has released. It then ignores the campaign
+    /// with which the new leader completes a move.
+    ReleasedGrantKept = 16 "released-grant-kept",
 }
 
 impl Mutant {

@@ -45,6 +45,7 @@ named! {
         FolderLost = "replica's folder lost",
         Healed = "all faults ended",
         Appended = "append acknowledged",
+        AppendTimed = "append timed in a run without faults",
         Read = "record read",
         Trimmed = "log trimmed",
         LogSpread = "creation answered with a log in an added group",

@@ -25,7 +25,7 @@ pub(super) async fn run(shared: &Shared, workload: &Workload) -> Result<(), Viol
     let (plan, began) = (shared.borrow().plan, Instant::now());
     let rng = &mut Stream::Faults.rng(plan.seed);
     let pause_ms_max = pick(rng, &[2_000, 5_000, 10_000]);
-    while began.elapsed() < plan.duration {
+    while began.elapsed() < plan.fault_duration() {
         sleep(millis(rng, 100, pause_ms_max)).await;
         match rng.below(12) {
             0 => {
@@ -59,7 +59,7 @@ pub(super) async fn strike_new_groups(shared: &Shared) {
     let (plan, began) = (shared.borrow().plan, Instant::now());
     let rng = &mut Stream::Targeted.rng(plan.seed);
     let (mut stages, mut strikes) = (BTreeMap::new(), 0);
-    while strikes < plan.added_groups && began.elapsed() < plan.duration {
+    while strikes < plan.added_groups && began.elapsed() < plan.fault_duration() {
         sleep(Duration::from_millis(100)).await;
         let mut world = shared.borrow_mut();
         let map = world.map();

@@ -21,6 +21,9 @@ pub(super) const ZONES: u16 = 3;
 pub(super) const CLIENT_ENDPOINT: HostId = HostId(2 * NODES_MAX);
 /// Half of an entry must hold the largest map.
 pub(super) const ENTRY_BYTES_MAX: usize = 16 * KIB;
+const SEEDS_PER_CALM_RUN: u64 = 10;
+/// Far longer than the round trips and writes of an orderly change of leader.
+const CALM_ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The endpoints of a node's serving threads and of its agent.
 pub(super) fn endpoints(node: NodeId) -> [HostId; 2] {
@@ -50,6 +53,8 @@ pub(super) struct Plan {
     pub duration: Duration,
     /// The most crashes that are aimed at the keepers' disk calls.
     pub keeper_crashes: u64,
+    /// Whether the run has no faults, so that only the operator's changes can delay an append.
+    pub is_calm: bool,
     requires_tokens: bool,
     has_shared_hosts: bool,
     segment_bytes: u64,
@@ -66,7 +71,7 @@ impl Plan {
         let added_groups: u16 = pick(rng, &[0, 0, 0, 0, 1, 2, 2, 3]);
         let groups: u16 =
             pick(rng, if added_groups > 0 { &[1, 1, 2, 2, 3] } else { &[1, 2, 2, 3, 4] });
-        Plan {
+        let plan = Plan {
             seed,
             founders,
             nodes: NODES_MAX.min(founders + pick(rng, &[0, 1, 2, 3, 3, 4, 6, 9])),
@@ -89,7 +94,22 @@ impl Plan {
             held_segments: pick(rng, &[0, 2, 1000]),
             election_timeout: millis(rng, 450, 800),
             latency_max: pick(rng, &[1, 3, 15].map(Duration::from_millis)),
+            is_calm: seed.is_multiple_of(SEEDS_PER_CALM_RUN),
+        };
+        if plan.is_calm {
+            return Plan { keeper_crashes: 0, election_timeout: CALM_ELECTION_TIMEOUT, ..plan };
         }
+        plan
+    }
+
+    pub(super) fn fault_duration(&self) -> Duration {
+        if self.is_calm { Duration::ZERO } else { self.duration }
+    }
+
+    /// The time within which every append must succeed. It is short enough to notice a group that
+    /// waits for an election timeout, even if the append arrives during that wait.
+    pub(super) fn append_time_max(&self) -> Option<Duration> {
+        self.is_calm.then_some(self.election_timeout * 3 / 4)
     }
 
     pub(super) fn control_group(&self) -> GroupId {
@@ -139,7 +159,8 @@ impl Plan {
         let mut options = NodeOptions::of_disk(replica, group, BlockPool::new(2 * MIB), seed);
         options.spreads_leaders = self.groups > 1;
         options.paxos.election_timeout = self.election_timeout;
-        options.paxos.heartbeat_interval = self.election_timeout / 3;
+        options.paxos.heartbeat_interval =
+            self.election_timeout / if self.is_calm { 10 } else { 3 };
         options.log.entry_bytes_max = ENTRY_BYTES_MAX;
         options.log.spare_segments = 1;
         options.log.checkpoint_bytes_min = Some(32 * KIB as u64);

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use loggos_base::rng::Rng;
 use loggos_base::{GroupId, LogConfig, LogId, NodeId, Position};
-use loggos_client::{Client, ClientError, ReadOptions};
+use loggos_client::{Client, ClientError, ReadLevel, ReadOptions};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -96,11 +96,22 @@ impl Worker {
                 1..=5 => drop(self.read(pick(&mut rng, &[retained, unread])).await?),
                 _ => {
                     let record = rng.next_u64().to_le_bytes().repeat(pick(&mut rng, &[1, 8, 200]));
+                    let began = Instant::now();
                     let is_stored = self.append(record).await?;
+                    self.check_pause(is_stored, began.elapsed())?;
                     self.ledger.borrow_mut().acknowledged[index] += u64::from(is_stored);
                 }
             }
         }
+    }
+
+    fn check_pause(&self, is_stored: bool, took: Duration) -> Result<(), Violation> {
+        let Some(time_max) = self.shared.borrow().plan.append_time_max() else { return Ok(()) };
+        let group = self.client.log().group();
+        ensure!(is_stored, "pauses", "an append to group {group} failed without a fault");
+        ensure!(took < time_max, "pauses", "an append to group {group} took {took:.2?}");
+        self.count(Count::AppendTimed);
+        Ok(())
     }
 
     /// Checks one append, and returns whether it was acknowledged.
@@ -123,7 +134,10 @@ impl Worker {
     /// Checks one read, and returns the position to go on from.
     async fn read(&self, from: u64) -> Result<Result<u64, ClientError>, Violation> {
         let (group, known) = (self.client.log().group(), self.ledger.borrow().tail());
-        let result = self.client.read(Position(from), ReadOptions::default()).await;
+        // Leader leases can delay a change of leader, so every other group has them.
+        let level = if group.0 % 2 == 0 { ReadLevel::Lease } else { ReadLevel::ReadIndex };
+        let options = ReadOptions { level, ..ReadOptions::default() };
+        let result = self.client.read(Position(from), options).await;
         let mut ledger = self.ledger.borrow_mut();
         let batch = match result {
             Ok(batch) => batch,

@@ -20,6 +20,15 @@ fn replicas_move_and_groups_are_added_under_faults() {
 }
 
 #[test]
+fn moves_without_faults_never_wait_for_an_election_timeout() {
+    let summary = run(10, None);
+    assert_passed(&summary);
+    for count in [Count::Moved, Count::AppendTimed] {
+        assert!(summary.counts.get(count) > 0, "never hit: {}", count.name());
+    }
+}
+
+#[test]
 fn seed_replays_identically() {
     let first = run(9, None);
     assert_passed(&first);
