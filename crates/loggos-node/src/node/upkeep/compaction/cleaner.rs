@@ -273,6 +273,7 @@ impl Cleaner {
                     return true;
                 };
                 if !job.examines(log, &copies) {
+                    cost += RECORD_COST;
                     job.sifted.0.insert(log, copies);
                     continue;
                 }
@@ -364,7 +365,7 @@ impl Job {
     /// end position of the log's running sweep, if it has one.
     fn cancel_if(&mut self, logs: &Logs, must_end: impl Fn(&MappedLog, Option<Position>) -> bool) {
         self.mapping.logs.retain(|log, mapped| {
-            let sweep_end = logs.cleanings().get(*log).and_then(|cleaning| cleaning.sweep_end());
+            let sweep_end = logs.cleanings().sweep_end(*log);
             let ends = must_end(mapped, sweep_end);
             if ends && sweep_end.is_some() {
                 self.commands.push((*log, CleaningChange::Cancel(mapped.generation)));
