@@ -385,6 +385,37 @@ fn an_older_copy_of_a_disk_is_refused() {
 }
 
 #[test]
+fn copy_of_a_running_member_neither_disturbs_it_nor_leads_clients_to_it() {
+    let mut cluster = Cluster::start(3);
+    append(&cluster, "before", 5);
+    cluster.wait_until_durable();
+    // The copy holds more than the original did when it started.
+    let copy = cluster.add_node();
+    cluster.nodes[0].stop_and_wait();
+    copy_to(&cluster.nodes[0].data, &cluster.nodes[copy].data);
+    cluster.nodes[0].go_on();
+    wait_for_connections(&cluster, 0, true);
+
+    let address = cluster.nodes[copy].address.clone();
+    cluster.start_node_with(copy, &["--listen", &address]);
+    cluster.nodes[copy].wait_for_log("another process of this node");
+    let refusal = try_append(&address).unwrap_err();
+    assert!(refusal.contains("uses a copy of its directory"), "{refusal}");
+
+    // A restarted peer hears from the copy before it can reach the original.
+    (1..3).for_each(|index| cluster.kill_node(index));
+    cluster.nodes[0].stop_and_wait();
+    cluster.start_node(1);
+    wait_for("the peer admits the copy", || {
+        cluster.nodes[copy].status()?.members[1].connected.then_some(())
+    });
+    cluster.kill_node(copy);
+    cluster.nodes[0].go_on();
+    append(&cluster, "after", 5);
+    assert!(!cluster.nodes[0].log().contains("older copy"));
+}
+
+#[test]
 fn a_damaged_copy_of_the_identity_is_written_again() {
     let mut cluster = Cluster::formatted(1);
     let data = cluster.nodes[0].data.clone();

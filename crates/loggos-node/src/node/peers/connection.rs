@@ -42,7 +42,7 @@ pub(crate) struct OwnReport<'a> {
 pub(crate) struct Timing {
     keepalive_interval: Duration,
     /// A connection is silent once its count of received bytes has not grown for this long.
-    silence_timeout: Duration,
+    pub(crate) silence_timeout: Duration,
     /// The timeout of a lookup, dial or handshake. Redialling finds a member soon after it becomes
     /// reachable, without waiting for the kernel's next retransmission.
     pub(crate) handshake_timeout: Duration,

@@ -153,6 +153,11 @@ impl Outbound {
         self.current.is_some()
     }
 
+    /// The random number of the process at the other end of the connection in use.
+    pub(crate) fn life(&self) -> Option<u64> {
+        self.is_open().then_some(self.standing.holds.life)
+    }
+
     /// The address of the connection in use.
     pub(crate) fn connected_at(&self) -> Option<SocketAddr> {
         self.reached.filter(|_| self.is_open())

@@ -34,6 +34,13 @@ use crate::wire::{
 /// Heartbeats alone add up to less.
 const VALUE_PART_BYTES_MIN: u64 = 1024;
 
+/// The reason given to a second process that runs from a copy of a member's directory.
+/// `RefuseReason` cannot get a new variant, so that process recognizes this text.
+#[doc(hidden)]
+pub const ALREADY_RUNNING: &str = "another process of this node is still connected to its peers. \
+    If that lasts, this one uses a copy of its directory: stop it, or give the copy its own \
+    cluster id with `loggos recover`";
+
 #[derive(Debug)]
 struct Inbound {
     node: NodeId,
@@ -153,6 +160,21 @@ impl Peers {
     /// Whether the member is connected, and was heard within this time.
     pub(crate) fn answers(&self, id: NodeId, now: Instant, within: Duration) -> bool {
         self.peer(id).is_some_and(|peer| peer.is_open() && now.since(peer.heard_at()) < within)
+    }
+
+    /// Whether `theirs` comes from a second process, while the one at the member's address still
+    /// answers. If it were admitted, it would replace the real member's connection.
+    pub(crate) fn is_duplicate(&self, id: NodeId, theirs: &Standing, now: Instant) -> bool {
+        let Some(life) = self.peer(id).and_then(Outbound::life) else { return false };
+        life != theirs.holds.life
+            && self.inbound.values().any(|from| (from.node, from.standing.holds.life) == (id, life))
+            && self.answers(id, now, self.timing.silence_timeout)
+    }
+
+    /// Whether a peer rejects this process as a duplicate, and no peer has dialled it.
+    pub(crate) fn is_rejected_as_duplicate(&self) -> bool {
+        let mut refusals = self.outbound.iter().filter_map(|peer| self.refusal(peer.id()));
+        self.inbound.is_empty() && refusals.any(|why| why.ends_with(ALREADY_RUNNING))
     }
 
     /// How much each member is known to have written durably.
@@ -354,9 +376,6 @@ impl Peers {
             debug!(peer = %node, "the peer has replaced its connection");
             self.inbound.remove(&old);
         }
-        if self.identity.founding.is_some() {
-            self.durability.on_handshake(node, &standing);
-        }
         let received = Received::default();
         self.announced_levels.insert(node, feature_level_max);
         let resources = (feature_level_max >= Resources::FEATURE_LEVEL).then(Resources::default);
@@ -440,6 +459,7 @@ impl Peers {
         let now = io.now();
         let inbound = self.inbound.get_mut(&conn).expect("the caller has checked");
         let (node, incarnation) = (inbound.node, inbound.standing.incarnation);
+        let life = inbound.standing.holds.life;
         let mut alive = None;
         if let Err(error) = inbound.receive(self.group, bytes, &self.pool, events, &mut alive) {
             warn!(peer = %node, %error, "closing a connection: protocol error");
@@ -457,9 +477,9 @@ impl Peers {
             if peer.on_alive(now, &alive) >= VALUE_PART_BYTES_MIN {
                 events.push(PeerEvent::Sending(node));
             }
-            // Trust the report only if this node can also reach the member. Otherwise another
-            // member's disk may be at that address.
-            let is_reached = peer.is_open();
+            // Trust only the process that answers at the member's address. The reports of a copy
+            // would make the real member look rolled back.
+            let is_reached = peer.life() == Some(life);
             if is_reached && self.identity.founding.is_some() {
                 self.durability.learn(&alive.extents);
                 self.durability.retain(|node| self.identity.is_member(node));

@@ -3,6 +3,7 @@
 use loggos_base::records::Records;
 use loggos_base::{LogId, NodeId, Position, Sequence, SessionId};
 use loggos_client::{AppendError, AppendReply, Incoming, Response, Verdict};
+use loggos_node::node::ALREADY_RUNNING;
 use loggos_node::wire::status::LogStatus;
 use loggos_node::wire::{ErrorCode, ReadLevel, RefuseReason};
 
@@ -20,16 +21,17 @@ impl SimClient {
         let Some(mut link) = self.link.take() else { return };
         link.heard = context.now;
         let target = link.target;
-        let (mut refused, mut is_blank) = (false, false);
+        let (mut refused, mut is_unready) = (false, false);
         let mut received = Vec::new();
         let result = link.protocol.receive(bytes, |incoming| match incoming {
             Incoming::Welcome(welcome) => {
                 received.push(Received::Welcome(welcome.leader));
-                is_blank = welcome.standing.cluster.is_none();
+                is_unready = welcome.standing.cluster.is_none();
             }
-            Incoming::Refused { reason, .. } => {
-                is_blank = reason == RefuseReason::NotFounded;
-                refused = !is_blank;
+            Incoming::Refused { reason, text, .. } => {
+                // After a power cut, peers take a moment to notice that the old process is gone.
+                is_unready = reason == RefuseReason::NotFounded || text == ALREADY_RUNNING;
+                refused = !is_unready;
             }
             Incoming::Reply { tag, response } => {
                 received.push(Received::Reply(tag, Reply::of(&response)));
@@ -105,8 +107,8 @@ impl SimClient {
         if let Err(error) = result {
             self.complaint.get_or_insert(format!("the server breaks the protocol: {error}"));
         }
-        if is_blank {
-            // Like the library, leave a node whose cluster is not founded.
+        if is_unready {
+            // Like the library, leave a node that cannot serve yet.
             self.leave(target);
         }
         if refused {
