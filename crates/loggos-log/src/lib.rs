@@ -368,6 +368,8 @@ impl Log {
             is_writing: !self.writer.is_idle(),
             write_bytes_mean: self.writer.write_bytes_mean(),
             checkpoint_bytes: self.checkpointer.bytes(),
+            state_growth_bytes: self.reserve.state_growth(self.checkpointer.bytes()),
+            keep_from: self.reclaimer.keep_from(),
             is_reserve_short: self.reserve.is_short(),
             has_damage: self.repairer.repairs().found() > 0,
             needs_last_blocks: self.needs_last_blocks(),
@@ -382,8 +384,7 @@ impl Log {
         let is_disk_full = self.allocator.is_full() || self.reserve.is_short();
         self.reclaimer.set_disk_full(is_disk_full);
         self.allocator.advance(now, activity, self.reclaimer.dead_mut(), &mut self.shared, disk);
-        let keep_from = self.reclaimer.keep_from();
-        start_footers(&self.missing, keep_from, &mut self.shared, disk);
+        start_footers(&self.missing, activity.keep_from, &mut self.shared, disk);
         self.checkpointer.advance(now, &mut self.shared, disk);
         self.summary_writer.advance(now, is_disk_full, &mut self.scrubber, &mut self.shared, disk);
         if self.repairer.may_scrub(&self.shared) {

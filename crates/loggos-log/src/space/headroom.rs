@@ -6,6 +6,13 @@
 //! The copies of compaction by key can be much larger than their originals, because they may be
 //! compressed less well. So it leaves a whole segment to segment compaction, which can then still
 //! free the disk after a trim. A group with compacted logs keeps one more segment for that.
+//!
+//! A member that has caught up holds old slots *behind* newer ones. It frees nothing until all of
+//! those old slots are copied, so a group with compacted logs keeps room for them too.
+
+use loggos_base::Slot;
+
+use crate::index::segment::Segment;
 
 /// A log with fewer segments is never compacted to free space, so it keeps no headroom.
 pub(super) const LONG_LOG_SEGMENTS: usize = 6;
@@ -27,5 +34,27 @@ pub(super) fn extra_headroom(used: usize) -> u64 {
 /// The room that compaction by key must leave in a log of `used` segments. It includes the half
 /// segment that only trims may use. A log without extra headroom cannot spare a whole segment.
 pub(super) fn bytes_left_by_cleaning(used: usize, segment_bytes: u64) -> u64 {
-    segment_bytes / 4 * if extra_headroom(used) > 0 { 7 } else { 3 }
+    // Copies add up to two segments to such a log. They must not raise the limit that they count
+    // against, because no room was kept for the higher one.
+    segment_bytes / 4 * if extra_headroom(used.saturating_sub(2)) > 0 { 7 } else { 3 }
+}
+
+/// Counts the segments that must be copied before an earlier segment, which has a newer slot, can
+/// be removed. No slot below `keep_from` has retained records.
+pub(super) fn out_of_order<'a>(
+    segments: impl IntoIterator<Item = &'a Segment>,
+    keep_from: Slot,
+) -> u64 {
+    let (mut count, mut newest) = (0, Slot::NONE);
+    for (low, high) in segments.into_iter().filter_map(|segment| segment.slots) {
+        count += u64::from((keep_from..newest).contains(&low));
+        newest = newest.max(high);
+    }
+    count
+}
+
+/// The further headroom for `out_of_order` segments, on a disk with `used` and `free` segments.
+/// Room for only some of them would be useless, and over a third of the disk is too high a price.
+pub(super) fn reordering_headroom(out_of_order: u64, used: u64, free: u64) -> u64 {
+    if out_of_order <= free.min((used + free) / 3) { out_of_order } else { 0 }
 }

@@ -35,11 +35,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use loggos_base::limits::{BLOCK_SIZE, KIB, MIB};
-use loggos_base::{BlockBuf, Instant};
+use loggos_base::{BlockBuf, Instant, Slot};
 use loggos_io::{Disk, DiskError, DiskEvent, FileId, FileOptions, Sync, WritePart};
 use tracing::{debug, warn};
 
-use super::headroom::headroom;
+use super::headroom::{headroom, out_of_order, reordering_headroom};
 use super::recycle::{DeadSegments, Recycling, RecyclingStep};
 use super::resource_retry::{RESOURCE_RETRY_INTERVAL, ResourceRetry};
 use super::sparse::marker_name;
@@ -177,6 +177,10 @@ pub(crate) struct LogActivity {
     pub write_bytes_mean: usize,
     /// The size of the last checkpoint.
     pub checkpoint_bytes: u64,
+    /// About how much the state has grown since then.
+    pub state_growth_bytes: u64,
+    /// The first slot that may hold a retained record.
+    pub keep_from: Slot,
     /// The reserve for checkpoints waits for disk space.
     pub is_reserve_short: bool,
     /// A damaged entry was found since the log was opened.
@@ -185,9 +189,11 @@ pub(crate) struct LogActivity {
     pub needs_last_blocks: bool,
 }
 
-/// The free space that segments must leave for two checkpoints, with room for them to grow.
-fn space_reserve(checkpoint_bytes: u64, segment_bytes: u64) -> u64 {
-    (checkpoint_bytes * 4).max(segment_bytes / 8)
+/// The free space that segments must leave for two checkpoints, with room for them to grow. If the
+/// state has outgrown the last checkpoint, both files will also keep that much more space for good.
+fn space_reserve(activity: &LogActivity, segment_bytes: u64) -> u64 {
+    let growth = activity.state_growth_bytes;
+    ((activity.checkpoint_bytes + growth) * 4 + growth * 2).max(segment_bytes / 8)
 }
 
 /// Whether a dead segment's file has no old-sector table yet, and so needs new blocks to be
@@ -248,6 +254,8 @@ pub(crate) struct SegmentAllocator {
     /// allocation would keep its deadline due and the disk marked as full forever.
     wanted_headroom: u64,
     pub has_compacted_logs: bool,
+    /// The result of [`out_of_order`] when the free space was last measured.
+    pub(super) out_of_order: u64,
     /// When the free space is measured again. Other groups and programs use it too.
     measure_at: Instant,
     retry: ResourceRetry,
@@ -293,6 +301,7 @@ impl SegmentAllocator {
             headroom: 0,
             wanted_headroom: 0,
             has_compacted_logs: false,
+            out_of_order: 0,
             measure_at: Instant::default(),
             retry: ResourceRetry::default(),
             full_count: 0,
@@ -452,18 +461,23 @@ impl SegmentAllocator {
         let idle_since = self.idle.update(now, activity);
         self.reserve_at = None;
         let last_segment = self.last_segment;
-        let measure = |options: &LogOptions, disk: &D| {
-            last_segment + free_segments(activity.checkpoint_bytes, options, disk)
-        };
-        let headroom = headroom(shared.index.segments().len(), self.has_compacted_logs);
+        let measure =
+            |options: &LogOptions, disk: &D| last_segment + free_segments(&activity, options, disk);
+        let used = shared.index.segments().len();
+        let mut headroom = headroom(used, self.has_compacted_logs);
         // A measurement during an allocation would miss that segment. Avoid it only when the disk
         // is nearly full, where the error matters.
         let may_measure = !self.is_near_end || self.allocation.is_none();
-        if headroom > 0 && self.measure_at <= now && may_measure {
-            (self.last_possible, self.measure_at) = (None, now + MEASURE_INTERVAL);
+        if self.measure_at <= now {
+            self.measure_at = now + MEASURE_INTERVAL;
+            self.last_possible.take_if(|_| headroom > 0 && may_measure);
+            self.out_of_order = out_of_order(shared.index.segments(), activity.keep_from);
         }
         let end = *self.last_possible.get_or_insert_with(|| measure(&shared.options, disk));
         let free = end.saturating_sub(shared.index.active().number);
+        if headroom > 0 && self.has_compacted_logs {
+            headroom += reordering_headroom(self.out_of_order, used as u64, free);
+        }
         self.is_near_end = FREE_SEGMENTS_MIN + headroom > free;
         self.headroom = if self.is_near_end { headroom } else { 0 };
         if self.headroom > self.wanted_headroom || self.allocation.is_none() {
@@ -860,7 +874,7 @@ impl SegmentAllocator {
 
 /// How many more segments fit on the disk, leaving room for checkpoints. If free space is unknown,
 /// it is assumed to be unlimited.
-fn free_segments<D: Disk>(checkpoint_bytes: u64, options: &LogOptions, disk: &D) -> u64 {
-    let kept = space_reserve(checkpoint_bytes, options.segment_bytes);
+fn free_segments<D: Disk>(activity: &LogActivity, options: &LogOptions, disk: &D) -> u64 {
+    let kept = space_reserve(activity, options.segment_bytes);
     disk.free_bytes().unwrap_or(u64::MAX / 2).saturating_sub(kept) / options.segment_bytes
 }

@@ -45,6 +45,8 @@ pub(crate) struct SpaceReserve {
     files: [Option<u64>; 2],
     /// `None` until the node has reported the size of its state. Nothing is reserved before that.
     state_bytes: Option<u64>,
+    checkpoint_bytes: u64,
+    state_bytes_at_checkpoint: u64,
     index_bytes: u64,
     /// The index is estimated again when this many bytes have been appended.
     estimate_at: u64,
@@ -86,6 +88,16 @@ impl SpaceReserve {
 
     pub(crate) fn set_state_bytes(&mut self, bytes: u64) {
         self.state_bytes = Some(bytes);
+    }
+
+    /// How much the state has grown since the last checkpoint, whose size is `checkpoint_bytes`.
+    /// The state's reported size is only an upper bound, so it is compared with an earlier report.
+    pub(crate) fn state_growth(&mut self, checkpoint_bytes: u64) -> u64 {
+        let Some(state_bytes) = self.state_bytes else { return 0 };
+        if std::mem::replace(&mut self.checkpoint_bytes, checkpoint_bytes) != checkpoint_bytes {
+            self.state_bytes_at_checkpoint = state_bytes;
+        }
+        state_bytes.saturating_sub(self.state_bytes_at_checkpoint)
     }
 
     /// Whether the reserve waits for disk space.

@@ -116,7 +116,8 @@ impl Log {
     pub fn bytes_to_restore_headroom(&self) -> u64 {
         let used = self.shared.index.segments().len();
         let growth = LONG_LOG_SEGMENTS.saturating_sub(used);
-        (growth as u64 + headroom(used + growth, true) + 1) * self.shared.options.segment_bytes
+        let spares = headroom(used + growth, true) + self.allocator.out_of_order;
+        (growth as u64 + spares + 1) * self.shared.options.segment_bytes
     }
 
     /// Whether the segments are large enough for huge entries.

@@ -6,9 +6,9 @@ use loggos_client::blocking::Client;
 use loggos_client::{LogConfig, NewRecord};
 use loggos_protocol::compaction::CompactionSettings;
 
-use super::{DISK_BYTES, OnSmallDisks, is_full, unequal};
+use super::{DISK_BYTES, LoopDisk, OnSmallDisks, is_full, unequal};
 use crate::harness::segments::read_own;
-use crate::harness::{Cluster, TEST_TIMEOUT, loggos, wait_for};
+use crate::harness::{Cluster, TEST_TIMEOUT, loggos, run, stdout, wait_for};
 
 /// Twenty of these fill a segment.
 fn update(key: u64) -> NewRecord {
@@ -22,16 +22,11 @@ fn fill_and_clean(key_of: fn(u64) -> u64) {
     let (cluster, client) = (&small.cluster, small.cluster.default_client());
     cluster.command("log set default --compact --compaction-lag-min 1h").unwrap();
     let other = client.create_log(&LogConfig::named("other")).unwrap();
-    let mut appended = 100;
-    for number in 0..appended {
+    for number in 0..100 {
         client.of_log(other).append(&[NewRecord::new("kept")]).unwrap();
         client.append(&[update(key_of(number))]).unwrap();
     }
-    wait_for("the full disk refuses an append", || {
-        let is_taken = |number: &u64| client.append(&[update(key_of(*number))]).is_ok();
-        appended += (appended..).take_while(is_taken).count() as u64;
-        is_full(&cluster.nodes[0]).then_some(())
-    });
+    let appended = 100 + fill(cluster, |number| key_of(100 + number));
     assert!(appended > 100, "{appended}");
 
     let set = || cluster.command("log set default --compaction-lag-min 0").ok();
@@ -149,14 +144,40 @@ fn second_table_does_not_keep_a_cancelled_cleaning_from_freeing_the_disk() {
     cancel_cleaning(true);
 }
 
-/// Appends updates until the first node's disk is full.
-fn fill(cluster: &Cluster, key_of: fn(u64) -> u64) {
+/// Appends updates until a node's disk is full, and returns their number.
+fn fill(cluster: &Cluster, key_of: impl Fn(u64) -> u64) -> u64 {
     let (client, mut appended) = (cluster.default_client(), 0);
     wait_for("the full disk refuses an append", || {
         let is_taken = |number: &u64| client.append(&[update(key_of(*number))]).is_ok();
         appended += (appended..).take_while(is_taken).count() as u64;
-        is_full(&cluster.nodes[0]).then_some(())
+        cluster.nodes.iter().any(is_full).then_some(appended)
+    })
+}
+
+#[test]
+fn member_that_joined_by_snapshot_frees_its_full_disk() {
+    let Some(mut small) = OnSmallDisks::start(1, 2 * DISK_BYTES) else { return };
+    let (client, cluster) = (small.cluster.default_client(), &mut small.cluster);
+    write_table(cluster, 140);
+    wait_for("only a snapshot can start a new member", || {
+        (client.status().ok()?.trimmed > 0).then_some(())
     });
+    cluster.command("log set default --compaction-lag-min 1h").unwrap();
+
+    // With two members, every append needs the newcomer's smaller disk.
+    small.disks.push(LoopDisk::new(DISK_BYTES / 4 * 5).unwrap());
+    let (new, data) = (cluster.add_node(), small.disks[1].mount().join("node"));
+    let [old_address, address] = [0, new].map(|index| cluster.nodes[index].address.clone());
+    let path = data.to_str().unwrap();
+    stdout(&run(&["format", "--data", path, "--join", &old_address, "--address", &address]));
+    cluster.nodes[new].data = data;
+    cluster.start_node(new);
+    cluster.command(&format!("member add 2={address}")).unwrap();
+    fill(cluster, |_| 0);
+
+    let set = || cluster.command("log set default --compaction-lag-min 0").ok();
+    wait_for("the setting is taken on a full disk", set);
+    heals(&small);
 }
 
 #[test]

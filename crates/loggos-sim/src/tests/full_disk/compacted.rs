@@ -231,3 +231,14 @@ fn small_records_that_replace_large_ones_free_a_full_disk() {
     assert!(writer.refusals > 0, "the disk was never full");
     writer.check();
 }
+
+#[test]
+fn disk_of_any_size_with_headroom_heals() {
+    // The headroom grows in steps, at 6, 8 and 40 segments.
+    for segments in (9..=15).chain(43..=47) {
+        let mut writer = Writer::new(segments);
+        writer.lone.io.disk.set_capacity(segments * SEGMENT_BYTES);
+        writer.append_distinct(TABLES[0], DISK_RECORDS / 16);
+        writer.fill_and_heal(TABLES[0]);
+    }
+}
