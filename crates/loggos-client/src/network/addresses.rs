@@ -21,6 +21,8 @@ use crate::network::route::Route;
 /// After a member could be reached only through another one, new connections try that way first for
 /// this long. Otherwise each group would wait for the unreachable address again.
 const RELAY_PREFERRED_FOR: Duration = Duration::from_secs(10);
+/// How often a busy client asks for the current members.
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The addresses known to one client. Clones share them.
 #[derive(Clone, Debug)]
@@ -41,6 +43,8 @@ struct Known {
     cluster: Option<ClusterId>,
     /// The cluster of the node that supplied `members`.
     members_cluster: Option<ClusterId>,
+    /// When a connection last began to refresh `members`.
+    refreshed_at: Option<Instant>,
     /// The newest map that a call has fetched. Routing never depends on it.
     map: Option<Arc<ClusterMap>>,
     /// The most recent handshake reply, from any group.
@@ -118,6 +122,16 @@ impl AddressBook {
         let mut known = self.known();
         known.members_cluster = welcome.standing.cluster.or(known.members_cluster);
         known.welcome = Some(welcome.clone());
+    }
+
+    /// Whether the caller should refresh the members. One of a client's connections is enough.
+    pub(crate) fn claim_refresh(&self, now: Instant) -> bool {
+        let mut known = self.known();
+        let is_due = known.refreshed_at.is_none_or(|at| at + REFRESH_INTERVAL <= now);
+        if is_due {
+            known.refreshed_at = Some(now);
+        }
+        is_due
     }
 
     pub(crate) fn welcome(&self) -> Option<Welcome> {

@@ -4,6 +4,8 @@
 //! may be busy, stopped or partitioned, and only the other members know whether they have elected a
 //! new one. A new leader is reported only after it confirms its own leadership, so a lagging member
 //! never moves a client away from a working leader.
+//!
+//! The same handshakes keep the client's list of members up to date.
 
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use loggos_protocol::{NodeId, RefuseReason, Welcome};
 
-use crate::network::addresses::AddressBook;
+use crate::network::addresses::{AddressBook, REFRESH_INTERVAL};
 use crate::network::handshake::{OpenError, connect};
 use crate::network::route::Route;
 use crate::network::transport::Destination;
@@ -29,6 +31,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Prober {
     /// The node at the other end of the monitored connection.
     node: NodeId,
+    route: Route,
     addresses: AddressBook,
     destination: Destination,
     /// How long the connection must be silent before the first probe.
@@ -37,16 +40,35 @@ pub(crate) struct Prober {
     cursor: usize,
     /// When the last probe ended.
     last_at: Option<Instant>,
+    refresh_at: Instant,
 }
 
 impl Prober {
     pub(crate) fn new(
         node: NodeId,
+        route: Route,
         addresses: AddressBook,
         destination: Destination,
         after: Duration,
     ) -> Prober {
-        Prober { node, addresses, destination, after, cursor: 0, last_at: None }
+        let refresh_at = Instant::now() + REFRESH_INTERVAL;
+        Prober { node, route, addresses, destination, after, cursor: 0, last_at: None, refresh_at }
+    }
+
+    /// Called when the node has sent something. All other members may be replaced while this
+    /// connection lasts, and only a handshake lists them, so one is made now and then.
+    pub(crate) fn note_reply(&mut self, now: Instant) {
+        if now < self.refresh_at {
+            return;
+        }
+        self.refresh_at = now + REFRESH_INTERVAL;
+        if self.addresses.claim_refresh(now) {
+            let (route, addresses) = (self.route.clone(), self.addresses.clone());
+            let destination = self.destination.clone();
+            tokio::spawn(
+                async move { ask(&route, &addresses, &destination, REFRESH_TIMEOUT).await },
+            );
+        }
     }
 
     /// The time of the next probe, if the connection has been silent since `since`.
@@ -67,13 +89,14 @@ impl Prober {
         async move {
             let others = addresses.except(node);
             let asked = others.get(turn.checked_rem(others.len())?)?;
-            let welcome = ask(&Route::Any(asked.clone()), &addresses, &destination).await?;
+            let welcome =
+                ask(&Route::Any(asked.clone()), &addresses, &destination, PROBE_TIMEOUT).await?;
             let named = welcome.leader.filter(|named| *named != node)?;
             if named == welcome.node {
                 return Some(named);
             }
             for route in addresses.routes_to(named) {
-                if let Some(welcome) = ask(&route, &addresses, &destination).await
+                if let Some(welcome) = ask(&route, &addresses, &destination, PROBE_TIMEOUT).await
                     && welcome.node == named
                 {
                     return welcome.leader.filter(|says| *says == named);
@@ -111,11 +134,17 @@ impl Prober {
     }
 }
 
-/// Returns the handshake reply of the node on `route`, or `None` if the node is unreachable or
-/// belongs to another cluster.
-async fn ask(route: &Route, addresses: &AddressBook, destination: &Destination) -> Option<Welcome> {
-    let connected = timeout(PROBE_TIMEOUT, connect::<()>(route, destination, 1)).await;
+/// Returns the handshake reply of the node on `route`, or `None` if the node is unreachable, is
+/// blank or belongs to another cluster.
+async fn ask(
+    route: &Route,
+    addresses: &AddressBook,
+    destination: &Destination,
+    time_max: Duration,
+) -> Option<Welcome> {
+    let connected = timeout(time_max, connect::<()>(route, destination, 1)).await;
     let (_, _, welcome) = connected.ok()?.ok()?;
+    welcome.standing.cluster?;
     addresses.check_cluster(route, &welcome).ok()?;
     addresses.learn(route, &welcome);
     Some(welcome)

@@ -340,7 +340,7 @@ impl Session {
         let (ended, received_bytes) = (Arc::new(OnceLock::new()), Arc::new(AtomicU64::new(0)));
         let prober = (!options.pin_to_targets).then(|| {
             let (addresses, destination) = (addresses.clone(), destination.clone());
-            Prober::new(welcome.node, addresses, destination, options.probe_after)
+            Prober::new(welcome.node, route.clone(), addresses, destination, options.probe_after)
         });
         let task = Task {
             connection,
@@ -564,6 +564,9 @@ impl Task {
                         self.last_progress = Instant::now();
                         self.received_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
                         probe = None;
+                        if let Some(prober) = &mut self.prober {
+                            prober.note_reply(self.last_progress);
+                        }
                         if let Err(end) = self.receive(&bytes) {
                             return end;
                         }

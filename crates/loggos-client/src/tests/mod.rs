@@ -116,12 +116,34 @@ async fn an_idle_client_learns_new_members_when_its_connection_is_lost() {
     });
     let options = ClientOptions { probe_after: Duration::from_millis(1), ..options() };
     let client = Client::connect([address], options).await.unwrap();
+    wait_for_second_address(&client).await;
+    join(server);
+}
+
+async fn wait_for_second_address(client: &Client) {
     let learnt = async {
         while client.link().addresses.all(false).len() < 2 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     tokio::time::timeout(TEST_TIMEOUT, learnt).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_busy_client_learns_new_members_while_its_connection_lasts() {
+    let (address, server) = alone(|listener, mut welcome| {
+        let mut served = Served::welcome(&listener, &welcome);
+        let got = served.next();
+        served.answer(&got.appended(0));
+        welcome.members.push((NodeId(2), "joined".to_owned()));
+        Served::welcome(&listener, &welcome).until_closed();
+    });
+    let client = Client::connect([address], options()).await.unwrap();
+    tokio::time::pause();
+    tokio::time::advance(crate::network::addresses::REFRESH_INTERVAL).await;
+    tokio::time::resume();
+    client.append(&["a"]).await.unwrap();
+    wait_for_second_address(&client).await;
     join(server);
 }
 
