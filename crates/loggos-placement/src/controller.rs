@@ -204,7 +204,7 @@ impl Controller {
             node.is_silent = !is_heard && (node.is_silent || silence >= FRESH_FOR);
             if let Some(NodeReport { address, host, zone, .. }) = report {
                 node.is_new = false;
-                address.iter().for_each(|address| node.address.clone_from(address));
+                address.iter().for_each(|address| node.move_to(address));
                 host.iter().for_each(|host| node.host.clone_from(host));
                 node.zone = zone.clone().or(node.zone.take());
             }

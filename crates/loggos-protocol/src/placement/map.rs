@@ -96,6 +96,15 @@ impl PlacedNode {
         let host = if is_local { format!("node-{id}") } else { host.to_owned() };
         PlacedNode { id, incarnation, address: address.to_owned(), host, ..PlacedNode::default() }
     }
+
+    /// Changes the address. A host label that was derived from the old address follows it.
+    pub fn move_to(&mut self, address: &str) {
+        let default_host = |address| PlacedNode::new(self.id, self.incarnation, address).host;
+        if self.host == default_host(&self.address) {
+            self.host = default_host(address);
+        }
+        address.clone_into(&mut self.address);
+    }
 }
 
 /// Why a replica moves, from the most urgent reason to the least.
@@ -317,5 +326,20 @@ impl ClusterMap {
             }
         }
         members.sort_unstable();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_default_host_label_follows_the_address() {
+        let mut node = PlacedNode::new(NodeId(1), Incarnation(1), "old:7400");
+        node.move_to("new:7400");
+        assert_eq!(node.host, "new");
+        node.host = "chosen".to_owned();
+        node.move_to("third:7400");
+        assert_eq!((&*node.host, &*node.address), ("chosen", "third:7400"));
     }
 }

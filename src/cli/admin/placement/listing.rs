@@ -22,9 +22,11 @@ fn fetch(args: &MapArgs) -> Result<ClusterMap, CliError> {
         let cached = client.cluster_map().await.map_err(CliError::failed)?;
         let cached = cached.ok_or_else(|| CliError::failed(OFF))?;
         // The control group would count any token but the root token as a failed login.
-        match timeout(CONTROL_TIMEOUT, client.status()).await {
-            Ok(Ok(status)) if !status.security.requires_token => {}
-            _ => return Ok(cached),
+        let status = timeout(CONTROL_TIMEOUT, client.status()).await;
+        let is_open = matches!(status, Ok(Ok(status)) if !status.security.requires_token);
+        if !is_open && !client.has_root_token().await {
+            warning!("this list comes from one node's copy of the map, and may be outdated");
+            return Ok(cached);
         }
         let store = MapStore::new(client, &cached);
         let Ok(Ok(newest)) = timeout(CONTROL_TIMEOUT, store.read()).await else {
