@@ -21,7 +21,8 @@ fn replicas_move_and_groups_are_added_under_faults() {
 
 #[test]
 fn moves_without_faults_never_wait_for_an_election_timeout() {
-    let summary = run(10, None);
+    // This seed moves a leader that holds a lease, and catches the mutant `released-grant-kept`.
+    let summary = run(50, None);
     assert_passed(&summary);
     for count in [Count::Moved, Count::AppendTimed] {
         assert!(summary.counts.get(count) > 0, "never hit: {}", count.name());
