@@ -56,18 +56,18 @@ impl Prober {
     }
 
     /// Called when the node has sent something. All other members may be replaced while this
-    /// connection lasts, and only a handshake lists them, so one is made now and then.
+    /// connection lasts, and only a handshake lists them, so one is made now and then. Other nodes
+    /// are asked if this one refuses, as it does at the client's limit of connections.
     pub(crate) fn note_reply(&mut self, now: Instant) {
         if now < self.refresh_at {
             return;
         }
         self.refresh_at = now + REFRESH_INTERVAL;
         if self.addresses.claim_refresh(now) {
-            let (route, addresses) = (self.route.clone(), self.addresses.clone());
-            let destination = self.destination.clone();
-            tokio::spawn(
-                async move { ask(&route, &addresses, &destination, REFRESH_TIMEOUT).await },
-            );
+            let mut routes = vec![self.route.clone()];
+            routes.extend(self.addresses.except(self.node).into_iter().map(Route::Any));
+            let (addresses, destination) = (self.addresses.clone(), self.destination.clone());
+            tokio::spawn(async move { refresh(routes, &addresses, &destination, || true).await });
         }
     }
 
@@ -89,14 +89,13 @@ impl Prober {
         async move {
             let others = addresses.except(node);
             let asked = others.get(turn.checked_rem(others.len())?)?;
-            let welcome =
-                ask(&Route::Any(asked.clone()), &addresses, &destination, PROBE_TIMEOUT).await?;
+            let welcome = ask(&Route::Any(asked.clone()), &addresses, &destination).await?;
             let named = welcome.leader.filter(|named| *named != node)?;
             if named == welcome.node {
                 return Some(named);
             }
             for route in addresses.routes_to(named) {
-                if let Some(welcome) = ask(&route, &addresses, &destination, PROBE_TIMEOUT).await
+                if let Some(welcome) = ask(&route, &addresses, &destination).await
                     && welcome.node == named
                 {
                     return welcome.leader.filter(|says| *says == named);
@@ -110,22 +109,8 @@ impl Prober {
     /// The replica may have moved, and every known node may be gone before the next call.
     pub(crate) async fn refresh_members(self, is_idle: impl Fn() -> bool) {
         sleep(self.after).await;
-        for address in self.addresses.all(false) {
-            if !is_idle() {
-                return;
-            }
-            let route = Route::Any(address);
-            match timeout(REFRESH_TIMEOUT, connect::<()>(&route, &self.destination, 1)).await {
-                Ok(Ok((_, _, welcome)))
-                    if welcome.leader.is_some()
-                        && self.addresses.check_cluster(&route, &welcome).is_ok() =>
-                {
-                    return self.addresses.learn(&route, &welcome);
-                }
-                Ok(Err(OpenError::Refused { reason: RefuseReason::Unauthenticated, .. })) => return,
-                _ => {}
-            }
-        }
+        let routes = self.addresses.all(false).into_iter().map(Route::Any).collect();
+        refresh(routes, &self.addresses, &self.destination, is_idle).await;
     }
 
     /// Records the end of a probe, which starts the pause before the next one.
@@ -134,15 +119,35 @@ impl Prober {
     }
 }
 
-/// Returns the handshake reply of the node on `route`, or `None` if the node is unreachable, is
-/// blank or belongs to another cluster.
-async fn ask(
-    route: &Route,
+/// Learns the members from the first node on `routes` that knows a leader. Stops when `is_needed`
+/// returns false.
+async fn refresh(
+    routes: Vec<Route>,
     addresses: &AddressBook,
     destination: &Destination,
-    time_max: Duration,
-) -> Option<Welcome> {
-    let connected = timeout(time_max, connect::<()>(route, destination, 1)).await;
+    is_needed: impl Fn() -> bool,
+) {
+    for route in routes {
+        if !is_needed() {
+            return;
+        }
+        match timeout(REFRESH_TIMEOUT, connect::<()>(&route, destination, 1)).await {
+            Ok(Ok((_, _, welcome)))
+                if welcome.leader.is_some()
+                    && addresses.check_cluster(&route, &welcome).is_ok() =>
+            {
+                return addresses.learn(&route, &welcome);
+            }
+            Ok(Err(OpenError::Refused { reason: RefuseReason::Unauthenticated, .. })) => return,
+            _ => {}
+        }
+    }
+}
+
+/// Returns the handshake reply of the node on `route`, or `None` if the node is unreachable, is
+/// blank or belongs to another cluster.
+async fn ask(route: &Route, addresses: &AddressBook, destination: &Destination) -> Option<Welcome> {
+    let connected = timeout(PROBE_TIMEOUT, connect::<()>(route, destination, 1)).await;
     let (_, _, welcome) = connected.ok()?.ok()?;
     welcome.standing.cluster?;
     addresses.check_cluster(route, &welcome).ok()?;

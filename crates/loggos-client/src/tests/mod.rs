@@ -15,8 +15,8 @@ mod tier;
 
 use loggos_protocol::{
     FrameDecoder, FrameEncoder, FrameKind, HelloReply, HelloRole, PROTOCOL_VERSION,
-    RECORD_BYTES_MAX, Records, Request, RoleStatus, Standing, Timestamps, decode_hello,
-    decode_request, encode_hello_reply, encode_response, push_record,
+    RECORD_BYTES_MAX, Records, RefuseReason, Request, RoleStatus, Standing, Timestamps,
+    decode_hello, decode_request, encode_hello_reply, encode_response, push_record,
 };
 
 use super::*;
@@ -116,13 +116,13 @@ async fn an_idle_client_learns_new_members_when_its_connection_is_lost() {
     });
     let options = ClientOptions { probe_after: Duration::from_millis(1), ..options() };
     let client = Client::connect([address], options).await.unwrap();
-    wait_for_second_address(&client).await;
+    wait_for_addresses(&client, 2).await;
     join(server);
 }
 
-async fn wait_for_second_address(client: &Client) {
+async fn wait_for_addresses(client: &Client, count: usize) {
     let learnt = async {
-        while client.link().addresses.all(false).len() < 2 {
+        while client.link().addresses.all(false).len() < count {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -139,11 +139,39 @@ async fn a_busy_client_learns_new_members_while_its_connection_lasts() {
         Served::welcome(&listener, &welcome).until_closed();
     });
     let client = Client::connect([address], options()).await.unwrap();
+    append_when_refresh_is_due(&client).await;
+    wait_for_addresses(&client, 2).await;
+    join(server);
+}
+
+async fn append_when_refresh_is_due(client: &Client) {
     tokio::time::pause();
     tokio::time::advance(crate::network::addresses::REFRESH_INTERVAL).await;
     tokio::time::resume();
     client.append(&["a"]).await.unwrap();
-    wait_for_second_address(&client).await;
+}
+
+#[tokio::test]
+async fn a_client_at_its_limit_of_connections_learns_new_members_from_another_node() {
+    let (listeners, mut members) = nodes(2);
+    let (address, first) = (members[0].1.clone(), welcome_of(1, Some(1), &members));
+    members.push((NodeId(3), "joined".to_owned()));
+    let server = std::thread::spawn(move || {
+        let mut served = Served::welcome(&listeners[0], &first);
+        let got = served.next();
+        served.answer(&got.appended(0));
+        let mut second = Served::accept(&listeners[0]);
+        second.hello();
+        second.reply(&HelloReply::Refused {
+            protocol_version: first.protocol_version,
+            reason: RefuseReason::TooManyConnections,
+            text: String::new(),
+        });
+        Served::welcome(&listeners[1], &welcome_of(2, Some(1), &members)).until_closed();
+    });
+    let client = Client::connect([address], options()).await.unwrap();
+    append_when_refresh_is_due(&client).await;
+    wait_for_addresses(&client, 3).await;
     join(server);
 }
 
