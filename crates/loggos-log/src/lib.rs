@@ -363,12 +363,13 @@ impl Log {
         self.promises.start(&mut self.shared, disk);
         self.append_sync_entry(now);
         self.writer.start(&mut self.shared, disk);
+        let growth = self.reserve.state_growth(self.checkpointer.bytes());
         let activity = LogActivity {
             appended_bytes: self.writer.appended_bytes(),
             is_writing: !self.writer.is_idle(),
             write_bytes_mean: self.writer.write_bytes_mean(),
             checkpoint_bytes: self.checkpointer.bytes(),
-            state_growth_bytes: self.reserve.state_growth(self.checkpointer.bytes()),
+            state_growth_bytes: if self.allocator.has_compacted_logs { growth } else { 0 },
             keep_from: self.reclaimer.keep_from(),
             is_reserve_short: self.reserve.is_short(),
             has_damage: self.repairer.repairs().found() > 0,

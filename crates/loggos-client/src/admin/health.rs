@@ -148,16 +148,23 @@ fn tier_problems(report: &TierStatus) -> impl Iterator<Item = &String> {
     of_uploads.filter(|error| report.problem.as_ref() != Some(error)).chain(&report.problem)
 }
 
+fn cleaning_shortage(status: &NodeStatus) -> Option<u64> {
+    reached_limit(status, LimitStatus::CLEANING_ROOM_BYTES).map(|room| room.used - room.max)
+}
+
 fn of_replica(status: &NodeStatus, all: &[&NodeStatus]) -> Vec<(DangerKind, String)> {
     let mut found = Vec::new();
     let mut add = |kind, text: &str| found.push((kind, text.to_owned()));
     if status.disk_full {
         add(DangerKind::DiskFull, "it has no disk space for new records");
     }
-    if let Some(room) = reached_limit(status, LimitStatus::CLEANING_ROOM_BYTES) {
+    // Only the leader knows that a cleaning is waiting, but a follower may need more space.
+    if status.role == RoleStatus::Leader && cleaning_shortage(status).is_some() {
+        let members = all.iter().filter(|other| other.group == status.group);
+        let bytes = members.filter_map(|other| cleaning_shortage(other)).max().unwrap_or(0);
         let text = format!(
             "compaction by key is waiting for disk space: add {} MiB on each full member",
-            (room.used - room.max).div_ceil(1 << 20).max(1)
+            bytes.div_ceil(1 << 20).max(1)
         );
         add(DangerKind::DiskFull, &text);
     }

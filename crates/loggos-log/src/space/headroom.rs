@@ -54,7 +54,38 @@ pub(super) fn out_of_order<'a>(
 }
 
 /// The further headroom for `out_of_order` segments, on a disk with `used` and `free` segments.
-/// Room for only some of them would be useless, and over a third of the disk is too high a price.
-pub(super) fn reordering_headroom(out_of_order: u64, used: u64, free: u64) -> u64 {
-    if out_of_order <= free.min((used + free) / 3) { out_of_order } else { 0 }
+/// `base` is the [`headroom`], and `kept` is the previous result, or the number of allocated spare
+/// segments if that is higher.
+///
+/// Room for only some of them would be useless. It is first kept if it takes at most a third of the
+/// disk, and leaves a segment for appends besides the reserve. It then stays, however the free
+/// space falls: a member that has spent its spares on catching up must stay full, or it would let
+/// appends use up the other members' disks too.
+pub(super) fn reordering_headroom(
+    out_of_order: u64,
+    kept: u64,
+    used: u64,
+    free: u64,
+    base: u64,
+) -> u64 {
+    let affordable = free.saturating_sub(base + 2).min((used + free) / 3);
+    if out_of_order <= kept.max(affordable) { out_of_order } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn room_for_reordering_is_kept_only_if_it_is_affordable() {
+        assert_eq!(reordering_headroom(10, 0, 15, 15, 3), 10);
+        assert_eq!(reordering_headroom(10, 0, 10, 19, 3), 0, "it is over a third of the disk");
+        assert_eq!(reordering_headroom(10, 0, 16, 14, 3), 0, "it would stop the appends");
+    }
+
+    #[test]
+    fn room_for_reordering_outlasts_the_free_space() {
+        assert_eq!(reordering_headroom(10, 10, 28, 2, 3), 10);
+        assert_eq!(reordering_headroom(4, 10, 28, 2, 3), 4);
+    }
 }

@@ -177,7 +177,8 @@ pub(crate) struct LogActivity {
     pub write_bytes_mean: usize,
     /// The size of the last checkpoint.
     pub checkpoint_bytes: u64,
-    /// About how much the state has grown since then.
+    /// At most how much the state has grown since then, or 0 without compacted logs. The bound can
+    /// be far too high, and only a cleaning depends on the space that it protects.
     pub state_growth_bytes: u64,
     /// The first slot that may hold a retained record.
     pub keep_from: Slot,
@@ -254,10 +255,13 @@ pub(crate) struct SegmentAllocator {
     /// allocation would keep its deadline due and the disk marked as full forever.
     wanted_headroom: u64,
     pub has_compacted_logs: bool,
-    /// The result of [`out_of_order`] when the free space was last measured.
+    /// A recent result of [`out_of_order`], or 0 without compacted logs.
     pub(super) out_of_order: u64,
+    /// The last result of [`reordering_headroom`].
+    reordering_headroom: u64,
     /// When the free space is measured again. Other groups and programs use it too.
     measure_at: Instant,
+    is_measurement_due: bool,
     retry: ResourceRetry,
     full_count: u64,
     unfilled_bytes: u64,
@@ -302,7 +306,9 @@ impl SegmentAllocator {
             wanted_headroom: 0,
             has_compacted_logs: false,
             out_of_order: 0,
+            reordering_headroom: 0,
             measure_at: Instant::default(),
+            is_measurement_due: false,
             retry: ResourceRetry::default(),
             full_count: 0,
             unfilled_bytes: 0,
@@ -469,14 +475,21 @@ impl SegmentAllocator {
         // is nearly full, where the error matters.
         let may_measure = !self.is_near_end || self.allocation.is_none();
         if self.measure_at <= now {
-            self.measure_at = now + MEASURE_INTERVAL;
-            self.last_possible.take_if(|_| headroom > 0 && may_measure);
-            self.out_of_order = out_of_order(shared.index.segments(), activity.keep_from);
+            (self.measure_at, self.is_measurement_due) = (now + MEASURE_INTERVAL, true);
+            let segments = self.has_compacted_logs.then(|| shared.index.segments());
+            self.out_of_order = segments.map_or(0, |all| out_of_order(all, activity.keep_from));
+        }
+        if self.is_measurement_due && headroom > 0 && may_measure {
+            (self.last_possible, self.is_measurement_due) = (None, false);
         }
         let end = *self.last_possible.get_or_insert_with(|| measure(&shared.options, disk));
         let free = end.saturating_sub(shared.index.active().number);
-        if headroom > 0 && self.has_compacted_logs {
-            headroom += reordering_headroom(self.out_of_order, used as u64, free);
+        if headroom > 0 {
+            let spares = last_segment.saturating_sub(shared.index.active().number);
+            let kept = self.reordering_headroom.max(spares);
+            self.reordering_headroom =
+                reordering_headroom(self.out_of_order, kept, used as u64, free, headroom);
+            headroom += self.reordering_headroom;
         }
         self.is_near_end = FREE_SEGMENTS_MIN + headroom > free;
         self.headroom = if self.is_near_end { headroom } else { 0 };

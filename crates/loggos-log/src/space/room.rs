@@ -100,6 +100,15 @@ impl Log {
             > bytes_left_by_cleaning(index.segments().len(), options.segment_bytes)
     }
 
+    /// Whether the group is full, and this member cannot help to clean it before its out-of-order
+    /// segments are copied. The leader cannot tell how much space that takes.
+    pub fn lacks_room_to_reorder(&self) -> bool {
+        self.allocator.out_of_order > 0
+            && self.group_room.quorum < RoomLevel::Appends
+            && !self.has_room()
+            && !self.has_own_cleaning_room()
+    }
+
     /// Reports whether the group has logs that are or were compacted by key.
     #[inline]
     pub fn set_has_compacted_logs(&mut self, has_compacted_logs: bool) {

@@ -154,18 +154,18 @@ fn fill(cluster: &Cluster, key_of: impl Fn(u64) -> u64) -> u64 {
     })
 }
 
-#[test]
-fn member_that_joined_by_snapshot_frees_its_full_disk() {
-    let Some(mut small) = OnSmallDisks::start(1, 2 * DISK_BYTES) else { return };
+/// Adds a second member by snapshot, fills its disk with updates, and lets the cleaning begin.
+fn fill_newcomer(keys: u64, disk_bytes: u64) -> Option<OnSmallDisks> {
+    let mut small = OnSmallDisks::start(1, 2 * DISK_BYTES)?;
     let (client, cluster) = (small.cluster.default_client(), &mut small.cluster);
-    write_table(cluster, 140);
+    write_table(cluster, keys);
     wait_for("only a snapshot can start a new member", || {
         (client.status().ok()?.trimmed > 0).then_some(())
     });
     cluster.command("log set default --compaction-lag-min 1h").unwrap();
 
     // With two members, every append needs the newcomer's smaller disk.
-    small.disks.push(LoopDisk::new(DISK_BYTES / 4 * 5).unwrap());
+    small.disks.push(LoopDisk::new(disk_bytes).unwrap());
     let (new, data) = (cluster.add_node(), small.disks[1].mount().join("node"));
     let [old_address, address] = [0, new].map(|index| cluster.nodes[index].address.clone());
     let path = data.to_str().unwrap();
@@ -177,7 +177,25 @@ fn member_that_joined_by_snapshot_frees_its_full_disk() {
 
     let set = || cluster.command("log set default --compaction-lag-min 0").ok();
     wait_for("the setting is taken on a full disk", set);
+    Some(small)
+}
+
+#[test]
+fn member_that_joined_by_snapshot_frees_its_full_disk() {
+    let Some(small) = fill_newcomer(140, DISK_BYTES / 4 * 5) else { return };
     heals(&small);
+}
+
+#[test]
+fn status_asks_for_the_space_that_a_follower_needs_to_clean_its_disk() {
+    // The table takes over half of the newcomer's disk, so a copy does not fit.
+    let Some(small) = fill_newcomer(250, DISK_BYTES / 4 * 3) else { return };
+    wait_for("the status asks for room for the whole table", || {
+        let status = small.cluster.command("status").ok()?;
+        let advice = status.split_once("waiting for disk space: add ")?.1;
+        let mebibytes: u64 = advice.split_once(' ')?.0.parse().ok()?;
+        (mebibytes << 20 > 250 * 200_000).then_some(())
+    });
 }
 
 #[test]

@@ -91,7 +91,9 @@ impl NodeReport<'_> {
                 .limits()
                 .into_iter()
                 .chain(self.disk_wait(now))
-                .chain(self.proposer.compaction.cleaning_shortage(self.log))
+                .chain(
+                    self.proposer.compaction.cleaning_shortage(self.log, core.role == Role::Leader),
+                )
                 .collect(),
             key_spaces: machine.keys().largest(),
             etcd_url: self.options.etcd_url.clone(),

@@ -203,10 +203,14 @@ impl Compaction {
         self.pass.is_some()
     }
 
-    /// The disk space that compaction by key needs, if it is waiting for more than there is.
-    pub(crate) fn cleaning_shortage(&self, log: &Log) -> Option<LimitStatus> {
-        let is_waiting = self.cleaner.awaits_room && self.disk.reports_stall();
-        (is_waiting && !log.has_cleaning_room()).then(|| {
+    /// The disk space that compaction by key needs on this member, if there is too little.
+    pub(crate) fn cleaning_shortage(&self, log: &Log, is_leader: bool) -> Option<LimitStatus> {
+        let is_short = if is_leader {
+            self.cleaner.awaits_room && self.disk.reports_stall() && !log.has_cleaning_room()
+        } else {
+            log.lacks_room_to_reorder()
+        };
+        is_short.then(|| {
             let name = LimitStatus::CLEANING_ROOM_BYTES.to_owned();
             let max = log.spare_bytes() + self.slack_bytes_min / SLACK_SEGMENTS_MIN;
             LimitStatus { name, key_space: None, used: max + log.bytes_to_restore_headroom(), max }
