@@ -61,7 +61,7 @@ impl Keeper {
         for node in &mut map.nodes {
             if let Some((_, address)) = self.addresses.iter().find(|(id, _)| *id == node.id) {
                 has_changed |= node.address != *address;
-                node.address.clone_from(address);
+                node.move_to(address);
             }
         }
         has_changed
