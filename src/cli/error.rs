@@ -33,11 +33,13 @@ pub(crate) enum Exit {
     Diverged = 9,
     /// The node found data that needs a newer version, and stopped before applying it.
     NewerVersion = 10,
+    /// The node's peers use another process of the same node, so this one stopped.
+    Duplicate = 11,
 }
 
 impl Exit {
     /// Every code with its name and meaning, in order.
-    pub(crate) const ALL: [(Exit, &'static str, &'static str); 11] = [
+    pub(crate) const ALL: [(Exit, &'static str, &'static str); 12] = [
         (Exit::Ok, "ok", "done"),
         (Exit::Found, "found", "damage or a violation was found (inspect, sim, status --check)"),
         (Exit::Usage, "usage", "invalid flags, unusable directory or unreachable targets"),
@@ -53,6 +55,7 @@ impl Exit {
         (Exit::Removed, "removed", "the node was removed from its cluster; it stopped"),
         (Exit::Diverged, "diverged", "the node's state differs from its peers'; it stopped"),
         (Exit::NewerVersion, "newer-version", "the node's data needs a newer version; it stopped"),
+        (Exit::Duplicate, "duplicate", "another process of this node is running; this one stopped"),
     ];
 
     /// The number that the process exits with.
@@ -125,7 +128,7 @@ mod tests {
     #[test]
     fn codes_rise_and_keep_their_numbers() {
         let codes = Exit::ALL.map(|(exit, ..)| exit.code());
-        assert_eq!(codes, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
+        assert_eq!(codes, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11]);
         assert!(Exit::ALL.iter().all(|(_, name, meaning)| !name.is_empty() && !meaning.is_empty()));
     }
 

@@ -490,6 +490,20 @@ impl Cluster {
         self.nodes.len() - 1
     }
 
+    /// Adds a node that has a snapshot of a running node's directory, and is not started. Returns
+    /// its index.
+    pub(crate) fn add_copy_of(&mut self, index: usize) -> usize {
+        let added = self.add_node();
+        let (before, after) = self.nodes.split_at_mut(added);
+        let (original, copy) = (&before[index], &mut after[0]);
+        (copy.id, copy.netns) = (original.id, original.netns.clone());
+        original.stop_and_wait();
+        let copied = Command::new("cp").arg("-a").args([&original.data, &copy.data]).status();
+        original.go_on();
+        assert!(copied.expect("cp can be started").success());
+        added
+    }
+
     /// Gives the address of a stopped node to a new one, and deletes the old node's messages.
     pub(crate) fn replace_node(&mut self, index: usize, id: u16, data: PathBuf) {
         let node = &mut self.nodes[index];

@@ -364,6 +364,7 @@ pub(crate) fn describe(failure: &NodeFailure) -> CliError {
         NodeFailure::Founding(IdentityError::FoundingDamaged(_)) => Exit::Corrupt,
         NodeFailure::Founding(_) | NodeFailure::Members(_) => Exit::Disk,
         NodeFailure::Removed { .. } => Exit::Removed,
+        NodeFailure::Duplicate => Exit::Duplicate,
         NodeFailure::NewerVersion { .. } => Exit::NewerVersion,
         NodeFailure::Open(error) => open_exit(error),
         NodeFailure::Diverged { .. } => Exit::Diverged,

@@ -390,10 +390,7 @@ fn copy_of_a_running_member_neither_disturbs_it_nor_leads_clients_to_it() {
     append(&cluster, "before", 5);
     cluster.wait_until_durable();
     // The copy holds more than the original did when it started.
-    let copy = cluster.add_node();
-    cluster.nodes[0].stop_and_wait();
-    copy_to(&cluster.nodes[0].data, &cluster.nodes[copy].data);
-    cluster.nodes[0].go_on();
+    let copy = cluster.add_copy_of(0);
     wait_for_connections(&cluster, 0, true);
 
     let address = cluster.nodes[copy].address.clone();
@@ -401,10 +398,12 @@ fn copy_of_a_running_member_neither_disturbs_it_nor_leads_clients_to_it() {
     cluster.nodes[copy].wait_for_log("another process of this node");
     let refusal = try_append(&address).unwrap_err();
     assert!(refusal.contains("uses a copy of its directory"), "{refusal}");
+    assert_eq!(cluster.nodes[copy].wait().code(), Some(11));
 
     // A restarted peer hears from the copy before it can reach the original.
     (1..3).for_each(|index| cluster.kill_node(index));
     cluster.nodes[0].stop_and_wait();
+    cluster.start_node_with(copy, &["--listen", &address]);
     cluster.start_node(1);
     wait_for("the peer admits the copy", || {
         cluster.nodes[copy].status()?.members[1].connected.then_some(())
@@ -413,6 +412,52 @@ fn copy_of_a_running_member_neither_disturbs_it_nor_leads_clients_to_it() {
     cluster.nodes[0].go_on();
     append(&cluster, "after", 5);
     assert!(!cluster.nodes[0].log().contains("older copy"));
+}
+
+/// Starts copies of two of three members at new addresses, while their originals run.
+fn start_copy_of_a_majority(restarts_third: bool) {
+    // The members keep the connections that they made before the founding.
+    let mut cluster = Cluster::blank(3);
+    (0..3).for_each(|index| cluster.start_node(index));
+    cluster.found();
+    append(&cluster, "before", 5);
+    cluster.wait_until_durable();
+    let copies = [0, 1].map(|index| cluster.add_copy_of(index));
+    wait_for_connections(&cluster, 0, true);
+    wait_for_connections(&cluster, 1, true);
+    if restarts_third {
+        cluster.kill_node(2);
+    }
+
+    let moved =
+        copies.map(|copy| format!("{}={}", cluster.nodes[copy].id, cluster.nodes[copy].address));
+    let flags = ["--addresses", &moved.join(",")];
+    copies.into_iter().for_each(|copy| cluster.start_node_with(copy, &flags));
+    if restarts_third {
+        copies.into_iter().for_each(|copy| cluster.nodes[copy].wait_for_log("are recorded"));
+        // The originals are silent at first, so the third node hears from the copies before them.
+        cluster.nodes[..2].iter().for_each(|node| node.stop_and_wait());
+        cluster.start_node_with(2, &["--election-timeout", "2s"]);
+        cluster.nodes[2].wait_for_log("previous address");
+        cluster.nodes[..2].iter().for_each(|node| node.go_on());
+    }
+    for copy in copies {
+        assert_eq!(cluster.nodes[copy].wait().code(), Some(11));
+    }
+    cluster.nodes.truncate(3);
+    cluster.kill_node(0);
+    append(&cluster, "after", 5);
+    assert!(!cluster.nodes[1].log().contains("older copy"));
+}
+
+#[test]
+fn copy_of_a_majority_stops_and_leaves_the_original_whole() {
+    start_copy_of_a_majority(false);
+}
+
+#[test]
+fn member_that_starts_does_not_follow_a_copy_of_the_others() {
+    start_copy_of_a_majority(true);
 }
 
 #[test]

@@ -100,6 +100,36 @@ fn cluster_goes_on_when_two_nodes_move() {
 }
 
 #[test]
+fn rescheduled_member_replaces_a_predecessor_that_is_still_connected() {
+    let Some(network) = Network::new(3) else { return };
+    let mut cluster: Cluster = network.formatted_by_names();
+    let mut addresses: Vec<String> = (0..3).map(|index| network.first_address(index)).collect();
+    let publish = |all: &[String]| network.publish(&Vec::from_iter(all.iter().cloned().map(Some)));
+    publish(&addresses);
+    // An election would make the successor's disk an older copy.
+    let flags = ["--election-timeout", "2s"];
+    (0..3).for_each(|index| cluster.start_node_with(index, &flags));
+    wait_for("the cluster is founded", || {
+        cluster.init(&cluster.targets()).status.success().then_some(())
+    });
+    append(&addresses, "before");
+    wait_until_whole(&addresses);
+
+    // A node writes once more, a second after the last append.
+    std::thread::sleep(Duration::from_secs(3));
+    let follows = |at: &String| status_at(at).is_some_and(|of| of.role == RoleStatus::Follower);
+    let index = wait_for("a node follows", || addresses.iter().position(follows));
+    let successor = cluster.add_copy_of(index);
+    addresses[index] = network.add_address(index);
+    publish(&addresses);
+    cluster.start_node_with(successor, &flags);
+    cluster.nodes[successor].wait_for_log("another process of this node");
+    wait_until_whole(&addresses);
+    cluster.kill_node((index + 1) % 3);
+    append(&addresses, "after");
+}
+
+#[test]
 fn unknown_names_stop_no_start() {
     let mut cluster = Cluster::blank_at(vec![
         ("node-1.loggos.invalid:7400".to_owned(), None),

@@ -111,14 +111,21 @@ impl Network {
 
     /// Takes node `index` from its first address to another one, which is returned.
     pub(crate) fn move_node(&self, index: usize) -> String {
-        let moved = format!("{}.{}", self.subnet, 100 + index);
+        self.change_address(index, "del", &self.host(index));
+        self.add_address(index)
+    }
+
+    /// Gives the namespace of node `index` a second address, which is returned.
+    pub(crate) fn add_address(&self, index: usize) -> String {
+        let added = format!("{}.{}", self.subnet, 100 + index);
+        self.change_address(index, "add", &added);
+        added
+    }
+
+    fn change_address(&self, index: usize, change: &str, address: &str) {
         let (namespace, inside) = (&self.namespaces[index], format!("{}i{index}", self.bridge));
-        let (old, new) = (format!("{}/24", self.host(index)), format!("{moved}/24"));
-        for (change, address) in [("del", &old), ("add", &new)] {
-            ip(&["-n", namespace, "addr", change, address, "dev", &inside])
-                .expect("a namespace of our own takes addresses");
-        }
-        moved
+        ip(&["-n", namespace, "addr", change, &format!("{address}/24"), "dev", &inside])
+            .expect("a namespace of our own takes addresses");
     }
 
     /// A cluster with a node in each namespace, started.

@@ -55,6 +55,13 @@ pub enum NodeFailure {
         /// The group that first learned of the removal.
         group: GroupId,
     },
+    /// The peers reach another process that runs from the same directory, or from its original.
+    #[error(
+        "another process of this node is running, and its peers use that one. If this directory is \
+         a copy, give it its own cluster id with `loggos recover`. If the node has moved here, end \
+         the other process and start this one again"
+    )]
+    Duplicate,
     /// The new member list cannot be written to the data directory.
     #[error("cluster membership: {0}")]
     Members(#[source] IdentityError),

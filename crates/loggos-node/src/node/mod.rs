@@ -36,7 +36,7 @@ pub use membership::identity::NodeIdentity;
 pub use options::NodeOptions;
 pub use options::{CLOCK_JUMP_HOLD, COMPACTION_SLACK_BYTES};
 pub use peers::dial::redial_time_max;
-pub use peers::links::ALREADY_RUNNING;
+pub use peers::duplicates::ALREADY_RUNNING;
 pub use peers::member_coverage::Holdings;
 pub(crate) use peers::send_queue::{SPARE_BUFFER_BYTES_MAX, SendQueue};
 pub use replica::{KeptSlots, Node, NodeProbe, NodeReport, Watermarks};

@@ -2,6 +2,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod dial;
+pub(crate) mod duplicates;
 pub(crate) mod links;
 pub(crate) mod member_clocks;
 pub(crate) mod member_coverage;

@@ -228,6 +228,12 @@ impl Node {
             }
             PeerEvent::Disconnected(peer) => Input::PeerDisconnected(peer),
             PeerEvent::Removed => return self.applier.halt_removed(),
+            PeerEvent::Duplicate => {
+                if self.peers.on_refused_as_duplicate(now) {
+                    self.applier.halt_duplicate();
+                }
+                return;
+            }
             PeerEvent::Reported => return self.room.note_report(),
             PeerEvent::Lost(peer) => Input::PeerLost(peer),
             PeerEvent::HugeMessage(from, origin, message) => {

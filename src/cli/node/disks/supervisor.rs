@@ -23,8 +23,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time between two starts of a node.
 const START_INTERVAL: Duration = Duration::from_secs(5);
 /// After these, a node needs an operator rather than a restart.
-const FINAL_EXITS: [Exit; 5] =
-    [Exit::Usage, Exit::Corrupt, Exit::Removed, Exit::Diverged, Exit::NewerVersion];
+const FINAL_EXITS: [Exit; 6] = [
+    Exit::Usage,
+    Exit::Corrupt,
+    Exit::Removed,
+    Exit::Diverged,
+    Exit::NewerVersion,
+    Exit::Duplicate,
+];
 
 /// Called by a child once its node is ready.
 pub(crate) fn report_ready() {

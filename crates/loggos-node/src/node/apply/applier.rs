@@ -31,6 +31,8 @@ enum Halt {
     Diverged(Slot, Vec<NodeId>),
     /// The node was removed from the cluster.
     Removed,
+    /// Another process of this node is running.
+    Duplicate,
 }
 
 /// The state machine, and the state derived from the applied slots.
@@ -236,6 +238,10 @@ impl Applier {
         self.halt = Some(Halt::Removed);
     }
 
+    pub(crate) fn halt_duplicate(&mut self) {
+        self.halt = Some(Halt::Duplicate);
+    }
+
     /// Whether the node must stop: see [`Applier::check`].
     pub(crate) fn is_halted(&self) -> bool {
         self.halt.is_some()
@@ -248,6 +254,7 @@ impl Applier {
         match &self.halt {
             None => Ok(()),
             Some(Halt::Removed) => Err(NodeFailure::Removed { group }),
+            Some(Halt::Duplicate) => Err(NodeFailure::Duplicate),
             Some(Halt::NewerVersion(slot, error)) => {
                 Err(NodeFailure::NewerVersion { group, slot: *slot, error: *error })
             }

@@ -26,6 +26,7 @@ use loggos_paxos::Message;
 use tracing::{debug, info, warn};
 
 use super::connection::{OwnReport, PeerConnection, Received, Timing};
+use super::duplicates::{ALREADY_RUNNING, Recheck};
 use super::peer_durability::PeerDurability;
 use super::peer_events::{PeerEvent, PeerState};
 use super::send_queue::SendQueue;
@@ -93,6 +94,7 @@ pub(crate) struct Outbound {
     pending: Option<Founding>,
     /// Whether it has been logged that the current connection is silent.
     silence_logged: bool,
+    pub(super) recheck: Recheck,
 }
 
 impl Outbound {
@@ -118,6 +120,7 @@ impl Outbound {
             standing: Standing::default(),
             pending: None,
             silence_logged: false,
+            recheck: Recheck::default(),
         }
     }
 
@@ -153,9 +156,15 @@ impl Outbound {
         self.current.is_some()
     }
 
-    /// The random number of the process at the other end of the connection in use.
-    pub(crate) fn life(&self) -> Option<u64> {
-        self.is_open().then_some(self.standing.holds.life)
+    /// The handshake of the process that last answered at the member's address.
+    pub(crate) fn standing(&self) -> &Standing {
+        &self.standing
+    }
+
+    /// Whether the member is dialled at another address than `claimed`, and the latest dial there
+    /// has not failed.
+    pub(crate) fn may_be_elsewhere(&self, claimed: &str) -> bool {
+        self.address != claimed && self.last_failure.is_none()
     }
 
     /// The address of the connection in use.
@@ -274,7 +283,8 @@ impl Outbound {
         let is_needed = self.needed_at(timing) <= now;
         match &self.dial {
             Dial::Idle { retry_at } if *retry_at <= now && is_needed => {
-                if self.current.is_some() && !std::mem::replace(&mut self.silence_logged, true) {
+                let is_silent = self.current.is_some() && self.recheck.at.is_none();
+                if is_silent && !std::mem::replace(&mut self.silence_logged, true) {
                     info!(peer = %self.id, "the connection is silent; opening a new one");
                 }
                 self.start_dial(io);
@@ -319,10 +329,11 @@ impl Outbound {
     }
 
     /// When a new connection is needed: at once if there is none, otherwise when the current one
-    /// falls silent.
+    /// falls silent or a recheck is due.
     fn needed_at(&self, timing: Timing) -> Instant {
         let Some(current) = &self.current else { return Instant(0) };
-        current.silent_at(timing, self.heard_at)
+        let silent_at = current.silent_at(timing, self.heard_at);
+        self.recheck.at.map_or(silent_at, |at| at.min(silent_at))
     }
 
     /// Connects to the next address. When all have been tried, looks the name up again.
@@ -406,6 +417,7 @@ impl Outbound {
             Dial::Handshake { connection, .. } if connection.id() == conn => connection,
             _ => return None,
         };
+        let mut is_duplicate = false;
         let (failure, is_refused) = match connection.receive(bytes, pool).transpose()? {
             Ok(HelloReply::Welcome(_)) if is_current => {
                 ("it has sent a second welcome".to_owned(), false)
@@ -430,6 +442,7 @@ impl Outbound {
                 if reason == RefuseReason::OlderCopy {
                     durability.on_refused();
                 }
+                is_duplicate = text == ALREADY_RUNNING;
                 (format!("it refuses: {text}"), true)
             }
             Err(error) => (format!("it does not speak the protocol: {error}"), false),
@@ -437,7 +450,7 @@ impl Outbound {
         Net::close(io, conn);
         let event = self.on_ended(now, is_current, failure, rng);
         self.is_refused = is_refused;
-        event
+        event.or(is_duplicate.then_some(PeerEvent::Duplicate))
     }
 
     /// Switches to the new connection after a successful handshake.
@@ -449,7 +462,7 @@ impl Outbound {
             unreachable!("a welcome replies to a handshake")
         };
         connection.established(now);
-        self.reached = self.dialled;
+        (self.reached, self.recheck.at) = (self.dialled, None);
         debug!(peer = %self.id, address = %self.address, "connected");
         self.failures_logged.clear();
         self.untried.clear();
@@ -489,7 +502,7 @@ impl Outbound {
         match self.dial {
             Dial::Idle { .. } => self.fail(now, rng, failure),
             // No redial is needed, because a replacement is already being dialled.
-            _ => info!(peer = %self.id, "the silent connection has ended: {failure}"),
+            _ => info!(peer = %self.id, "the old connection has ended: {failure}"),
         }
         Some(PeerEvent::Disconnected(self.id))
     }
@@ -504,6 +517,7 @@ impl Outbound {
             self.dial = Dial::Idle { retry_at: now };
             return;
         }
+        self.recheck.at = None;
         let retry_at = now + rng.between(self.backoff / 2, self.backoff);
         self.dial = Dial::Idle { retry_at };
         self.backoff = (self.backoff * 2).min(REDIAL_MAX);

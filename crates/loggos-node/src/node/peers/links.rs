@@ -19,6 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::connection::{OwnReport, Received, Timing};
 use super::dial::Outbound;
+use super::duplicates::{self, ALREADY_RUNNING, CHECKING_ADDRESS, OwnRefusals};
 use super::member_clocks::MemberClocks;
 use super::member_coverage::{Holdings, MemberCoverage};
 use super::peer_durability::PeerDurability;
@@ -26,20 +27,13 @@ use super::peer_events::{PeerEvent, PeerOrigin, PeerState};
 use crate::node::NodeOptions;
 use crate::node::membership::identity::NodeIdentity;
 use crate::wire::{
-    Alive, FrameDecoder, FrameKind, HelloRole, PAYLOAD_SIZE_MAX, Resources, Standing, WireError,
-    decode_alive, decode_message,
+    Alive, FrameDecoder, FrameKind, Hello, HelloRole, PAYLOAD_SIZE_MAX, Resources, Standing,
+    WireError, decode_alive, decode_message,
 };
 
 /// If at least this many bytes arrive between two keepalives, a slot's value is being transferred.
 /// Heartbeats alone add up to less.
 const VALUE_PART_BYTES_MIN: u64 = 1024;
-
-/// The reason given to a second process that runs from a copy of a member's directory.
-/// `RefuseReason` cannot get a new variant, so that process recognizes this text.
-#[doc(hidden)]
-pub const ALREADY_RUNNING: &str = "another process of this node is still connected to its peers. \
-    If that lasts, this one uses a copy of its directory: stop it, or give the copy its own \
-    cluster id with `loggos recover`";
 
 #[derive(Debug)]
 struct Inbound {
@@ -69,6 +63,7 @@ pub(crate) struct Peers {
     coverage: MemberCoverage,
     clocks: MemberClocks,
     own_resources: Resources,
+    own_refusals: OwnRefusals,
     /// The limit of one send queue: the limits for proposals and for catch-up data, added up.
     queue_bytes_max: usize,
 }
@@ -100,6 +95,7 @@ impl Peers {
             coverage,
             clocks,
             own_resources: Resources::default(),
+            own_refusals: OwnRefusals::new(options),
             queue_bytes_max: options.paxos.peer_bytes_max + options.limits.peer_queue_bytes_max,
         }
     }
@@ -162,13 +158,35 @@ impl Peers {
         self.peer(id).is_some_and(|peer| peer.is_open() && now.since(peer.heard_at()) < within)
     }
 
-    /// Whether `theirs` comes from a second process, while the one at the member's address still
-    /// answers. If it were admitted, it would replace the real member's connection.
-    pub(crate) fn is_duplicate(&self, id: NodeId, theirs: &Standing, now: Instant) -> bool {
-        let Some(life) = self.peer(id).and_then(Outbound::life) else { return false };
-        life != theirs.holds.life
-            && self.inbound.values().any(|from| (from.node, from.standing.holds.life) == (id, life))
-            && self.answers(id, now, self.timing.silence_timeout)
+    /// Returns the reason for refusing a handshake that may come from a second process on the
+    /// member's directory ([`super::duplicates`]).
+    pub(crate) fn check_duplicate(&mut self, hello: &Hello, now: Instant) -> Option<&'static str> {
+        let HelloRole::Peer { node: id, standing: theirs, configuration, .. } = &hello.role else {
+            return None;
+        };
+        let peer = self.peer(*id)?;
+        let (first, life) = (peer.standing(), peer.standing().holds.life);
+        // Other checks refuse other clusters and directories, with their own reasons.
+        if life == theirs.holds.life || self.identity.check_standing(*id, theirs).is_err() {
+            return None;
+        }
+        let is_running = first.incarnation == theirs.incarnation
+            && self
+                .inbound
+                .values()
+                .any(|from| (from.node, from.standing.holds.life) == (*id, life))
+            && now.since(peer.heard_at()) < duplicates::silence_timeout(self.timing);
+        if is_running {
+            self.peer_mut(*id).recheck.schedule(now, theirs.holds.life);
+            return Some(ALREADY_RUNNING);
+        }
+        let newer = configuration.as_ref().filter(|newer| newer.epoch > self.identity.epoch())?;
+        peer.may_be_elsewhere(&newer.member(*id)?.address).then_some(CHECKING_ADDRESS)
+    }
+
+    /// Called when a peer has refused this process as a duplicate. Returns whether it must stop.
+    pub(crate) fn on_refused_as_duplicate(&mut self, now: Instant) -> bool {
+        self.own_refusals.record(now, self.timing)
     }
 
     /// Whether a peer rejects this process as a duplicate, and no peer has dialled it.
@@ -381,6 +399,7 @@ impl Peers {
         let resources = (feature_level_max >= Resources::FEATURE_LEVEL).then(Resources::default);
         let inbound = Inbound { node, standing, decoder, received, resources };
         self.inbound.insert(conn, inbound);
+        self.own_refusals.was_dialled = true;
         if self.own_resources.has_shortage() || self.own_resources.has_small_segments {
             self.peer_mut(node).report_now(now);
         }
@@ -479,7 +498,7 @@ impl Peers {
             }
             // Trust only the process that answers at the member's address. The reports of a copy
             // would make the real member look rolled back.
-            let is_reached = peer.life() == Some(life);
+            let is_reached = peer.is_open() && peer.standing().holds.life == life;
             if is_reached && self.identity.founding.is_some() {
                 self.durability.learn(&alive.extents);
                 self.durability.retain(|node| self.identity.is_member(node));

@@ -235,11 +235,16 @@ impl Node {
     }
 
     /// Learns a newer configuration from a handshake. This runs before the handshake is checked,
-    /// because the sender may be a new member.
+    /// because the sender may be a new member. An older copy of a disk may have a configuration
+    /// from another history, so nothing is learned from it.
     pub(crate) fn learn_members(&mut self, now: Instant, hello: &Hello) {
-        let HelloRole::Peer { configuration: Some(theirs), standing, .. } = &hello.role else {
+        let HelloRole::Peer { node, configuration: Some(theirs), standing, .. } = &hello.role
+        else {
             return;
         };
+        if self.peers.durability().is_outdated(*node, standing) {
+            return;
+        }
         let identity = &mut self.options.identity;
         let is_foreign = identity.cluster_id().is_some_and(|own| standing.cluster != Some(own));
         if !is_foreign && hello.group == self.options.group && identity.adopt(theirs) {

@@ -11,7 +11,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use loggos_base::limits::KIB;
-use loggos_base::{GroupId, Instant, NodeId, Quota};
+use loggos_base::{GroupId, NodeId, Quota};
 use loggos_io::{Channel, ConnId, Io, Net, Source};
 use loggos_protocol::decode_routed_hello;
 
@@ -293,8 +293,12 @@ impl Server {
             }
             return HandshakeOutcome::Stays;
         };
+        // This comes first, because a copy's configuration would replace the real members.
+        if let Some(why) = self.node.peers_mut().check_duplicate(&hello, io.now()) {
+            return self.refuse(io, conn, &refusal(RefuseReason::Starting, why.to_owned()));
+        }
         self.node.learn_members(io.now(), &hello);
-        let reply = hello_reply(&self.node, &hello, io.now());
+        let reply = hello_reply(&self.node, &hello);
         match reply {
             // Every move causes these, so they are not worth a warning.
             HelloReply::Refused {
@@ -360,7 +364,7 @@ impl Server {
         };
         let onward = client.to.filter(|to| *to != node.identity().own_node());
         let relayed = self.relays.connections() + usize::from(onward.is_some());
-        let reply = match hello_reply(node, &client.hello, io.now()) {
+        let reply = match hello_reply(node, &client.hello) {
             welcome @ HelloReply::Welcome(_) => {
                 self.clients.check_room(principal, &quota, relayed).unwrap_or(welcome)
             }
@@ -429,7 +433,7 @@ fn has_node_at(node: &Node, host: IpAddr) -> bool {
 }
 
 /// Welcomes or refuses the client or peer that has sent `hello`.
-fn hello_reply(node: &Node, hello: &Hello, now: Instant) -> HelloReply {
+fn hello_reply(node: &Node, hello: &Hello) -> HelloReply {
     let options = node.options();
     let append_bytes_max = options.large_append_bytes_max() as u32;
     let limits = Limits { append_bytes_max, ..Limits::default() };
@@ -439,9 +443,6 @@ fn hello_reply(node: &Node, hello: &Hello, now: Instant) -> HelloReply {
         (options.identity.own_node(), options.node_addresses(node.map()));
     node.map().inspect(|map| map.fill_members(&mut welcome.members));
     if let HelloRole::Peer { node: peer, standing, .. } = &hello.role {
-        if node.peers().is_duplicate(*peer, standing, now) {
-            return refusal(RefuseReason::Starting, ALREADY_RUNNING.to_owned());
-        }
         let durability = node.peers().durability();
         if let Err((reason, text)) = durability.check(*peer, standing) {
             return refusal(reason, text);

@@ -1,0 +1,129 @@
+//! Decides which of two processes on the same data directory, or on a copy of it, is the member.
+//!
+//! Used by [`super::links::Peers`]. The member is the process that answers at the member's address.
+//! Peers refuse any other one, which would otherwise replace the member's connections, and whose
+//! configuration could lead them away from the original cluster.
+//!
+//! A process that keeps being refused stops. Its gateways lead to the original, and it would be
+//! admitted whenever the original is down, because a copy looks just like a member that has moved.
+
+use std::time::Duration;
+
+use loggos_base::Instant;
+
+use super::connection::Timing;
+use crate::node::NodeOptions;
+
+/// The reason given to a second process that runs from a copy of a member's directory.
+/// `RefuseReason` cannot get a new variant, so that process recognizes this text. Never change it.
+#[doc(hidden)]
+pub const ALREADY_RUNNING: &str = "another process of this node is still connected to its peers. \
+    If that lasts, this one uses a copy of its directory: stop it, or give the copy its own \
+    cluster id with `loggos recover`";
+
+/// The reason given to a member that claims a new address before its old one has been tried.
+pub(super) const CHECKING_ADDRESS: &str = "its previous address is still being checked";
+
+/// A short stall of a member must not let a copy in.
+const SILENCE_MIN: Duration = Duration::from_secs(2);
+/// A process stops after this many refusals. They are counted, because a timer would also run while
+/// either side is paused.
+const REFUSALS_MAX: u32 = 12;
+const RECHECK_DELAY_MIN: Duration = Duration::from_secs(1);
+const RECHECK_DELAY_MAX: Duration = Duration::from_secs(64);
+
+/// How long a member must be silent before peers admit another process in its place.
+pub(super) fn silence_timeout(timing: Timing) -> Duration {
+    timing.silence_timeout.max(SILENCE_MIN)
+}
+
+/// Schedules dials of a connected member for which a second process has appeared. The member's
+/// address may now lead to that process, as when a pod is rescheduled while its predecessor hangs.
+#[derive(Debug, Default)]
+pub(super) struct Recheck {
+    /// When the next dial is due.
+    pub(super) at: Option<Instant>,
+    /// The random number of the second process.
+    life: u64,
+    /// This doubles while the same process is refused, because each dial replaces a connection.
+    delay: Duration,
+}
+
+impl Recheck {
+    pub(super) fn schedule(&mut self, now: Instant, life: u64) {
+        if self.at.is_none() {
+            let doubled = if life == self.life { self.delay * 2 } else { Duration::ZERO };
+            (self.life, self.delay) = (life, doubled.clamp(RECHECK_DELAY_MIN, RECHECK_DELAY_MAX));
+            self.at = Some(now + self.delay);
+        }
+    }
+}
+
+/// Counts how often peers have refused this process as a duplicate.
+#[derive(Debug, Default)]
+pub(super) struct OwnRefusals {
+    /// Whether `--addresses` gave this node another address than its directory had at startup.
+    has_moved: bool,
+    /// Whether any peer has ever dialled this process.
+    pub(super) was_dialled: bool,
+    count: u32,
+    counted_at: Instant,
+}
+
+impl OwnRefusals {
+    pub(super) fn new(options: &NodeOptions) -> OwnRefusals {
+        let own = options.identity.node;
+        let is_recorded = |at: &String| options.identity.members.contains(&(own, at.clone()));
+        let has_moved = options.new_address_of(own).is_some_and(|at| !is_recorded(at));
+        OwnRefusals { has_moved, ..OwnRefusals::default() }
+    }
+
+    /// Records a refusal, and returns whether this process must stop. The counted refusals span
+    /// almost three times the [`silence_timeout`], so a dead predecessor never causes that.
+    ///
+    /// A process that peers have dialled at its recorded address is the real member.
+    pub(super) fn record(&mut self, now: Instant, timing: Timing) -> bool {
+        if now.since(self.counted_at) >= silence_timeout(timing) / 4 {
+            (self.count, self.counted_at) = (self.count.saturating_add(1), now);
+        }
+        self.count >= REFUSALS_MAX && (self.has_moved || !self.was_dialled)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The time after which a process stops if it is refused every 100 ms for ten minutes.
+    fn stops_after(mut refusals: OwnRefusals, election_timeout: Duration) -> Option<Duration> {
+        let (began, timing) = (Instant(0) + Duration::from_secs(100), Timing::of(election_timeout));
+        let mut times = (0..6000).map(|step| Duration::from_millis(100) * step);
+        times.find(|time| refusals.record(began + *time, timing))
+    }
+
+    #[test]
+    fn refused_process_outlasts_a_dead_predecessor_and_then_stops() {
+        for timeout in [100, 400, 10_000].map(Duration::from_millis) {
+            let time = stops_after(OwnRefusals::default(), timeout).unwrap();
+            assert!(time > 2 * silence_timeout(Timing::of(timeout)), "{time:?}");
+        }
+    }
+
+    #[test]
+    fn process_that_peers_have_dialled_stops_only_if_it_has_moved() {
+        for has_moved in [false, true] {
+            let refusals = OwnRefusals { has_moved, was_dialled: true, ..OwnRefusals::default() };
+            assert_eq!(stops_after(refusals, Duration::from_secs(1)).is_some(), has_moved);
+        }
+    }
+
+    #[test]
+    fn rechecks_slow_down_until_another_process_appears() {
+        let mut recheck = Recheck::default();
+        let delays = [7, 7, 7, 8].map(|life| {
+            recheck.schedule(Instant(0), life);
+            recheck.at.take().unwrap().since(Instant(0)).as_secs()
+        });
+        assert_eq!(delays, [1, 2, 4, 1]);
+    }
+}
