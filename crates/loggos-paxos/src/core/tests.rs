@@ -1,5 +1,6 @@
 //! Tests of a single core, with the test acting as its peers and its disk.
 
+mod abandonment;
 mod acceptance;
 mod disk_room;
 mod own_disk;

@@ -70,6 +70,10 @@ impl<V: Value> Leadership<V> {
     // ---- proposals ----
 
     /// Proposes again the values that phase 1 has found, and fills the gaps with no-ops.
+    ///
+    /// After `loggos recover`, a gap may have held a chosen value. Later copies rely on that value,
+    /// and would hide or replace other records, so they become no-ops too. No survivor has applied
+    /// them, because none has the value of the gap.
     pub(crate) fn propose_recovered(
         &mut self,
         mut reports: Reports<V>,
@@ -77,9 +81,14 @@ impl<V: Value> Leadership<V> {
         fx: &mut Effects<V>,
     ) {
         let last = replica.acceptor.last_accepted().max(reports.last()).unwrap_or(Slot::NONE);
+        let config = replica.view.config();
+        let may_lose_values = config.abandonment.concerns(&config.members);
+        let mut has_lost_value = false;
         while self.replication.last() < last {
             let slot = self.replication.last().next();
             let value = reports.take_value(slot, replica.acceptor.accepted_value(slot));
+            has_lost_value |= may_lose_values && value.is_none();
+            let value = value.filter(|value| !(has_lost_value && value.is_copy()));
             self.propose_next(value.unwrap_or_else(V::noop), replica, fx);
             self.recovered_through = slot;
             if self.is_ending {

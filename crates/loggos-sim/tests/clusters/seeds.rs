@@ -111,6 +111,13 @@ fn survivor_may_serve_an_older_copy_of_an_abandoned_record() {
     assert!(report.coverage.get(Check::RecoveryHadGaps) > 0, "{:?}", report.coverage);
 }
 
+/// The survivor applied relocations that followed a lost slot, which hid records that it held.
+#[test]
+fn survivor_ignores_the_copies_after_a_lost_slot() {
+    let coverage = expect_clean(86_403_781).coverage;
+    assert!(coverage.get(Check::RecoveryHadGaps) > 0, "{coverage:?}");
+}
+
 #[test]
 fn consumer_groups_hold_and_replay() {
     let limits = Limits { focus: Some(Focus::ConsumerGroups), ..Limits::default() };
