@@ -444,6 +444,11 @@ fn start_copy_of_a_majority(restarts_third: bool) {
     for copy in copies {
         assert_eq!(cluster.nodes[copy].wait().code(), Some(11));
     }
+    // A supervisor starts them again, now that their directories have the new addresses.
+    copies.into_iter().for_each(|copy| cluster.start_node_with(copy, &flags));
+    for copy in copies {
+        assert_eq!(cluster.nodes[copy].wait().code(), Some(11));
+    }
     cluster.nodes.truncate(3);
     cluster.kill_node(0);
     append(&cluster, "after", 5);

@@ -228,8 +228,8 @@ impl Node {
             }
             PeerEvent::Disconnected(peer) => Input::PeerDisconnected(peer),
             PeerEvent::Removed => return self.applier.halt_removed(),
-            PeerEvent::Duplicate => {
-                if self.peers.on_refused_as_duplicate(now) {
+            PeerEvent::Duplicate(peer) => {
+                if self.peers.on_refused_as_duplicate(peer, now) {
                     self.applier.halt_duplicate();
                 }
                 return;

@@ -20,13 +20,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use loggos_base::rng::Rng;
-use loggos_base::{Batch, BlockPool, Founding, GroupId, Instant, NodeId};
+use loggos_base::{Batch, BlockPool, Configuration, Founding, GroupId, Instant, NodeId};
 use loggos_io::{CloseReason, ConnId, Io, LookupId, Net, SendPart};
 use loggos_paxos::Message;
 use tracing::{debug, info, warn};
 
 use super::connection::{OwnReport, PeerConnection, Received, Timing};
-use super::duplicates::{ALREADY_RUNNING, Recheck};
+use super::duplicates::{ALREADY_RUNNING, Recheck, Refusals};
 use super::peer_durability::PeerDurability;
 use super::peer_events::{PeerEvent, PeerState};
 use super::send_queue::SendQueue;
@@ -95,6 +95,7 @@ pub(crate) struct Outbound {
     /// Whether it has been logged that the current connection is silent.
     silence_logged: bool,
     pub(super) recheck: Recheck,
+    pub(super) refusals: Refusals,
 }
 
 impl Outbound {
@@ -121,6 +122,7 @@ impl Outbound {
             pending: None,
             silence_logged: false,
             recheck: Recheck::default(),
+            refusals: Refusals::default(),
         }
     }
 
@@ -161,10 +163,14 @@ impl Outbound {
         &self.standing
     }
 
-    /// Whether the member is dialled at another address than `claimed`, and the latest dial there
-    /// has not failed.
-    pub(crate) fn may_be_elsewhere(&self, claimed: &str) -> bool {
-        self.address != claimed && self.last_failure.is_none()
+    /// Whether the configuration gives the member another address than the one that is dialled.
+    pub(crate) fn is_moved_by(&self, configuration: &Configuration) -> bool {
+        configuration.member(self.id).is_some_and(|member| member.address != self.address)
+    }
+
+    /// Whether the latest dial has failed.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        self.last_failure.is_some()
     }
 
     /// The address of the connection in use.
@@ -450,7 +456,7 @@ impl Outbound {
         Net::close(io, conn);
         let event = self.on_ended(now, is_current, failure, rng);
         self.is_refused = is_refused;
-        event.or(is_duplicate.then_some(PeerEvent::Duplicate))
+        event.or(is_duplicate.then_some(PeerEvent::Duplicate(self.id)))
     }
 
     /// Switches to the new connection after a successful handshake.
@@ -541,6 +547,7 @@ impl Outbound {
     /// so any backoff ends.
     pub(crate) fn on_inbound(&mut self, now: Instant) {
         self.on_heard(now);
+        self.refusals.was_dialled = true;
         self.backoff = REDIAL_MIN;
         if let Dial::Idle { retry_at } = &mut self.dial {
             *retry_at = now.min(*retry_at);

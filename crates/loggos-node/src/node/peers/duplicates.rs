@@ -7,12 +7,12 @@
 //! A process that keeps being refused stops. Its gateways lead to the original, and it would be
 //! admitted whenever the original is down, because a copy looks just like a member that has moved.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use loggos_base::Instant;
 
 use super::connection::Timing;
-use crate::node::NodeOptions;
 
 /// The reason given to a second process that runs from a copy of a member's directory.
 /// `RefuseReason` cannot get a new variant, so that process recognizes this text. Never change it.
@@ -21,16 +21,19 @@ pub const ALREADY_RUNNING: &str = "another process of this node is still connect
     If that lasts, this one uses a copy of its directory: stop it, or give the copy its own \
     cluster id with `loggos recover`";
 
-/// The reason given to a member that claims a new address before its old one has been tried.
-pub(super) const CHECKING_ADDRESS: &str = "its previous address is still being checked";
+/// The reason given to a process that claims new addresses while the old ones may still answer.
+pub(super) const CHECKING_ADDRESS: &str = "a moved member may still run at its previous address";
 
 /// A short stall of a member must not let a copy in.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
 /// A process stops after this many refusals. They are counted, because a timer would also run while
 /// either side is paused.
 const REFUSALS_MAX: u32 = 12;
+/// The limit for a member that is known by a name, whose new address peers may learn only when
+/// their DNS caches expire.
+const REFUSALS_BY_NAME_MAX: u32 = 150;
 const RECHECK_DELAY_MIN: Duration = Duration::from_secs(1);
-const RECHECK_DELAY_MAX: Duration = Duration::from_secs(64);
+const RECHECK_DELAY_MAX: Duration = Duration::from_secs(16);
 
 /// How long a member must be silent before peers admit another process in its place.
 pub(super) fn silence_timeout(timing: Timing) -> Duration {
@@ -59,34 +62,26 @@ impl Recheck {
     }
 }
 
-/// Counts how often peers have refused this process as a duplicate.
+/// Counts how often one peer has refused this process as a duplicate.
 #[derive(Debug, Default)]
-pub(super) struct OwnRefusals {
-    /// Whether `--addresses` gave this node another address than its directory had at startup.
-    has_moved: bool,
-    /// Whether any peer has ever dialled this process.
+pub(super) struct Refusals {
+    /// Whether the peer has ever dialled this process, which makes it the real member.
     pub(super) was_dialled: bool,
     count: u32,
     counted_at: Instant,
 }
 
-impl OwnRefusals {
-    pub(super) fn new(options: &NodeOptions) -> OwnRefusals {
-        let own = options.identity.node;
-        let is_recorded = |at: &String| options.identity.members.contains(&(own, at.clone()));
-        let has_moved = options.new_address_of(own).is_some_and(|at| !is_recorded(at));
-        OwnRefusals { has_moved, ..OwnRefusals::default() }
-    }
-
-    /// Records a refusal, and returns whether this process must stop. The counted refusals span
-    /// almost three times the [`silence_timeout`], so a dead predecessor never causes that.
+impl Refusals {
+    /// Records a refusal, and returns whether this process must stop. `address` is its member's.
     ///
-    /// A process that peers have dialled at its recorded address is the real member.
-    pub(super) fn record(&mut self, now: Instant, timing: Timing) -> bool {
+    /// The counted refusals span almost three times the [`silence_timeout`] or more, so a dead
+    /// predecessor never stops a process.
+    pub(super) fn record(&mut self, now: Instant, timing: Timing, address: &str) -> bool {
         if now.since(self.counted_at) >= silence_timeout(timing) / 4 {
             (self.count, self.counted_at) = (self.count.saturating_add(1), now);
         }
-        self.count >= REFUSALS_MAX && (self.has_moved || !self.was_dialled)
+        let is_name = address.parse::<SocketAddr>().is_err();
+        !self.was_dialled && self.count >= if is_name { REFUSALS_BY_NAME_MAX } else { REFUSALS_MAX }
     }
 }
 
@@ -94,27 +89,30 @@ impl OwnRefusals {
 mod tests {
     use super::*;
 
+    const LITERAL: &str = "10.0.0.1:7400";
+
     /// The time after which a process stops if it is refused every 100 ms for ten minutes.
-    fn stops_after(mut refusals: OwnRefusals, election_timeout: Duration) -> Option<Duration> {
-        let (began, timing) = (Instant(0) + Duration::from_secs(100), Timing::of(election_timeout));
+    fn stops_after(mut refusals: Refusals, timing: Timing, address: &str) -> Option<Duration> {
+        let began = Instant(0) + Duration::from_secs(100);
         let mut times = (0..6000).map(|step| Duration::from_millis(100) * step);
-        times.find(|time| refusals.record(began + *time, timing))
+        times.find(|time| refusals.record(began + *time, timing, address))
     }
 
     #[test]
     fn refused_process_outlasts_a_dead_predecessor_and_then_stops() {
-        for timeout in [100, 400, 10_000].map(Duration::from_millis) {
-            let time = stops_after(OwnRefusals::default(), timeout).unwrap();
-            assert!(time > 2 * silence_timeout(Timing::of(timeout)), "{time:?}");
+        for timing in [100, 400, 10_000].map(Duration::from_millis).map(Timing::of) {
+            let time = stops_after(Refusals::default(), timing, LITERAL).unwrap();
+            assert!(time > 2 * silence_timeout(timing), "{time:?}");
         }
     }
 
     #[test]
-    fn process_that_peers_have_dialled_stops_only_if_it_has_moved() {
-        for has_moved in [false, true] {
-            let refusals = OwnRefusals { has_moved, was_dialled: true, ..OwnRefusals::default() };
-            assert_eq!(stops_after(refusals, Duration::from_secs(1)).is_some(), has_moved);
-        }
+    fn process_waits_for_dns_caches_and_stays_once_it_is_dialled() {
+        let timing = Timing::of(Duration::from_millis(400));
+        let time = stops_after(Refusals::default(), timing, "node-1:7400").unwrap();
+        assert!(time > Duration::from_secs(55) + RECHECK_DELAY_MAX, "{time:?}");
+        let dialled = Refusals { was_dialled: true, ..Refusals::default() };
+        assert_eq!(stops_after(dialled, timing, LITERAL), None);
     }
 
     #[test]

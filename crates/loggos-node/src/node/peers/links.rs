@@ -19,7 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::connection::{OwnReport, Received, Timing};
 use super::dial::Outbound;
-use super::duplicates::{self, ALREADY_RUNNING, CHECKING_ADDRESS, OwnRefusals};
+use super::duplicates::{self, ALREADY_RUNNING, CHECKING_ADDRESS};
 use super::member_clocks::MemberClocks;
 use super::member_coverage::{Holdings, MemberCoverage};
 use super::peer_durability::PeerDurability;
@@ -63,7 +63,6 @@ pub(crate) struct Peers {
     coverage: MemberCoverage,
     clocks: MemberClocks,
     own_resources: Resources,
-    own_refusals: OwnRefusals,
     /// The limit of one send queue: the limits for proposals and for catch-up data, added up.
     queue_bytes_max: usize,
 }
@@ -95,7 +94,6 @@ impl Peers {
             coverage,
             clocks,
             own_resources: Resources::default(),
-            own_refusals: OwnRefusals::new(options),
             queue_bytes_max: options.paxos.peer_bytes_max + options.limits.peer_queue_bytes_max,
         }
     }
@@ -181,12 +179,20 @@ impl Peers {
             return Some(ALREADY_RUNNING);
         }
         let newer = configuration.as_ref().filter(|newer| newer.epoch > self.identity.epoch())?;
-        peer.may_be_elsewhere(&newer.member(*id)?.address).then_some(CHECKING_ADDRESS)
+        // A sender that has moved is a copy if any member that moved with it is still in place.
+        let may_have_stayed =
+            |other: &Outbound| other.is_moved_by(newer) && !other.is_unreachable();
+        (peer.is_moved_by(newer) && self.outbound.iter().any(may_have_stayed))
+            .then_some(CHECKING_ADDRESS)
     }
 
     /// Called when a peer has refused this process as a duplicate. Returns whether it must stop.
-    pub(crate) fn on_refused_as_duplicate(&mut self, now: Instant) -> bool {
-        self.own_refusals.record(now, self.timing)
+    pub(crate) fn on_refused_as_duplicate(&mut self, by: NodeId, now: Instant) -> bool {
+        let Peers { outbound, identity, timing, .. } = self;
+        let own = identity.members.iter().find(|(id, _)| *id == identity.node);
+        let peer = outbound.iter_mut().find(|peer| peer.id() == by);
+        peer.zip(own)
+            .is_some_and(|(peer, (_, address))| peer.refusals.record(now, *timing, address))
     }
 
     /// Whether a peer rejects this process as a duplicate, and no peer has dialled it.
@@ -399,7 +405,6 @@ impl Peers {
         let resources = (feature_level_max >= Resources::FEATURE_LEVEL).then(Resources::default);
         let inbound = Inbound { node, standing, decoder, received, resources };
         self.inbound.insert(conn, inbound);
-        self.own_refusals.was_dialled = true;
         if self.own_resources.has_shortage() || self.own_resources.has_small_segments {
             self.peer_mut(node).report_now(now);
         }

@@ -22,8 +22,8 @@ pub(crate) enum PeerEvent {
     Sending(NodeId),
     /// A peer says that this node was removed from the cluster.
     Removed,
-    /// A peer says that another process of this node is running.
-    Duplicate,
+    /// The peer says that another process of this node is running.
+    Duplicate(NodeId),
     Message(NodeId, PeerOrigin, Message<Batch>),
     /// A message whose value is so large that only a log with large segments can store it.
     HugeMessage(NodeId, PeerOrigin, Message<Batch>),
