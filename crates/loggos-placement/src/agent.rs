@@ -47,9 +47,6 @@ struct Agent<M> {
     options: AgentOptions,
     node: NodeId,
     founder_incarnation: Incarnation,
-    /// Whether the control group's map has had this process's address. It is not reported after
-    /// that, or a frozen process would take the address back from its successor when it resumes.
-    is_published: bool,
     /// The controller, while this node leads the control group.
     controller: JoinSet<()>,
     last_warning: String,
@@ -61,7 +58,6 @@ pub async fn run(keeper: Keeper, mut machine: impl Machine, options: AgentOption
     let mut agent = Agent {
         node: keeper.board().identity().node,
         founder_incarnation: Incarnation::generate(machine.random(), FEATURE_LEVEL_MAX),
-        is_published: false,
         keeper,
         machine,
         options,
@@ -120,12 +116,11 @@ impl<M: Machine> Agent<M> {
     async fn report(&mut self, client: &Client, map: &ClusterMap) -> Result<(), ClientError> {
         let (store, board) = (MapStore::new(client, map), self.keeper.board());
         let missed = self.keeper.missed_founders(self.founder_incarnation);
-        let address = map.node(self.node).map(|own| &own.address);
         let report = NodeReport {
             node: self.node,
             incarnation: board.identity().incarnation,
             founder_incarnation: self.founder_incarnation,
-            address: address.filter(|_| !self.is_published).cloned(),
+            address: map.node(self.node).map(|own| own.address.clone()),
             host: self.options.host.clone(),
             zone: self.options.zone.clone(),
             free_bytes: self.machine.free_bytes(),
@@ -138,12 +133,8 @@ impl<M: Machine> Agent<M> {
         };
         let (leader, version) =
             store.control.ask_placement(PlacementRequest::Report(report), unpack).await?;
-        if version > map.version || (address.is_some() && !self.is_published) {
-            let newest = store.read().await?;
-            // Version 0 is not stored, so it may differ from node to node.
-            self.is_published |= newest.version > 0
-                && newest.node(self.node).is_some_and(|own| Some(&own.address) == address);
-            self.keeper.learn(newest);
+        if version > map.version {
+            self.keeper.learn(store.read().await?);
         }
         if map.node(self.node).is_none() {
             self.return_drained(&store).await?;
