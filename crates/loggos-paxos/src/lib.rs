@@ -75,10 +75,4 @@ pub trait Value: Clone + std::fmt::Debug {
     fn membership(&self) -> Option<Membership> {
         None
     }
-
-    /// Whether the value only copies what earlier slots have stored. It may then be wrong if one of
-    /// them is lost, and dropping it loses nothing that was acknowledged.
-    fn is_copy(&self) -> bool {
-        false
-    }
 }

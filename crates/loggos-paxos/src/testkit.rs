@@ -33,10 +33,6 @@ impl Value for Text {
         Checksum::of(self.text.as_bytes())
     }
 
-    fn is_copy(&self) -> bool {
-        self.text == "copy"
-    }
-
     /// The text `epoch-N` stands for a change to epoch N, with the members 1, 2 and 3.
     fn membership(&self) -> Option<crate::Membership> {
         let epoch = loggos_base::Epoch(self.text.strip_prefix("epoch-")?.parse().ok()?);

@@ -34,9 +34,10 @@ use crate::cli::error::CliError;
 use crate::cli::output::{Output, write_rows};
 
 const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps the records below the \
-    highest tail listed above, and any later ones that a survivor accepted. Positions after those \
-    may be assigned a second time, and fencing tokens and trims may be rolled back. Never start an \
-    abandoned member again. Revoked access tokens may work again: check `loggos token list`.";
+    highest tail listed above, and later ones up to the first slot that no survivor holds. \
+    Positions after those may be assigned a second time, and fencing tokens and trims may be \
+    rolled back. Never start an abandoned member again. Revoked access tokens may work again: \
+    check `loggos token list`.";
 
 const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them. \
     Unless another survivor has them, they cannot be read, and no member can be added until you \

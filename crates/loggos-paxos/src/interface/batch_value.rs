@@ -1,7 +1,7 @@
 //! Implements [`Value`] for batches. No other file of this crate uses the state machine's format.
 
 use loggos_base::{Batch, Checksum, Configuration, Member};
-use loggos_state::{BatchView, configuration_of};
+use loggos_state::configuration_of;
 
 use crate::{Membership, Value};
 
@@ -20,10 +20,6 @@ impl Value for Batch {
 
     fn membership(&self) -> Option<Membership> {
         configuration_of(self.value()).as_ref().map(membership_of)
-    }
-
-    fn is_copy(&self) -> bool {
-        BatchView::parse(self.value()).is_ok_and(|batch| batch.relocates())
     }
 }
 

@@ -65,7 +65,8 @@ impl Membership {
 
     /// Adjusts the quorums after `loggos recover` has abandoned members. While one is listed, each
     /// quorum consists of all survivors, so phase 1 finds every value that any of them holds.
-    /// Values that only abandoned members held are lost, even if they were chosen.
+    /// Values that only abandoned members held are lost, even if they were chosen, and so are the
+    /// values after them.
     pub(crate) fn after(self, decision: &Abandonment) -> Membership {
         if !decision.concerns(&self.members) {
             return self;

@@ -71,9 +71,10 @@ impl<V: Value> Leadership<V> {
 
     /// Proposes again the values that phase 1 has found, and fills the gaps with no-ops.
     ///
-    /// After `loggos recover`, a gap may have held a chosen value. Later copies rely on that value,
-    /// and would hide or replace other records, so they become no-ops too. No survivor has applied
-    /// them, because none has the value of the gap.
+    /// After `loggos recover`, a gap may have held a chosen value. Later values name positions,
+    /// slots and ids that depend on it, and could hide records or put them into the wrong log. So
+    /// they become no-ops too, except for configurations. No survivor has applied them, because
+    /// none has the value of the gap.
     pub(crate) fn propose_recovered(
         &mut self,
         mut reports: Reports<V>,
@@ -88,7 +89,7 @@ impl<V: Value> Leadership<V> {
             let slot = self.replication.last().next();
             let value = reports.take_value(slot, replica.acceptor.accepted_value(slot));
             has_lost_value |= may_lose_values && value.is_none();
-            let value = value.filter(|value| !(has_lost_value && value.is_copy()));
+            let value = value.filter(|value| !has_lost_value || value.membership().is_some());
             self.propose_next(value.unwrap_or_else(V::noop), replica, fx);
             self.recovered_through = slot;
             if self.is_ending {
