@@ -107,7 +107,7 @@ fn damaged_slot_holds_no_snapshot_up() {
 /// The survivor lacked a record's newest copy, but had fetched a slot with an older one.
 #[test]
 fn survivor_may_serve_an_older_copy_of_an_abandoned_record() {
-    let report = clean(run(2033, &Limits { focus: Some(Focus::Tiering), ..Limits::default() }));
+    let report = clean(run(2035, &Limits { focus: Some(Focus::Tiering), ..Limits::default() }));
     assert!(report.coverage.get(Check::RecoveryHadGaps) > 0, "{:?}", report.coverage);
 }
 
@@ -116,6 +116,13 @@ fn survivor_may_serve_an_older_copy_of_an_abandoned_record() {
 fn survivor_ignores_the_copies_after_a_lost_slot() {
     let coverage = expect_clean(86_403_781).coverage;
     assert!(coverage.get(Check::RecoveryHadGaps) > 0, "{coverage:?}");
+}
+
+/// The replica was still catching up when the scenario stopped it, and had no room above its gap.
+#[test]
+fn second_failure_of_a_replica_that_was_catching_up() {
+    let coverage = expect_clean(86_404_230).coverage;
+    assert!(coverage.get(Check::LagShrunk) > 0, "{coverage:?}");
 }
 
 #[test]

@@ -7,8 +7,8 @@
 //! - *Two of three replicas make progress even if one lags*: an append made after the failure is
 //!   acknowledged within a few election timeouts and a second. In about one run in six, disk reads
 //!   are too slow to fill the gap in that time. That variant is skipped if in-flight appends could
-//!   use up the replica's room above its gap, since nothing could then be chosen until the gap is
-//!   filled.
+//!   use up the replica's room above its gap, or if it was already catching up and may have used
+//!   that room, since nothing could then be chosen until the gap is filled.
 //! - *Catching up is faster than production*: a while later, only a fraction of the gap is left.
 
 use std::time::Duration;
@@ -43,11 +43,13 @@ const FOR_GOOD: Duration = Duration::from_secs(3600);
 pub(crate) enum SecondFailure {
     #[default]
     NotStarted,
-    /// The replica is down. `knew` is its last chosen watermark.
+    /// The replica is down. `knew` is its last chosen watermark. It `had_gap` if it lacked more
+    /// slots than the clients have appends in flight.
     Away {
         follower: usize,
         since: Time,
         knew: Slot,
+        had_gap: bool,
     },
     /// The replica has returned `lacked` slots behind, and the leader is dead.
     Failed {
@@ -73,8 +75,8 @@ impl SecondFailure {
     pub(crate) fn step(self, cluster: &mut Cluster) -> Result<SecondFailure, Violation> {
         let next = match self {
             SecondFailure::NotStarted => leave_one_behind(cluster),
-            SecondFailure::Away { follower, since, knew } => {
-                await_gap(cluster, follower, since, knew)
+            SecondFailure::Away { follower, since, knew, had_gap } => {
+                await_gap(cluster, follower, since, knew, had_gap)
             }
             SecondFailure::Failed { follower, at, lacked, fills_gap } => {
                 await_append(cluster, follower, at, lacked, fills_gap)?
@@ -106,34 +108,42 @@ fn leave_one_behind(cluster: &mut Cluster) -> SecondFailure {
     let Some(leader) = cluster.leader() else { return SecondFailure::Over };
     let follower = (leader + 1 + cluster.rng().below(2) as usize) % 3;
     let Some(knew) = chosen_at(cluster, follower) else { return SecondFailure::Over };
+    let in_flight = cluster.plan().clients * cluster.plan().workload.inflight;
+    let had_gap = cluster.checkers().slots() > knew.0 as usize + in_flight;
     cluster.stop_node(follower, false, FOR_GOOD);
-    SecondFailure::Away { follower, since: cluster.now(), knew }
+    SecondFailure::Away { follower, since: cluster.now(), knew, had_gap }
 }
 
-fn await_gap(cluster: &mut Cluster, follower: usize, since: Time, knew: Slot) -> SecondFailure {
+fn await_gap(
+    cluster: &mut Cluster,
+    follower: usize,
+    since: Time,
+    knew: Slot,
+    had_gap: bool,
+) -> SecondFailure {
     let lacked = (cluster.checkers().slots() as u64).saturating_sub(knew.0);
     let is_far = lacked >= cluster.plan().core.retained_slots_max + BEHIND_SLOTS;
     match cluster.leader() {
         Some(leader) if is_far => {
             let other = (0..3).find(|node| *node != leader && *node != follower);
-            let fills_gap = slow_reads_down(cluster, other.expect("there are three"));
+            let fills_gap = slow_reads_down(cluster, other.expect("there are three"), had_gap);
             cluster.after(Duration::ZERO, SimEvent::StartNode(follower));
             cluster.stop_node(leader, false, FOR_GOOD);
             cluster.hit(Fault::SecondFailure);
             SecondFailure::Failed { follower, at: cluster.now(), lacked, fills_gap }
         }
         _ if cluster.now().since(since) > AWAY_MAX => SecondFailure::Over,
-        _ => SecondFailure::Away { follower, since, knew },
+        _ => SecondFailure::Away { follower, since, knew, had_gap },
     }
 }
 
 /// Makes the node's disk reads several times slower than a durable write, or even slower than the
 /// fetch timeout. Returns whether the gap can still be filled in time.
-fn slow_reads_down(cluster: &mut Cluster, node: usize) -> bool {
+fn slow_reads_down(cluster: &mut Cluster, node: usize, had_gap: bool) -> bool {
     let timing = cluster.plan().disk_timing;
     let (durable, fetch_wait) =
         (timing.write.1 + timing.flush.1, cluster.plan().core.resend_timeout);
-    let fills_gap = cluster.rng().below(6) > 0 || !has_room_above_gap(cluster.plan());
+    let fills_gap = cluster.rng().below(6) > 0 || had_gap || !has_room_above_gap(cluster.plan());
     let (least, most) = if fills_gap {
         (durable * READ_FACTORS.0, durable * READ_FACTORS.1)
     } else {
