@@ -83,8 +83,9 @@ impl<'a> Capacity<'a> {
         segment <= last && offset + size as u64 <= self.shared.writable_end(segment)
     }
 
-    pub(super) fn has_more_than_reserve(self) -> bool {
-        let spares = self.possible_spares().saturating_sub(self.allocator.headroom());
+    /// Whether the largest entry leaves the reserve and this many spare segments untouched.
+    pub(super) fn has_more_than_reserve(self, headroom: u64) -> bool {
+        let spares = self.possible_spares().saturating_sub(headroom);
         let size = self.shared.options.entry_bytes_max;
         spares > 1 || (spares == 1 && self.shared.index.active_fits(size, layout_bytes_worst(size)))
     }

@@ -8,7 +8,8 @@
 //! free the disk after a trim. A group with compacted logs keeps one more segment for that.
 //!
 //! A member that has caught up holds old slots *behind* newer ones. It frees nothing until all of
-//! those old slots are copied, so a group with compacted logs keeps room for them too.
+//! those old slots are copied, so a group with compacted logs keeps room for them too. Slots that
+//! the member has yet to fetch may use that room, since it could otherwise never finish.
 
 use loggos_base::Slot;
 
@@ -53,39 +54,71 @@ pub(super) fn out_of_order<'a>(
     count
 }
 
-/// The further headroom for `out_of_order` segments, on a disk with `used` and `free` segments.
-/// `base` is the [`headroom`], and `kept` is the previous result, or the number of allocated spare
-/// segments if that is higher.
-///
-/// Room for only some of them would be useless. It is first kept if it takes at most a third of the
-/// disk, and leaves a segment for appends besides the reserve. It then stays, however the free
-/// space falls: a member that has spent its spares on catching up must stay full, or it would let
-/// appends use up the other members' disks too.
-pub(super) fn reordering_headroom(
-    out_of_order: u64,
-    kept: u64,
-    used: u64,
-    free: u64,
-    base: u64,
-) -> u64 {
-    let affordable = free.saturating_sub(base + 2).min((used + free) / 3);
-    if out_of_order <= kept.max(affordable) { out_of_order } else { 0 }
+/// The size of a log and of the room that it has, in segments.
+#[derive(Clone, Copy)]
+pub(super) struct SegmentCounts {
+    pub(super) used: u64,
+    /// How many more fit on the disk, including the spares.
+    pub(super) free: u64,
+    pub(super) spares: u64,
+}
+
+/// The further headroom for segments that are [`out_of_order`].
+#[derive(Debug)]
+pub(super) struct Reordering {
+    /// A recent count of those segments, or 0 without compacted logs.
+    pub(super) needed: u64,
+    /// Either `needed` or 0, because room for only some of the segments would be useless.
+    pub(super) granted: u64,
+    /// The spares that the log had when it was opened, which may stem from an earlier grant. Later
+    /// spares do not count, or each grant would justify a larger one.
+    inherited: u64,
+}
+
+impl Reordering {
+    pub(super) fn new(spares: u64) -> Reordering {
+        Reordering { needed: 0, granted: 0, inherited: spares }
+    }
+
+    /// Decides whether to keep the room, in addition to the `base` [`headroom`].
+    ///
+    /// It is granted if inherited spares cover it, or if it takes at most a third of the disk and
+    /// leaves a segment for appends besides the reserve. A grant lasts until more is needed,
+    /// however the free space falls. A member that has spent its spares on catching up must stay
+    /// full, or it would let appends use up the other members' disks too.
+    pub(super) fn update(&mut self, counts: SegmentCounts, base: u64) {
+        let SegmentCounts { used, free, spares } = counts;
+        let affordable = free.saturating_sub(base + 2).min((used + free) / 3);
+        self.inherited = self.inherited.min(spares);
+        let is_granted = self.needed <= self.granted.max(self.inherited).max(affordable);
+        self.granted = if is_granted { self.needed } else { 0 };
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn room_for_reordering_is_kept_only_if_it_is_affordable() {
-        assert_eq!(reordering_headroom(10, 0, 15, 15, 3), 10);
-        assert_eq!(reordering_headroom(10, 0, 10, 19, 3), 0, "it is over a third of the disk");
-        assert_eq!(reordering_headroom(10, 0, 16, 14, 3), 0, "it would stop the appends");
+    fn update(reordering: &mut Reordering, needed: u64, used: u64, free: u64) -> u64 {
+        reordering.needed = needed;
+        reordering.update(SegmentCounts { used, free, spares: free }, 3);
+        reordering.granted
     }
 
     #[test]
-    fn room_for_reordering_outlasts_the_free_space() {
-        assert_eq!(reordering_headroom(10, 10, 28, 2, 3), 10);
-        assert_eq!(reordering_headroom(4, 10, 28, 2, 3), 4);
+    fn room_for_reordering_is_kept_only_if_it_is_affordable() {
+        let first = |used, free| update(&mut Reordering::new(0), 10, used, free);
+        assert_eq!(first(15, 15), 10);
+        assert_eq!(first(10, 19), 0, "it is over a third of the disk");
+        assert_eq!(first(16, 14), 0, "it would stop the appends");
+    }
+
+    #[test]
+    fn room_for_reordering_outlasts_the_free_space_and_a_restart() {
+        let mut reordering = Reordering::new(0);
+        assert_eq!(update(&mut reordering, 10, 15, 15), 10);
+        assert_eq!(update(&mut reordering, 10, 28, 2), 10);
+        assert_eq!(update(&mut reordering, 4, 28, 2), 4);
+        assert_eq!(update(&mut Reordering::new(14), 10, 16, 14), 10);
     }
 }

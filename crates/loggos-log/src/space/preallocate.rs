@@ -39,7 +39,7 @@ use loggos_base::{BlockBuf, Instant, Slot};
 use loggos_io::{Disk, DiskError, DiskEvent, FileId, FileOptions, Sync, WritePart};
 use tracing::{debug, warn};
 
-use super::headroom::{headroom, out_of_order, reordering_headroom};
+use super::headroom::{Reordering, SegmentCounts, headroom, out_of_order};
 use super::recycle::{DeadSegments, Recycling, RecyclingStep};
 use super::resource_retry::{RESOURCE_RETRY_INTERVAL, ResourceRetry};
 use super::sparse::marker_name;
@@ -255,10 +255,7 @@ pub(crate) struct SegmentAllocator {
     /// allocation would keep its deadline due and the disk marked as full forever.
     wanted_headroom: u64,
     pub has_compacted_logs: bool,
-    /// A recent result of [`out_of_order`], or 0 without compacted logs.
-    pub(super) out_of_order: u64,
-    /// The last result of [`reordering_headroom`].
-    reordering_headroom: u64,
+    pub(super) reordering: Reordering,
     /// When the free space is measured again. Other groups and programs use it too.
     measure_at: Instant,
     is_measurement_due: bool,
@@ -305,8 +302,7 @@ impl SegmentAllocator {
             headroom: 0,
             wanted_headroom: 0,
             has_compacted_logs: false,
-            out_of_order: 0,
-            reordering_headroom: 0,
+            reordering: Reordering::new(last_segment.saturating_sub(active)),
             measure_at: Instant::default(),
             is_measurement_due: false,
             retry: ResourceRetry::default(),
@@ -477,7 +473,8 @@ impl SegmentAllocator {
         if self.measure_at <= now {
             (self.measure_at, self.is_measurement_due) = (now + MEASURE_INTERVAL, true);
             let segments = self.has_compacted_logs.then(|| shared.index.segments());
-            self.out_of_order = segments.map_or(0, |all| out_of_order(all, activity.keep_from));
+            self.reordering.needed =
+                segments.map_or(0, |all| out_of_order(all, activity.keep_from));
         }
         if self.is_measurement_due && headroom > 0 && may_measure {
             (self.last_possible, self.is_measurement_due) = (None, false);
@@ -486,10 +483,8 @@ impl SegmentAllocator {
         let free = end.saturating_sub(shared.index.active().number);
         if headroom > 0 {
             let spares = last_segment.saturating_sub(shared.index.active().number);
-            let kept = self.reordering_headroom.max(spares);
-            self.reordering_headroom =
-                reordering_headroom(self.out_of_order, kept, used as u64, free, headroom);
-            headroom += self.reordering_headroom;
+            self.reordering.update(SegmentCounts { used: used as u64, free, spares }, headroom);
+            headroom += self.reordering.granted;
         }
         self.is_near_end = FREE_SEGMENTS_MIN + headroom > free;
         self.headroom = if self.is_near_end { headroom } else { 0 };

@@ -55,8 +55,14 @@ impl Log {
     /// left, or no space is left for checkpoints; true again when there is room.
     #[inline]
     pub fn has_room(&self) -> bool {
-        let is_ample = !self.allocator.is_full() && self.allocator.headroom() == 0;
-        (is_ample || self.capacity().has_more_than_reserve()) && !self.reserve.is_insufficient()
+        self.has_room_beyond(self.allocator.headroom())
+    }
+
+    #[inline]
+    fn has_room_beyond(&self, headroom: u64) -> bool {
+        let is_ample = !self.allocator.is_full() && headroom == 0;
+        (is_ample || self.capacity().has_more_than_reserve(headroom))
+            && !self.reserve.is_insufficient()
     }
 
     /// Whether both this log and an accept quorum have room for appends.
@@ -103,7 +109,7 @@ impl Log {
     /// Whether the group is full, and this member cannot help to clean it before its out-of-order
     /// segments are copied. The leader cannot tell how much space that takes.
     pub fn lacks_room_to_reorder(&self) -> bool {
-        self.allocator.out_of_order > 0
+        self.allocator.reordering.needed > 0
             && self.group_room.quorum < RoomLevel::Appends
             && !self.has_room()
             && !self.has_own_cleaning_room()
@@ -125,7 +131,7 @@ impl Log {
     pub fn bytes_to_restore_headroom(&self) -> u64 {
         let used = self.shared.index.segments().len();
         let growth = LONG_LOG_SEGMENTS.saturating_sub(used);
-        let spares = headroom(used + growth, true) + self.allocator.out_of_order;
+        let spares = headroom(used + growth, true) + self.allocator.reordering.needed;
         (growth as u64 + spares + 1) * self.shared.options.segment_bytes
     }
 
@@ -185,9 +191,20 @@ impl Log {
     /// Whether an entry of any size can be appended without touching the reserve of a full disk,
     /// and without waiting for a segment that may never exist.
     pub fn takes_any_entry(&self) -> bool {
+        self.has_room() && self.fits_largest_entry()
+    }
+
+    /// Like [`Log::takes_any_entry`], for a slot that is missing from the log. It may use the
+    /// spare segments that are kept for reordering.
+    pub fn takes_missing_entry(&self) -> bool {
+        let base = self.allocator.headroom().saturating_sub(self.allocator.reordering.granted);
+        self.has_room_beyond(base) && self.fits_largest_entry()
+    }
+
+    fn fits_largest_entry(&self) -> bool {
         let size = self.shared.options.entry_bytes_max;
         let largest = entry_cost(size, layout_bytes_worst(size));
-        self.has_room() && self.room_left().is_none_or(|left| left.bytes >= largest)
+        self.room_left().is_none_or(|left| left.bytes >= largest)
     }
 
     /// The bytes of all entries that were appended since the log was opened.

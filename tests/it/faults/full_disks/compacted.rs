@@ -1,5 +1,6 @@
 //! Compaction by key on a disk that is already full.
 
+use std::fs::File;
 use std::time::Instant;
 
 use loggos_client::blocking::Client;
@@ -154,8 +155,9 @@ fn fill(cluster: &Cluster, key_of: impl Fn(u64) -> u64) -> u64 {
     })
 }
 
-/// Adds a second member by snapshot, fills its disk with updates, and lets the cleaning begin.
-fn fill_newcomer(keys: u64, disk_bytes: u64) -> Option<OnSmallDisks> {
+/// Adds a second member by snapshot, fills its disk with updates, and lets the cleaning begin. The
+/// file `other` takes `other_bytes` of that disk.
+fn fill_newcomer(keys: u64, disk_bytes: u64, other_bytes: usize) -> Option<OnSmallDisks> {
     let mut small = OnSmallDisks::start(1, 2 * DISK_BYTES)?;
     let (client, cluster) = (small.cluster.default_client(), &mut small.cluster);
     write_table(cluster, keys);
@@ -166,6 +168,7 @@ fn fill_newcomer(keys: u64, disk_bytes: u64) -> Option<OnSmallDisks> {
 
     // With two members, every append needs the newcomer's smaller disk.
     small.disks.push(LoopDisk::new(disk_bytes).unwrap());
+    std::fs::write(small.disks[1].mount().join("other"), vec![1; other_bytes]).unwrap();
     let (new, data) = (cluster.add_node(), small.disks[1].mount().join("node"));
     let [old_address, address] = [0, new].map(|index| cluster.nodes[index].address.clone());
     let path = data.to_str().unwrap();
@@ -182,20 +185,25 @@ fn fill_newcomer(keys: u64, disk_bytes: u64) -> Option<OnSmallDisks> {
 
 #[test]
 fn member_that_joined_by_snapshot_frees_its_full_disk() {
-    let Some(small) = fill_newcomer(140, DISK_BYTES / 4 * 5) else { return };
+    let Some(small) = fill_newcomer(140, DISK_BYTES / 4 * 5, 0) else { return };
     heals(&small);
 }
 
 #[test]
 fn status_asks_for_the_space_that_a_follower_needs_to_clean_its_disk() {
     // The table takes over half of the newcomer's disk, so a copy does not fit.
-    let Some(small) = fill_newcomer(250, DISK_BYTES / 4 * 3) else { return };
-    wait_for("the status asks for room for the whole table", || {
+    let other_bytes = 84 << 20;
+    let Some(small) = fill_newcomer(250, DISK_BYTES / 2 * 3, other_bytes) else { return };
+    let mebibytes: usize = wait_for("the status asks for space", || {
         let status = small.cluster.command("status").ok()?;
         let advice = status.split_once("waiting for disk space: add ")?.1;
-        let mebibytes: u64 = advice.split_once(' ')?.0.parse().ok()?;
-        (mebibytes << 20 > 250 * 200_000).then_some(())
+        advice.split_once(' ')?.0.parse().ok()
     });
+    let left = other_bytes.checked_sub(mebibytes << 20).expect("it asks for too much");
+    let other = File::options().write(true).open(small.disks[1].mount().join("other")).unwrap();
+    other.set_len(left as u64).unwrap();
+    other.sync_all().unwrap();
+    heals(&small);
 }
 
 #[test]

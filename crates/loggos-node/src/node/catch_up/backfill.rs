@@ -148,7 +148,7 @@ impl Backfill {
                     return log.note_unavailable(first);
                 }
             }
-            None if self.unwritten.is_some() || !log.takes_any_entry() => return,
+            None if self.unwritten.is_some() || !log.takes_missing_entry() => return,
             None => {}
         }
         let deadline = now + self.answer_timeout;
@@ -190,7 +190,7 @@ impl Backfill {
         log: &mut Log,
     ) {
         let Some((_, layout)) = self.layout.take().filter(|(of, _)| *of == slot) else { return };
-        if !log.takes_any_entry() {
+        if !log.takes_missing_entry() {
             // Drop the request. The remaining slots are requested again when there is room.
             self.asked = None;
             return;
