@@ -73,8 +73,8 @@ impl<V: Value> Leadership<V> {
     ///
     /// After `loggos recover`, a gap may have held a chosen value. Later values name positions,
     /// slots and ids that depend on it, and could hide records or put them into the wrong log. So
-    /// they become no-ops too, except for configurations. No survivor has applied them, because
-    /// none has the value of the gap.
+    /// they become no-ops too. That includes configurations, because the next epoch's leader would
+    /// not see the gap. No survivor has applied any of them, because none has the gap's value.
     pub(crate) fn propose_recovered(
         &mut self,
         mut reports: Reports<V>,
@@ -89,7 +89,7 @@ impl<V: Value> Leadership<V> {
             let slot = self.replication.last().next();
             let value = reports.take_value(slot, replica.acceptor.accepted_value(slot));
             has_lost_value |= may_lose_values && value.is_none();
-            let value = value.filter(|value| !has_lost_value || value.membership().is_some());
+            let value = value.filter(|_| !has_lost_value);
             self.propose_next(value.unwrap_or_else(V::noop), replica, fx);
             self.recovered_through = slot;
             if self.is_ending {

@@ -113,7 +113,7 @@ fn survivor_may_serve_an_older_copy_of_an_abandoned_record() {
 
 /// The survivor applied relocations that followed a lost slot, which hid records that it held.
 #[test]
-fn survivor_ignores_the_copies_after_a_lost_slot() {
+fn survivor_ignores_everything_after_a_lost_slot() {
     let coverage = expect_clean(86_403_781).coverage;
     assert!(coverage.get(Check::RecoveryHadGaps) > 0, "{coverage:?}");
 }

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::inventory::Inventory;
 use super::plan::{self, GroupPlan, Plan};
-use super::{GAPS_ADVICE, LogPositions, WARNING, lost_ranges, positions_text};
+use super::{LogPositions, WARNING, advise_on_gaps, lost_ranges, positions_text};
 use crate::cli::args::RecoverArgs;
 use crate::cli::error::CliError;
 use crate::cli::node::serve::identity_error;
@@ -243,8 +243,6 @@ fn report(
             plan.map.groups.len() - 1
         );
     }
-    if !lost.is_empty() {
-        note!("{GAPS_ADVICE}");
-    }
+    advise_on_gaps(&logs, &lost);
     Ok(())
 }

@@ -11,7 +11,7 @@ fn survivor_drops_the_values_that_follow_a_lost_slot() {
     let abandonment =
         Abandonment { abandoned: vec![NodeId(2), NodeId(3)], survivors: vec![NodeId(1)] };
     let promised = Ballot { round: 1, node: NodeId(2) };
-    let held = [(1, "before"), (3, "after"), (4, "later")];
+    let held = [(1, "before"), (3, "after"), (4, "epoch-1"), (5, "later")];
     let accepted = held.map(|(slot, text)| (Slot(slot), promised, Text::new(text))).to_vec();
     let recovered = Recovered { promised, accepted, ..Recovered::default() };
     let config = Config { abandonment, ..config_of(1) };
@@ -28,5 +28,5 @@ fn survivor_drops_the_values_that_follow_a_lost_slot() {
             }
         }
     }
-    assert_eq!(proposed, ["before", "", "", ""].map(Text::new));
+    assert_eq!(proposed, ["before", "", "", "", ""].map(Text::new));
 }
