@@ -11,7 +11,7 @@ use loggos_client::ClientOptions;
 use loggos_client::blocking::Client;
 
 use crate::harness;
-use crate::harness::{Cluster, format_node, read_all, run, wait_for};
+use crate::harness::{Cluster, format_node, read_all, run, stdout, wait_for};
 
 /// Appends `records` through whoever answers among the cluster's running nodes.
 fn append(cluster: &Cluster, prefix: &str, records: usize) {
@@ -414,6 +414,13 @@ fn copy_of_a_running_member_neither_disturbs_it_nor_leads_clients_to_it() {
     assert!(!cluster.nodes[0].log().contains("older copy"));
 }
 
+/// The value of `--addresses` that moves two members to their copies.
+fn moved_to(cluster: &Cluster, copies: [usize; 2]) -> String {
+    copies
+        .map(|copy| format!("{}={}", cluster.nodes[copy].id, cluster.nodes[copy].address))
+        .join(",")
+}
+
 /// Starts copies of two of three members at new addresses, while their originals run.
 fn start_copy_of_a_majority(restarts_third: bool) {
     // The members keep the connections that they made before the founding.
@@ -429,9 +436,7 @@ fn start_copy_of_a_majority(restarts_third: bool) {
         cluster.kill_node(2);
     }
 
-    let moved =
-        copies.map(|copy| format!("{}={}", cluster.nodes[copy].id, cluster.nodes[copy].address));
-    let flags = ["--addresses", &moved.join(",")];
+    let flags = ["--addresses", &moved_to(&cluster, copies)];
     copies.into_iter().for_each(|copy| cluster.start_node_with(copy, &flags));
     if restarts_third {
         copies.into_iter().for_each(|copy| cluster.nodes[copy].wait_for_log("are recorded"));
@@ -463,6 +468,59 @@ fn copy_of_a_majority_stops_and_leaves_the_original_whole() {
 #[test]
 fn member_that_starts_does_not_follow_a_copy_of_the_others() {
     start_copy_of_a_majority(true);
+}
+
+#[test]
+fn copy_of_a_majority_is_ignored_while_one_original_is_down() {
+    let mut cluster = Cluster::start(3);
+    append(&cluster, "before", 5);
+    cluster.wait_until_durable();
+    cluster.kill_node(0);
+    let copy = cluster.add_node();
+    copy_to(&cluster.nodes[0].data, &cluster.nodes[copy].data);
+    cluster.nodes[copy].id = cluster.nodes[0].id;
+    append(&cluster, "without the first", 5);
+    let copies = [copy, cluster.add_copy_of(1)];
+    let flags = moved_to(&cluster, copies);
+    // The copy of the stopped node leads, so that the third node would hear from it.
+    cluster.start_node_with(copies[0], &["--addresses", &flags]);
+    cluster.start_node_with(copies[1], &["--addresses", &flags, "--election-timeout", "2s"]);
+    cluster.nodes[copy].wait_for_log("are recorded");
+    cluster.nodes[copy].wait_for_log("previous address");
+    assert_eq!(cluster.nodes[copies[1]].wait().code(), Some(11));
+    try_append(&cluster.nodes[1].address).expect("the original still has its quorum");
+
+    cluster.start_node(0);
+    assert_eq!(cluster.nodes[copy].wait().code(), Some(11));
+    cluster.nodes.truncate(3);
+    append(&cluster, "after", 5);
+    cluster.wait_until_equal();
+}
+
+#[test]
+fn member_that_starts_does_not_follow_a_newcomer_of_a_copy() {
+    let mut cluster = Cluster::start(3);
+    append(&cluster, "before", 5);
+    cluster.wait_until_durable();
+    cluster.kill_node(2);
+    let copies = [0, 1].map(|index| cluster.add_copy_of(index));
+    let flags = ["--addresses", &moved_to(&cluster, copies)];
+    copies.into_iter().for_each(|copy| cluster.start_node_with(copy, &flags));
+    copies.into_iter().for_each(|copy| cluster.nodes[copy].wait_for_log("are recorded"));
+
+    let new = cluster.add_node();
+    let [of_copy, address] = [copies[0], new].map(|index| cluster.nodes[index].address.clone());
+    let path = cluster.nodes[new].data.to_str().unwrap();
+    let member =
+        stdout(&run(&["format", "--data", path, "--join", &of_copy, "--address", &address]));
+    cluster.start_node(new);
+    stdout(&run(&["member", "add", member.trim(), "--learner", "--target", &of_copy]));
+
+    cluster.start_node(2);
+    cluster.nodes[new].wait_for_log("previous address");
+    cluster.nodes.truncate(3);
+    cluster.kill_node(0);
+    append(&cluster, "after", 5);
 }
 
 #[test]

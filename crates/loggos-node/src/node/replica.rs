@@ -229,7 +229,7 @@ impl Node {
             PeerEvent::Disconnected(peer) => Input::PeerDisconnected(peer),
             PeerEvent::Removed => return self.applier.halt_removed(),
             PeerEvent::Duplicate(peer) => {
-                if self.peers.on_refused_as_duplicate(peer, now) {
+                if self.peers.on_refused_as_duplicate(peer, now, &self.options) {
                     self.applier.halt_duplicate();
                 }
                 return;

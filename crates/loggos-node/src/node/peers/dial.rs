@@ -94,6 +94,9 @@ pub(crate) struct Outbound {
     pending: Option<Founding>,
     /// Whether it has been logged that the current connection is silent.
     silence_logged: bool,
+    /// The random number of the member's process that last dialled this one, and so takes it for
+    /// the real member.
+    pub(super) dialled_by: Option<u64>,
     pub(super) recheck: Recheck,
     pub(super) refusals: Refusals,
 }
@@ -121,6 +124,7 @@ impl Outbound {
             standing: Standing::default(),
             pending: None,
             silence_logged: false,
+            dialled_by: None,
             recheck: Recheck::default(),
             refusals: Refusals::default(),
         }
@@ -254,9 +258,11 @@ impl Outbound {
         }
     }
 
-    /// Starts sending what is queued.
+    /// Starts sending what is queued. Messages wait until their receiver has dialled this process,
+    /// which may be a copy ([`super::duplicates`]).
     pub(crate) fn flush<I: Io>(&mut self, io: &mut I) {
-        if let Some(current) = &mut self.current {
+        let is_mutual = self.dialled_by == Some(self.standing.holds.life);
+        if let Some(current) = self.current.as_mut().filter(|_| is_mutual) {
             current.flush(io);
         }
         if let Dial::Handshake { connection, .. } = &mut self.dial {
@@ -545,9 +551,9 @@ impl Outbound {
 
     /// Called when the member has dialled this node and completed the handshake. The member is up,
     /// so any backoff ends.
-    pub(crate) fn on_inbound(&mut self, now: Instant) {
+    pub(crate) fn on_inbound(&mut self, now: Instant, life: u64) {
         self.on_heard(now);
-        self.refusals.was_dialled = true;
+        self.dialled_by = Some(life);
         self.backoff = REDIAL_MIN;
         if let Dial::Idle { retry_at } = &mut self.dial {
             *retry_at = now.min(*retry_at);

@@ -4,8 +4,11 @@
 //! Peers refuse any other one, which would otherwise replace the member's connections, and whose
 //! configuration could lead them away from the original cluster.
 //!
-//! A process that keeps being refused stops. Its gateways lead to the original, and it would be
-//! admitted whenever the original is down, because a copy looks just like a member that has moved.
+//! While the original is down, a peer cannot tell a copy from the restarted member by its
+//! handshake. So a process sends no messages to a peer until that peer has dialled it. The peer
+//! could not have answered them anyway, but it would have followed a leader among the copies.
+//!
+//! A process that keeps being refused stops, because its gateways lead to the original.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -65,8 +68,6 @@ impl Recheck {
 /// Counts how often one peer has refused this process as a duplicate.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
-    /// Whether the peer has ever dialled this process, which makes it the real member.
-    pub(super) was_dialled: bool,
     count: u32,
     counted_at: Instant,
 }
@@ -81,7 +82,7 @@ impl Refusals {
             (self.count, self.counted_at) = (self.count.saturating_add(1), now);
         }
         let is_name = address.parse::<SocketAddr>().is_err();
-        !self.was_dialled && self.count >= if is_name { REFUSALS_BY_NAME_MAX } else { REFUSALS_MAX }
+        self.count >= if is_name { REFUSALS_BY_NAME_MAX } else { REFUSALS_MAX }
     }
 }
 
@@ -92,8 +93,8 @@ mod tests {
     const LITERAL: &str = "10.0.0.1:7400";
 
     /// The time after which a process stops if it is refused every 100 ms for ten minutes.
-    fn stops_after(mut refusals: Refusals, timing: Timing, address: &str) -> Option<Duration> {
-        let began = Instant(0) + Duration::from_secs(100);
+    fn stops_after(timing: Timing, address: &str) -> Option<Duration> {
+        let (mut refusals, began) = (Refusals::default(), Instant(0) + Duration::from_secs(100));
         let mut times = (0..6000).map(|step| Duration::from_millis(100) * step);
         times.find(|time| refusals.record(began + *time, timing, address))
     }
@@ -101,18 +102,16 @@ mod tests {
     #[test]
     fn refused_process_outlasts_a_dead_predecessor_and_then_stops() {
         for timing in [100, 400, 10_000].map(Duration::from_millis).map(Timing::of) {
-            let time = stops_after(Refusals::default(), timing, LITERAL).unwrap();
+            let time = stops_after(timing, LITERAL).unwrap();
             assert!(time > 2 * silence_timeout(timing), "{time:?}");
         }
     }
 
     #[test]
-    fn process_waits_for_dns_caches_and_stays_once_it_is_dialled() {
+    fn process_waits_for_dns_caches() {
         let timing = Timing::of(Duration::from_millis(400));
-        let time = stops_after(Refusals::default(), timing, "node-1:7400").unwrap();
+        let time = stops_after(timing, "node-1:7400").unwrap();
         assert!(time > Duration::from_secs(55) + RECHECK_DELAY_MAX, "{time:?}");
-        let dialled = Refusals { was_dialled: true, ..Refusals::default() };
-        assert_eq!(stops_after(dialled, timing, LITERAL), None);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use loggos_base::rng::Rng;
-use loggos_base::{Batch, BlockPool, Extent, GroupId, IdMap, Instant, NodeId};
+use loggos_base::{Batch, BlockPool, Configuration, Extent, GroupId, IdMap, Instant, NodeId};
 use loggos_io::{CloseReason, ConnId, Io, LookupId, Net, SendPart};
 use loggos_paxos::Message;
 use tracing::{debug, info, warn};
@@ -130,7 +130,11 @@ impl Peers {
                 outbound.push(Outbound::new(*id, address.clone()));
             }
         }
-        outbound.iter_mut().for_each(|peer| peer.node = identity.node_of(peer.id()));
+        for peer in &mut *outbound {
+            peer.node = identity.node_of(peer.id());
+            let from = inbound.values().find(|from| from.node == peer.id());
+            peer.dialled_by = from.map(|from| from.standing.holds.life).or(peer.dialled_by);
+        }
         self.coverage.set_members(outbound.iter().map(Outbound::id));
         self.durability.retain(|node| identity.is_member(node));
         self.announced_levels.retain(|node, _| identity.is_member(*node));
@@ -162,10 +166,15 @@ impl Peers {
         let HelloRole::Peer { node: id, standing: theirs, configuration, .. } = &hello.role else {
             return None;
         };
-        let peer = self.peer(*id)?;
-        let (first, life) = (peer.standing(), peer.standing().holds.life);
         // Other checks refuse other clusters and directories, with their own reasons.
-        if life == theirs.holds.life || self.identity.check_standing(*id, theirs).is_err() {
+        self.identity.check_standing(*id, theirs).ok()?;
+        let newer = configuration.as_ref().filter(|newer| newer.epoch > self.identity.epoch());
+        let Some(peer) = self.peer(*id) else {
+            // The sender may have been added to a copy.
+            return self.may_have_stayed(newer?).then_some(CHECKING_ADDRESS);
+        };
+        let (first, life) = (peer.standing(), peer.standing().holds.life);
+        if life == theirs.holds.life {
             return None;
         }
         let is_running = first.incarnation == theirs.incarnation
@@ -178,21 +187,33 @@ impl Peers {
             self.peer_mut(*id).recheck.schedule(now, theirs.holds.life);
             return Some(ALREADY_RUNNING);
         }
-        let newer = configuration.as_ref().filter(|newer| newer.epoch > self.identity.epoch())?;
-        // A sender that has moved is a copy if any member that moved with it is still in place.
-        let may_have_stayed =
-            |other: &Outbound| other.is_moved_by(newer) && !other.is_unreachable();
-        (peer.is_moved_by(newer) && self.outbound.iter().any(may_have_stayed))
-            .then_some(CHECKING_ADDRESS)
+        (peer.is_moved_by(newer?) && self.may_have_stayed(newer?)).then_some(CHECKING_ADDRESS)
+    }
+
+    /// Whether `newer` moves a member that may still be in place, which makes it a copy's
+    /// configuration. A member whose address has only been overridden here does not count.
+    fn may_have_stayed(&self, newer: &Configuration) -> bool {
+        let is_known = |id: NodeId| {
+            let mut known = self.identity.members.iter().filter(|(of, _)| *of == id);
+            known.any(|(_, address)| newer.member(id).is_some_and(|of| of.address == *address))
+        };
+        self.outbound
+            .iter()
+            .any(|peer| peer.is_moved_by(newer) && !is_known(peer.id()) && !peer.is_unreachable())
     }
 
     /// Called when a peer has refused this process as a duplicate. Returns whether it must stop.
-    pub(crate) fn on_refused_as_duplicate(&mut self, by: NodeId, now: Instant) -> bool {
-        let Peers { outbound, identity, timing, .. } = self;
-        let own = identity.members.iter().find(|(id, _)| *id == identity.node);
-        let peer = outbound.iter_mut().find(|peer| peer.id() == by);
+    pub(crate) fn on_refused_as_duplicate(
+        &mut self,
+        by: NodeId,
+        now: Instant,
+        options: &NodeOptions,
+    ) -> bool {
+        let own = options.peer_addresses().into_iter().find(|(id, _)| *id == self.identity.node);
+        let peer =
+            self.outbound.iter_mut().find(|peer| peer.id() == by && peer.dialled_by.is_none());
         peer.zip(own)
-            .is_some_and(|(peer, (_, address))| peer.refusals.record(now, *timing, address))
+            .is_some_and(|(peer, (_, address))| peer.refusals.record(now, self.timing, &address))
     }
 
     /// Whether a peer rejects this process as a duplicate, and no peer has dialled it.
@@ -408,7 +429,7 @@ impl Peers {
         if self.own_resources.has_shortage() || self.own_resources.has_small_segments {
             self.peer_mut(node).report_now(now);
         }
-        self.peer_mut(node).on_inbound(now);
+        self.peer_mut(node).on_inbound(now, standing.holds.life);
         replaced
     }
 
