@@ -488,7 +488,8 @@ fn copy_of_a_majority_is_ignored_while_one_original_is_down() {
     cluster.nodes[copy].wait_for_log("are recorded");
     cluster.nodes[copy].wait_for_log("previous address");
     assert_eq!(cluster.nodes[copies[1]].wait().code(), Some(11));
-    try_append(&cluster.nodes[1].address).expect("the original still has its quorum");
+    let client = Client::connect([cluster.nodes[1].address.clone()], ClientOptions::default());
+    client.unwrap().append(&["beside the copy"]).expect("the original still has its quorum");
 
     cluster.start_node(0);
     assert_eq!(cluster.nodes[copy].wait().code(), Some(11));

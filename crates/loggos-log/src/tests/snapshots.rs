@@ -145,27 +145,31 @@ fn covered_slots_are_found_after_crashes() {
 
 /// The room for reordering grows with each fetched segment, and must not stop the next fetch.
 #[test]
-fn covered_slots_are_fetched_on_every_disk_that_holds_them() {
-    let mut was_full = false;
-    for segments in 18..30 {
-        let mut fixture = Fixture::new(1, options());
-        fixture.disk.set_capacity(segments * options().segment_bytes);
-        fixture.log().set_has_compacted_logs(true);
-        assert!(fixture.log().write_snapshot(SNAPSHOT, vec![7; 100], &ConfirmedSlots::new()));
-        fixture.play(&[Drain], u32::MAX);
-        fixture.log().skip_through(SNAPSHOT, &ConfirmedSlots::new());
-        (fixture.model.applied, fixture.model.keep_from) = (SNAPSHOT, Slot(10));
-        fixture.append_slot(SNAPSHOT.next(), 100);
-        // Four of these fill a segment.
-        let (value, mut tails) = (vec![7; 11_700], BTreeMap::new());
-        while let Some((slot, _)) = fixture.log().missing_from(Slot(10)) {
-            fixture.idle(Duration::from_secs(1), u32::MAX);
-            was_full |= !fixture.log().has_room();
-            assert!(fixture.log().takes_missing_entry(), "{slot} with {segments} segments");
-            fixture.append_missing(slot, &value, &apply_toy(&value, &mut tails));
-        }
+fn covered_slots_are_fetched_after_appends_have_filled_the_disk() {
+    let mut fixture = Fixture::new(1, options());
+    fixture.disk.set_capacity(32 * options().segment_bytes);
+    fixture.log().set_has_compacted_logs(true);
+    assert!(fixture.log().write_snapshot(SNAPSHOT, vec![7; 100], &ConfirmedSlots::new()));
+    fixture.play(&[Drain], u32::MAX);
+    fixture.log().skip_through(SNAPSHOT, &ConfirmedSlots::new());
+    (fixture.model.applied, fixture.model.keep_from) = (SNAPSHOT, Slot(10));
+    fixture.append_slot(SNAPSHOT.next(), 100);
+
+    // Four of these fill a segment.
+    let (value, mut tails) = (vec![7; 11_700], BTreeMap::new());
+    let mut fetch = |fixture: &mut Fixture, slot| {
+        assert!(fixture.log().takes_missing_entry(), "slot {slot}");
+        fixture.append_missing(Slot(slot), &value, &apply_toy(&value, &mut tails));
+        fixture.idle(Duration::from_secs(1), u32::MAX);
+    };
+    (10..40).for_each(|slot| fetch(&mut fixture, slot));
+    let mut next = SNAPSHOT.next();
+    while fixture.log().has_room() {
+        next = next.next();
+        fixture.append_slot(next, value.len());
+        fixture.idle(Duration::from_secs(1), u32::MAX);
     }
-    assert!(was_full, "the room for reordering never held up an append");
+    (40..=SNAPSHOT.0).for_each(|slot| fetch(&mut fixture, slot));
 }
 
 /// A log that has installed the snapshot, and has fetched slot 20 durably.
