@@ -5,9 +5,10 @@
 //!   timeouts it does not lead any more, and soon the median append takes no longer than twice its
 //!   earlier latency, plus a margin.
 //! - *All disks are full for a long time* ([`Fault::AllDisksFull`]): once the last one is full, the
-//!   leadership does not change and reads continue. A replica whose disk was full before the others
-//!   cannot learn what they have chosen since; it reports this, and clients turn to another one.
-//!   The liveness phase, with space available again, requires that appends resume.
+//!   leadership does not change and reads continue. The exception is one election that discards a
+//!   proposal which no longer fits. A replica whose disk was full before the others cannot learn
+//!   what they have chosen since; it reports this, and clients turn to another one. The liveness
+//!   phase, with space available again, requires that appends resume.
 //! - *The leader dies when a replica far behind returns* ([`Fault::SecondFailure`]): see
 //!   `second_failure`.
 //! - *Disks of unequal size fill up* ([`Fault::UnequalDisks`]): see `unequal_disks`.
@@ -63,7 +64,7 @@ pub(crate) enum Scenario {
     FillingDisks {
         looks: u32,
     },
-    /// All disks have been full since `since`. `elections` is the election count at that time.
+    /// All disks have been full since `since`. The election count may not exceed `elections`.
     FullDisks {
         since: Time,
         elections: u64,
@@ -227,7 +228,7 @@ fn await_full_disks(cluster: &mut Cluster, looks: u32) -> Scenario {
     };
     let plan = cluster.plan();
     if all_full || (looks == scenario::FULL_LOOKS_MAX && (0..plan.nodes).all(leads_or_is_full)) {
-        let elections = elections_without_room(cluster);
+        let elections = elections_without_room(cluster) + u64::from(has_open_proposal(cluster));
         cluster.after(scenario::full_disks_watch(plan), SimEvent::Scenario);
         return Scenario::FullDisks { since: cluster.now(), elections };
     }
@@ -236,6 +237,13 @@ fn await_full_disks(cluster: &mut Cluster, looks: u32) -> Scenario {
     }
     cluster.after(scenario::full_disks_look(plan), SimEvent::Scenario);
     Scenario::FillingDisks { looks }
+}
+
+/// Whether the leader has proposed a value that is not chosen yet. If the full disks decline it,
+/// the leader steps down so that its successor can replace it.
+fn has_open_proposal(cluster: &Cluster) -> bool {
+    let leader = cluster.leader().and_then(|leader| cluster.node(leader).process());
+    leader.is_some_and(|process| !process.group(0).node().core().accepted().is_empty())
 }
 
 /// Counts the elections won by members without free space. Compaction can give a member room even
@@ -249,7 +257,7 @@ fn check_full_disks(
     full_since: Time,
     elections: u64,
 ) -> Result<Scenario, Violation> {
-    let elected = elections_without_room(cluster) - elections;
+    let elected = elections_without_room(cluster).saturating_sub(elections);
     if elected > 0 {
         let text = format!("{elected} leaders were elected while no disk had room");
         return Err(Violation::new(NAME, text));

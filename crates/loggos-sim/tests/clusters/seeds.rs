@@ -82,6 +82,14 @@ fn blank_leader_without_room_transfers_its_leadership() {
     assert!(coverage.get(Branch::TransferredDiskFull) > 0, "{coverage:?}");
 }
 
+/// A relocation was in flight when the disks filled up, and only an election could discard it.
+#[test]
+fn full_disks_take_one_election_to_discard_a_proposal() {
+    let coverage = expect_clean(86_404_685).coverage;
+    assert!(coverage.get(Check::FullDisksChecked) > 0, "{coverage:?}");
+    assert!(coverage.get(Branch::SteppedDown) > 0, "{coverage:?}");
+}
+
 /// A client gave up on a hanging append and closed its connection, so a read was never answered.
 #[test]
 fn reads_are_answered_beside_an_append_that_hangs_on_full_disks() {
