@@ -43,9 +43,9 @@ const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was stil
     Unless another survivor has them, they cannot be read, and no member can be added until you \
     discard them. Once the survivors run, `loggos status` prints the command for that.";
 
-const ORIGINALS_ADVICE: &str = "COPY THE DIRECTORIES BEFORE YOU START THEM. A survivor was still \
-    fetching records that another one has. If compaction has moved those records since, the other \
-    survivor discards them when it catches up. They can then be recovered from its copy alone.";
+const ORIGINALS_ADVICE: &str = "COPY THE SURVIVORS' DIRECTORIES BEFORE YOU START THEM. One was \
+    still fetching records that another one may have. If compaction has moved those records since, \
+    the other survivor discards them when it catches up. They can then be recovered from its copy.";
 
 /// The positions of one log that a survivor knows to be chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,21 +106,12 @@ fn lost_ranges<'a>(logs: &[&'a LogPositions]) -> Vec<LostRange<'a>> {
     lost.collect()
 }
 
-/// Whether one of the `copies` of a log lacks a record that another one holds.
-fn relies_on_another(copies: &[&LogPositions]) -> bool {
-    let lost = lost_in_all(copies);
-    let is_lost = |gap: &PositionRange| {
-        lost.iter().any(|range| range.first <= gap.first && gap.last <= range.last)
-    };
-    !copies.iter().flat_map(|copy| &copy.missing).all(is_lost)
-}
-
-/// Explains what the survivors' gaps mean. `logs` must be sorted by name.
-fn advise_on_gaps(logs: &[&LogPositions], lost: &[LostRange<'_>]) {
+/// Explains what the survivors' gaps mean.
+fn advise_on_gaps(logs: &[&LogPositions], lost: &[LostRange<'_>], has_several_survivors: bool) {
     if !lost.is_empty() {
         note!("{GAPS_ADVICE}");
     }
-    if logs.chunk_by(|a, b| a.name == b.name).any(relies_on_another) {
+    if has_several_survivors && logs.iter().any(|log| !log.missing.is_empty()) {
         note!("{ORIGINALS_ADVICE}");
     }
 }
@@ -312,7 +303,7 @@ fn report(
     }
     output.flush()?;
     note!("{WARNING}");
-    advise_on_gaps(&logs, &lost);
+    advise_on_gaps(&logs, &lost, decision.survivors.len() > 1);
     if args.dry_run {
         note!("No member was abandoned: this was a dry run.");
     } else if here.len() < decision.survivors.len() {
@@ -341,6 +332,5 @@ mod tests {
         assert_eq!(lost_in_all(&[&fetching]), [(10, 19), (40, 89)].each_ref().map(range));
         assert_eq!(lost_in_all(&[&fetching, &behind]), [(10, 14), (60, 89)].each_ref().map(range));
         assert_eq!(lost_in_all(&[&fetching, &copy(0, 95, &[])]), []);
-        assert!(relies_on_another(&[&fetching, &behind]) && !relies_on_another(&[&fetching]));
     }
 }

@@ -243,6 +243,6 @@ fn report(
             plan.map.groups.len() - 1
         );
     }
-    advise_on_gaps(&logs, &lost);
+    advise_on_gaps(&logs, &lost, logs.iter().any(|log| log.node != logs[0].node));
     Ok(())
 }
