@@ -205,7 +205,7 @@ pub(crate) struct NodeProcess {
     /// The network namespace that it runs in, if it is not the test's own.
     netns: Option<String>,
     stderr: PathBuf,
-    child: Option<Child>,
+    child: Option<KillOnDrop>,
 }
 
 impl NodeProcess {
@@ -214,7 +214,7 @@ impl NodeProcess {
     }
 
     pub(crate) fn process_id(&self) -> u32 {
-        self.child.as_ref().expect("the node runs").id()
+        self.child.as_ref().expect("the node runs").0.id()
     }
 
     /// SIGSTOP: it does nothing more, and its sockets stand.
@@ -241,7 +241,7 @@ impl NodeProcess {
     }
 
     fn signal(&self, kind: Signal) {
-        signal(self.child.as_ref().expect("the node runs"), kind);
+        signal(&self.child.as_ref().expect("the node runs").0, kind);
     }
 
     /// The binary under test, in the node's network namespace.
@@ -281,13 +281,13 @@ impl NodeProcess {
 
     /// How the process has ended by itself; `None` while it runs.
     pub(crate) fn ended(&mut self) -> Option<std::process::ExitStatus> {
-        self.child.as_mut().expect("the node was started").try_wait().expect("it is our child")
+        self.child.as_mut().expect("the node was started").0.try_wait().expect("it is our child")
     }
 
     /// Waits for the process to end by itself.
     pub(crate) fn wait(&mut self) -> std::process::ExitStatus {
         // It stays the node's until it has ended, so that a test that waits in vain stops it.
-        let child = self.child.as_mut().expect("the node runs");
+        let KillOnDrop(child) = self.child.as_mut().expect("the node runs");
         let status = wait_for("the node ends", || child.try_wait().expect("it is our child"));
         self.child = None;
         status
@@ -547,12 +547,12 @@ impl Cluster {
             .stdout(Stdio::null())
             .stderr(stderr.expect("the scratch folder can be written"))
             .spawn();
-        node.child = Some(child.expect("the binary can be started"));
+        node.child = Some(KillOnDrop(child.expect("the binary can be started")));
     }
 
     /// SIGKILL, as a crash of the process.
     pub(crate) fn kill_node(&mut self, index: usize) {
-        let mut child = self.nodes[index].child.take().expect("the node runs");
+        let KillOnDrop(child) = &mut self.nodes[index].child.take().expect("the node runs");
         child.kill().expect("our own child can be killed");
         child.wait().expect("our own child can be waited for");
     }
