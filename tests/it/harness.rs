@@ -95,6 +95,7 @@ pub(crate) fn signal(child: &Child, signal: Signal) {
 }
 
 /// Ends a child process, also when the test fails.
+#[derive(Debug)]
 pub(crate) struct KillOnDrop(pub Child);
 
 impl Drop for KillOnDrop {
