@@ -75,4 +75,10 @@ pub trait Value: Clone + std::fmt::Debug {
     fn membership(&self) -> Option<Membership> {
         None
     }
+
+    /// This value without its commits of uploads to the tier. `None` if it may depend on an earlier
+    /// commit, which must then be kept.
+    fn without_uploads(&self) -> Option<Self> {
+        Some(self.clone())
+    }
 }

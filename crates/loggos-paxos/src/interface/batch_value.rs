@@ -1,7 +1,7 @@
 //! Implements [`Value`] for batches. No other file of this crate uses the state machine's format.
 
-use loggos_base::{Batch, Checksum, Configuration, Member};
-use loggos_state::configuration_of;
+use loggos_base::{Batch, BlockPool, Checksum, Configuration, Member};
+use loggos_state::{BatchBuilder, BatchView, Command, TierChange, configuration_of};
 
 use crate::{Membership, Value};
 
@@ -21,6 +21,27 @@ impl Value for Batch {
     fn membership(&self) -> Option<Membership> {
         configuration_of(self.value()).as_ref().map(membership_of)
     }
+
+    fn without_uploads(&self) -> Option<Batch> {
+        let batch = BatchView::parse(self.value()).ok()?;
+        let is_commit =
+            |command: &Command<'_>| matches!(TierChange::of(command), Some(TierChange::Commit(_)));
+        let others = || batch.commands().filter(|command| !is_commit(command));
+        // Relocations and cleanings start at a log's first local record. The changes of cleanings
+        // and of the tier share one kind of command.
+        if batch.relocates() || others().any(|command| command.kind == TierChange::KIND) {
+            return None;
+        }
+        if !batch.commands().any(|command| is_commit(&command)) {
+            return Some(self.clone());
+        }
+        let mut builder = BatchBuilder::new(BlockPool::new(0));
+        others().for_each(|command| builder.push(&command));
+        if builder.is_empty() {
+            return Some(Batch::noop());
+        }
+        Some(builder.seal_at(batch.log_time_ms(), batch.timestamp_ms()))
+    }
 }
 
 /// Extracts the membership and quorum sizes from a configuration.
@@ -36,5 +57,36 @@ pub fn membership_of(configuration: &Configuration) -> Membership {
         accept_quorum: configuration.accept_quorum(),
         prepare_quorum: configuration.prepare_quorum(),
         lease_ms: configuration.lease_ms,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::LogId;
+    use loggos_state::{CommandKind, TierCommit};
+
+    use super::*;
+    use crate::phase1::survivors::keep_sound_history;
+
+    fn batch(commands: &[Command<'_>]) -> Option<Batch> {
+        let mut builder = BatchBuilder::new(BlockPool::new(0));
+        commands.iter().for_each(|command| builder.push(command));
+        Some(builder.seal_at(5, 7))
+    }
+
+    #[test]
+    fn survivors_drop_the_commits_that_no_later_value_depends_on() {
+        let commit = TierCommit { base_version: 3, root: "root".into(), evictions: Vec::new() };
+        let blocks = [TierChange::Commit(commit), TierChange::SetLocalRetention(None)];
+        let blocks = blocks.map(|change| change.encode());
+        let [commit, change] =
+            blocks.each_ref().map(|of| Command::new(TierChange::KIND, LogId(0), of));
+        let delete = Command::new(CommandKind::DeleteLog, LogId(1), &[]);
+
+        let mut values = [&[commit][..], &[change], &[commit], &[commit, delete]].map(batch);
+        keep_sound_history(&mut values);
+        let expected = [batch(&[commit]), batch(&[change]), Some(Batch::noop()), batch(&[delete])];
+        let bytes = |value: Option<Batch>| value.unwrap().value().to_vec();
+        assert_eq!(values.map(bytes), expected.map(bytes));
     }
 }

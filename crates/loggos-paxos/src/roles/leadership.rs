@@ -14,6 +14,7 @@ use crate::fingerprint::StateFingerprint;
 use crate::interface::effect::{Effect, Effects};
 use crate::interface::message::{Message, Release};
 use crate::phase1::recovery::Reports;
+use crate::phase1::survivors::keep_sound_history;
 use crate::phase1::transfer::{Transfer, TransferStage};
 use crate::phase1::transfer_policy::TransferPolicy;
 use crate::phase2::replication::Replication;
@@ -70,11 +71,6 @@ impl<V: Value> Leadership<V> {
     // ---- proposals ----
 
     /// Proposes again the values that phase 1 has found, and fills the gaps with no-ops.
-    ///
-    /// After `loggos recover`, a gap may have held a chosen value. Later values name positions,
-    /// slots and ids that depend on it, and could hide records or put them into the wrong log. So
-    /// they become no-ops too. That includes configurations, because the next epoch's leader would
-    /// not see the gap. No survivor has applied any of them, because none has the gap's value.
     pub(crate) fn propose_recovered(
         &mut self,
         mut reports: Reports<V>,
@@ -82,14 +78,14 @@ impl<V: Value> Leadership<V> {
         fx: &mut Effects<V>,
     ) {
         let last = replica.acceptor.last_accepted().max(reports.last()).unwrap_or(Slot::NONE);
-        let config = replica.view.config();
-        let may_lose_values = config.abandonment.concerns(&config.members);
-        let mut has_lost_value = false;
-        while self.replication.last() < last {
+        let slots = (self.replication.last().next().0..=last.0).map(Slot);
+        let found = |slot| reports.take_value(slot, replica.acceptor.accepted_value(slot));
+        let (mut values, config) = (Vec::from_iter(slots.map(found)), replica.view.config());
+        if config.abandonment.concerns(&config.members) {
+            keep_sound_history(&mut values);
+        }
+        for value in values {
             let slot = self.replication.last().next();
-            let value = reports.take_value(slot, replica.acceptor.accepted_value(slot));
-            has_lost_value |= may_lose_values && value.is_none();
-            let value = value.filter(|_| !has_lost_value);
             self.propose_next(value.unwrap_or_else(V::noop), replica, fx);
             self.recovered_through = slot;
             if self.is_ending {

@@ -126,6 +126,14 @@ fn survivor_ignores_everything_after_a_lost_slot() {
     assert!(coverage.get(Check::RecoveryHadGaps) > 0, "{coverage:?}");
 }
 
+/// The survivor completed an upload that the cluster had not chosen, and whose objects it had
+/// deleted since. That freed the survivor's own copy of a record.
+#[test]
+fn survivor_keeps_the_records_of_an_unconfirmed_upload() {
+    let coverage = expect_clean(86_406_183).coverage;
+    assert!(coverage.get(Check::TakeoverDrilled) > 0, "{coverage:?}");
+}
+
 /// The replica was still catching up when the scenario stopped it, and had no room above its gap.
 #[test]
 fn second_failure_of_a_replica_that_was_catching_up() {
