@@ -214,6 +214,7 @@ fn a_recovered_cluster_reads_its_tier_and_writes_after_taking_it_over() {
     set_tier(&cluster, store.path(), "--local-retention-age 1s").unwrap();
     cluster.client().append(&["before"]).unwrap();
     wait_until_tiered(&cluster, LogId(0), 1);
+    cluster.store_chosen_watermark();
     (0..2).for_each(|index| cluster.kill_node(index));
     let data = cluster.nodes[0].data.to_str().unwrap();
     let recovered = crate::harness::run(&["recover", "--data", data, "--abandon-members", "2"]);

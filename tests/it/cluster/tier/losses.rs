@@ -53,7 +53,7 @@ fn a_lost_object_is_reported_until_it_is_put_back() {
 fn a_lagging_survivor_reads_its_records_and_keeps_the_newer_objects() {
     let mut tiered = Tiered::new(Cluster::start(3));
     tiered.add(2);
-    tiered.cluster.wait_until_durable();
+    tiered.cluster.store_chosen_watermark();
     tiered.cluster.kill_node(0);
     let (known, index) = (tiered.records, objects_of_kind(&tiered, "index").remove(0));
     tiered.add(6);
