@@ -134,6 +134,13 @@ fn survivor_keeps_the_records_of_an_unconfirmed_upload() {
     assert!(coverage.get(Check::TakeoverDrilled) > 0, "{coverage:?}");
 }
 
+/// The other nodes lost power while one was paused. Their handshakes kept it from redialling them,
+/// and they waited to be dialled.
+#[test]
+fn paused_node_redials_the_peers_that_have_restarted() {
+    expect_clean(86_407_119);
+}
+
 /// The replica was still catching up when the scenario stopped it, and had no room above its gap.
 #[test]
 fn second_failure_of_a_replica_that_was_catching_up() {

@@ -84,6 +84,9 @@ pub(crate) struct Outbound {
     backoff: Duration,
     /// When data last arrived from the member.
     heard_at: Instant,
+    /// The same without handshakes. A member that waits to be dialled sends nothing else, so they
+    /// must not make a dead connection to it look alive.
+    message_at: Instant,
     /// Failures logged since a connection was last established.
     failures_logged: Vec<String>,
     last_failure: Option<String>,
@@ -118,6 +121,7 @@ impl Outbound {
             dial: Dial::Idle { retry_at: Instant(0) },
             backoff: REDIAL_MIN,
             heard_at: Instant(0),
+            message_at: Instant(0),
             failures_logged: Vec::new(),
             last_failure: None,
             is_refused: false,
@@ -344,7 +348,7 @@ impl Outbound {
     /// falls silent or a recheck is due.
     fn needed_at(&self, timing: Timing) -> Instant {
         let Some(current) = &self.current else { return Instant(0) };
-        let silent_at = current.silent_at(timing, self.heard_at);
+        let silent_at = current.silent_at(timing, self.message_at);
         self.recheck.at.map_or(silent_at, |at| at.min(silent_at))
     }
 
@@ -546,14 +550,13 @@ impl Outbound {
     // ---- what arrives on the connection that the member dialled -----------------------------
 
     pub(crate) fn on_heard(&mut self, now: Instant) {
-        self.heard_at = now;
+        (self.heard_at, self.message_at) = (now, now);
     }
 
     /// Called when the member has dialled this node and completed the handshake. The member is up,
     /// so any backoff ends.
     pub(crate) fn on_inbound(&mut self, now: Instant, life: u64) {
-        self.on_heard(now);
-        self.dialled_by = Some(life);
+        (self.heard_at, self.dialled_by) = (now, Some(life));
         self.backoff = REDIAL_MIN;
         if let Dial::Idle { retry_at } = &mut self.dial {
             *retry_at = now.min(*retry_at);
