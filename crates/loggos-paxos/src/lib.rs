@@ -76,9 +76,6 @@ pub trait Value: Clone + std::fmt::Debug {
         None
     }
 
-    /// This value without its commits of uploads to the tier. `None` if it may depend on an earlier
-    /// commit, which must then be kept.
-    fn without_uploads(&self) -> Option<Self> {
-        Some(self.clone())
-    }
+    /// Removes those commits of uploads to the tier on which no later value depends.
+    fn drop_last_uploads(_values: &mut [Option<Self>]) {}
 }

@@ -35,6 +35,8 @@
 //! batch: a later format looks like that, and an honest leader proposes nothing else. Replicas
 //! still accept and store such a value, because values are opaque to the protocol.
 
+pub(crate) mod uploads;
+
 use loggos_protocol::kv::{ChangeRequest, SpaceRequest};
 use loggos_protocol::mail::MailCommand;
 use loggos_protocol::spanning::{self, Part};

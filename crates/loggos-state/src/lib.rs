@@ -42,6 +42,7 @@ mod tier;
 mod tier_change;
 mod tokens;
 
+pub use batch::uploads::drop_last_commits;
 pub use batch::{BATCH_HEADER_SIZE, BatchBuilder, BatchView, Command, CommandKind};
 pub use batch::{
     BatchError, COMMAND_HEADER_SIZE, command_size_max, configuration_of, stated_counts,

@@ -41,7 +41,8 @@ const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps the reco
 
 const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them. \
     Unless another survivor has them, they cannot be read, and no member can be added until you \
-    discard them. Once the survivors run, `loggos status` prints the command for that.";
+    discard them. Once the survivors run, `loggos status` prints the command for that. If the \
+    cluster has a tier, first look for them there with `loggos restore --from-tier URL --check`.";
 
 const ORIGINALS_ADVICE: &str = "COPY THE SURVIVORS' DIRECTORIES BEFORE YOU START THEM. One was \
     still fetching records that another one may have. If compaction has moved those records since, \

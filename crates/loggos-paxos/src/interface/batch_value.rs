@@ -1,7 +1,7 @@
 //! Implements [`Value`] for batches. No other file of this crate uses the state machine's format.
 
-use loggos_base::{Batch, BlockPool, Checksum, Configuration, Member, Retention};
-use loggos_state::{BatchBuilder, BatchView, Command, CommandKind, TierChange, configuration_of};
+use loggos_base::{Batch, Checksum, Configuration, Member};
+use loggos_state::{configuration_of, drop_last_commits};
 
 use crate::{Membership, Value};
 
@@ -22,41 +22,8 @@ impl Value for Batch {
         configuration_of(self.value()).as_ref().map(membership_of)
     }
 
-    fn without_uploads(&self) -> Option<Batch> {
-        let batch = BatchView::parse(self.value()).ok()?;
-        let is_commit =
-            |command: &Command<'_>| matches!(TierChange::of(command), Some(TierChange::Commit(_)));
-        if batch.relocates() || batch.commands().any(|command| may_need_commit(&command)) {
-            return None;
-        }
-        if !batch.commands().any(|command| is_commit(&command)) {
-            return Some(self.clone());
-        }
-        let mut builder = BatchBuilder::new(BlockPool::new(0));
-        batch
-            .commands()
-            .filter(|command| !is_commit(command))
-            .for_each(|command| builder.push(&command));
-        if builder.is_empty() {
-            return Some(Batch::noop());
-        }
-        Some(builder.seal_at(batch.log_time_ms(), batch.timestamp_ms()))
-    }
-}
-
-/// Whether the command may depend on an earlier commit: it names the tier's version, changes its
-/// store, or belongs to a cleaning, which starts at a log's first local record.
-fn may_need_commit(command: &Command<'_>) -> bool {
-    use TierChange::{Commit, PresetLocalRetention, SetLocalRetention};
-    match TierChange::of(command) {
-        Some(change) => {
-            !matches!(change, Commit(_) | SetLocalRetention(_) | PresetLocalRetention(_))
-        }
-        None => {
-            command.kind == CommandKind::SetRetention
-                && command.block.len() != Retention::ENCODED_SIZE
-                && command.mail().is_none()
-        }
+    fn drop_last_uploads(values: &mut [Option<Batch>]) {
+        drop_last_commits(values.iter_mut().flatten());
     }
 }
 
@@ -78,31 +45,25 @@ pub fn membership_of(configuration: &Configuration) -> Membership {
 
 #[cfg(test)]
 mod tests {
-    use loggos_base::LogId;
-    use loggos_state::TierCommit;
+    use loggos_base::{BlockPool, LogId};
+    use loggos_state::{BatchBuilder, Command, TierChange, TierCommit};
 
     use super::*;
     use crate::phase1::survivors::keep_sound_history;
 
-    fn batch(commands: &[Command<'_>]) -> Option<Batch> {
-        let mut builder = BatchBuilder::new(BlockPool::new(0));
-        commands.iter().for_each(|command| builder.push(command));
-        Some(builder.seal_at(5, 7))
-    }
-
     #[test]
-    fn survivors_drop_the_commits_that_no_later_value_depends_on() {
+    fn survivors_drop_the_last_commit_before_a_gap() {
         let commit = TierCommit { base_version: 3, root: "root".into(), evictions: Vec::new() };
         let lineage = TierChange::SetLineage { base_version: 4, version: 4, lineage: "".into() };
-        let blocks = [TierChange::Commit(commit), lineage, TierChange::SetLocalRetention(None)];
-        let blocks = blocks.map(|change| change.encode());
-        let [commit, change, other] =
-            blocks.each_ref().map(|of| Command::new(TierChange::KIND, LogId(0), of));
+        let [commit, lineage] = [TierChange::Commit(commit), lineage].map(|change| {
+            let mut builder = BatchBuilder::new(BlockPool::new(0));
+            builder.push(&Command::new(TierChange::KIND, LogId(0), &change.encode()));
+            Some(builder.seal(5))
+        });
 
-        let mut values = [&[commit][..], &[change], &[commit], &[commit, other]].map(batch);
+        let mut values = [commit, None, lineage];
         keep_sound_history(&mut values);
-        let expected = [batch(&[commit]), batch(&[change]), Some(Batch::noop()), batch(&[other])];
-        let bytes = |value: Option<Batch>| value.unwrap().value().to_vec();
-        assert_eq!(values.map(bytes), expected.map(bytes));
+        let sizes = values.map(|value| value.map(|value| value.size()));
+        assert_eq!(sizes, [Some(Batch::noop().size()), None, None]);
     }
 }

@@ -19,8 +19,5 @@ pub(crate) fn keep_sound_history<V: Value>(values: &mut [Option<V>]) {
     let gap = values.iter().position(Option::is_none).unwrap_or(values.len());
     let (prefix, rest) = values.split_at_mut(gap);
     rest.fill(None);
-    for value in prefix.iter_mut().rev().flatten() {
-        let Some(local) = value.without_uploads() else { break };
-        *value = local;
-    }
+    V::drop_last_uploads(prefix);
 }
