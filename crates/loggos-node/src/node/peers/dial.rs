@@ -84,8 +84,8 @@ pub(crate) struct Outbound {
     backoff: Duration,
     /// When data last arrived from the member.
     heard_at: Instant,
-    /// The same without handshakes. A member that waits to be dialled sends nothing else, so they
-    /// must not make a dead connection to it look alive.
+    /// When anything other than a handshake last arrived from the member. A member that waits to be
+    /// dialled sends only handshakes, which say nothing about this node's connection to it.
     message_at: Instant,
     /// Failures logged since a connection was last established.
     failures_logged: Vec<String>,
