@@ -85,6 +85,10 @@ pub fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         | Mutant::ReadScopeUnchecked
         | Mutant::RevokedTokenServed
         | Mutant::QuotaPerConnection => Some("-p loggos-sim tests::access"),
+        // Needs a search for garbage that overlaps an upload of the same process.
+        Mutant::UndecidedUploadDeleted => Some("-p loggos-tier tests::searches"),
+        // Needs an upload to fail while the next round is being collected, which is rare.
+        Mutant::RoundFollowsFailedUpload => Some("-p loggos-node next_round::tests"),
         // All simulated nodes are of one version.
         Mutant::FeatureLevelRaisedEarly => Some("-p loggos-node changes::tests"),
         // Clients retry unanswered reads, which hides this bug across hundreds of seeds.

@@ -1,4 +1,4 @@
-//! The cost of a search for garbage, and the sizes that it reports.
+//! A search for garbage: its cost, the sizes that it reports, and the objects that it spares.
 
 use super::{Fixture, tiny};
 use crate::TierLimits;
@@ -76,4 +76,22 @@ fn the_size_of_a_footer_is_stable() {
     tier.upload(&Vec::from_iter(0..500), true).unwrap();
     let object = &tier.store.objects.borrow()[&tier.names()[1]];
     assert_eq!(crate::format::object::footer_bytes(object), Some(5770));
+}
+
+#[test]
+fn a_search_spares_an_upload_that_is_newer_than_its_view() {
+    let tier = &mut with_history(1);
+    let view = tier.view();
+    tier.upload(&[0], true).unwrap();
+    assert_eq!(tier.collect(view).unwrap().garbage, []);
+    tier.restart();
+    assert_eq!(tier.read_all(), Ok(()));
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn undecided_upload_deleted_is_caught() {
+    use loggos_mutants::{Mutant, is_caught};
+    let test = a_search_spares_an_upload_that_is_newer_than_its_view;
+    assert!(is_caught(Mutant::UndecidedUploadDeleted, test));
 }

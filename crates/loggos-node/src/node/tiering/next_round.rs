@@ -76,3 +76,43 @@ impl NextRound {
         (follows_upload && still_due == round.log_count()).then_some(self.scan)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::{LogId, Position, Slot};
+    use loggos_state::KeptRun;
+
+    use super::*;
+
+    #[test]
+    fn round_is_used_only_after_its_upload_has_been_committed() {
+        let run =
+            KeptRun { first: Position(5), end: Position(9), slot: Slot(3), is_original: true };
+        let due = [DueLog {
+            log: LogId(1),
+            run,
+            first_ms: 0,
+            lowest_slot: run.slot,
+            through_slot: Slot(7),
+            before_ms: 0,
+            excess_bytes: 0,
+        }];
+        let is_used = |uploaded_root: Option<&'static str>| {
+            let (options, machine) = (TieringOptions::default(), StateMachine::new());
+            let mut next = NextRound::begin(due.to_vec(), &[], options, &machine).unwrap();
+            next.base_root = uploaded_root.map(Bytes::from);
+            next.confirm(&Bytes::from("current"), &due).is_some()
+        };
+        assert!(is_used(Some("current")));
+        assert!(!is_used(None), "the upload has failed");
+        assert!(!is_used(Some("other")), "its commit has had no effect");
+    }
+
+    #[cfg(feature = "mutants")]
+    #[test]
+    fn round_follows_failed_upload_is_caught() {
+        use loggos_mutants::{Mutant, is_caught};
+        let test = round_is_used_only_after_its_upload_has_been_committed;
+        assert!(is_caught(Mutant::RoundFollowsFailedUpload, test));
+    }
+}
