@@ -27,11 +27,12 @@ pub fn drop_last_commits<'a>(values: impl DoubleEndedIterator<Item = &'a mut Bat
                     }
                     has_commit = true;
                 }
-                TierChange::SetLocalRetention(_) | TierChange::PresetLocalRetention(_) => {}
-                // These name the tier's version or change its store.
+                // These name the tier's version.
+                TierChange::SetLineage { .. } | TierChange::Move { .. } => return,
+                // An operator's settings are valid in any state.
                 TierChange::Configure(_)
-                | TierChange::SetLineage { .. }
-                | TierChange::Move { .. } => return,
+                | TierChange::SetLocalRetention(_)
+                | TierChange::PresetLocalRetention(_) => {}
             }
         }
         if has_commit {
@@ -44,7 +45,9 @@ pub fn drop_last_commits<'a>(values: impl DoubleEndedIterator<Item = &'a mut Bat
 fn needs_first_local_record(command: &Command<'_>) -> bool {
     match command.kind {
         CommandKind::Relocate => true,
-        CommandKind::SetRetention => CleaningChange::decode(command.block).is_some(),
+        CommandKind::SetRetention => {
+            matches!(CleaningChange::decode(command.block), Some(CleaningChange::Begin(..)))
+        }
         _ => false,
     }
 }
@@ -78,9 +81,10 @@ fn without_commits(batch: &BatchView<'_>) -> Batch {
 mod tests {
     use loggos_base::{Position, Slot};
     use loggos_protocol::spanning::{self, Part};
+    use loggos_protocol::tier::TierSettings;
 
     use super::*;
-    use crate::{Eviction, TierCommit};
+    use crate::{Eviction, SweepPlan, TierCommit};
 
     fn batch(commands: &[Command<'_>]) -> Batch {
         let mut builder = BatchBuilder::new(BlockPool::new(0));
@@ -112,9 +116,10 @@ mod tests {
     }
 
     #[test]
-    fn commits_before_a_change_of_the_tier_are_kept() {
+    fn commits_before_a_new_lineage_are_kept() {
         let lineage = TierChange::SetLineage { base_version: 4, version: 4, lineage: "".into() };
-        let blocks = [commit_of(1), lineage.encode(), TierChange::SetLocalRetention(None).encode()];
+        let settings = TierChange::Configure(TierSettings::new("file:///tier"));
+        let blocks = [commit_of(1), lineage.encode(), settings.encode()];
         let [commit, lineage, other] = blocks.each_ref().map(|block| change(0, block));
         assert_becomes(
             [&[commit][..], &[lineage], &[commit], &[commit, other]].map(batch).into(),
@@ -126,7 +131,9 @@ mod tests {
     fn cleaning_keeps_the_commit_of_its_own_log_and_all_earlier_ones() {
         let blocks = [commit_of(3), commit_of(1), commit_of(2)];
         let [first, own, later] = blocks.each_ref().map(|block| batch(&[change(0, block)]));
-        let cleaning = batch(&[change(1, &CleaningChange::Cancel(1).encode())]);
+        let blocks = [CleaningChange::Begin(1, SweepPlan::default()), CleaningChange::Set(None)];
+        let [begin, setting] = blocks.map(|change| change.encode());
+        let cleaning = batch(&[change(1, &begin), change(2, &setting)]);
         assert_becomes(
             vec![first.clone(), own.clone(), later, cleaning.clone()],
             &[first, own, Batch::noop(), cleaning],
