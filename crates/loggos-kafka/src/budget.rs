@@ -31,17 +31,21 @@ pub(crate) struct Budgets {
     /// Fetch responses with a batch above 1 MiB. A separate budget keeps them from delaying smaller
     /// responses.
     pub(crate) huge_fetches: Budget,
+    /// The partitions in fetch sessions. Nothing waits for this budget.
+    pub(crate) sessions: Budget,
 }
 
 impl Default for Budgets {
     fn default() -> Budgets {
-        let [requests, appends, fetches, huge_fetches] = [GATEWAY_BYTES; 4].map(Budget::new);
+        let [requests, appends, fetches, huge_fetches, sessions] =
+            [GATEWAY_BYTES; 5].map(Budget::new);
         Budgets {
             huge_requests: Budget::new(2 * PRODUCE_BYTES_MAX),
             requests,
             appends,
             fetches,
             huge_fetches,
+            sessions,
         }
     }
 }
@@ -55,6 +59,7 @@ impl Budgets {
             appends: self.appends.share(SHARE_BYTES),
             fetches: self.fetches.share(SHARE_BYTES),
             huge_fetches: self.huge_fetches.share(SHARE_BYTES),
+            sessions: self.sessions.share(SHARE_BYTES),
         }
     }
 }

@@ -55,6 +55,7 @@ pub enum Code {
     NonEmptyGroup = 68,
     GroupIdNotFound = 69,
     FetchSessionIdNotFound = 70,
+    InvalidFetchSessionEpoch = 71,
     UnsupportedCompressionType = 76,
     MemberIdRequired = 79,
     PreferredLeaderNotAvailable = 80,

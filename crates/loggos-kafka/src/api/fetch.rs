@@ -4,6 +4,7 @@ mod partition;
 mod pauses;
 mod read_ahead;
 mod rotation;
+mod session;
 mod wanted;
 
 use std::time::Duration;
@@ -13,6 +14,7 @@ use futures_util::stream::FuturesUnordered;
 use loggos_gateway_common::metrics::METRICS;
 use partition::Partition;
 pub(crate) use rotation::Rotation;
+use session::{Named, Session, SessionFields};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use wanted::WantedTopic;
 
@@ -39,7 +41,8 @@ pub(crate) struct Fetch {
     wait: Duration,
     bytes_min: usize,
     bytes_max: usize,
-    is_incremental: bool,
+    /// The request's session fields and partitions, until they have been turned into `topics`.
+    request: Option<(SessionFields, Named)>,
     topics: Vec<WantedTopic>,
     /// The partitions that are not known to be idle.
     partitions: Vec<Partition>,
@@ -54,10 +57,8 @@ impl Fetch {
         let bytes_min = input.i32()?.max(0) as usize;
         let bytes_max = (input.i32()?.max(1) as usize).min(RESPONSE_BYTES_MAX);
         let _isolation = input.i8()?;
-        let session = input.since(7, |input| Ok((input.i32()?, input.i32()?)))?;
-        let is_incremental = session.is_some_and(|(id, epoch)| id != 0 && epoch > 0);
-        let topics = input.structs(WantedTopic::decode)?;
-        Ok(Fetch { wait, bytes_min, bytes_max, is_incremental, topics, partitions: Vec::new() })
+        let (request, topics) = (Some(SessionFields::decode(input)?), Vec::new());
+        Ok(Fetch { wait, bytes_min, bytes_max, request, topics, partitions: Vec::new() })
     }
 
     /// Reads the partitions, waiting for records if necessary, and writes the response. Returns the
@@ -68,10 +69,21 @@ impl Fetch {
         rotation: &mut Rotation,
         out: &mut Writer,
     ) -> Reservation {
-        if self.is_incremental {
-            self.topics.clear();
-            self.write(Code::FetchSessionIdNotFound, out);
-            return Reservation::default();
+        let (fields, named) = self.request.take().expect("`decode` has set it");
+        if fields.only_closes(&named) {
+            self.wait = Duration::ZERO;
+        }
+        match Session::apply(&mut rotation.session, fields, named, &caller.account.budgets.sessions)
+        {
+            Ok(all) => {
+                let topic =
+                    |(key, partitions)| WantedTopic::new(key, partitions, out.version >= 10);
+                self.topics = all.into_iter().map(topic).collect();
+            }
+            Err(code) => {
+                self.write(code, None, out);
+                return Reservation::default();
+            }
         }
         let deadline = Instant::now() + self.wait;
         // Wait for the read quota only until the deadline. Then respond without records, so that a
@@ -103,7 +115,7 @@ impl Fetch {
                     self.partitions.iter().for_each(|partition| partition.watch_if_idle(caller));
                 }
                 METRICS.fetched_bytes.inc_by(bytes as u64);
-                self.write(Code::None, out);
+                self.write(Code::None, rotation.session.as_mut(), out);
                 return memory;
             }
             drop(memory);
@@ -148,11 +160,16 @@ impl Fetch {
         lookups.count().await;
     }
 
-    fn write(mut self, code: Code, out: &mut Writer) {
+    fn write(mut self, code: Code, session: Option<&mut Session>, out: &mut Writer) {
+        let session_id = session.map_or(0, |session| {
+            self.topics.iter_mut().for_each(|topic| topic.keep_news(session, &self.partitions));
+            self.topics.retain(|topic| topic.partition_count() > 0);
+            session.id
+        });
         out.throttle_time();
         out.since(7, |out| {
             out.i16(code);
-            out.i32(0); // There are no fetch sessions.
+            out.i32(session_id);
         });
         out.structs(self.topics, |out, topic| topic.write(&mut self.partitions, out));
     }

@@ -305,6 +305,11 @@ impl Partition {
         self.records = Fetched::none(self.offset);
     }
 
+    /// The bounds that the response reports, or `None` if it reports an error.
+    pub(super) fn reported_bounds(&self) -> Option<Range<u64>> {
+        self.source.is_ok().then_some(self.bounds.first..self.bounds.tail)
+    }
+
     pub(super) fn write(&mut self, out: &mut Writer) {
         let code = self.source.as_ref().map_or_else(|code| code.counted(), |_| Code::None);
         write_bounds(out, self.index, code, self.bounds.first..self.bounds.tail);

@@ -1,6 +1,6 @@
 //! The partitions that a fetch names.
 //!
-//! A consumer names all of its partitions in every fetch, and thousands of them may be idle. An
+//! Every fetch covers all of a consumer's partitions, and thousands of them may be idle. An
 //! idle one costs only a look at its cached tail. The others each get a [`Partition`].
 
 use std::sync::Arc;
@@ -9,11 +9,12 @@ use loggos_client::Action;
 
 use super::partition::{Partition, Wanted, write_bounds};
 use super::pauses::Pauses;
+use super::session::Session;
 use crate::api::topic_lookup::TopicKey;
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::tails::{Bounds, Tail, TopicTails};
-use crate::wire::{Decoded, Reader, Writer};
+use crate::wire::Writer;
 
 /// The size of a partition without records in a response.
 const EMPTY_PARTITION_BYTES_MAX: usize = 42;
@@ -38,13 +39,9 @@ pub(super) struct WantedTopic {
 }
 
 impl WantedTopic {
-    pub(super) fn decode(input: &mut Reader) -> Decoded<WantedTopic> {
-        let key = match input.since(13, Reader::uuid)? {
-            Some(id) => TopicKey::Id(id),
-            None => TopicKey::Name(input.topic_name()?),
-        };
-        let partitions = input.structs(|input| Ok((Wanted::decode(input)?, Progress::New)))?;
-        Ok(WantedTopic { key, partitions, tails: None, accepts_zstd: input.version >= 10 })
+    pub(super) fn new(key: TopicKey, partitions: Vec<Wanted>, accepts_zstd: bool) -> WantedTopic {
+        let partitions = partitions.into_iter().map(|wanted| (wanted, Progress::New)).collect();
+        WantedTopic { key, partitions, tails: None, accepts_zstd }
     }
 
     pub(super) fn partition_count(&self) -> usize {
@@ -98,6 +95,18 @@ impl WantedTopic {
         idle.filter_map(|(wanted, _)| {
             Some((self.tails.as_ref()?.get(wanted.index)?, wanted.offset))
         })
+    }
+
+    /// Leaves out the partitions about which the session's client would learn nothing new.
+    pub(super) fn keep_news(&mut self, session: &mut Session, active: &[Partition]) {
+        let Some(known) = session.topic(&self.key) else { return };
+        self.partitions.retain(|(wanted, progress)| match *progress {
+            Progress::Idle { first } => known.report(wanted.index, Some(first..wanted.offset)),
+            Progress::Active(at) => {
+                known.report(wanted.index, active[at].reported_bounds()) || active[at].size() > 0
+            }
+            Progress::New => unreachable!("`activate` has run"),
+        });
     }
 
     pub(super) fn write(self, active: &mut [Partition], out: &mut Writer) {
