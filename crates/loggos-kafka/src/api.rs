@@ -3,6 +3,8 @@
 mod admin;
 mod alter_configs;
 mod call;
+mod consumer_group_describe;
+mod consumer_group_heartbeat;
 mod create_partitions;
 mod create_topics;
 mod delete_groups;
@@ -20,6 +22,7 @@ mod fetch;
 mod find_coordinator;
 mod first_batches;
 mod group_requests;
+mod group_settings;
 mod heartbeat;
 mod init_producer_id;
 mod join_group;
@@ -39,6 +42,7 @@ mod sasl;
 mod sync_group;
 mod topic_changes;
 mod topic_lookup;
+mod visible_topics;
 
 use std::ops::RangeInclusive;
 
@@ -143,6 +147,8 @@ apis! {
     OffsetDelete = 47, 0..=0, NEVER, offset_delete::OffsetDelete;
     DescribeQuorum = 55, 0..=2, 0, describe_quorum::DescribeQuorum;
     DescribeCluster = 60, 0..=1, 0, describe_cluster::DescribeCluster;
+    ConsumerGroupHeartbeat = 68, 0..=1, 0, consumer_group_heartbeat::ConsumerGroupHeartbeat;
+    ConsumerGroupDescribe = 69, 0..=1, 0, consumer_group_describe::ConsumerGroupDescribe;
     DescribeTopicPartitions = 75, 0..=0, 0, describe_topic_partitions::DescribeTopicPartitions;
 }
 
@@ -153,6 +159,7 @@ impl Key {
         matches!(
             self,
             OffsetCommit
+                | ConsumerGroupHeartbeat
                 | OffsetDelete
                 | DeleteGroups
                 | CreateTopics

@@ -285,9 +285,10 @@ impl Connection {
             reserve_response(&self.caller, out.size()).await
         };
         let may_wait_long = matches!(key, Key::Fetch | Key::JoinGroup | Key::SyncGroup);
-        // Cancel an OffsetCommit if its client disconnects, because the client may commit a higher
-        // offset on another connection.
-        let needs_client = may_wait_long || key == Key::OffsetCommit;
+        // Cancel these if their client disconnects. It may go on to commit a higher offset, or to
+        // get more partitions, on another connection.
+        let needs_client =
+            may_wait_long || matches!(key, Key::OffsetCommit | Key::ConsumerGroupHeartbeat);
         let memory = tokio::select! {
             biased;
             memory = serve => memory?,

@@ -4,6 +4,9 @@
 //! gateway at that log's leader is its coordinator. Apart from [`report`] and [`rewind_offsets`],
 //! the public items exist for the simulator.
 
+mod claim;
+mod consumer_messages;
+mod consumers;
 mod coordinator;
 mod driver;
 mod group;
@@ -20,6 +23,12 @@ mod store;
 #[cfg(test)]
 mod tests;
 
+pub use consumer_messages::{
+    Assignor, Catalog, Changes, ConsumerDescription, ConsumerGroup, Heartbeat, Instructions,
+    JOINING, LEAVING, Owned, Partition, RESTARTING, SubscribedTopic, Subscription, Timeouts,
+};
+pub(crate) use consumers::{state_name, uses_consumer_protocol};
+pub(crate) use coordinator::NAME_BYTES_MAX;
 pub use driver::Ownership;
 pub use loggos_gateway_common::kafka::group_report as report;
 pub(crate) use loggos_gateway_common::kafka::groups::{METADATA_BYTES_MAX, scope_name};

@@ -89,10 +89,13 @@ pub async fn local_retentions(
 pub(crate) struct Topics {
     client: Client,
     catalog: Table<Topic>,
-    /// The settings of each broker, by its id. The empty key holds those for all brokers.
+    /// The settings of each broker, by its id. The empty key holds those for all brokers. The table
+    /// also has the settings of consumer groups.
     pub broker_settings: Table<Settings>,
     /// An index from topic id to name, and the catalog rows from which it was built.
     names: Mutex<(HashMap<u128, String>, Rows<Topic>)>,
+    /// How often [`Topics::revision`] has seen the rows change, and the rows that it saw last.
+    revision: Mutex<(u64, Rows<Topic>)>,
     /// Set after the first successful [`Topics::read`], even if the catalog was empty.
     loaded: OnceCell<()>,
     /// Set once a non-empty catalog has been read, and the log ids of its restored topics have been
@@ -105,9 +108,9 @@ impl Topics {
     /// Creates a cache without a background task, so only explicit reads update it.
     pub(crate) fn new(client: Client) -> Topics {
         let catalog = Table::new(client.clone(), CATALOG_LOG);
-        let (names, loaded, bound, first_use) = Default::default();
+        let (names, revision, loaded, bound, first_use) = Default::default();
         let broker_settings = Table::new(client.clone(), KAFKA_BROKER_SETTINGS);
-        Topics { client, catalog, broker_settings, names, loaded, bound, first_use }
+        Topics { client, catalog, broker_settings, names, revision, loaded, bound, first_use }
     }
 
     /// Creates a cache with a background task that, after the first lookup, follows the catalog and
@@ -222,6 +225,15 @@ impl Topics {
     /// Whether the catalog has been read successfully at least once.
     pub(crate) fn is_loaded(&self) -> bool {
         self.loaded.initialized()
+    }
+
+    /// A number that rises whenever the cached topics may have changed.
+    pub(crate) fn revision(&self) -> u64 {
+        let (revision, seen) = &mut *self.revision.lock().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.catalog.cached();
+        *revision += u64::from(!rows.ptr_eq(seen));
+        *seen = rows;
+        *revision
     }
 
     pub(crate) fn cached(&self, name: &str) -> Option<Arc<Topic>> {

@@ -5,6 +5,7 @@ mod bench;
 mod brokers;
 pub(crate) mod client;
 mod compaction;
+mod consumer_protocol;
 mod fetch_sessions;
 mod groups;
 mod leader_epochs;

@@ -1,18 +1,24 @@
-//! AlterConfigs, which replaces all settings of a topic or broker, and IncrementalAlterConfigs,
-//! which changes some of them.
+//! AlterConfigs, which replaces all settings of a topic, broker or consumer group, and
+//! IncrementalAlterConfigs, which changes some of them.
 
+use loggos_client::Action;
 use loggos_gateway_common::kafka::table::{ATTEMPTS_MAX, contended};
 
 use super::admin::change_each;
 use super::call::Call;
+use super::group_settings::{self, OF_GROUPS};
 use super::operations::require_admin;
 use super::resource::{Resource, Target};
 use super::topic_changes::{Changes, admin_failure};
 use crate::brokers::Cluster;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
+use crate::groups::scope_name;
 use crate::settings::{self, Edit, Operation, Setting, Settings};
 use crate::wire::{Decoded, Malformed, Reader, Writer};
+
+/// Every gateway keeps the table of settings in memory. Only administrators may exceed this size.
+const ROWS_MAX: usize = 10_000;
 
 pub(super) type AlterConfigs = Alter<false>;
 pub(super) type IncrementalAlterConfigs = Alter<true>;
@@ -60,6 +66,7 @@ impl<const IS_INCREMENTAL: bool> Alter<IS_INCREMENTAL> {
     ) -> Result<(), Failure> {
         match resource.target(cluster)? {
             Target::Broker(id) => self.alter_broker(caller, id, edits).await,
+            Target::Group(name) => self.alter_group(caller, name, edits).await,
             Target::Topic(name) => {
                 let changes = Changes::of(caller, self.is_dry_run);
                 let altered = changes.alter("alter-topic", name, |topic| {
@@ -73,7 +80,6 @@ impl<const IS_INCREMENTAL: bool> Alter<IS_INCREMENTAL> {
 
     async fn alter_broker(&self, caller: &Caller, id: &str, edits: &[Edit]) -> Result<(), Failure> {
         require_admin(caller)?;
-        let table = &caller.app.topics.broker_settings;
         let is_default = |edit: &&Edit| {
             settings::OF_TOPICS
                 .iter()
@@ -84,18 +90,48 @@ impl<const IS_INCREMENTAL: bool> Alter<IS_INCREMENTAL> {
             let why = format!("{name} can only be set for all brokers: use --entity-default");
             return Err(Code::InvalidConfig.because(why));
         }
+        self.alter_row(caller, "alter-broker", id, &settings::of_all_brokers(), edits).await?;
+        caller.app.topics.apply_defaults().await.map_err(admin_failure)
+    }
+
+    async fn alter_group(
+        &self,
+        caller: &Caller,
+        name: &str,
+        edits: &[Edit],
+    ) -> Result<(), Failure> {
+        if !caller.permits(Action::Manage, &scope_name(name)) {
+            let why = "the token does not permit `manage` on this group";
+            return Err(Code::GroupAuthorizationFailed.because(why));
+        }
+        self.alter_row(caller, "alter-group", &group_settings::key(name), OF_GROUPS, edits).await
+    }
+
+    /// Edits a row of the table of settings, and records `action` in the audit log.
+    async fn alter_row(
+        &self,
+        caller: &Caller,
+        action: &str,
+        key: &str,
+        known: &[Setting],
+        edits: &[Edit],
+    ) -> Result<(), Failure> {
+        let table = &caller.app.topics.broker_settings;
         for _ in 0..ATTEMPTS_MAX {
             let rows = table.read().await.map_err(admin_failure)?;
-            let old = rows.get(id).map(|row| row.value.clone()).unwrap_or_default();
-            let new = Self::apply(&old, &settings::of_all_brokers(), edits)?;
+            let old = rows.get(key).map(|row| row.value.clone()).unwrap_or_default();
+            let new = Self::apply(&old, known, edits)?;
             if self.is_dry_run || new == *old {
-                caller.app.topics.apply_defaults().await.map_err(admin_failure)?;
                 return table.compact_if_due().await.map_err(admin_failure);
             }
-            caller.audit("alter-broker", id).await.map_err(admin_failure)?;
-            table.swap(id, rows.get(id), Some(new)).await.map_err(admin_failure)?;
+            if old.is_empty() && rows.len() >= ROWS_MAX && require_admin(caller).is_err() {
+                return Err(Code::PolicyViolation.because("too many groups have settings"));
+            }
+            caller.audit(action, key).await.map_err(admin_failure)?;
+            let new = (!new.is_empty()).then_some(new);
+            table.swap(key, rows.get(key), new).await.map_err(admin_failure)?;
         }
-        Err(admin_failure(contended("the broker's settings")))
+        Err(admin_failure(contended("the settings")))
     }
 }
 

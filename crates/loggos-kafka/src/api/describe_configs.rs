@@ -1,13 +1,15 @@
-//! DescribeConfigs: the settings of topics and brokers, and where each value comes from.
+//! DescribeConfigs: the settings of topics, brokers and groups, and where each value comes from.
 
 use std::collections::HashSet;
 
 use super::call::Call;
+use super::group_settings::{self, OF_GROUPS};
 use super::resource::{Resource, Target};
 use super::topic_changes::{admin_failure, unknown_topic};
 use crate::brokers::Cluster;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
+use crate::groups::scope_name;
 use crate::settings::{self, Kind, Setting, Settings};
 use crate::topics::Topic;
 use crate::wire::{Decoded, Reader, Writer};
@@ -27,6 +29,7 @@ enum Source {
     /// A flag or a fixed property of the gateway, which no request can change.
     Static = 4,
     Default = 5,
+    Group = 8,
 }
 
 #[derive(Debug)]
@@ -147,6 +150,13 @@ fn describe(
 ) -> Result<Vec<Entry>, Failure> {
     match of.target(cluster)? {
         Target::Broker(id) => Ok(broker_entries(caller, cluster, id)),
+        Target::Group(name) if caller.sees(&scope_name(name)) => {
+            let own = group_settings::of(&caller.app.topics.broker_settings.cached(), name);
+            Ok(OF_GROUPS.iter().map(|it| Entry::of(it, &[(&own, Source::Group)])).collect())
+        }
+        Target::Group(_) => {
+            Err(Code::GroupAuthorizationFailed.because("the token does not cover this group"))
+        }
         Target::Topic(name) if caller.sees_topic(name) => caller
             .app
             .topics

@@ -5,26 +5,30 @@ use std::collections::BTreeSet;
 use super::call::Call;
 use super::group_requests::{code_of, shard};
 use crate::caller::Caller;
+use crate::groups::{Header, state_name, uses_consumer_protocol};
 use crate::wire::{Decoded, Reader, Writer};
 
-/// The only protocol that consumer groups can have.
-const GROUP_TYPE: &str = "classic";
-
 pub(super) struct ListGroups {
-    /// The wanted states in lower case. Empty means all.
+    /// The wanted states and types in lower case. An empty set stands for all.
     states: BTreeSet<String>,
-    wants_classic: bool,
+    types: BTreeSet<String>,
+}
+
+fn type_name(header: &Header) -> &'static str {
+    if uses_consumer_protocol(header) { "consumer" } else { "classic" }
+}
+
+fn is_wanted(wanted: &BTreeSet<String>, name: &str) -> bool {
+    wanted.is_empty() || wanted.contains(&name.to_lowercase())
 }
 
 impl Call for ListGroups {
     fn decode(input: &mut Reader) -> Decoded<Self> {
-        let states = input.since(4, |input| input.array(Reader::string))?.unwrap_or_default();
-        let types = input.since(5, |input| input.array(Reader::string))?.unwrap_or_default();
-        Ok(Self {
-            states: states.iter().map(|state| state.to_lowercase()).collect(),
-            wants_classic: types.is_empty()
-                || types.iter().any(|name| name.eq_ignore_ascii_case(GROUP_TYPE)),
-        })
+        let mut read_since = |version| {
+            let names = input.since(version, |input| input.array(Reader::string))?;
+            Ok(names.iter().flatten().map(|name| name.to_lowercase()).collect())
+        };
+        Ok(Self { states: read_since(4)?, types: read_since(5)? })
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
@@ -32,15 +36,16 @@ impl Call for ListGroups {
         out.since(1, Writer::throttle_time);
         out.i16(code_of(&result));
         let mut groups = result.unwrap_or_default();
-        groups.retain(|(group, _)| self.wants_classic && shard(caller, group).is_ok());
-        if !self.states.is_empty() {
-            groups.retain(|(_, header)| self.states.contains(&header.state.name().to_lowercase()));
-        }
+        groups.retain(|(group, header)| {
+            is_wanted(&self.states, state_name(header))
+                && is_wanted(&self.types, type_name(header))
+                && shard(caller, group).is_ok()
+        });
         out.structs(groups, |out, (group, header)| {
             out.string(&group);
             out.string(&header.protocol_type);
-            out.since(4, |out| out.string(header.state.name()));
-            out.since(5, |out| out.string(GROUP_TYPE));
+            out.since(4, |out| out.string(state_name(&header)));
+            out.since(5, |out| out.string(type_name(&header)));
         });
     }
 }

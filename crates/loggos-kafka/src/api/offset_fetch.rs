@@ -30,7 +30,7 @@ struct Query {
 impl Query {
     fn decode(input: &mut Reader) -> Decoded<Query> {
         let group = input.string()?;
-        // The member id and epoch are unused in the classic consumer group protocol.
+        // Any client may read the offsets, so the member id and epoch are not checked.
         let _member = (input.since(9, Reader::nullable_string)?, input.since(9, Reader::i32)?);
         Ok(Query { group, wanted: Selection::decode(input)?.0 })
     }

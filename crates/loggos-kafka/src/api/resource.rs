@@ -1,13 +1,15 @@
-//! The topics and brokers that configuration requests refer to.
+//! The topics, brokers and consumer groups that configuration requests refer to.
 
 use super::admin::write_result;
 use crate::brokers::Cluster;
 use crate::error::{Code, Failure};
+use crate::groups::NAME_BYTES_MAX;
 use crate::topics::check_name;
 use crate::wire::{Decoded, Reader, Writer};
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const GROUP: i8 = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Resource {
@@ -19,6 +21,7 @@ pub(super) enum Target<'a> {
     Topic(&'a str),
     /// A broker's id, or the empty string for all brokers.
     Broker(&'a str),
+    Group(&'a str),
 }
 
 impl Resource {
@@ -35,7 +38,9 @@ impl Resource {
                 Ok(Target::Broker(name))
             }
             BROKER => Err(Code::InvalidRequest.because("no broker has this id")),
-            _ => Err(Code::InvalidRequest.because("only topics and brokers have settings")),
+            GROUP if (1..=NAME_BYTES_MAX).contains(&name.len()) => Ok(Target::Group(name)),
+            GROUP => Err(Code::InvalidRequest.because("the group's name is empty or too long")),
+            _ => Err(Code::InvalidRequest.because("only topics, brokers and groups have settings")),
         }
     }
 

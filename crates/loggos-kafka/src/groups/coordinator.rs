@@ -19,7 +19,7 @@ use crate::error::Code;
 /// How often offsets are checked for expiry, and the clock is stored.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// The maximum length of a consumer group's name, which is stored in each of its records.
-const NAME_BYTES_MAX: usize = 1024;
+pub(crate) const NAME_BYTES_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct Coordinator {
@@ -86,7 +86,7 @@ impl Coordinator {
     pub(super) fn tick(&mut self, elapsed: Duration) {
         self.now += elapsed;
         for name in self.active.clone() {
-            self.step(&name, |group, step| group.membership.tick(step));
+            self.step(&name, Group::tick);
         }
         if self.now >= self.swept_at + SWEEP_INTERVAL && !self.groups.is_empty() {
             self.swept_at = self.now;
@@ -124,7 +124,7 @@ impl Coordinator {
     /// Returns records that recreate the shard's whole state when replayed.
     pub(super) fn snapshot(&self) -> Vec<Record> {
         let mut records = vec![Record::clock(self.now)];
-        for (name, Group { membership, offsets }) in &self.groups {
+        for (name, Group { membership, offsets, .. }) in &self.groups {
             for (time, change) in membership.snapshot().chain(offsets.snapshot()) {
                 records.push(Record { time, group: name.clone(), change });
             }

@@ -47,7 +47,8 @@ pub(super) struct Job {
 
 impl Job {
     fn is_read_only(&self) -> bool {
-        matches!(self.request, None | Some((_, Request::Describe | Request::Fetch(..))))
+        use Request::{Describe, DescribeConsumers, Fetch};
+        matches!(self.request, None | Some((_, Describe | DescribeConsumers | Fetch(..))))
     }
 }
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use loggos_gateway_common::kafka::groups::{Change, Offsets, StoredGroup};
 
-use super::membership::Membership;
+use super::consumers::{Consumers, uses_consumer_protocol};
+use super::membership::{MEMBERS_MAX, Membership};
 use super::messages::{Handle, Partitions, Reply, Request, State};
 use super::offsets;
 use super::step::Step;
@@ -18,6 +19,7 @@ const GROUP_BYTES: usize = 2048;
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub membership: Membership,
+    consumers: Consumers,
     pub offsets: Offsets,
 }
 
@@ -25,17 +27,25 @@ impl Group {
     /// Rebuilds a consumer group from its stored state when a coordinator takes over.
     pub(super) fn resume(stored: StoredGroup, now: Duration) -> Group {
         let StoredGroup { header, changed_at, members, offsets } = stored;
-        Group { membership: Membership::resume(header, changed_at, members, now), offsets }
+        let membership = Membership::resume(header, changed_at, members, now);
+        Group { consumers: Consumers::resume(&membership, now), membership, offsets }
+    }
+
+    /// Whether the group has members that use the consumer protocol. An empty group accepts either.
+    fn has_consumers(&self) -> bool {
+        let header = &self.membership.header;
+        header.state != State::Empty && uses_consumer_protocol(header)
     }
 
     /// A consumer group exists from its first join or commit until it is deleted or expires.
     pub(super) fn exists(&self) -> bool {
-        let Group { membership, offsets } = self;
+        let Group { membership, offsets, .. } = self;
         membership.is_active() || membership.header.generation != 0 || !offsets.is_empty()
     }
 
     pub(super) fn bytes(&self) -> usize {
-        if self.exists() { GROUP_BYTES + self.membership.bytes() + self.offsets.bytes() } else { 0 }
+        let members = self.membership.bytes() + self.consumers.bytes(&self.membership);
+        if self.exists() { GROUP_BYTES + members + self.offsets.bytes() } else { 0 }
     }
 
     /// Applies a request and returns its reply. `None` means that the reply is delivered to
@@ -46,16 +56,34 @@ impl Group {
         request: Request,
         step: &mut Step,
     ) -> Result<Option<Reply>, Code> {
+        let has_consumers = self.has_consumers();
         let reply = match request {
+            Request::Join(_) if has_consumers => return Err(Code::InconsistentGroupProtocol),
+            Request::Synchronize(_) | Request::Heartbeat(_) if has_consumers => {
+                return Err(Code::UnknownMemberId);
+            }
             Request::Join(join) => return self.membership.join(handle, join, step),
             Request::Synchronize(it) => return self.membership.synchronize(handle, it, step),
             Request::Heartbeat(claim) => {
                 self.membership.heartbeat(&claim, step.now)?;
                 Reply::Done
             }
-            Request::Leave(leavers) => self.membership.leave(&leavers, step)?,
+            Request::ConsumerHeartbeat(request) => {
+                Reply::Instructed(self.consumers.heartbeat(&mut self.membership, &request, step)?)
+            }
+            Request::Leave(leavers) if leavers.len() > MEMBERS_MAX => {
+                return Err(Code::InvalidRequest);
+            }
+            Request::Leave(leavers) if has_consumers => {
+                Reply::Removed(self.consumers.evict(&mut self.membership, &leavers, step))
+            }
+            Request::Leave(leavers) => Reply::Removed(self.membership.leave(&leavers, step)),
             Request::Commit(claim, offsets) => {
-                self.membership.permit_commit(&claim, step.now)?;
+                if has_consumers {
+                    self.consumers.permit_commit(&mut self.membership, &claim, &offsets)?;
+                } else {
+                    self.membership.permit_commit(&claim, step.now)?;
+                }
                 offsets::commit(&mut self.offsets, offsets, step)?;
                 Reply::Done
             }
@@ -64,6 +92,10 @@ impl Group {
             _ if !self.exists() => return Err(Code::GroupIdNotFound),
             Request::DeleteOffsets(unwanted) => self.delete_offsets(unwanted, step)?,
             Request::Describe => Reply::Described(self.membership.describe()),
+            Request::DescribeConsumers if uses_consumer_protocol(&self.membership.header) => {
+                Reply::Consumers(self.consumers.describe(&self.membership))
+            }
+            Request::DescribeConsumers => return Err(Code::GroupIdNotFound),
             Request::Delete if self.membership.header.state == State::Empty => {
                 self.delete(step);
                 Reply::Done
@@ -71,6 +103,15 @@ impl Group {
             Request::Delete => return Err(Code::NonEmptyGroup),
         };
         Ok(Some(reply))
+    }
+
+    /// Acts on the timeouts that have passed.
+    pub(super) fn tick(&mut self, step: &mut Step) {
+        if self.has_consumers() {
+            self.consumers.tick(&mut self.membership, step);
+        } else {
+            self.membership.tick(step);
+        }
     }
 
     fn delete_offsets(&mut self, mut unwanted: Partitions, step: &mut Step) -> Result<Reply, Code> {

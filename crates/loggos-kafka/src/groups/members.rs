@@ -91,6 +91,14 @@ impl Members {
         find_member(&self.by_id, identity)
     }
 
+    /// Returns the id of the member that LeaveGroup names. Admin clients identify a static member
+    /// by its instance id, and leave the member id empty.
+    pub(super) fn find_leaver(&self, identity: &Identity) -> Result<String, Code> {
+        let id = &self.find(identity).ok_or(Code::UnknownMemberId)?.identity.member;
+        let is_meant = identity.member.is_empty() || identity.member == *id;
+        is_meant.then(|| id.clone()).ok_or(Code::FencedInstanceId)
+    }
+
     /// Returns the member, unless it is unknown or a newer process has taken its instance id.
     pub(super) fn verify(&mut self, identity: &Identity) -> Result<&mut Member, Code> {
         if self.find(identity).ok_or(Code::UnknownMemberId)?.identity.member != identity.member {

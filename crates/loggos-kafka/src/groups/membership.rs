@@ -16,10 +16,10 @@ use super::messages::{
 use super::step::Step;
 use crate::error::Code;
 
-const MEMBERS_MAX: usize = 4096;
+pub(super) const MEMBERS_MAX: usize = 4096;
 const PROTOCOLS_MAX: usize = 16;
 /// The size limit of a member's profile, and of its assignment. Each must fit into one record.
-const MEMBER_BYTES_MAX: usize = 768 << 10;
+pub(super) const MEMBER_BYTES_MAX: usize = 768 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Membership {
@@ -28,7 +28,7 @@ pub(super) struct Membership {
     pub changed_at: Duration,
     /// When this coordinator took over.
     resumed_at: Duration,
-    members: Members,
+    pub members: Members,
     /// Member ids that were issued but have not joined yet, and when they expire.
     issued: BTreeMap<String, Duration>,
     /// The end of the initial delay, during which a previously empty group waits for more members.
@@ -126,6 +126,10 @@ impl Membership {
         if self.header.state == State::Empty || (is_new && self.delayed_until.is_some()) {
             self.delayed_until = Some(step.now + step.settings.initial_delay);
         }
+        if self.header.state == State::Empty {
+            // The last members may have used the consumer protocol.
+            self.header.leader.clear();
+        }
         self.header.protocol_type = protocol_type;
         self.prepare_rebalance(step);
         self.put(profile).wait(handle, step);
@@ -194,7 +198,7 @@ impl Membership {
     }
 
     /// Adds a member, or updates the one with the same identity, which keeps its assignment.
-    fn put(&mut self, profile: Profile) -> &mut Member {
+    pub(super) fn put(&mut self, profile: Profile) -> &mut Member {
         let id = profile.identity.member.clone();
         let former =
             take_former_member(&mut self.members.by_id, &mut self.header, &profile.identity);
@@ -211,7 +215,7 @@ impl Membership {
         Reply::Joined(Joined::Generation { header, member: member.to_owned(), members })
     }
 
-    fn enter(&mut self, state: State, step: &mut Step) {
+    pub(super) fn enter(&mut self, state: State, step: &mut Step) {
         (self.header.state, self.changed_at) = (state, step.now);
         step.write(Change::Header(self.header.clone()));
     }
@@ -349,25 +353,24 @@ impl Membership {
     }
 
     /// Removes members, and returns the result for each.
-    pub(super) fn leave(&mut self, leavers: &[Identity], step: &mut Step) -> Result<Reply, Code> {
-        if leavers.len() > MEMBERS_MAX {
-            return Err(Code::InvalidRequest);
-        }
-        let codes = Vec::from_iter(leavers.iter().map(|identity| {
-            match self.members.find(identity).map(|known| known.identity.member.clone()) {
-                // Admin clients identify a static member by its instance id, and leave the member
-                // id empty.
-                Some(id) if identity.member.is_empty() || identity.member == id => {
-                    self.remove(id, step);
-                    Code::None
-                }
-                Some(_) => Code::FencedInstanceId,
-                None if self.issued.remove(&identity.member).is_some() => Code::None,
-                None => Code::UnknownMemberId,
-            }
-        }));
+    pub(super) fn leave(&mut self, leavers: &[Identity], step: &mut Step) -> Vec<Code> {
+        let codes =
+            Vec::from_iter(leavers.iter().map(
+                |identity| match self.members.find_leaver(identity) {
+                    Ok(id) => {
+                        self.remove(id, step);
+                        Code::None
+                    }
+                    Err(Code::UnknownMemberId)
+                        if self.issued.remove(&identity.member).is_some() =>
+                    {
+                        Code::None
+                    }
+                    Err(code) => code,
+                },
+            ));
         self.complete_join_if_due(step);
-        Ok(Reply::Removed(codes))
+        codes
     }
 
     fn remove(&mut self, id: String, step: &mut Step) {
@@ -381,16 +384,21 @@ impl Membership {
         self.members.ids_where(is_gone).into_iter().for_each(|id| self.remove(id, step));
     }
 
+    /// Records for the next coordinator which members this one has not heard from.
+    pub(super) fn store_silences(&mut self, step: &mut Step) {
+        for (id, member) in &mut self.members.by_id {
+            if let Some(silence) = member.update_silence(step.now, self.resumed_at) {
+                step.write(Change::Silence { member: id.clone(), silence });
+            }
+        }
+    }
+
     /// Expires issued ids and sessions, and ends a rebalance phase that has timed out.
     pub(super) fn tick(&mut self, step: &mut Step) {
         let now = step.now;
         self.issued.retain(|_, expires_at| now < *expires_at);
         self.remove_where(|member| member.is_expired(now), step);
-        for (id, member) in &mut self.members.by_id {
-            if let Some(silence) = member.update_silence(now, self.resumed_at) {
-                step.write(Change::Silence { member: id.clone(), silence });
-            }
-        }
+        self.store_silences(step);
         if self.header.state == State::CompletingRebalance && self.is_overdue(now) {
             self.remove_where(|member| member.waiting.is_none(), step);
         }

@@ -7,6 +7,8 @@ pub use loggos_gateway_common::kafka::groups::{
     Header, Identity, Offset, OffsetsByTopic, Partitions, Profile, State, TopicOffsets,
 };
 
+pub use super::claim::Claim;
+use super::consumer_messages::{ConsumerGroup, Heartbeat, Instructions};
 use crate::error::Code;
 
 /// A JoinGroup request, which asks to join a consumer group's next generation.
@@ -37,15 +39,6 @@ pub enum Joined {
     },
 }
 
-/// The sender of a request, and the generation that it believes to be current.
-#[derive(Clone, Debug, Default)]
-pub struct Claim {
-    /// The generation number. Negative for a client that commits offsets without being a member.
-    pub generation: i32,
-    /// The sender's member id and instance id. Empty for a non-member.
-    pub identity: Identity,
-}
-
 /// A SyncGroup request, which asks for the member's assignment.
 #[derive(Clone, Debug, Default)]
 pub struct Synchronize {
@@ -74,12 +67,14 @@ pub(super) enum Request {
     Join(Join),
     Synchronize(Synchronize),
     Heartbeat(Claim),
+    ConsumerHeartbeat(Box<Heartbeat>),
     Leave(Vec<Identity>),
     Commit(Claim, OffsetsByTopic),
     /// Reads the committed offsets of these partitions, or of all partitions if `None`.
     Fetch(Option<Partitions>),
     DeleteOffsets(Partitions),
     Describe,
+    DescribeConsumers,
     Delete,
 }
 
@@ -88,12 +83,14 @@ pub(super) enum Reply {
     Done,
     Joined(Joined),
     Assigned(Header, Bytes),
+    Instructed(Instructions),
     Removed(Vec<Code>),
     Offsets(OffsetsByTopic),
     /// The reply to `DeleteOffsets`: the topics that the group subscribes to, whose offsets are
     /// kept.
     Subscribed(BTreeSet<String>),
     Described(Description),
+    Consumers(ConsumerGroup),
     Listed(Vec<(String, Header)>),
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use loggos_client::Client;
 use tokio::sync::{mpsc, oneshot};
 
+use super::consumer_messages::{ConsumerGroup, Heartbeat, Instructions};
 use super::driver::{Driver, JOBS_MAX, Job, Ownership};
 use super::messages::{
     Claim, Description, Header, Identity, Join, Joined, OffsetsByTopic, Partitions, Reply, Request,
@@ -72,6 +73,18 @@ impl Shard {
         self.ask(group, Request::Heartbeat(claim)).await.map(drop)
     }
 
+    /// Sends a heartbeat of the consumer protocol.
+    pub async fn consumer_heartbeat(
+        &self,
+        group: &str,
+        request: Heartbeat,
+    ) -> Result<Instructions, Code> {
+        match self.ask(group, Request::ConsumerHeartbeat(Box::new(request))).await? {
+            Reply::Instructed(instructions) => Ok(instructions),
+            _ => Err(Code::UnknownServerError),
+        }
+    }
+
     /// Removes members, and returns the result for each.
     pub async fn leave(&self, group: &str, leavers: Vec<Identity>) -> Result<Vec<Code>, Code> {
         match self.ask(group, Request::Leave(leavers)).await? {
@@ -119,6 +132,15 @@ impl Shard {
     pub async fn describe(&self, group: &str) -> Result<Description, Code> {
         match self.ask(group, Request::Describe).await? {
             Reply::Described(description) => Ok(description),
+            _ => Err(Code::UnknownServerError),
+        }
+    }
+
+    /// Like [`Shard::describe`], but with the details of the consumer protocol. A group that uses
+    /// the classic protocol is not found.
+    pub async fn describe_consumers(&self, group: &str) -> Result<ConsumerGroup, Code> {
+        match self.ask(group, Request::DescribeConsumers).await? {
+            Reply::Consumers(description) => Ok(description),
             _ => Err(Code::UnknownServerError),
         }
     }

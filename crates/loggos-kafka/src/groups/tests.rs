@@ -1,5 +1,7 @@
 //! Tests of the coordinator's state machine, with a `Vec` in place of the shard's log.
 
+mod consumers;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
