@@ -443,6 +443,10 @@ mutants! {
     SilentConsumerKept = 13 "silent-consumer-kept",
     /// A static member is still accepted after its successor has joined.
     StaticMemberUnfenced = 13 "static-member-unfenced",
+    /// A revoked partition is given to another member before its holder has released it.
+    AssignedBeforeRelease = 13 "assigned-before-release",
+    /// A member may commit with an earlier epoch, even for a partition that it has released.
+    ReleasedPartitionCommitted = 13 "released-partition-committed",
     // ---- tiering ----
     /// A leader frees the slots of an upload before its commit is chosen.
     DroppedBeforeCommit = 14 "dropped-before-commit",

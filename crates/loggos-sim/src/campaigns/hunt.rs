@@ -124,6 +124,8 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::GroupGenerationUnchecked
         | Mutant::AssignmentNotStored
         | Mutant::SilentConsumerKept
+        | Mutant::AssignedBeforeRelease
+        | Mutant::ReleasedPartitionCommitted
         | Mutant::StaticMemberUnfenced => Some(Focus::ConsumerGroups),
         Mutant::LeaderEpochIgnored
         | Mutant::OldRequestInNewEpoch

@@ -6,6 +6,8 @@
 //!   that they have fetched, so a decrease means a lost commit or an accepted stale one.
 //! - No generation goes back, and each has one assignment.
 //! - A member is rejected once a later generation, or its own successor, has been announced.
+//! - With the consumer protocol, a partition has one owner: if it is granted while its last owner
+//!   still consumes it, that owner must have been removed from the group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +28,9 @@ pub(crate) struct Facts {
     offsets: Offsets,
     /// The former ids of static members.
     replaced: BTreeSet<String>,
+    /// The members that have lost a partition without releasing it. The number identifies a
+    /// *life*, which lasts from one join to the next.
+    dispossessed: BTreeSet<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +42,8 @@ pub(crate) struct GroupChecker {
     assignments: BTreeMap<i32, u64>,
     /// The latest member id of each instance id.
     instances: BTreeMap<String, String>,
+    /// The epoch in which each partition was granted, and the life that consumes it.
+    owners: BTreeMap<usize, (i32, u64)>,
 }
 
 fn raise(highest: &mut Offsets, offsets: &Offsets) {
@@ -72,6 +79,21 @@ impl GroupChecker {
         Ok(())
     }
 
+    /// A delayed reply can bring a grant after a later one, so the lower epoch loses.
+    pub(crate) fn granted(&mut self, life: u64, epoch: i32, partitions: &BTreeSet<usize>) {
+        for partition in partitions {
+            let new = (epoch, life);
+            if let Some(old) = self.owners.insert(*partition, new) {
+                self.facts.dispossessed.insert(old.min(new).1);
+                self.owners.insert(*partition, old.max(new));
+            }
+        }
+    }
+
+    pub(crate) fn released_except(&mut self, life: u64, kept: &BTreeSet<usize>) {
+        self.owners.retain(|partition, (_, owner)| *owner != life || kept.contains(partition));
+    }
+
     pub(crate) fn commit_sent(&mut self, offsets: &Offsets) {
         raise(&mut self.sent, offsets);
     }
@@ -100,6 +122,15 @@ impl GroupChecker {
 }
 
 impl Facts {
+    /// Checks a life whose heartbeat a coordinator has accepted.
+    pub(crate) fn check_member(&self, life: u64) -> Result<(), Violation> {
+        if self.dispossessed.contains(&life) {
+            let text = format!("member {life:x} has a partition that another one was given too");
+            return Err(Violation::new(NAME, text));
+        }
+        Ok(())
+    }
+
     /// Checks a claim that a coordinator has accepted.
     pub(crate) fn check_current(&self, claim: &Claim) -> Result<(), Violation> {
         let text = if claim.generation < self.generation {

@@ -219,6 +219,7 @@ named! {
         LibraryCall = "call of the client library answered in time",
         GroupMemberChecked = "member of a consumer group accepted only while current",
         GroupAssignmentChecked = "assignment compared with the others of its generation",
+        GroupOwnersChecked = "consumer keeps its partitions until it releases them",
         GroupOffsetsChecked = "fetched offsets compared with the commits",
         KeyChangeChecked = "change of keys compared with the model",
         KeyReadChecked = "range of keys compared with the model",

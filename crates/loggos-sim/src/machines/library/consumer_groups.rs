@@ -5,6 +5,7 @@
 //! every partition has had a new commit.
 
 mod consumer;
+mod heartbeats;
 mod world;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use loggos_kafka::groups::{Settings, Shard};
 use tokio::time::sleep;
 
 use self::consumer::Consumer;
+use self::heartbeats::HeartbeatingConsumer;
 pub(super) use self::world::GroupWorld;
 use super::ClientSetup;
 use crate::parts::record::OPAQUE_LOG;
@@ -40,8 +42,14 @@ pub(super) async fn run(client: Client, setup: ClientSetup, world: GroupWorld) {
     let is_owner = Arc::new(move || Some(GroupWorld(weak.upgrade()?).state().is_owner(id)));
     let shard = Shard::start(client, OPAQUE_LOG.into(), settings, is_owner, u128::from(id) << 64);
     world.state().gateways.insert(id, Arc::new(shard));
+    let is_classic = *world.state().is_classic.get_or_insert(setup.seed >> 7 & 1 == 0);
     for is_mortal in [false, true] {
-        tokio::spawn(Consumer::new(world.clone(), Rng::new(rng.next_u64()), is_mortal).run());
+        let consumer = Consumer::new(world.clone(), Rng::new(rng.next_u64()), is_mortal);
+        if is_classic {
+            tokio::spawn(consumer.run());
+        } else {
+            tokio::spawn(HeartbeatingConsumer::run(consumer));
+        }
     }
     loop {
         world.state().claim(id, rng.between(Duration::ZERO, RIVALRY_MAX));

@@ -17,24 +17,24 @@ use super::world::GroupWorld;
 use crate::checks::consumer_groups::{Facts, Offsets, PARTITIONS};
 use crate::parts::coverage::Check;
 
-const GROUP: &str = "group";
-const TOPIC: &str = "topic";
-const SESSION_TIMEOUT: Duration = Duration::from_millis(600);
-const REBALANCE_TIMEOUT: Duration = Duration::from_millis(900);
+pub(super) const GROUP: &str = "group";
+pub(super) const TOPIC: &str = "topic";
+pub(super) const SESSION_TIMEOUT: Duration = Duration::from_millis(600);
+pub(super) const REBALANCE_TIMEOUT: Duration = Duration::from_millis(900);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_millis(80);
 
 #[derive(Clone)]
 pub(super) struct Consumer {
-    world: GroupWorld,
-    rng: Rng,
+    pub world: GroupWorld,
+    pub rng: Rng,
     /// Whether the consumer disappears when the checklists begin, so that others must take its
     /// partitions.
     is_mortal: bool,
     coordinator: Option<Arc<Shard>>,
-    claim: Claim,
+    pub claim: Claim,
     /// Its partitions, and how far it has consumed each.
-    positions: Vec<(usize, i64)>,
+    pub positions: Vec<(usize, i64)>,
 }
 
 impl Consumer {
@@ -53,11 +53,11 @@ impl Consumer {
         }
     }
 
-    fn is_dead(&self) -> bool {
+    pub(super) fn is_dead(&self) -> bool {
         self.is_mortal && self.world.state().is_calm
     }
 
-    fn misbehaves(&mut self, one_in: u64) -> bool {
+    pub(super) fn misbehaves(&mut self, one_in: u64) -> bool {
         !self.world.state().is_calm && self.rng.below(one_in) == 0
     }
 
@@ -93,7 +93,7 @@ impl Consumer {
 
     /// Retries a request until a coordinator replies. Also returns the checker's facts from before
     /// the last attempt.
-    async fn call<T, F: Future<Output = Result<T, Code>>>(
+    pub(super) async fn call<T, F: Future<Output = Result<T, Code>>>(
         &mut self,
         send: impl Fn(Arc<Shard>, Claim) -> F,
     ) -> Result<(Facts, T), Code> {
@@ -160,7 +160,7 @@ impl Consumer {
         Ok(assignment)
     }
 
-    async fn fetch(&mut self) -> Result<Offsets, Code> {
+    pub(super) async fn fetch(&mut self) -> Result<Offsets, Code> {
         let (before, topics) =
             self.call(|shard, _| async move { shard.fetch(GROUP, None).await }).await?;
         let mut offsets = Offsets::default();
@@ -171,7 +171,7 @@ impl Consumer {
         Ok(offsets)
     }
 
-    async fn commit(&mut self) -> Result<(), Code> {
+    pub(super) async fn commit(&mut self) -> Result<(), Code> {
         let (mut offsets, mut topic) = (Offsets::default(), TopicOffsets::default());
         for (partition, position) in &mut self.positions {
             *position += 1;
@@ -193,7 +193,7 @@ impl Consumer {
     }
 
     /// Sends a commit that is held up on an old connection.
-    fn commit_late(mut self) {
+    pub(super) fn commit_late(mut self) {
         tokio::spawn(async move {
             sleep(self.rng.between(Duration::ZERO, SESSION_TIMEOUT)).await;
             self.commit().await

@@ -18,6 +18,8 @@ pub(crate) struct GroupWorld(pub(super) Arc<Mutex<WorldState>>);
 #[derive(Debug, Default)]
 pub(super) struct WorldState {
     pub gateways: BTreeMap<u16, Arc<Shard>>,
+    /// The group's protocol, which the first host draws.
+    pub is_classic: Option<bool>,
     owner: Option<u16>,
     /// The former owner, and when it learns that it has been replaced.
     rival: Option<(u16, Instant)>,
