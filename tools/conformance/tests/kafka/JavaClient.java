@@ -22,6 +22,7 @@ public class JavaClient {
             create(admin);
             consume(admin, produce());
             produceConditionally();
+            consumeManyPartitions(admin);
             try (var producer = producer(Map.of("transactional.id", "refused"))) {
                 fails(TransactionalIdAuthorizationException.class, () -> {
                     producer.initTransactions();
@@ -86,6 +87,28 @@ public class JavaClient {
             equal(consumer.assignment(), group.members().iterator().next().assignment().topicPartitions());
         }
         equal(offsets, admin.listConsumerGroupOffsets(GROUP).partitionsToOffsetAndMetadata().get());
+    }
+
+    /** Uses the consumer protocol with a pattern, and enough partitions for a fetch session. */
+    static void consumeManyPartitions(Admin admin) throws Exception {
+        int partitions = 120;
+        admin.createTopics(List.of(new NewTopic("java-wide", partitions, (short) 3))).all().get();
+        var config = with(Map.of("group.id", "java-wide", "group.protocol", "consumer", "auto.offset.reset", "earliest"));
+        try (var consumer = new KafkaConsumer<>(config, new StringDeserializer(), new StringDeserializer());
+                var producer = producer(Map.of())) {
+            consumer.subscribe(new SubscriptionPattern("java-w.*"));
+            for (int number = 0; number < 30; number++) {
+                producer.send(new ProducerRecord<>("java-wide", number * 44 % partitions, "k", "" + number)).get();
+                var records = consumer.poll(Duration.ofSeconds(60));
+                equal(1, records.count());
+                equal("" + number, records.iterator().next().value());
+            }
+            consumer.commitSync();
+            var group = admin.describeConsumerGroups(List.of("java-wide")).all().get().get("java-wide");
+            equal(List.of(GroupType.CONSUMER, GroupState.STABLE), List.of(group.type(), group.groupState()));
+            equal(partitions, group.members().iterator().next().assignment().topicPartitions().size());
+        }
+        admin.deleteConsumerGroups(List.of("java-wide")).all().get();
     }
 
     /** An idempotent producer remains usable after a failed condition. */

@@ -15,7 +15,13 @@ from confluent_kafka import (
     Producer,
     TopicPartition,
 )
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewTopic,
+)
 from processes import PROGRAM, Processes, address, run, wait_for
 
 HERE = Path(__file__).parent
@@ -64,6 +70,12 @@ class Brokers(Processes):
         name, admin = name or unique("topic"), AdminClient(self.config)
         admin.create_topics([NewTopic(name, partitions)])[name].result()
         return name
+
+    def configure_group(self, group, settings):
+        operation = AlterConfigOpType.SET
+        entries = [ConfigEntry(name, str(value), incremental_operation=operation) for name, value in settings.items()]
+        admin, resource = AdminClient(self.config), ConfigResource("group", group, incremental_configs=entries)
+        admin.incremental_alter_configs([resource])[resource].result(60)
 
     def read(self, topic, partition=0, config=None):
         """All records of a partition."""

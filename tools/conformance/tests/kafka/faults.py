@@ -21,6 +21,7 @@ PARTITIONS = range(6)
 FAULT_PERIOD_S = 5
 # Each partition must be produced to, consumed and committed this often.
 STALL_MAX_S = 60
+TIMEOUTS = {"session.timeout.ms": 10_000, "heartbeat.interval.ms": 1000}
 RECONNECT = {"reconnect.backoff.max.ms": 1000}
 
 
@@ -92,11 +93,15 @@ class Member:
 
     def __init__(self, consumer, history):
         self.consumer, self.history, self.floors, self.positions = consumer, history, {}, {}
-        consumer.subscribe([TOPIC], on_assign=self.assigned, on_revoke=lambda *_: self.positions.clear())
+        consumer.subscribe([TOPIC], on_assign=self.assigned, on_revoke=self.revoked)
 
-    def assigned(self, *_):
+    def assigned(self, _, partitions):
         self.history.count("assignments")
-        self.floors = list(self.history.ends["committed"])
+        self.floors |= {new.partition: self.history.ends["committed"][new.partition] for new in partitions}
+
+    def revoked(self, _, partitions):
+        for old in partitions:
+            self.positions.pop(old.partition, None)
 
     def poll(self):
         if (message := self.consumer.poll(0.1)) is None:
@@ -118,9 +123,9 @@ class Member:
             self.history.count("failed commits")
 
 
-def consume(cluster, history, stop, rng):
+def consume(cluster, history, stop, rng, protocol):
     """Leaves and rejoins now and then, so that rebalances meet faults too."""
-    config = RECONNECT | {"group.id": GROUP, "session.timeout.ms": 10_000, "heartbeat.interval.ms": 1000}
+    config = RECONNECT | {"group.id": GROUP, "group.protocol": protocol} | (TIMEOUTS if protocol == "classic" else {})
     while not stop.is_set():
         with cluster.consumer(config) as consumer:
             member, end = Member(consumer, history), time.monotonic() + rng.uniform(20, 180)
@@ -168,12 +173,13 @@ def inject_fault(cluster, history, rng):
         history.count("pauses")
 
 
-def run_clients(cluster, history, seconds, rng):
+def run_clients(cluster, history, seconds, rng, protocol):
     stop_producing, stop = threading.Event(), threading.Event()
     with ThreadPoolExecutor(5) as pool:
         clients = [pool.submit(produce, cluster, history, stop_producing),
                    pool.submit(watch_commits, cluster, history, stop),
-                   *(pool.submit(consume, cluster, history, stop, random.Random(rng.random())) for _ in range(3))]
+                   *(pool.submit(consume, cluster, history, stop, random.Random(rng.random()), protocol)
+                     for _ in range(3))]
         try:
             began = time.monotonic()
             for elapsed in range(FAULT_PERIOD_S, seconds + 1, FAULT_PERIOD_S):
@@ -200,14 +206,18 @@ def main():
     parser.add_argument("--seconds", type=int, default=1200, help="how long faults go on (default: 1200)")
     parser.add_argument("--groups", type=int, default=3, help="Paxos groups of the cluster (default: 3)")
     parser.add_argument("--seed", type=int, default=random.getrandbits(32), help="selects the faults")
+    parser.add_argument("--protocol", choices=["classic", "consumer"], default="classic",
+                        help="the protocol of the consumer group (default: classic)")
     args = parser.parse_args()
     if args.seconds < FAULT_PERIOD_S:
         parser.error(f"the first fault comes after {FAULT_PERIOD_S} seconds")
     print(f"seed {args.seed}")
     with DefaultCluster(groups=args.groups) as cluster:
         cluster.topic(len(PARTITIONS), TOPIC)
+        if args.protocol == "consumer":
+            cluster.configure_group(GROUP, {f"consumer.{name}": value for name, value in TIMEOUTS.items()})
         history = History()
-        run_clients(cluster, history, args.seconds, random.Random(args.seed))
+        run_clients(cluster, history, args.seconds, random.Random(args.seed), args.protocol)
         for partition, end in enumerate(history.ends["acknowledged"]):
             expected = [value(partition, number) for number in range(end)]
             assert [message.value() for message in cluster.read(TOPIC, partition)] == expected

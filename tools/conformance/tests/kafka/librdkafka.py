@@ -59,14 +59,15 @@ def subtest_functions(test):
     return [name for name in called if re.search(r"SUB_TEST(_QUICK)?\(", bodies[name])]
 
 
-def plan(numbers):
+def plan(numbers, protocol):
     """Returns the jobs, and the reason for each test or function that is left out."""
     jobs, omitted = [], {}
     for (number, scenario), tests in broker_tests().items():
         if numbers and number not in numbers:
             continue
         rule, subtests = RULES.get(number, {}), [""]
-        exceptions = rule.get("except", {})
+        rule = rule | rule.get(protocol, {})
+        exceptions = rule.get("except", {}) | rule.get("also_except", {})
         omitted |= {f"{tests[0]} {function}": reason for function, reason in exceptions.items()}
         if "omit" in rule:
             omitted |= dict.fromkeys(tests, rule["omit"])
@@ -92,7 +93,7 @@ def certificate_variables(cluster):
     return variables
 
 
-def environment(cluster, patience):
+def environment(cluster, patience, protocol):
     config = cluster.config | {"test.timeout.multiplier": patience, "log_level": 6}
     variables = {}
     if cluster.secure:
@@ -105,6 +106,7 @@ def environment(cluster, patience):
         config |= {"ssl.certificate.location": variables["SSL_pub_pem"], "ssl.key.password": "password",
                    "ssl.key.location": variables["SSL_priv_pem"]}
     return {**os.environ, **variables, "RDKAFKA_TEST_CONF": properties(cluster.folder / "test.conf", config),
+            "TEST_CONSUMER_GROUP_PROTOCOL": protocol,
             "BROKERS": cluster.bootstrap, "KAFKA_PATH": HERE, "LD_LIBRARY_PATH": f"{SOURCE}/src:{SOURCE}/src-cpp"}
 
 
@@ -122,7 +124,7 @@ def run_job(job, variables):
     log = LOGS / (re.sub(r"\W+", "-", name) + ".log")
     # The seed is in the names of topics. By default it is the time, which jobs may share.
     variables = variables | {"TESTS": job.number, "SUBTESTS": job.subtest, "TEST_SEED": str(hash(name) % 2**31),
-                             "TEST_KAFKA_VERSION": job.rule.get("version", "4.0.0")}
+                             "TEST_KAFKA_VERSION": "4.0.0"}
     command = ["timeout", "-sKILL", "1200", "./test-runner", "-L", "-p1", "-s", job.scenario]
     with log.open("w") as output:
         done = subprocess.run(command, cwd=SOURCE / "tests", env=variables, stdout=output, stderr=output, check=False)
@@ -136,8 +138,10 @@ def main():
     parser.add_argument("numbers", nargs="*", help="only these tests, such as 0081")
     parser.add_argument("--subtest", default="", help="only those parts of split tests that contain this text")
     parser.add_argument("--jobs", type=int, default=10, help="tests that run at once (default: 10)")
+    parser.add_argument("--protocol", choices=["classic", "consumer"], default="classic",
+                        help="the protocol of consumer groups (default: classic)")
     args = parser.parse_args()
-    jobs, omitted = plan(args.numbers)
+    jobs, omitted = plan(args.numbers, args.protocol)
     jobs = [job for job in jobs if args.subtest in job.subtest]
     LOGS.mkdir(exist_ok=True)
     with ExitStack() as stack:
@@ -147,7 +151,7 @@ def main():
             cluster = stack.enter_context(Cluster("--kafka-partitions=4", *flags, secure=secure))
             stack.callback(cluster.assert_running)
             # The suite stretches its timeouts by this factor when it runs tests in parallel itself.
-            setups[scenario, secure] = environment(cluster, 1 + args.jobs / 3)
+            setups[scenario, secure] = environment(cluster, 1 + args.jobs / 3, args.protocol)
         results = Counter()
         for is_alone, width in [(False, args.jobs), (True, 1)]:
             with ThreadPoolExecutor(width) as pool:

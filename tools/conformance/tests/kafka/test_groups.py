@@ -11,7 +11,10 @@ class Member:
 
     def __init__(self, cluster, topic, config=None):
         self.revoked, self.messages = [], []
-        self.consumer = cluster.consumer({"group.id": topic, "heartbeat.interval.ms": 200} | (config or {}))
+        config = {"group.id": topic} | (config or {})
+        if "group.protocol" not in config:
+            config["heartbeat.interval.ms"] = 200
+        self.consumer = cluster.consumer(config)
         self.consumer.subscribe([topic], on_revoke=lambda _, partitions: self.revoked.extend(partitions))
 
     def poll(self):
@@ -28,9 +31,15 @@ def share_four_partitions(*members):
     wait_for(is_balanced, 40)
 
 
-@pytest.mark.parametrize("strategy, revoked", [("range", 4), ("cooperative-sticky", 2)])
-def test_members_join_and_leave(plain, strategy, revoked):
-    topic, config = plain.topic(4), {"partition.assignment.strategy": strategy}
+@pytest.mark.parametrize("config, revoked", [
+    ({"partition.assignment.strategy": "range"}, 4),
+    ({"partition.assignment.strategy": "cooperative-sticky"}, 2),
+    ({"group.protocol": "consumer"}, 2),
+    ({"group.protocol": "consumer", "group.remote.assignor": "range"}, 2),
+])
+def test_members_join_and_leave(plain, config, revoked):
+    topic = plain.topic(4)
+    plain.configure_group(topic, {"consumer.heartbeat.interval.ms": 1000})
     first = Member(plain, topic, config)
     share_four_partitions(first)
     second = Member(plain, topic, config)
@@ -60,10 +69,22 @@ def test_a_static_member_returns_without_a_rebalance_and_fences_its_predecessor(
 
 def test_a_group_resumes_at_its_committed_offset(cluster):
     topic = cluster.topic()
-    deliver(cluster.producer(), topic, [{}] * 3)
-    for offset in range(2):
-        with cluster.consumer({"group.id": topic}) as consumer:
+    deliver(cluster.producer(), topic, [{}] * 4)
+    for offset, protocol in enumerate(["classic", "classic", "consumer", "classic"]):
+        with cluster.consumer({"group.id": topic, "group.protocol": protocol}) as consumer:
             consumer.subscribe([topic])
             message = consumer.poll(60)
             assert message.offset() == offset, message.error()
             consumer.commit(message, asynchronous=False)
+
+
+def test_a_pattern_matches_only_the_topics_of_the_token(secure):
+    prefix = unique("pattern")
+    for name in ("own", "other"):
+        secure.topic(name=f"{prefix}-{name}")
+    secret = secure.run("token", "create", prefix, "--allow=read", f"--log=kafka/{prefix}-own/*",
+                        f"--log=kafka-groups/{prefix}").strip()
+    with secure.consumer({"group.id": prefix, "group.protocol": "consumer", "sasl.password": secret}) as consumer:
+        consumer.subscribe([f"^{prefix}-.*"])
+        assigned = wait_for(lambda: consumer.poll(0.1) is None and consumer.assignment(), 40)
+        assert [partition.topic for partition in assigned] == [f"{prefix}-own"]

@@ -192,6 +192,19 @@ def use_group(call, name, versions):
     call("OffsetDelete", Error.GROUP_ID_NOT_FOUND, **member, **offsets(0))
 
 
+def use_consumer_protocol(call, name):
+    member = {"groupId": name, "memberId": "m"}
+    join = {"rebalanceTimeoutMs": 60_000, "subscribedTopicNames": [name], "topicPartitions": []}
+    call("ConsumerGroupDescribe", Error.GROUP_ID_NOT_FOUND, groupIds=[name])
+    call("ConsumerGroupHeartbeat", Error.UNSUPPORTED_ASSIGNOR, **member, **join, serverAssignor="sticky")
+    joined = call("ConsumerGroupHeartbeat", **member, **join)
+    assert find(joined, "partitions") == [[0, 1]]
+    described = call("ConsumerGroupDescribe", groupIds=[name])
+    assert (find(described, "groupState"), find(described, "partitions")) == (["Stable"], [[0, 1], [0, 1]])
+    call("ConsumerGroupHeartbeat", Error.FENCED_MEMBER_EPOCH, **member, memberEpoch=joined["memberEpoch"] + 1)
+    call("ConsumerGroupHeartbeat", **member, memberEpoch=-1)
+
+
 @pytest.mark.parametrize("number", ROUNDS)
 def test_every_version(secure, codec, number):
     client, name = Round(secure, codec, number), unique("versions")
@@ -202,6 +215,7 @@ def test_every_version(secure, codec, number):
     administer(client.call, name)
     client.connect_to_coordinator(name)
     use_group(client.call, name, client.versions)
+    use_consumer_protocol(client.call, name)
     for error in (0, Error.UNKNOWN_TOPIC_OR_PART):
         client.call("DeleteTopics", error, topicNames=[name], topics=[{"name": name}], timeoutMs=30_000)
     assert client.used == set(client.versions)
