@@ -17,13 +17,16 @@ use std::time::Duration;
 
 use loggos_client::{GroupId, NodeId};
 use loggos_protocol::Incarnation;
-use loggos_protocol::placement::{ClusterMap, Move, MoveReason, NodeState};
+use loggos_protocol::placement::{ClusterMap, GroupPlacement, Move, MoveReason, NodeState};
 
 pub(crate) use self::growth::add_groups;
 use self::layout::Layout;
 
 /// The most replicas that are copied to one node at a time.
 const COPIES_MAX: usize = 2;
+/// The most copies that one node may have to send at a time, unless they are repairs. Each copy
+/// leaves room for appends, but many of them together would fill the sender's link.
+const SENT_COPIES_MAX: usize = 3;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct NodeFacts {
@@ -101,11 +104,24 @@ pub(crate) fn plan(map: &mut ClusterMap, facts: &Facts) {
         let copies = map.groups.iter().filter(|other| other.pending.is_some_and(|of| of.to == to));
         if let Some(&GroupFacts { next_id: id, .. }) = facts.group(group)
             && (to.is_none() || copies.count() < COPIES_MAX)
+            && (to.is_none() || reason == MoveReason::Repair || has_free_senders(map, group, from))
         {
             map.groups[group].pending = Some(Move { id, from, to, reason, is_cancelled: false });
         }
     }
     leaders::spread(map);
+}
+
+/// Whether every voter that stays could send another copy. The leader sends it, but any of these
+/// voters may become the leader during the move.
+fn has_free_senders(map: &ClusterMap, group: usize, leaving: Option<NodeId>) -> bool {
+    let may_send = |other: &GroupPlacement, node: NodeId| {
+        other.pending.is_some_and(|plan| plan.to.is_some() && plan.from != Some(node))
+            && other.nodes.contains(&node)
+    };
+    let copies = |node| map.groups.iter().filter(|other| may_send(other, node)).count();
+    let mut staying = map.groups[group].nodes.iter().filter(|node| Some(**node) != leaving);
+    staying.all(|node| copies(*node) < SENT_COPIES_MAX)
 }
 
 /// Removes the members on nodes that `loggos recover` has left out of the map.

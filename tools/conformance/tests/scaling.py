@@ -128,8 +128,8 @@ class Scaling(unittest.TestCase):
 
     def test_growing_and_draining_under_load(self):
         self.found([1, 2, 3], GROUPS, "--replicas 3")
-        load, began = start_load([1, 2, 3], GROUPS, "--rate 100 --warmup 0 --duration 150"), time.monotonic()
-        time.sleep(5)
+        load, began = start_load([1, 2, 3], GROUPS, "--rate 100 --warmup 0 --duration 210"), time.monotonic()
+        time.sleep(20)
         self.grow(9)
         loggos("host drain h1 h2 h3")
         print(f"grown and drained after {time.monotonic() - began:.0f} s", flush=True)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use loggos_protocol::placement::{Founder, GroupPlacement, GroupStage, PlacedNode, Seed, Settings};
+use loggos_protocol::placement::{Founder, GroupStage, PlacedNode, Seed, Settings};
 use loggos_protocol::{ClusterId, Incarnation};
 
 use super::*;
@@ -116,6 +116,18 @@ fn joining_host_gets_its_share_and_nothing_else_moves() {
         plan(&mut world.map, &world.facts);
         assert_eq!(world.map, settled);
     }
+}
+
+#[test]
+fn many_joining_hosts_do_not_crowd_a_founders_link() {
+    let mut world = World::new("abcabcabc", 18);
+    plan(&mut world.map, &world.facts);
+    let copied = || world.map.groups.iter().filter(|group| group.pending.is_some());
+    let sent = [1, 2, 3].map(|id| copied().filter(|group| group.leader == NodeId(id)).count());
+    assert!(copied().count() > COPIES_MAX, "{sent:?}");
+    assert!(sent.iter().all(|count| *count <= SENT_COPIES_MAX), "{sent:?}");
+    world.settle();
+    assert_eq!(world.loads(), [(6, 2); 9]);
 }
 
 #[test]
