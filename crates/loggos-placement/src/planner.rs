@@ -17,16 +17,18 @@ use std::time::Duration;
 
 use loggos_client::{GroupId, NodeId};
 use loggos_protocol::Incarnation;
-use loggos_protocol::placement::{ClusterMap, GroupPlacement, Move, MoveReason, NodeState};
+use loggos_protocol::placement::{ClusterMap, Move, MoveReason, NodeState};
 
 pub(crate) use self::growth::add_groups;
 use self::layout::Layout;
 
 /// The most replicas that are copied to one node at a time.
 const COPIES_MAX: usize = 2;
-/// The most copies that one node may have to send at a time, unless they are repairs. Each copy
-/// leaves room for appends, but many of them together would fill the sender's link.
-const SENT_COPIES_MAX: usize = 3;
+/// Except for repairs, a node sends copies of at most one in this many of its groups at a time. A
+/// copy takes at least twice its group's rate of appends, so more could fill the sender's link.
+const GROUPS_PER_SENT_COPY: usize = 6;
+/// A node with few groups may still send this many copies.
+const SENT_COPIES_MIN: usize = 3;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct NodeFacts {
@@ -115,13 +117,13 @@ pub(crate) fn plan(map: &mut ClusterMap, facts: &Facts) {
 /// Whether every voter that stays could send another copy. The leader sends it, but any of these
 /// voters may become the leader during the move.
 fn has_free_senders(map: &ClusterMap, group: usize, leaving: Option<NodeId>) -> bool {
-    let may_send = |other: &GroupPlacement, node: NodeId| {
-        other.pending.is_some_and(|plan| plan.to.is_some() && plan.from != Some(node))
-            && other.nodes.contains(&node)
-    };
-    let copies = |node| map.groups.iter().filter(|other| may_send(other, node)).count();
     let mut staying = map.groups[group].nodes.iter().filter(|node| Some(**node) != leaving);
-    staying.all(|node| copies(*node) < SENT_COPIES_MAX)
+    staying.all(|node| {
+        let held = || map.groups.iter().filter(|other| other.nodes.contains(node));
+        let copies = held().filter_map(|other| other.pending);
+        let copies = copies.filter(|plan| plan.to.is_some() && plan.from != Some(*node));
+        copies.count() < (held().count() / GROUPS_PER_SENT_COPY).max(SENT_COPIES_MIN)
+    })
 }
 
 /// Removes the members on nodes that `loggos recover` has left out of the map.

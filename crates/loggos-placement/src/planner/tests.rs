@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use loggos_protocol::placement::{Founder, GroupStage, PlacedNode, Seed, Settings};
+use loggos_protocol::placement::{Founder, GroupPlacement, GroupStage, PlacedNode, Seed, Settings};
 use loggos_protocol::{ClusterId, Incarnation};
 
 use super::*;
@@ -125,7 +125,7 @@ fn many_joining_hosts_do_not_crowd_a_founders_link() {
     let copied = || world.map.groups.iter().filter(|group| group.pending.is_some());
     let sent = [1, 2, 3].map(|id| copied().filter(|group| group.leader == NodeId(id)).count());
     assert!(copied().count() > COPIES_MAX, "{sent:?}");
-    assert!(sent.iter().all(|count| *count <= SENT_COPIES_MAX), "{sent:?}");
+    assert!(sent.iter().all(|count| *count <= SENT_COPIES_MIN), "{sent:?}");
     world.settle();
     assert_eq!(world.loads(), [(6, 2); 9]);
 }
