@@ -24,8 +24,8 @@ use self::layout::Layout;
 
 /// The most replicas that are copied to one node at a time.
 const COPIES_MAX: usize = 2;
-/// Except for repairs, a node sends copies of at most one in this many of its groups at a time. A
-/// copy takes at least twice its group's rate of appends, so more could fill the sender's link.
+/// A node sends copies of at most one in this many of its groups at a time, unless they are urgent.
+/// A copy takes at least twice its group's rate of appends, so more could fill the sender's link.
 const GROUPS_PER_SENT_COPY: usize = 6;
 /// A node with few groups may still send this many copies.
 const SENT_COPIES_MIN: usize = 3;
@@ -104,9 +104,10 @@ pub(crate) fn plan(map: &mut ClusterMap, facts: &Facts) {
     for Proposal { group, from, to, reason } in proposals {
         let [from, to] = [from, to].map(|node| node.map(|node| before.nodes[node].id));
         let copies = map.groups.iter().filter(|other| other.pending.is_some_and(|of| of.to == to));
+        let is_urgent = matches!(reason, MoveReason::Repair | MoveReason::DiskSpace);
         if let Some(&GroupFacts { next_id: id, .. }) = facts.group(group)
             && (to.is_none() || copies.count() < COPIES_MAX)
-            && (to.is_none() || reason == MoveReason::Repair || has_free_senders(map, group, from))
+            && (to.is_none() || is_urgent || has_free_senders(map, group, from))
         {
             map.groups[group].pending = Some(Move { id, from, to, reason, is_cancelled: false });
         }
@@ -115,12 +116,13 @@ pub(crate) fn plan(map: &mut ClusterMap, facts: &Facts) {
 }
 
 /// Whether every voter that stays could send another copy. The leader sends it, but any of these
-/// voters may become the leader during the move.
+/// voters may become the leader during the move. Stalled copies do not count.
 fn has_free_senders(map: &ClusterMap, group: usize, leaving: Option<NodeId>) -> bool {
     let mut staying = map.groups[group].nodes.iter().filter(|node| Some(**node) != leaving);
     staying.all(|node| {
         let held = || map.groups.iter().filter(|other| other.nodes.contains(node));
-        let copies = held().filter_map(|other| other.pending);
+        let copies =
+            held().filter(|other| other.obstacle.is_none()).filter_map(|other| other.pending);
         let copies = copies.filter(|plan| plan.to.is_some() && plan.from != Some(*node));
         copies.count() < (held().count() / GROUPS_PER_SENT_COPY).max(SENT_COPIES_MIN)
     })

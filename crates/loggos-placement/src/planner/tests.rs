@@ -126,6 +126,10 @@ fn many_joining_hosts_do_not_crowd_a_founders_link() {
     let sent = [1, 2, 3].map(|id| copied().filter(|group| group.leader == NodeId(id)).count());
     assert!(copied().count() > COPIES_MAX, "{sent:?}");
     assert!(sent.iter().all(|count| *count <= SENT_COPIES_MIN), "{sent:?}");
+    let started = copied().count();
+    world.map.groups.iter_mut().for_each(|group| group.obstacle = Some("stalled".into()));
+    plan(&mut world.map, &world.facts);
+    assert!(world.map.groups.iter().filter(|group| group.pending.is_some()).count() > started);
     world.settle();
     assert_eq!(world.loads(), [(6, 2); 9]);
 }
