@@ -132,11 +132,13 @@ impl Controller {
                 self.update_group(&mut map, (group, state), &facts);
             }
         }
-        planner::plan(&mut map, &facts);
+        let is_balancing_deferred = planner::plan(&mut map, &facts);
         for (group, facts) in (0..).map(GroupId).zip(&facts.groups) {
             self.advance_stage(&mut map, group, facts.as_ref());
         }
-        planner::add_groups(&mut map, facts);
+        if !is_balancing_deferred {
+            planner::add_groups(&mut map, facts);
+        }
         map
     }
 

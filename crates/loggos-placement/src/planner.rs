@@ -1,10 +1,11 @@
 //! Decides which replicas move, and which nodes should lead. It is a pure function of the map and
 //! the controller's observations.
 //!
-//! In the order of urgency, moves repair groups, drain nodes, spread groups over hosts and zones,
-//! relieve full disks, and even out the numbers of replicas. Guarantees: no move puts two voters on
+//! In the order of urgency, moves repair groups, relieve full disks, drain nodes, spread groups over
+//! hosts and zones, and even out the numbers of replicas. Guarantees: no move puts two voters on
 //! one host, and only a repair may narrow a group's spread over zones.
 
+mod copy_limits;
 mod growth;
 mod layout;
 mod leaders;
@@ -19,16 +20,9 @@ use loggos_client::{GroupId, NodeId};
 use loggos_protocol::Incarnation;
 use loggos_protocol::placement::{ClusterMap, Move, MoveReason, NodeState};
 
+use self::copy_limits::{COPIES_MAX, Urgency};
 pub(crate) use self::growth::add_groups;
 use self::layout::Layout;
-
-/// The most replicas that are copied to one node at a time.
-const COPIES_MAX: usize = 2;
-/// A node sends copies of at most one in this many of its groups at a time, unless they are urgent.
-/// A copy takes at least twice its group's rate of appends, so more could fill the sender's link.
-const GROUPS_PER_SENT_COPY: usize = 6;
-/// A node with few groups may still send this many copies.
-const SENT_COPIES_MIN: usize = 3;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct NodeFacts {
@@ -77,10 +71,12 @@ struct Proposal {
 }
 
 /// Adds the moves that should start now to the map, and updates its obstacles and leaders.
-pub(crate) fn plan(map: &mut ClusterMap, facts: &Facts) {
+/// Returns whether balancing has to wait for other copies.
+pub(crate) fn plan(map: &mut ClusterMap, facts: &Facts) -> bool {
     remove_abandoned(map, facts);
     let before = map.clone();
     let mut layout = Layout::new(&before, facts);
+    let full_disks = layout.disks_to_relieve();
     // Plan without the limit on copies first. Otherwise replicas would go to the second best node
     // while the best is busy, and would later move again.
     let mut proposals = Vec::new();
@@ -93,39 +89,30 @@ pub(crate) fn plan(map: &mut ClusterMap, facts: &Facts) {
         }
         proposals.extend(need.unwrap_or_default().inspect(|proposal| layout.apply(proposal)));
     }
-    proposals.sort_by_key(|proposal| proposal.reason);
+    for node in full_disks {
+        proposals.extend(relieve_disk(&layout, node).inspect(|proposal| layout.apply(proposal)));
+    }
+    proposals.sort_by_key(|proposal| (Urgency::of(proposal.reason), proposal.reason));
     while layout.is_calm()
         && proposals.len() < COPIES_MAX * map.nodes.len()
-        && let Some(proposal) = relieve_disk(&layout).or_else(|| balance(&layout))
+        && let Some(proposal) = balance(&layout)
     {
         layout.apply(&proposal);
         proposals.push(proposal);
     }
+    let mut is_balancing_deferred = layout.is_calm() && balance(&layout).is_some();
     for Proposal { group, from, to, reason } in proposals {
+        let Some(&GroupFacts { next_id: id, .. }) = facts.group(group) else { continue };
         let [from, to] = [from, to].map(|node| node.map(|node| before.nodes[node].id));
-        let copies = map.groups.iter().filter(|other| other.pending.is_some_and(|of| of.to == to));
-        let is_urgent = matches!(reason, MoveReason::Repair | MoveReason::DiskSpace);
-        if let Some(&GroupFacts { next_id: id, .. }) = facts.group(group)
-            && (to.is_none() || copies.count() < COPIES_MAX)
-            && (to.is_none() || is_urgent || has_free_senders(map, group, from))
-        {
-            map.groups[group].pending = Some(Move { id, from, to, reason, is_cancelled: false });
+        let plan = Move { id, from, to, reason, is_cancelled: false };
+        if copy_limits::may_start(map, facts, group, &plan) {
+            map.groups[group].pending = Some(plan);
+        } else {
+            is_balancing_deferred |= reason == MoveReason::Balance;
         }
     }
     leaders::spread(map);
-}
-
-/// Whether every voter that stays could send another copy. The leader sends it, but any of these
-/// voters may become the leader during the move. Stalled copies do not count.
-fn has_free_senders(map: &ClusterMap, group: usize, leaving: Option<NodeId>) -> bool {
-    let mut staying = map.groups[group].nodes.iter().filter(|node| Some(**node) != leaving);
-    staying.all(|node| {
-        let held = || map.groups.iter().filter(|other| other.nodes.contains(node));
-        let copies =
-            held().filter(|other| other.obstacle.is_none()).filter_map(|other| other.pending);
-        let copies = copies.filter(|plan| plan.to.is_some() && plan.from != Some(*node));
-        copies.count() < (held().count() / GROUPS_PER_SENT_COPY).max(SENT_COPIES_MIN)
-    })
+    is_balancing_deferred
 }
 
 /// Removes the members on nodes that `loggos recover` has left out of the map.
@@ -201,12 +188,9 @@ fn required_move(layout: &Layout<'_>, group: usize) -> Result<Option<Proposal>, 
 }
 
 /// Moves the largest group that fits elsewhere off a disk that is nearly full.
-fn relieve_disk(layout: &Layout<'_>) -> Option<Proposal> {
-    let mut full = (0..layout.counts.len()).filter(|node| layout.is_short_of_space(*node));
-    full.find_map(|node| {
-        let moves = layout.moves_from(node, MoveReason::DiskSpace);
-        moves.filter(|of| layout.bytes(of.group) > 0).max_by_key(|of| layout.bytes(of.group))
-    })
+fn relieve_disk(layout: &Layout<'_>, node: usize) -> Option<Proposal> {
+    let moves = layout.moves_from(node, MoveReason::DiskSpace);
+    moves.filter(|of| layout.bytes(of.group) > 0).max_by_key(|of| layout.bytes(of.group))
 }
 
 /// Moves a replica from a node with many to one with at least two and a tenth fewer.

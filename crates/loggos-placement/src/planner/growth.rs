@@ -8,7 +8,8 @@ use super::{Facts, GroupFacts, Proposal, leaders};
 /// The most groups that are created at a time. One outage can waste the ids of all of them.
 const UNFINISHED_MAX: usize = 6;
 
-/// Adds the groups that can be founded now. Call this after [`super::plan`].
+/// Adds the groups that can be founded now. Call this after [`super::plan`], unless that has
+/// deferred balancing.
 ///
 /// Balancing goes first. Otherwise empty groups would fill the new hosts, and the existing load
 /// would stay where it is.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use loggos_client::NodeId;
 use loggos_protocol::placement::{ClusterMap, MoveReason, NodeState, PlacedNode};
 
-use super::{Facts, NodeFacts, Proposal};
+use super::{Facts, NodeFacts, Proposal, Urgency};
 
 /// The segments that a replica needs besides its full ones.
 const SPARE_SEGMENTS: u64 = 4;
@@ -52,8 +52,6 @@ pub(super) struct Layout<'a> {
     /// For each pair of nodes, the number of groups that they share.
     shared: Vec<Vec<usize>>,
     is_moving: Vec<bool>,
-    /// The nodes that take part in a move. Their free space is only a lower bound.
-    is_busy: Vec<bool>,
 }
 
 impl<'a> Layout<'a> {
@@ -74,7 +72,6 @@ impl<'a> Layout<'a> {
             outage: outage(map),
             nodes: map.nodes.iter().map(facts_of).collect(),
             labels: labels.collect(),
-            is_busy: vec![false; count],
             held_bytes: vec![0; count],
             shared: vec![vec![0; count]; count],
             is_moving: map.groups.iter().map(|group| group.pending.is_some()).collect(),
@@ -118,7 +115,6 @@ impl<'a> Layout<'a> {
     /// yet.
     pub(super) fn apply(&mut self, &Proposal { group, from, to, .. }: &Proposal) {
         self.is_moving[group] = true;
-        from.into_iter().chain(to).for_each(|node| self.is_busy[node] = true);
         let (count, bytes) = (usize::from(!self.is_control(group)), self.bytes(group));
         if let Some(node) = from.filter(|node| self.voters[group].contains(node)) {
             self.voters[group].retain(|other| *other != node);
@@ -190,9 +186,26 @@ impl<'a> Layout<'a> {
             && self.voters[group].iter().all(|node| self.is_usable(*node))
     }
 
-    pub(super) fn is_short_of_space(&self, node: usize) -> bool {
-        !self.is_busy[node]
-            && self.nodes[node].free_bytes.is_some_and(|free| free < self.held_bytes[node] / 8)
+    fn is_short_of_space(&self, node: usize) -> bool {
+        self.nodes[node].free_bytes.is_some_and(|free| free < self.held_bytes[node] / 8)
+    }
+
+    /// The nodes that are short of space, unless moves are paused.
+    pub(super) fn disks_to_relieve(&self) -> Vec<usize> {
+        let full = (0..self.counts.len()).filter(|node| self.is_short_of_space(*node));
+        full.filter(|node| !self.map.settings.is_paused && !self.is_busy(*node)).collect()
+    }
+
+    /// Whether the node takes part in a move that is urgent or making progress. Its free space is
+    /// then only a lower bound.
+    fn is_busy(&self, node: usize) -> bool {
+        self.map.groups.iter().any(|group| {
+            group.pending.is_some_and(|plan| {
+                !plan.is_cancelled
+                    && [plan.from, plan.to].contains(&Some(self.map.nodes[node].id))
+                    && (group.obstacle.is_none() || Urgency::of(plan.reason) == Urgency::Urgent)
+            })
+        })
     }
 
     /// How many of the group's voters, other than `leaving`, share the node's host, and its zone.
@@ -247,7 +260,8 @@ impl<'a> Layout<'a> {
     pub(super) fn rank(&self, group: usize, from: Option<usize>, to: usize) -> impl Ord + use<> {
         let others = self.voters[group].iter().filter(|other| Some(**other) != from);
         let partners = others.filter(|other| self.shared[to][**other] > 0).count();
-        (self.crowding(group, from, to), self.counts[to], Reverse(partners))
+        let crowding = self.crowding(group, from, to);
+        (crowding, self.is_short_of_space(to), self.counts[to], Reverse(partners))
     }
 
     fn find_target(&self, group: usize, from: Option<usize>, reason: MoveReason) -> Option<usize> {

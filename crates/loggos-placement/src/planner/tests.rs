@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use loggos_protocol::placement::{Founder, GroupPlacement, GroupStage, PlacedNode, Seed, Settings};
 use loggos_protocol::{ClusterId, Incarnation};
 
+use super::copy_limits::SENT_COPIES_MIN;
 use super::*;
 
 const GB: u64 = 1 << 30;
@@ -77,6 +78,10 @@ impl World {
         panic!("the moves never end: {:?}", self.map);
     }
 
+    fn pending(&self) -> impl Iterator<Item = Move> {
+        self.map.groups.iter().filter_map(|group| group.pending)
+    }
+
     /// The numbers of replicas and leaders on each node.
     fn loads(&self) -> Vec<(usize, usize)> {
         let homes = || self.map.groups.iter().rev().skip(1);
@@ -128,10 +133,52 @@ fn many_joining_hosts_do_not_crowd_a_founders_link() {
     assert!(sent.iter().all(|count| *count <= SENT_COPIES_MIN), "{sent:?}");
     let started = copied().count();
     world.map.groups.iter_mut().for_each(|group| group.obstacle = Some("stalled".into()));
-    plan(&mut world.map, &world.facts);
-    assert!(world.map.groups.iter().filter(|group| group.pending.is_some()).count() > started);
+    assert!(plan(&mut world.map, &world.facts), "balancing is deferred");
+    assert_eq!(world.pending().count(), started);
     world.settle();
     assert_eq!(world.loads(), [(6, 2); 9]);
+}
+
+#[test]
+fn stalled_or_leaderless_copies_hold_up_no_repair() {
+    for is_leaderless in [false, true] {
+        let mut world = World::new("abcc", 12);
+        plan(&mut world.map, &world.facts);
+        assert_eq!(world.pending().filter(|plan| plan.to == Some(NodeId(4))).count(), COPIES_MAX);
+        for (group, facts) in world.map.groups.iter_mut().zip(&mut world.facts.groups) {
+            group.obstacle = group.pending.map(|_| "stalled".into());
+            facts.take_if(|_| is_leaderless && group.pending.is_some());
+        }
+        world.silence(3, 600);
+        plan(&mut world.map, &world.facts);
+        let repairs = world.pending().filter(|plan| plan.reason == MoveReason::Repair);
+        assert_eq!(repairs.count(), COPIES_MAX);
+    }
+}
+
+#[test]
+fn full_disk_is_relieved_during_a_drain_an_outage_or_a_stalled_move() {
+    let disturbances: [fn(&mut World); 3] = [
+        |world| world.map.nodes[1].state = NodeState::Draining,
+        |world| world.silence(2, 5),
+        |world| {
+            let mut groups = world.map.groups.iter_mut();
+            let group = groups.find(|group| group.nodes.contains(&NodeId(1))).unwrap();
+            let (from, reason) = (Some(NodeId(1)), MoveReason::Balance);
+            let to = (2..=6).map(NodeId).find(|node| !group.nodes.contains(node));
+            group.pending = Some(Move { id: NodeId(9), from, to, reason, is_cancelled: false });
+            group.obstacle = Some("stalled".into());
+        },
+    ];
+    for disturb in disturbances {
+        let mut world = World::settled("------", 60);
+        world.set_free(1, 3 * GB);
+        disturb(&mut world);
+        plan(&mut world.map, &world.facts);
+        let relief = world.pending().find(|plan| plan.reason == MoveReason::DiskSpace);
+        assert_eq!(relief.and_then(|plan| plan.from), Some(NodeId(1)));
+        assert!(world.pending().all(|plan| plan.to != Some(NodeId(1))));
+    }
 }
 
 #[test]
