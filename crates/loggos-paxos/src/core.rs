@@ -338,6 +338,12 @@ impl<V: Value> Core<V> {
         self.replica.is_disk_hung = is_hung;
     }
 
+    /// Notes, before the first step, whether retained records are missing from the log. A
+    /// survivor of `loggos recover` then completes the uploads to the tier that it has accepted.
+    pub fn set_lacks_records(&mut self, lacks_records: bool) {
+        self.replica.lacks_records = lacks_records;
+    }
+
     /// When a batch opened at `open_since` may be proposed without waiting for a slow local disk.
     /// `None` unless this replica leads and all of its proposals are chosen.
     pub fn overtakes_own_disk_at(&self, open_since: Instant) -> Option<Instant> {

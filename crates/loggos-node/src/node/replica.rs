@@ -129,7 +129,9 @@ impl Node {
         let (mut config, mut state, mut now) =
             (options.paxos.clone(), core_state(recovered, &options.paxos), io.now());
         seam::start(&mut config, &mut state, &mut now);
-        let core = Core::new(config, state, now, options.seed)?;
+        let mut core = Core::new(config, state, now, options.seed)?;
+        let logs = applier.machine().logs();
+        core.set_lacks_records(gaps.as_ref().is_some_and(|gaps| gaps.kept(logs).next().is_some()));
         let life = Rng::new(options.seed ^ 0x6c69_6665).next_u64() | 1;
         let election_timeout = options.paxos.election_timeout;
         let peers = Peers::new(&options, log.extent(life));

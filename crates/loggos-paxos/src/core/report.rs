@@ -23,6 +23,7 @@ pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
         transfer_backoff: _,
         is_retiring: _,
         is_disk_hung: _,
+        lacks_records: _,
         own_truncation,
         counters: _,
     } = replica;

@@ -52,7 +52,7 @@ mod tests {
     use crate::phase1::survivors::keep_sound_history;
 
     #[test]
-    fn survivors_drop_the_last_commit_before_a_gap() {
+    fn survivors_drop_the_last_commit_before_a_gap_unless_they_need_it() {
         let commit = TierCommit { base_version: 3, root: "root".into(), evictions: Vec::new() };
         let lineage = TierChange::SetLineage { base_version: 4, version: 4, lineage: "".into() };
         let [commit, lineage] = [TierChange::Commit(commit), lineage].map(|change| {
@@ -61,9 +61,11 @@ mod tests {
             Some(builder.seal(5))
         });
 
-        let mut values = [commit, None, lineage];
-        keep_sound_history(&mut values);
-        let sizes = values.map(|value| value.map(|value| value.size()));
-        assert_eq!(sizes, [Some(Batch::noop().size()), None, None]);
+        let size = |value: Option<Batch>| value.map(|value| value.size());
+        for (needs_uploads, first) in [(false, Some(Batch::noop())), (true, commit.clone())] {
+            let mut values = [commit.clone(), None, lineage.clone()];
+            keep_sound_history(&mut values, needs_uploads);
+            assert_eq!(values.map(size), [size(first), None, None]);
+        }
     }
 }

@@ -14,10 +14,13 @@ use crate::Value;
 /// includes configurations, because the next epoch's leader would not see the first gap.
 ///
 /// The last values may never have been chosen. If one commits an upload, the old cluster may have
-/// deleted its objects since, and the survivors would free their only copies of the records.
-pub(crate) fn keep_sound_history<V: Value>(values: &mut [Option<V>]) {
+/// deleted its objects since, and the survivors would free their only copies of the records. Such
+/// commits are dropped, unless `needs_uploads` says that the survivors may lack those records.
+pub(crate) fn keep_sound_history<V: Value>(values: &mut [Option<V>], needs_uploads: bool) {
     let gap = values.iter().position(Option::is_none).unwrap_or(values.len());
     let (prefix, rest) = values.split_at_mut(gap);
     rest.fill(None);
-    V::drop_last_uploads(prefix);
+    if !needs_uploads {
+        V::drop_last_uploads(prefix);
+    }
 }

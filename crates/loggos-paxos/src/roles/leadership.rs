@@ -82,7 +82,9 @@ impl<V: Value> Leadership<V> {
         let found = |slot| reports.take_value(slot, replica.acceptor.accepted_value(slot));
         let (mut values, config) = (Vec::from_iter(slots.map(found)), replica.view.config());
         if config.abandonment.concerns(&config.members) {
-            keep_sound_history(&mut values);
+            // Several survivors must decide alike, and none knows what the others lack.
+            let needs_uploads = replica.lacks_records || config.abandonment.survivors.len() > 1;
+            keep_sound_history(&mut values, needs_uploads);
         }
         for value in values {
             let slot = self.replication.last().next();

@@ -40,6 +40,8 @@ pub(crate) struct Replica<V: Value> {
     pub(crate) is_retiring: bool,
     /// Whether the local disk is full and has stopped completing operations.
     pub(crate) is_disk_hung: bool,
+    /// Whether retained records were missing from the local log at startup.
+    pub(crate) lacks_records: bool,
     /// Set if startup truncated the local log, until the removed entries have been repaired.
     pub(crate) own_truncation: Option<OwnTruncation>,
     pub(crate) counters: CoreCounters,
@@ -67,6 +69,7 @@ impl<V: Value> Replica<V> {
             transfer_backoff: TransferBackoff::new(view.member_count()),
             is_retiring: false,
             is_disk_hung: false,
+            lacks_records: false,
             own_truncation,
             counters: CoreCounters::default(),
             view,

@@ -2,14 +2,15 @@
 //! lost.
 //!
 //! A recovery may lose acknowledged records, which would trip the other checks. So the drill starts
-//! the survivor in isolation, and the run continues unaffected. It happens at a random moment, and
-//! when a node first fetches old slots after a snapshot.
+//! the survivor in isolation, and the run continues unaffected. It happens at a random moment, when
+//! a node first fetches old slots after a snapshot, and when such a node first accepts an upload.
 //!
 //! Properties of the survivor:
 //!
 //! - It becomes the only member, and leads.
 //! - Its status names the records that were reported as missing before the recovery, except for
 //!   those with copies in slots that it had accepted but did not know to be chosen.
+//! - If records are missing, it completes an upload that it had accepted, which may hold them.
 //! - Once these are abandoned it holds every record, so members can be added again.
 //! - The kept positions can be read. Exactly the missing records are marked as lost, and the others
 //!   that it had applied have their content and their timestamp. A record is missing if its newest
@@ -23,10 +24,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use loggos_base::rng::Rng;
-use loggos_base::{Abandonment, ClusterId, Founding, GroupId, LogId, Position, Span};
+use loggos_base::{Abandonment, ClusterId, Founding, GroupId, LogId, Position, Slot, Span};
 use loggos_log::DataDir;
 use loggos_node::node::{Gaps, Node, NodeFailure};
-use loggos_state::KeptRun;
+use loggos_state::{BatchView, KeptRun, Tier, TierChange};
 
 use crate::checks::{Checker, Violation};
 use crate::machines::cluster::{Cluster, Phase};
@@ -51,6 +52,7 @@ const READS_MAX: u64 = 12;
 pub(crate) struct RecoveryDrill {
     drawn_at: Option<Time>,
     has_met_gaps: bool,
+    has_met_upload: bool,
 }
 
 impl RecoveryDrill {
@@ -58,7 +60,7 @@ impl RecoveryDrill {
         let rng = &mut Stream::Drill.rng(plan.seed);
         let at = Time::default() + rng.between(Duration::ZERO, plan.safety);
         let drawn_at = (rng.below(DRAWN_ONE_IN) == 0).then_some(at);
-        RecoveryDrill { drawn_at, has_met_gaps: false }
+        RecoveryDrill { drawn_at, has_met_gaps: false, has_met_upload: false }
     }
 
     /// Runs the drill on this node, which has just taken a turn, if it is time.
@@ -79,11 +81,17 @@ impl RecoveryDrill {
         let has_gaps = !self.has_met_gaps
             && running.report().counters().snapshots.backfilled > 0
             && running.kept_slots().missing_slots() > 0;
-        if !(is_drawn || has_gaps) || node.disk_health().is_damaged() || has_newer_leader(cluster) {
+        let has_upload = !self.has_met_upload
+            && tier_version(running).is_some()
+            && running.kept_slots().missing_slots() > 0
+            && has_accepted_upload(running);
+        let is_due = is_drawn || has_gaps || has_upload;
+        if !is_due || node.disk_health().is_damaged() || has_newer_leader(cluster) {
             return Ok(());
         }
         self.drawn_at.take_if(|_| is_drawn);
         self.has_met_gaps |= has_gaps;
+        self.has_met_upload |= has_upload;
         let _span = tracing::info_span!("drill", node = node.id().0).entered();
         let violation = |why| Violation::new(NAME, format!("node {} at {now}: {why}", node.id()));
         let Some(mut survivor) = Survivor::recover(node, cluster.plan()).map_err(violation)? else {
@@ -98,6 +106,7 @@ impl RecoveryDrill {
         }
         cluster.hit(Check::RecoveryDrilled);
         cluster.count(Check::RecoveryHadGaps, had_gaps.into());
+        cluster.count(Check::RecoveryCompletedUpload, survivor.needed_upload.is_some().into());
         Ok(())
     }
 }
@@ -105,6 +114,21 @@ impl RecoveryDrill {
 /// Whether a node may have accepted an unknown command, which would make it exit.
 pub(super) fn has_newer_leader(cluster: &Cluster) -> bool {
     cluster.plan().faults.has(Fault::NewerCommand)
+}
+
+fn tier_version(node: &Node) -> Option<u64> {
+    node.machine().tier().map(Tier::version)
+}
+
+/// Whether the values that directly follow the node's applied slots commit the tier's next upload.
+fn has_accepted_upload(node: &Node) -> bool {
+    let is_next = |change| matches!(change, TierChange::Commit(commit) if Some(commit.base_version) == tier_version(node));
+    let slots = (node.machine().applied().next().0..).map(Slot);
+    slots.map_while(|slot| node.core().accepted_value(slot)).any(|value| {
+        BatchView::parse(value.value()).is_ok_and(|batch| {
+            batch.commands().filter_map(|command| TierChange::of(&command)).any(is_next)
+        })
+    })
 }
 
 /// Every single position in these gaps.
@@ -120,6 +144,8 @@ pub(super) struct Survivor {
     runs: BTreeMap<LogId, Vec<KeptRun>>,
     /// All copies of records that were on its disk.
     stored: Vec<Span>,
+    /// The tier's version, if records were missing and the next upload had been accepted.
+    needed_upload: Option<u64>,
 }
 
 impl Survivor {
@@ -146,13 +172,15 @@ impl Survivor {
         let logs = stopped.machine().logs();
         let tails = logs.by_name_after("").map(|(id, log)| (id, log.tail)).collect();
         let runs = logs.ids().into_iter().map(|id| (id, logs.runs(id).collect())).collect();
+        let needed_upload = tier_version(&stopped)
+            .filter(|_| gaps.kept(logs).next().is_some() && has_accepted_upload(&stopped));
         let founding = Founding { cluster: ClusterId(!founding.cluster.0), ..founding };
         DataDir::write_founding(&mut io, &founding, &decision)
             .map_err(|error| error.to_string())?;
 
         io.disk.kill(&mut Rng::new(plan.seed));
         let lone = LoneNode::start(io.disk, io.port, plan, |_| {})?;
-        Ok(Some(Survivor { lone, gaps, tails, runs, stored }))
+        Ok(Some(Survivor { lone, gaps, tails, runs, stored, needed_upload }))
     }
 
     /// The records that were reported as missing and have not been trimmed.
@@ -197,6 +225,12 @@ impl Survivor {
 
     fn check(&mut self, checker: &Checker) -> Result<(), String> {
         self.wait_until_alone()?;
+        // The state machine itself rejects the upload of a log that has just been cleaned.
+        let logs = self.lone.node().machine().logs();
+        self.needed_upload.take_if(|_| logs.ids().into_iter().any(|log| logs.has_gaps(log)));
+        if self.needed_upload.is_some() && self.needed_upload == tier_version(self.lone.node()) {
+            return Err("it has dropped an upload that may hold its missing records".to_owned());
+        }
         self.update_gaps()?;
         let status = self.lone.node().report().status(self.lone.now()).damage;
         let named = status.lost.iter().map(|lost| lost.first..lost.last + 1);
