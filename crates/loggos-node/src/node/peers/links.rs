@@ -166,8 +166,10 @@ impl Peers {
         let HelloRole::Peer { node: id, standing: theirs, configuration, .. } = &hello.role else {
             return None;
         };
-        // Other checks refuse other clusters and directories, with their own reasons.
-        self.identity.check_standing(*id, theirs).ok()?;
+        // Other checks refuse other groups, clusters and directories, with their own reasons.
+        if hello.group != self.group || self.identity.check_standing(*id, theirs).is_err() {
+            return None;
+        }
         let newer = configuration.as_ref().filter(|newer| newer.epoch > self.identity.epoch());
         let Some(peer) = self.peer(*id) else {
             // The sender may have been added to a copy.
