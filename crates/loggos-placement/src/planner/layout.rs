@@ -186,23 +186,28 @@ impl<'a> Layout<'a> {
             && self.voters[group].iter().all(|node| self.is_usable(*node))
     }
 
-    fn is_short_of_space(&self, node: usize) -> bool {
-        self.nodes[node].free_bytes.is_some_and(|free| free < self.held_bytes[node] / 8)
+    fn is_too_little(&self, node: usize, free_bytes: Option<u64>) -> bool {
+        free_bytes.is_some_and(|free| free < self.held_bytes[node] / 8)
     }
 
-    /// The nodes that are short of space, unless moves are paused.
+    /// The nodes that are short of space, unless moves are paused. This goes by the reported space,
+    /// because the reservation for a stalled copy would count the copied part twice.
     pub(super) fn disks_to_relieve(&self) -> Vec<usize> {
-        let full = (0..self.counts.len()).filter(|node| self.is_short_of_space(*node));
+        let is_full = |node: &usize| {
+            let reported = self.facts.nodes.get(&self.map.nodes[*node].id);
+            reported.is_some_and(|facts| self.is_too_little(*node, facts.free_bytes))
+        };
+        let full = (0..self.counts.len()).filter(is_full);
         full.filter(|node| !self.map.settings.is_paused && !self.is_busy(*node)).collect()
     }
 
-    /// Whether the node takes part in a move that is urgent or making progress. Its free space is
-    /// then only a lower bound.
+    /// Whether the node takes part in a move that is urgent or making progress, and so is about to
+    /// have another amount of free space.
     fn is_busy(&self, node: usize) -> bool {
-        self.map.groups.iter().any(|group| {
-            group.pending.is_some_and(|plan| {
-                !plan.is_cancelled
-                    && [plan.from, plan.to].contains(&Some(self.map.nodes[node].id))
+        let id = Some(self.map.nodes[node].id);
+        self.map.groups.iter().zip(&self.facts.groups).any(|(group, facts)| {
+            group.pending.filter(|plan| !plan.is_cancelled && facts.is_some()).is_some_and(|plan| {
+                [plan.from, plan.to].contains(&id)
                     && (group.obstacle.is_none() || Urgency::of(plan.reason) == Urgency::Urgent)
             })
         })
@@ -261,7 +266,8 @@ impl<'a> Layout<'a> {
         let others = self.voters[group].iter().filter(|other| Some(**other) != from);
         let partners = others.filter(|other| self.shared[to][**other] > 0).count();
         let crowding = self.crowding(group, from, to);
-        (crowding, self.is_short_of_space(to), self.counts[to], Reverse(partners))
+        let is_short_of_space = self.is_too_little(to, self.nodes[to].free_bytes);
+        (crowding, is_short_of_space, self.counts[to], Reverse(partners))
     }
 
     fn find_target(&self, group: usize, from: Option<usize>, reason: MoveReason) -> Option<usize> {
