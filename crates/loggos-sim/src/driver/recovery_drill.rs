@@ -3,7 +3,7 @@
 //!
 //! A recovery may lose acknowledged records, which would trip the other checks. So the drill starts
 //! the survivor in isolation, and the run continues unaffected. It happens at a random moment, when
-//! a node first fetches old slots after a snapshot, and when such a node first accepts an upload.
+//! a node first fetches old slots after a snapshot, and when such a node first stores an upload's commit.
 //!
 //! Properties of the survivor:
 //!
@@ -84,7 +84,7 @@ impl RecoveryDrill {
         let has_upload = !self.has_met_upload
             && tier_version(running).is_some()
             && running.kept_slots().missing_slots() > 0
-            && has_accepted_upload(running);
+            && has_accepted_upload(running, running.watermarks().durable);
         let is_due = is_drawn || has_gaps || has_upload;
         if !is_due || node.disk_health().is_damaged() || has_newer_leader(cluster) {
             return Ok(());
@@ -120,10 +120,11 @@ fn tier_version(node: &Node) -> Option<u64> {
     node.machine().tier().map(Tier::version)
 }
 
-/// Whether the values that directly follow the node's applied slots commit the tier's next upload.
-fn has_accepted_upload(node: &Node) -> bool {
+/// Whether the values that directly follow the node's applied slots, up to `last`, commit the
+/// tier's next upload.
+fn has_accepted_upload(node: &Node, last: Slot) -> bool {
     let is_next = |change| matches!(change, TierChange::Commit(commit) if Some(commit.base_version) == tier_version(node));
-    let slots = (node.machine().applied().next().0..).map(Slot);
+    let slots = (node.machine().applied().next().0..=last.0).map(Slot);
     slots.map_while(|slot| node.core().accepted_value(slot)).any(|value| {
         BatchView::parse(value.value()).is_ok_and(|batch| {
             batch.commands().filter_map(|command| TierChange::of(&command)).any(is_next)
@@ -172,8 +173,9 @@ impl Survivor {
         let logs = stopped.machine().logs();
         let tails = logs.by_name_after("").map(|(id, log)| (id, log.tail)).collect();
         let runs = logs.ids().into_iter().map(|id| (id, logs.runs(id).collect())).collect();
-        let needed_upload = tier_version(&stopped)
-            .filter(|_| gaps.kept(logs).next().is_some() && has_accepted_upload(&stopped));
+        let needed_upload = tier_version(&stopped).filter(|_| {
+            gaps.kept(logs).next().is_some() && has_accepted_upload(&stopped, Slot(u64::MAX))
+        });
         let founding = Founding { cluster: ClusterId(!founding.cluster.0), ..founding };
         DataDir::write_founding(&mut io, &founding, &decision)
             .map_err(|error| error.to_string())?;
