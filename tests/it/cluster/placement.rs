@@ -26,6 +26,10 @@ fn turn_on(cluster: &Cluster) {
 fn placed() -> Cluster {
     let cluster = Cluster::start_with(3, &FORMAT, &[]);
     turn_on(&cluster);
+    // The control group dials nodes that do not have the map yet.
+    for log in cluster.nodes.iter().map(NodeProcess::log) {
+        assert!(!log.contains("another process of this node"), "{log}");
+    }
     cluster
 }
 

@@ -78,6 +78,16 @@ impl World {
         panic!("the moves never end: {:?}", self.map);
     }
 
+    /// Starts to move a replica off node 1, and returns its group and its target.
+    fn start_balancing(&mut self) -> (usize, NodeId) {
+        let (from, reason) = (Some(NodeId(1)), MoveReason::Balance);
+        let index = self.map.groups.iter().position(|of| of.nodes.contains(&NodeId(1))).unwrap();
+        let group = &mut self.map.groups[index];
+        let to = (2..).map(NodeId).find(|node| !group.nodes.contains(node));
+        group.pending = Some(Move { id: NodeId(9), from, to, reason, is_cancelled: false });
+        (index, to.unwrap())
+    }
+
     fn pending(&self) -> impl Iterator<Item = Move> {
         self.map.groups.iter().filter_map(|group| group.pending)
     }
@@ -158,16 +168,16 @@ fn stalled_or_leaderless_copies_hold_up_no_repair() {
 
 #[test]
 fn full_disk_is_relieved_during_a_drain_an_outage_or_a_stalled_move() {
-    let disturbances: [fn(&mut World); 3] = [
+    let disturbances: [fn(&mut World); 4] = [
         |world| world.map.nodes[1].state = NodeState::Draining,
         |world| world.silence(2, 5),
         |world| {
-            let mut groups = world.map.groups.iter_mut();
-            let group = groups.find(|group| group.nodes.contains(&NodeId(1))).unwrap();
-            let (from, reason) = (Some(NodeId(1)), MoveReason::Balance);
-            let to = (2..=6).map(NodeId).find(|node| !group.nodes.contains(node));
-            group.pending = Some(Move { id: NodeId(9), from, to, reason, is_cancelled: false });
-            group.obstacle = Some("stalled".into());
+            let (group, _) = world.start_balancing();
+            world.map.groups[group].obstacle = Some("stalled".into());
+        },
+        |world| {
+            let (group, _) = world.start_balancing();
+            world.facts.groups[group] = None;
         },
     ];
     for disturb in disturbances {
@@ -179,6 +189,16 @@ fn full_disk_is_relieved_during_a_drain_an_outage_or_a_stalled_move() {
         assert_eq!(relief.and_then(|plan| plan.from), Some(NodeId(1)));
         assert!(world.pending().all(|plan| plan.to != Some(NodeId(1))));
     }
+}
+
+#[test]
+fn stalled_copy_does_not_make_its_target_look_full() {
+    let mut world = World::settled("------", 60);
+    let (group, target) = world.start_balancing();
+    world.map.groups[group].obstacle = Some("stalled".into());
+    world.set_free(target.0, 9 * GB / 2);
+    plan(&mut world.map, &world.facts);
+    assert!(world.pending().all(|plan| plan.reason != MoveReason::DiskSpace));
 }
 
 #[test]
