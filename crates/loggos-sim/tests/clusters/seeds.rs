@@ -141,6 +141,13 @@ fn paused_node_redials_the_peers_that_have_restarted() {
     expect_clean(86_407_119);
 }
 
+/// A survivor with gaps may depend on the tier for the records of an unconfirmed upload.
+#[test]
+fn survivor_with_gaps_completes_an_unconfirmed_upload() {
+    let coverage = expect_clean(86_411_715).coverage;
+    assert!(coverage.get(Check::RecoveryCompletedUpload) > 0, "{coverage:?}");
+}
+
 /// The replica was still catching up when the scenario stopped it, and had no room above its gap.
 #[test]
 fn second_failure_of_a_replica_that_was_catching_up() {
