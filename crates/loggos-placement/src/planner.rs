@@ -1,9 +1,9 @@
 //! Decides which replicas move, and which nodes should lead. It is a pure function of the map and
 //! the controller's observations.
 //!
-//! In the order of urgency, moves repair groups, relieve full disks, drain nodes, spread groups over
-//! hosts and zones, and even out the numbers of replicas. Guarantees: no move puts two voters on
-//! one host, and only a repair may narrow a group's spread over zones.
+//! In the order of urgency, moves repair groups, relieve full disks, drain nodes, spread groups
+//! over hosts and zones, and even out the numbers of replicas. Guarantees: no move puts two voters
+//! on one host, and only a repair may narrow a group's spread over zones.
 
 mod copy_limits;
 mod growth;

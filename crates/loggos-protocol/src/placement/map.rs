@@ -107,7 +107,7 @@ impl PlacedNode {
     }
 }
 
-/// Why a replica moves, from the most urgent reason to the least.
+/// Why a replica moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveReason {

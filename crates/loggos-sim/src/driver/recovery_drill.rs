@@ -3,7 +3,8 @@
 //!
 //! A recovery may lose acknowledged records, which would trip the other checks. So the drill starts
 //! the survivor in isolation, and the run continues unaffected. It happens at a random moment, when
-//! a node first fetches old slots after a snapshot, and when such a node first stores an upload's commit.
+//! a node first fetches old slots after a snapshot, and when such a node first stores an upload's
+//! commit.
 //!
 //! Properties of the survivor:
 //!
@@ -123,7 +124,10 @@ fn tier_version(node: &Node) -> Option<u64> {
 /// Whether the values that directly follow the node's applied slots, up to `last`, commit the
 /// tier's next upload.
 fn has_accepted_upload(node: &Node, last: Slot) -> bool {
-    let is_next = |change| matches!(change, TierChange::Commit(commit) if Some(commit.base_version) == tier_version(node));
+    let is_next = |change| match change {
+        TierChange::Commit(commit) => Some(commit.base_version) == tier_version(node),
+        _ => false,
+    };
     let slots = (node.machine().applied().next().0..=last.0).map(Slot);
     slots.map_while(|slot| node.core().accepted_value(slot)).any(|value| {
         BatchView::parse(value.value()).is_ok_and(|batch| {
