@@ -1,6 +1,6 @@
 //! Limits the copies that a node receives and sends at a time, because they compete with appends.
 //!
-//! Guarantee: a copy that makes no progress never holds up a more urgent one.
+//! Guarantee: a copy that makes no progress never counts against the limits of a more urgent one.
 
 use loggos_client::NodeId;
 use loggos_protocol::placement::{ClusterMap, GroupPlacement, Move, MoveReason};

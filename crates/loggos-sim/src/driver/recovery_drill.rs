@@ -11,8 +11,8 @@
 //! - It becomes the only member, and leads.
 //! - Its status names the records that were reported as missing before the recovery, except for
 //!   those with copies in slots that it had accepted but did not know to be chosen.
-//! - If records are missing, it completes an upload that it had accepted, which may hold them.
 //! - Once these are abandoned it holds every record, so members can be added again.
+//! - If records are missing, it completes an upload that it had accepted, which may hold them.
 //! - The kept positions can be read. Exactly the missing records are marked as lost, and the others
 //!   that it had applied have their content and their timestamp. A record is missing if its newest
 //!   copy is. If the survivor has an older copy, reads may return that until its segment is
