@@ -2,6 +2,7 @@
 
 mod group_end;
 mod reads;
+mod transactions;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -35,6 +36,7 @@ use crate::reading::detour::{has_time_to_retry, set_clears_cache};
 use crate::reading::find_time::find_time;
 use crate::reading::follower::Follower;
 use crate::sequences::Shared;
+use crate::transaction::IdleIds;
 use group_end::GroupConnections;
 
 /// The positions assigned to appended records.
@@ -64,6 +66,10 @@ struct Inner {
     withdraws_cancelled: Arc<AtomicBool>,
     orders_by_log: AtomicBool,
     allows_huge_records: AtomicBool,
+    reads_uncommitted: bool,
+    /// Whether every group is known to have the feature level of transactions.
+    has_transactions: AtomicBool,
+    idle_ids: IdleIds,
 }
 
 impl Inner {
@@ -90,6 +96,7 @@ impl Inner {
 /// | for applications | start with |
 /// |---|---|
 /// | appending | [`append`](Self::append), [`append_if`](Self::append_if), [`fence`](Self::fence) |
+/// | several logs at once | [`transaction`](Self::transaction) |
 /// | reading | [`read`](Self::read), [`follow`](Self::follow), [`tail`](Self::tail) |
 /// | logs | [`create_log`](Self::create_log), [`of_log`](Self::of_log), [`trim`](Self::trim) |
 ///
@@ -135,12 +142,32 @@ impl Client {
         targets: impl IntoIterator<Item = T>,
         options: ClientOptions,
     ) -> Result<Client, ClientError> {
-        let targets: Vec<String> = targets.into_iter().map(Into::into).collect();
+        Client::open(targets.into_iter().map(Into::into).collect(), options, false).await
+    }
+
+    /// Like [`Client::connect`], but reads and subscriptions do not wait for open
+    /// [transactions](crate::transaction). They also return the records of aborted ones, until
+    /// those are removed.
+    ///
+    /// # Errors
+    /// See [`Client::connect`].
+    pub async fn connect_uncommitted<T: Into<String>>(
+        targets: impl IntoIterator<Item = T>,
+        options: ClientOptions,
+    ) -> Result<Client, ClientError> {
+        Client::open(targets.into_iter().map(Into::into).collect(), options, true).await
+    }
+
+    async fn open(
+        targets: Vec<String>,
+        options: ClientOptions,
+        reads_uncommitted: bool,
+    ) -> Result<Client, ClientError> {
         options.validate()?;
         if targets.is_empty() {
             return Err(ClientError::Options("at least one target is needed"));
         }
-        let client = Client::unconnected(targets, options);
+        let client = Client::unconnected(targets, options, reads_uncommitted);
         let homes = tokio::select! {
             biased;
             homes = client.group_count() => homes?,
@@ -178,13 +205,17 @@ impl Client {
         options: ClientOptions,
     ) -> Client {
         let targets = map.nodes.iter().map(|node| &node.address).chain(more_targets);
-        let client = Client::unconnected(targets.cloned().collect(), options);
+        let client = Client::unconnected(targets.cloned().collect(), options, false);
         client.inner.addresses.bind(map.cluster);
         client.inner.group_count.get_or_init(|| map.control_group().0);
         client
     }
 
-    fn unconnected(targets: Vec<String>, options: ClientOptions) -> Client {
+    fn unconnected(
+        targets: Vec<String>,
+        options: ClientOptions,
+        reads_uncommitted: bool,
+    ) -> Client {
         let nonce = options.transport.draw_client_nonce().max(1);
         let seed = options.client_id.unwrap_or(nonce) as u64;
         let addresses = AddressBook::new(targets);
@@ -201,6 +232,9 @@ impl Client {
             withdraws_cancelled: Arc::default(),
             orders_by_log: AtomicBool::new(false),
             allows_huge_records: AtomicBool::new(false),
+            reads_uncommitted,
+            has_transactions: AtomicBool::new(false),
+            idle_ids: IdleIds::default(),
         };
         Client { inner: Arc::new(inner), log: LogId(0) }
     }
@@ -294,6 +328,10 @@ impl Client {
     /// The client's options, and the state that its key spaces share.
     pub(crate) fn for_keys(&self) -> (&ClientOptions, &Shared) {
         (&self.inner.options, &self.inner.keys)
+    }
+
+    pub(crate) fn idle_ids(&self) -> &IdleIds {
+        &self.inner.idle_ids
     }
 
     pub(crate) fn deadline(&self) -> Instant {
@@ -410,8 +448,7 @@ impl Client {
         options: AppendOptions,
         producer: Option<ProducerBatch>,
     ) -> QueuedAppend {
-        self.queue_with_headers(block, records, options, BlockHeaders { guard: None, producer })
-            .await
+        self.queue_producer_block((block, records), options, producer.map(Into::into), None).await
     }
 
     /// Like [`Client::queue_block`], but fails with [`ProduceError::GuardFailed`] unless `guard`
@@ -431,8 +468,8 @@ impl Client {
                 text,
             });
         }
-        let headers = BlockHeaders { guard: Some(guard), producer };
-        self.queue_with_headers(block, records, options, headers).await
+        self.queue_producer_block((block, records), options, producer.map(Into::into), Some(guard))
+            .await
     }
 
     async fn queue_with_headers(
@@ -686,8 +723,8 @@ impl Client {
 /// # Finding positions, and subscribing
 impl Client {
     /// Returns the position of the first record that arrived at or after this time (in milliseconds
-    /// since 1970), or the log's tail if there is none. The search uses [`Record::timestamp_ms`],
-    /// not client-supplied timestamps.
+    /// since 1970), or the log's [stable position](Client::stable_position) if there is none. The
+    /// search uses [`Record::timestamp_ms`], not client-supplied timestamps.
     ///
     /// This is a binary search that reads one record at a time: thirty reads for a billion records.
     ///
@@ -701,7 +738,11 @@ impl Client {
         level: ReadLevel,
     ) -> Result<Position, ClientError> {
         let options = ReadOptions { level, records_max: 1, ..ReadOptions::default() };
-        let tail = self.tail(level).await?;
+        let tail = if self.inner.reads_uncommitted {
+            self.tail(level).await?
+        } else {
+            self.stable_position(level).await?
+        };
         find_time(timestamp_ms, tail, |position| self.read(position, options)).await
     }
 
@@ -887,7 +928,7 @@ pub(crate) fn bad_answer(target: String, answer: &Reply) -> ClientError {
 
 /// Encodes the records as one block, and checks the protocol's fixed limits. The connection later
 /// checks the limits of its own server.
-fn block_of<R: AsRecord>(records: &[R]) -> Result<Bytes, SubmitError> {
+pub(crate) fn block_of<R: AsRecord>(records: &[R]) -> Result<Bytes, SubmitError> {
     check_record_count(records.len())?;
     let block_size = block_size(records, RECORD_BYTES_MAX)?;
     check_block_size(block_size)?;

@@ -162,6 +162,9 @@ pub enum ProduceError {
     /// producer. No effect.
     #[error("{}", ProducerRejection::UnknownProducer)]
     UnknownProducer,
+    /// The append belongs to a transaction that has ended. No effect.
+    #[error("{}", ProducerRejection::NotInTransaction)]
+    NotInTransaction,
 }
 
 impl From<ProducerRejection> for ProduceError {
@@ -172,7 +175,10 @@ impl From<ProducerRejection> for ProduceError {
             ProducerRejection::AlreadyAppended => return ProduceError::AlreadyAppended,
             ProducerRejection::GuardFailed => return ProduceError::GuardFailed,
             ProducerRejection::UnknownProducer => return ProduceError::UnknownProducer,
-            ProducerRejection::TooManyProducers => ErrorCode::LimitReached,
+            ProducerRejection::NotInTransaction => return ProduceError::NotInTransaction,
+            ProducerRejection::TooManyProducers | ProducerRejection::TooManyRanges => {
+                ErrorCode::LimitReached
+            }
             _ => ErrorCode::BadRequest,
         };
         AppendError::Rejected { code, text: rejection.to_string() }.into()

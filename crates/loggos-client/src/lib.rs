@@ -66,6 +66,8 @@ mod sequences;
 pub mod snapshot;
 #[cfg(all(test, feature = "tokio"))]
 mod tests;
+#[cfg(feature = "tokio")]
+pub mod transaction;
 
 #[cfg(feature = "tokio")]
 pub use admin::compaction;

@@ -14,8 +14,9 @@
 
 use loggos_client::{
     AppendError, AppendOptions, AsRecord, Client, ClientError, FenceToken, LOST_HEADER, LogConfig,
-    LogId, Position, ReadLevel, ReadOptions, Record,
+    LogId, Position, ProduceError, ReadLevel, ReadOptions, Record,
 };
+use loggos_protocol::transaction::Transactor;
 
 /// State that is built from a log's records.
 pub trait Replay {
@@ -126,6 +127,49 @@ impl TableLog {
         let appended = self.client.append_if(options, records).await?;
         self.next = appended.first.plus(appended.count.into());
         Ok(())
+    }
+
+    /// Like [`TableLog::append`], for several appends that each belong to a transaction. Returns the
+    /// position of each, or why its transaction has rejected it.
+    pub async fn append_in_transactions<R: AsRecord>(
+        &mut self,
+        appends: &[(Transactor, Vec<R>)],
+    ) -> Result<Vec<Result<Position, ProduceError>>, AppendError> {
+        let mut results = Vec::with_capacity(appends.len());
+        // The appends are pipelined. After a rejection, the later ones miss their positions and are
+        // sent again.
+        while let rest @ [_, ..] = &appends[results.len()..] {
+            let (mut queued, mut tail) = (Vec::new(), self.next);
+            for (user, records) in rest {
+                let options = AppendOptions { fence: self.fence, if_tail: Some(tail) };
+                queued.push(self.client.queue_in_transaction(*user, options, records).await);
+                tail = tail.plus(records.len() as u64);
+            }
+            let mut is_in_place = true;
+            for (append, (_, records)) in queued.into_iter().zip(rest) {
+                match append.await {
+                    Ok(first) if is_in_place => {
+                        self.next = first.plus(records.len() as u64);
+                        results.push(Ok(first));
+                    }
+                    Ok(tail) => return Err(AppendError::TailMoved { tail }),
+                    Err(ProduceError::Append(error)) if !error.had_no_effect() => {
+                        return Err(error);
+                    }
+                    Err(_) if !is_in_place => {}
+                    Err(ProduceError::Append(
+                        error @ (AppendError::TailMoved { .. }
+                        | AppendError::Fenced { .. }
+                        | AppendError::Unavailable(_)),
+                    )) => return Err(error),
+                    Err(rejection) => {
+                        is_in_place = false;
+                        results.push(Err(rejection));
+                    }
+                }
+            }
+        }
+        Ok(results)
     }
 
     /// Calls `write` to append a snapshot of the table as of [`TableLog::next`]. If that succeeds,

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::budget::Budgets;
 use crate::options::KafkaOptions;
 use crate::pacer::Pacer;
+use crate::tails::Isolation;
 
 /// Limits concurrent token lookups, so that unauthenticated clients cannot crowd out other
 /// requests.
@@ -28,6 +29,7 @@ const ACCOUNTS_KEPT_MAX: usize = 256;
 pub(crate) struct Account {
     pub(crate) credential: Credential,
     client: OnceCell<Client>,
+    committed_reader: OnceCell<Client>,
     compresses: OnceCell<()>,
     pub(crate) budgets: Budgets,
     /// Has a permit for each connection that the quota allows.
@@ -52,6 +54,7 @@ impl Account {
             written_batches: Pacer::new(quota.requests_per_s, GROUPS_MAX),
             credential,
             client: OnceCell::new(),
+            committed_reader: OnceCell::new(),
             compresses: OnceCell::new(),
             budgets,
             connections: Arc::new(Semaphore::new(connections as usize)),
@@ -66,11 +69,36 @@ impl Account {
     /// Appends and reads use this client so that they do not delay the gateway's own requests.
     pub(crate) async fn client(&self, options: &KafkaOptions) -> Result<Client, ClientError> {
         let connect = async || {
-            Client::connect(&options.targets, self.credential.client_options(&options.client))
-                .await
-                .inspect(Client::order_appends_by_log)
+            Client::connect_uncommitted(
+                &options.targets,
+                self.credential.client_options(&options.client),
+            )
+            .await
+            .inspect(Client::order_appends_by_log)
         };
         self.client.get_or_try_init(connect).await.cloned()
+    }
+
+    /// Like [`Account::client`], but the client reads only committed records.
+    pub(crate) async fn committed_reader(
+        &self,
+        options: &KafkaOptions,
+    ) -> Result<&Client, ClientError> {
+        let connect = || {
+            Box::pin(Client::connect(
+                &options.targets,
+                self.credential.client_options(&options.client),
+            ))
+        };
+        self.committed_reader.get_or_try_init(connect).await
+    }
+
+    /// The client for reads at this level, if it has connected.
+    pub(crate) fn reader(&self, isolation: Isolation) -> Option<&Client> {
+        match isolation {
+            Isolation::Uncommitted => self.client.get(),
+            Isolation::Committed => self.committed_reader.get(),
+        }
     }
 
     /// Makes the client compress its appends. If that fails, the next call tries again.

@@ -1,5 +1,7 @@
 //! The supported requests and their versions, and the headers of requests and responses.
 
+mod add_offsets_to_txn;
+mod add_partitions_to_txn;
 mod admin;
 mod alter_configs;
 mod call;
@@ -15,9 +17,12 @@ mod describe_cluster;
 mod describe_configs;
 mod describe_groups;
 mod describe_log_dirs;
+mod describe_producers;
 mod describe_quorum;
 mod describe_topic_partitions;
+mod describe_transactions;
 mod elect_leaders;
+mod end_txn;
 mod fetch;
 mod find_coordinator;
 mod first_batches;
@@ -29,6 +34,7 @@ mod join_group;
 mod leave_group;
 mod list_groups;
 mod list_offsets;
+mod list_transactions;
 mod metadata;
 mod offset_commit;
 mod offset_delete;
@@ -42,6 +48,7 @@ mod sasl;
 mod sync_group;
 mod topic_changes;
 mod topic_lookup;
+mod txn_offset_commit;
 mod visible_topics;
 
 use std::ops::RangeInclusive;
@@ -115,7 +122,7 @@ macro_rules! apis {
 
 apis! {
     // Versions 0 to 2 are rejected, but librdkafka does not compress unless they are listed.
-    Produce = 0, 0..=11, 9;
+    Produce = 0, 0..=12, 9;
     Fetch = 1, 4..=17, 12;
     ListOffsets = 2, 0..=9, 6, list_offsets::ListOffsets;
     Metadata = 3, 0..=12, 9, metadata::Metadata;
@@ -135,6 +142,10 @@ apis! {
     DeleteRecords = 21, 0..=2, 2, delete_records::DeleteRecords;
     InitProducerId = 22, 0..=5, 2, init_producer_id::InitProducerId;
     OffsetForLeaderEpoch = 23, 0..=4, 4, offset_for_leader_epoch::OffsetForLeaderEpoch;
+    AddPartitionsToTxn = 24, 0..=3, 3, add_partitions_to_txn::AddPartitionsToTxn;
+    AddOffsetsToTxn = 25, 0..=4, 3, add_offsets_to_txn::AddOffsetsToTxn;
+    EndTxn = 26, 0..=5, 3, end_txn::EndTxn;
+    TxnOffsetCommit = 28, 0..=5, 3, txn_offset_commit::TxnOffsetCommit;
     DescribeAcls = 29, 0..=3, 2, describe_acls::DescribeAcls;
     DescribeConfigs = 32, 0..=4, 4, describe_configs::DescribeConfigs;
     AlterConfigs = 33, 0..=2, 2, alter_configs::AlterConfigs;
@@ -147,6 +158,9 @@ apis! {
     OffsetDelete = 47, 0..=0, NEVER, offset_delete::OffsetDelete;
     DescribeQuorum = 55, 0..=2, 0, describe_quorum::DescribeQuorum;
     DescribeCluster = 60, 0..=1, 0, describe_cluster::DescribeCluster;
+    DescribeProducers = 61, 0..=0, 0, describe_producers::DescribeProducers;
+    DescribeTransactions = 65, 0..=0, 0, describe_transactions::DescribeTransactions;
+    ListTransactions = 66, 0..=1, 0, list_transactions::ListTransactions;
     ConsumerGroupHeartbeat = 68, 0..=1, 0, consumer_group_heartbeat::ConsumerGroupHeartbeat;
     ConsumerGroupDescribe = 69, 0..=1, 0, consumer_group_describe::ConsumerGroupDescribe;
     DescribeTopicPartitions = 75, 0..=0, 0, describe_topic_partitions::DescribeTopicPartitions;
@@ -168,6 +182,14 @@ impl Key {
                 | DeleteRecords
                 | AlterConfigs
                 | IncrementalAlterConfigs
+        ) || self.changes_transaction()
+    }
+
+    pub(crate) fn changes_transaction(self) -> bool {
+        use Key::*;
+        matches!(
+            self,
+            InitProducerId | AddPartitionsToTxn | AddOffsetsToTxn | EndTxn | TxnOffsetCommit
         )
     }
 }
@@ -247,4 +269,20 @@ pub(crate) fn write_versions(asked: i16, out: &mut Writer) {
         out.i16(*api.versions.end());
     });
     out.since(1, Writer::throttle_time);
+    out.since(3, write_features);
+}
+
+/// Announces the newer protocol of transactions (KIP-890): the supported features, the epoch of the
+/// finalized ones, and those themselves.
+fn write_features(out: &mut Writer) {
+    let write_versions = |out: &mut Writer, versions: [i16; 2]| {
+        out.structs(["transaction.version"], |out, name| {
+            out.string(name);
+            versions.into_iter().for_each(|version| out.i16(version));
+        });
+    };
+    // Clients that send version 3 reject a feature whose lowest version is 0.
+    out.tagged_field(|out| write_versions(out, [(out.version < 4).into(), 2]));
+    out.tagged_field(|out| out.i64(1));
+    out.tagged_field(|out| write_versions(out, [2, 2]));
 }

@@ -23,6 +23,8 @@ pub(crate) struct App {
     pub(crate) options: KafkaOptions,
     /// The cluster client that uses the gateway's own access token, which permits everything.
     pub(crate) client: Client,
+    /// The number of Paxos groups to which names are hashed.
+    pub(crate) homes: u16,
     pub(crate) accounts: Accounts,
     pub(crate) topics: Arc<Topics>,
     pub(crate) brokers: Arc<Brokers>,
@@ -47,12 +49,13 @@ impl App {
         if options.own_node.is_none() {
             options.quota = options.quota.or(default_quota(&client).await?);
         }
-        let tails = Tails::connect(&options).await?;
+        let (tails, homes) = (Tails::connect(&options).await?, client.group_count().await?);
         let brokers = Brokers::start(client.clone(), &options, more_addresses);
         let app = Arc::new(App {
             accounts: Accounts::new(client.clone(), &options),
             topics: Topics::start(client.clone()),
-            groups: Groups::start(client.clone(), brokers.clone()),
+            groups: Groups::start(client.clone(), brokers.clone(), homes),
+            homes,
             pauses: ProcessPauses::start(),
             crowded: Notify::new(),
             time_bounds: TimeBounds::default(),

@@ -9,16 +9,19 @@ use crate::accounts::Account;
 use crate::app::App;
 use crate::error::{Code, Failure};
 use crate::topics::{SharedRefresh, Topic, log_name, log_prefix};
+use crate::transactions::LastJoin;
 
 pub(crate) struct Caller {
     pub(crate) app: Arc<App>,
     pub(crate) account: Arc<Account>,
     /// The cluster client that authenticates to the nodes with the caller's access token.
+    /// It reads uncommitted records.
     pub(crate) client: Client,
     /// The `client.id` from the header of the current request.
     pub(crate) client_id: String,
     /// Lets all lookups of the current request share one read of the topic catalog.
     pub(crate) refresh: SharedRefresh,
+    pub(crate) last_join: LastJoin,
     pub(crate) host: IpAddr,
     /// The index of the listener that the client has connected to.
     pub(crate) listener: usize,

@@ -286,9 +286,10 @@ impl Connection {
         };
         let may_wait_long = matches!(key, Key::Fetch | Key::JoinGroup | Key::SyncGroup);
         // Cancel these if their client disconnects. It may go on to commit a higher offset, or to
-        // get more partitions, on another connection.
-        let needs_client =
-            may_wait_long || matches!(key, Key::OffsetCommit | Key::ConsumerGroupHeartbeat);
+        // get more partitions or begin its next transaction, on another connection.
+        let needs_client = may_wait_long
+            || matches!(key, Key::OffsetCommit | Key::ConsumerGroupHeartbeat)
+            || key.changes_transaction();
         let memory = tokio::select! {
             biased;
             memory = serve => memory?,

@@ -44,7 +44,6 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use loggos_client::{Client, GroupId};
 use loggos_gateway_common::kafka::groups::{SHARDS, log_name, shard_of};
@@ -63,9 +62,7 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    pub(crate) fn start(client: Client, brokers: Arc<Brokers>) -> Arc<Groups> {
-        let count = client.group_count().now_or_never().and_then(Result::ok);
-        let count = count.expect("a client learns the number of groups when it connects");
+    pub(crate) fn start(client: Client, brokers: Arc<Brokers>, count: u16) -> Arc<Groups> {
         let is_wanted = Arc::new(AtomicBool::new(false));
         let shards = Vec::from_iter((0..SHARDS).map(log_name).map(|name| {
             let (home, brokers) = (GroupId::of_log_name(&name, count), brokers.clone());
@@ -87,8 +84,13 @@ impl Groups {
         &self.shards[shard_of(group)].1
     }
 
+    /// The Paxos group that stores a consumer group.
+    pub(crate) fn home(&self, group: &str) -> GroupId {
+        self.shards[shard_of(group)].0
+    }
+
     pub(crate) fn coordinator(&self, group: &str) -> Option<Broker> {
-        self.brokers.leader_of(self.shards[shard_of(group)].0)
+        self.brokers.leader_of(self.home(group))
     }
 
     /// Lists the consumer groups that this gateway coordinates. Clients ask every broker.

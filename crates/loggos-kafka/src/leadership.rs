@@ -17,9 +17,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use loggos_client::{
     AppendOptions, Client, ClientError, FenceGuard, FenceToken, LogId, LogStatus, Position,
-    ProduceError, ProducerBatch, ReadLevel,
+    ProduceError, ReadLevel,
 };
 use loggos_protocol::internal_logs::KAFKA_LEADERS_PREFIX;
+use loggos_protocol::transaction::ProducerHeader;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -182,12 +183,13 @@ impl Permit {
         log: Client,
         (block, records): (Bytes, u32),
         options: AppendOptions,
-        producer: Option<ProducerBatch>,
+        header: Option<ProducerHeader>,
     ) -> impl Future<Output = Result<Position, ProduceError>> {
+        let producer = header.and_then(|header| header.sequenced());
         let (newcomers, mut guard) = (&self.leadership.newcomers, self.guard);
         let is_forgotten = producer.is_some_and(|batch| newcomers.is_forgotten(log.log(), batch));
         guard.checks_first_sequence = !is_forgotten;
-        let queued = log.queue_guarded_block(block, records, options, producer, guard).await;
+        let queued = log.queue_producer_block((block, records), options, header, Some(guard)).await;
         async move {
             let outcome = queued.await;
             match (&outcome, producer) {

@@ -33,6 +33,7 @@ mod store_errors;
 mod tails;
 mod time_bounds;
 mod topics;
+mod transactions;
 
 pub use api::check_request;
 pub use error::{Code, Failure};

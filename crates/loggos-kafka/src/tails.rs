@@ -2,6 +2,9 @@
 //!
 //! A log has at most one long poll at the nodes, however many fetches wait for it. A cached tail
 //! counts as current only while that poll is pending. Otherwise it is merely a lower bound.
+//!
+//! Each isolation level has its own entries and polls. For `read_committed`, the *tail* is the
+//! log's stable position.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -19,6 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::options::KafkaOptions;
 use crate::topics::Topic;
+use crate::wire::{Decoded, Malformed, Reader};
 
 /// The maximum number of concurrent long polls. It leaves a quarter of a node's limit to other
 /// clients.
@@ -34,15 +38,46 @@ const FIRST_AGE_MAX: Duration = Duration::from_secs(1);
 /// The entries of outdated topics are dropped each time that this many partitions have been added.
 const PARTITIONS_BETWEEN_PURGES: usize = 64 * 1024;
 
+/// Which records a consumer reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Isolation {
+    Uncommitted,
+    Committed,
+}
+
+impl Isolation {
+    pub(crate) fn decode(input: &mut Reader) -> Decoded<Isolation> {
+        match input.i8()? {
+            0 => Ok(Isolation::Uncommitted),
+            1 => Ok(Isolation::Committed),
+            _ => Err(Malformed("its isolation level is unknown")),
+        }
+    }
+
+    /// Where the log ends at this level, according to a read.
+    pub(crate) fn end_of(self, read: &StoredRead) -> u64 {
+        if self == Isolation::Committed { read.stable().0 } else { read.tail.0 }
+    }
+}
+
 /// A log's first position and tail, as known to the gateway.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Bounds {
     pub(crate) first: u64,
     pub(crate) tail: u64,
+    /// The position of the log's next record, whatever the isolation level. It may be stale.
+    pub(crate) high: u64,
     /// The average record size at the last lookup, used to estimate the size of reads.
     pub(crate) record_bytes: usize,
     /// Whether `tail` is up to date. If false, the real tail may be higher.
     pub(crate) is_current: bool,
+}
+
+impl Bounds {
+    fn advance_to(&mut self, tail: u64, high: u64) {
+        self.tail = self.tail.max(tail);
+        self.high = self.high.max(high).max(tail);
+    }
 }
 
 #[derive(Debug, Default)]
@@ -59,6 +94,7 @@ struct Entry {
 struct Shared {
     entry: watch::Sender<Entry>,
     first: AtomicU64,
+    high: AtomicU64,
     /// The tail plus one, or 0 if the cached tail may be stale.
     after_current_tail: AtomicU64,
     /// Whether a fetch has asked for the entry since the last poll began.
@@ -69,6 +105,7 @@ struct Shared {
 #[derive(Clone, Debug)]
 pub(crate) struct Tail {
     pub(crate) log: LogId,
+    pub(crate) isolation: Isolation,
     shared: Arc<Shared>,
 }
 
@@ -80,7 +117,8 @@ impl Tail {
         self.shared.entry.send_if_modified(|entry| {
             let before = entry.bounds;
             result = Some(change(entry));
-            let Bounds { first, tail, is_current, .. } = entry.bounds;
+            let Bounds { first, tail, high, is_current, .. } = entry.bounds;
+            self.shared.high.store(high, Ordering::Relaxed);
             self.shared.first.store(first, Ordering::Relaxed);
             self.shared
                 .after_current_tail
@@ -99,11 +137,22 @@ impl Tail {
         is_at_tail.then(|| first.load(Ordering::Relaxed))
     }
 
+    #[inline]
+    pub(crate) fn high(&self) -> u64 {
+        self.shared.high.load(Ordering::Relaxed)
+    }
+
     /// Returns the cached bounds if `offset` is the current tail, or lies within recently looked-up
     /// bounds.
     pub(crate) fn cached(&self, offset: u64) -> Option<Bounds> {
         if let Some(first) = self.first_if_at(offset) {
-            return Some(Bounds { first, tail: offset, record_bytes: 0, is_current: true });
+            return Some(Bounds {
+                first,
+                tail: offset,
+                high: self.high(),
+                record_bytes: 0,
+                is_current: true,
+            });
         }
         let Entry { bounds, looked_up_at, .. } = *self.shared.entry.borrow();
         let is_recent = looked_up_at.is_some_and(|at| at.elapsed() < FIRST_AGE_MAX);
@@ -112,18 +161,27 @@ impl Tail {
 
     /// Reads the log's bounds linearizably, and caches them. Fails if the log was deleted.
     pub(crate) async fn look_up(&self, client: &Client, name: &str) -> Result<Bounds, ClientError> {
-        let found = client.find_log(name, ReadLevel::ReadIndex).await?;
-        let Some(status) = found.filter(|status| status.log == self.log.0) else {
+        let (found, stable) =
+            tokio::join!(client.find_log(name, ReadLevel::ReadIndex), self.look_up_stable(client));
+        let Some(status) = found?.filter(|status| status.log == self.log.0) else {
             let text = format!("the log {name} was deleted");
             return Err(ClientError::Server { code: ErrorCode::NoSuchLog, text });
         };
-        Ok(self.learn(&status))
+        Ok(self.learn(&status, stable?))
+    }
+
+    /// Reads the log's stable position linearizably, if this entry needs it.
+    pub(crate) async fn look_up_stable(&self, client: &Client) -> Result<Option<u64>, ClientError> {
+        if self.isolation == Isolation::Uncommitted {
+            return Ok(None);
+        }
+        Ok(Some(Box::pin(client.of_log(self.log).stable_position(ReadLevel::ReadIndex)).await?.0))
     }
 
     /// Updates the cache from `status`, which must come from a fresh linearizable read, and returns
     /// the bounds.
-    pub(crate) fn learn(&self, status: &LogStatus) -> Bounds {
-        self.advance_to(status.tail);
+    pub(crate) fn learn(&self, status: &LogStatus, stable: Option<u64>) -> Bounds {
+        self.advance_to(stable.map_or(status.tail, |stable| stable.max(status.first)), status.tail);
         self.update(|entry| {
             let records = (status.tail - status.first).max(1);
             entry.bounds.record_bytes = (status.bytes / records) as usize;
@@ -133,11 +191,11 @@ impl Tail {
         })
     }
 
-    /// Records a tail that a node has reported, and returns the highest known one.
-    pub(crate) fn advance_to(&self, tail: u64) -> u64 {
+    /// Records a tail that a node has reported, and returns the bounds.
+    pub(crate) fn advance_to(&self, tail: u64, high: u64) -> Bounds {
         self.update(|entry| {
-            entry.bounds.tail = entry.bounds.tail.max(tail);
-            entry.bounds.tail
+            entry.bounds.advance_to(tail, high);
+            entry.bounds
         })
     }
 
@@ -162,14 +220,15 @@ impl Tail {
         while self.shared.is_wanted.swap(false, Ordering::Relaxed) || !self.shared.entry.is_closed()
         {
             let read = client.read_stored(from, options).await?;
+            let end = self.isolation.end_of(&read);
             let (has_records, goes_on) =
-                (read.next > from, read.next >= read.tail && read.bytes <= POLLED_BYTES_MAX);
+                (read.next > from, read.next.0 >= end && read.bytes <= POLLED_BYTES_MAX);
             // New records show that the node is in contact with its quorum, so the next poll can be
             // a local read.
             options.level = if has_records { ReadLevel::Local } else { ReadLevel::ReadIndex };
             from = read.next;
             self.update(|entry| {
-                entry.bounds.tail = entry.bounds.tail.max(read.tail.0);
+                entry.bounds.advance_to(end, read.tail.0);
                 entry.polled = (has_records && goes_on).then(|| Arc::new(read));
             });
             if !goes_on {
@@ -184,39 +243,45 @@ impl Tail {
 #[derive(Debug)]
 pub(crate) struct TopicTails {
     pub(crate) topic: Arc<Topic>,
+    isolation: Isolation,
     tails: Box<[OnceLock<Tail>]>,
 }
 
 impl TopicTails {
     /// Takes over the entries of the logs that an `earlier` version of the topic also had.
-    fn new(topic: Arc<Topic>, earlier: Option<&TopicTails>) -> TopicTails {
+    fn new(topic: Arc<Topic>, isolation: Isolation, earlier: Option<&TopicTails>) -> TopicTails {
         let kept = |(index, log): (usize, &LogId)| {
             earlier?.tails.get(index)?.get().filter(|tail| tail.log == *log).cloned()
         };
         let tails = topic.logs.iter().enumerate().map(kept);
         let tails = tails.map(|tail| tail.map_or_else(OnceLock::new, OnceLock::from)).collect();
-        TopicTails { topic, tails }
+        TopicTails { topic, isolation, tails }
     }
 
     /// Returns `None` if the topic has no such partition.
     #[inline]
     pub(crate) fn get(&self, index: i32) -> Option<&Tail> {
         let index = usize::try_from(index).ok()?;
-        let create = || Tail { log: self.topic.logs[index], shared: Arc::default() };
+        let create = || Tail {
+            log: self.topic.logs[index],
+            isolation: self.isolation,
+            shared: Arc::default(),
+        };
         Some(self.tails.get(index)?.get_or_init(create))
     }
 }
 
 #[derive(Debug, Default)]
 struct Entries {
-    by_topic_id: FxHashMap<u128, Arc<TopicTails>>,
+    by_topic_id: FxHashMap<(u128, Isolation), Arc<TopicTails>>,
     added_partitions: usize,
 }
 
 #[derive(Debug)]
 pub(crate) struct Tails {
-    /// A dedicated client for long polls, which stay pending for a long time.
-    client: Client,
+    /// Dedicated clients for long polls, which stay pending for a long time.
+    uncommitted: Client,
+    committed: Client,
     entries: Mutex<Entries>,
     polls: Arc<Semaphore>,
 }
@@ -229,27 +294,38 @@ impl Tails {
             inflight_max: POLLS_MAX,
             ..options.client.clone()
         };
-        let client = Client::connect(&options.targets, patient).await?;
-        Ok(Tails { client, entries: Mutex::default(), polls: Arc::new(Semaphore::new(POLLS_MAX)) })
+        let uncommitted = Client::connect_uncommitted(&options.targets, patient.clone()).await?;
+        let committed = Client::connect(&options.targets, patient).await?;
+        Ok(Tails {
+            uncommitted,
+            committed,
+            entries: Mutex::default(),
+            polls: Arc::new(Semaphore::new(POLLS_MAX)),
+        })
     }
 
-    pub(crate) fn of(&self, topic: Arc<Topic>) -> Arc<TopicTails> {
+    pub(crate) fn of(&self, topic: Arc<Topic>, isolation: Isolation) -> Arc<TopicTails> {
         let Entries { by_topic_id, added_partitions } =
             &mut *self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        let earlier = by_topic_id.get(&topic.id);
+        let earlier = by_topic_id.get(&(topic.id, isolation));
         if let Some(tails) = earlier.filter(|tails| Arc::ptr_eq(&tails.topic, &topic)) {
             return tails.clone();
         }
-        let tails = Arc::new(TopicTails::new(topic, earlier.map(Arc::as_ref)));
+        let tails = Arc::new(TopicTails::new(topic, isolation, earlier.map(Arc::as_ref)));
         *added_partitions += tails.tails.len();
         if *added_partitions >= PARTITIONS_BETWEEN_PURGES {
             // The catalog's cache holds another reference to each current topic.
+            let mut own = FxHashMap::<_, usize>::default();
+            by_topic_id
+                .values()
+                .for_each(|of| *own.entry(Arc::as_ptr(&of.topic)).or_default() += 1);
             by_topic_id.retain(|_, tails| {
-                Arc::strong_count(&tails.topic) > 1 || Arc::strong_count(tails) > 1
+                Arc::strong_count(&tails.topic) > own[&Arc::as_ptr(&tails.topic)]
+                    || Arc::strong_count(tails) > 1
             });
             *added_partitions = 0;
         }
-        by_topic_id.insert(tails.topic.id, tails.clone());
+        by_topic_id.insert((tails.topic.id, isolation), tails.clone());
         tails
     }
 
@@ -274,7 +350,12 @@ impl Tails {
             (before, starts)
         });
         if let Some(permit) = permit.ok().filter(|_| starts) {
-            let (tail, client) = (tail.clone(), self.client.of_log(tail.log));
+            let client = if tail.isolation == Isolation::Committed {
+                &self.committed
+            } else {
+                &self.uncommitted
+            };
+            let (tail, client) = (tail.clone(), client.of_log(tail.log));
             tokio::spawn(async move {
                 METRICS.watched_partitions.inc();
                 // Only back off on an error. The waiting fetches then look the log up and report

@@ -4,7 +4,6 @@
 //! Each errand runs by itself, so a group without a quorum delays no other. The courier keeps no
 //! state: servers repeat lost errands, and receivers ignore repeated messages.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_client::{Client, ClientError, ClientOptions, NodeId};
@@ -19,8 +18,9 @@ use tracing::debug;
 const ERRANDS_MAX: usize = 8192;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Starts the courier, which runs until the result is dropped.
-pub(crate) fn start(board: &Board, options: &ClientOptions) -> JoinSet<()> {
+/// Starts the courier, which runs until the result is dropped. Only a board's first courier gets
+/// errands.
+pub fn start(board: &Board, options: &ClientOptions) -> JoinSet<()> {
     let (sender, errands) = mpsc::channel(ERRANDS_MAX);
     board.set_courier(move |errand| sender.try_send(errand).is_ok());
     let options = ClientOptions { operation_timeout: REQUEST_TIMEOUT, ..options.clone() };
@@ -33,9 +33,16 @@ async fn run(board: Board, options: ClientOptions, mut errands: mpsc::Receiver<E
     let (node, mut running) = (board.identity().node, JoinSet::new());
     let mut known: Option<Courier> = None;
     while let Some(errand) = errands.recv().await {
-        let Some(map) = board.map() else { continue };
-        known.take_if(|courier| !addresses(&courier.map).eq(addresses(&map)));
-        let courier = known.get_or_insert_with(|| Courier::new(map, node, &options)).clone();
+        let map = board.map();
+        let addresses = map.as_deref().map_or_else(|| board.member_addresses(), addresses);
+        known.take_if(|courier| courier.addresses != addresses || courier.has_map != map.is_some());
+        if known.is_none() {
+            known = match map {
+                Some(map) => Some(Courier::of_map(&map, node, &options)),
+                None => Courier::of_members(addresses, &options).await.ok(),
+            };
+        }
+        let Some(courier) = known.clone() else { continue };
         running.spawn(async move {
             if let Err(error) = courier.carry(errand).await {
                 debug!(%error, "cannot reach another group");
@@ -48,27 +55,38 @@ async fn run(board: Board, options: ClientOptions, mut errands: mpsc::Receiver<E
     }
 }
 
-fn addresses(map: &ClusterMap) -> impl Iterator<Item = &String> {
-    map.nodes.iter().map(|node| &node.address)
+fn addresses(map: &ClusterMap) -> Vec<String> {
+    map.nodes.iter().map(|node| node.address.clone()).collect()
 }
 
 #[derive(Clone)]
 struct Courier {
-    map: Arc<ClusterMap>,
+    addresses: Vec<String>,
+    has_map: bool,
     cluster: Client,
     /// Reaches this node's replicas, whether they lead or not.
     local: Client,
 }
 
 impl Courier {
-    fn new(map: Arc<ClusterMap>, node: NodeId, options: &ClientOptions) -> Courier {
+    /// A courier for a cluster without placement, whose only errands are deliveries.
+    async fn of_members(
+        addresses: Vec<String>,
+        options: &ClientOptions,
+    ) -> Result<Courier, ClientError> {
+        let cluster = Client::connect(&addresses, options.clone()).await?;
+        Ok(Courier { addresses, has_map: false, local: cluster.clone(), cluster })
+    }
+
+    fn of_map(map: &ClusterMap, node: NodeId, options: &ClientOptions) -> Courier {
         // This node comes first, because it is known to run.
-        let mut targets = ClusterMap::clone(&map);
+        let mut targets = map.clone();
         targets.nodes.sort_by_key(|other| other.id != node);
         let cluster = Client::of_map(&targets, &[], options.clone());
         targets.nodes.truncate(1);
         let pinned = ClientOptions { pin_to_targets: true, ..options.clone() };
-        Courier { map, cluster, local: Client::of_map(&targets, &[], pinned) }
+        let local = Client::of_map(&targets, &[], pinned);
+        Courier { addresses: addresses(map), has_map: true, cluster, local }
     }
 
     async fn carry(&self, errand: Errand) -> Result<(), ClientError> {

@@ -17,7 +17,7 @@ extern crate loggos_mutants;
 
 pub mod agent;
 mod controller;
-mod courier;
+pub mod courier;
 pub mod operator;
 mod planner;
 mod store;

@@ -111,6 +111,20 @@ impl Codecs {
     const HUGE_RECORDS: u8 = 0x80;
     const IN_PROCESS: u8 = 0x40;
     const ADDED_GROUPS: u8 = 0x20;
+    /// This is the bit of [`Compression::None`], which earlier versions never set.
+    const UNCOMMITTED: u8 = 0x01;
+
+    /// Adds the flag that the client also reads the records of open and aborted transactions.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_uncommitted(self) -> Codecs {
+        Codecs(self.0 | Codecs::UNCOMMITTED)
+    }
+
+    #[doc(hidden)]
+    pub fn has_uncommitted(self) -> bool {
+        self.0 & Codecs::UNCOMMITTED != 0
+    }
 
     /// Adds the flag that the client's backups and restores cover the groups that placement adds.
     #[doc(hidden)]
@@ -164,7 +178,7 @@ impl Codecs {
 
     /// Whether the client can decompress `codec`.
     pub fn contains(self, codec: Compression) -> bool {
-        self.0 >> codec as u8 & 1 == 1
+        !codec.is_none() && self.0 >> codec as u8 & 1 == 1
     }
 }
 

@@ -27,8 +27,8 @@ use crate::status::MemberRole;
 /// Level 7 protects a tier from copies of its cluster, and adds stored Kafka batches, huge records,
 /// runs that span logs, fence guards and backdated restores. Level 8 adds
 /// [compaction by key](crate::compaction) and placement, and lets a tier rewrite its objects and
-/// move.
-pub const FEATURE_LEVEL_MAX: u16 = 8;
+/// move. Level 9 adds transactions.
+pub const FEATURE_LEVEL_MAX: u16 = 9;
 
 /// The maximum length of the list of removed nodes. Once it is full, every unused id below the
 /// first entry also counts as removed.

@@ -16,6 +16,9 @@ pub const KAFKA_TOPICS: &str = "loggos/kafka/topics";
 pub const KAFKA_BROKER_SETTINGS: &str = "loggos/kafka/broker-settings";
 /// The prefix of the log in which brokers register. The cluster id completes the name.
 pub const KAFKA_BROKERS_PREFIX: &str = "loggos/kafka/brokers/";
+/// The prefix of the logs that hold Kafka's consumer groups. A shard's number completes the name.
+pub const KAFKA_GROUPS_PREFIX: &str = "loggos/kafka/groups/";
+
 /// The logs whose fences hold Kafka's leader epochs, in their upper 32 bits.
 pub const KAFKA_LEADERS_PREFIX: &str = "loggos/kafka/leaders/";
 /// The empty log that exists while a restore is unfinished.
@@ -28,6 +31,12 @@ pub const SNAPSHOT_HEADER: &str = "loggos-snapshot";
 /// name may also be in use in another group.
 pub fn is_per_group(name: &str) -> bool {
     name.starts_with(crate::Token::AUDIT_PREFIX) || name.starts_with(KAFKA_LEADERS_PREFIX)
+}
+
+/// Whether a transaction may append to the log. The S2 API has no gaps, and among the internal logs
+/// only those of Kafka's consumer groups are read with open transactions in mind.
+pub fn takes_transactions(name: &str) -> bool {
+    name.starts_with(KAFKA_GROUPS_PREFIX) || !(is_internal(name) || name.starts_with("s2/"))
 }
 
 /// Whether the log is unusable after a trim unless it holds a snapshot of the trimmed records.

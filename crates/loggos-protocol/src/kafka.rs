@@ -27,4 +27,6 @@ pub const READ_AS_STORED: u32 = u32::MAX;
 
 /// Like [`READ_AS_STORED`], but a batch stays whole even if its first records were trimmed. A
 /// backup needs that, because the expanded records could exceed the retention after a restore.
+///
+/// Such a read goes on past the stable position, and returns aborted records as gaps.
 pub const READ_FOR_COPY: u32 = u32::MAX - 1;

@@ -72,6 +72,8 @@ mod tests;
 pub mod tier;
 mod timestamps;
 mod tokens;
+#[doc(hidden)]
+pub mod transaction;
 
 pub use checksum::Checksum;
 #[doc(hidden)]

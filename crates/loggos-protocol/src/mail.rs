@@ -12,6 +12,7 @@ use bytes::Bytes;
 use crate::ids::{ClusterId, DEFAULT_LOG_NAME, GroupId, LogId};
 use crate::internal_logs::is_per_group;
 use crate::kv::{Encoded, Reader, encode_enums, encode_structs};
+use crate::transaction::{TransactionChange, TransactionMessage};
 use crate::{
     AccessRequest, GROUPS_MAX, LOG_NAME_BYTES_MAX, LogConfig, META_SIZE_MAX, Retention, StoredToken,
 };
@@ -38,6 +39,8 @@ pub enum Message {
     Subscribe,
     /// To a home in a new era: the earlier messages have announced all its logs in this group.
     LogsAnnounced,
+    /// Needs feature level 9 in both groups.
+    Transaction(TransactionMessage),
 }
 
 impl Message {
@@ -129,6 +132,8 @@ pub enum MailChange {
     Receive(MessageBatch, bool),
     /// Drops the messages to this group whose numbers are below the given one.
     Acknowledge(GroupId, u64),
+    /// Needs feature level 9.
+    Transact(TransactionChange),
 }
 
 /// The block of a replicated command. It has the kind `SetRetention`, and needs feature level 8.
@@ -162,7 +167,7 @@ encode_enums! {
     Message {
         0 Create(config), 1 Held(name, log), 2 Declined(config), 3 Gone(name, log),
         4 Check(name, log), 5 NameTaken(name, log), 6 CreateToken(token), 7 RevokeToken(name),
-        8 TokensSent, 9 Subscribe, 10 LogsAnnounced
+        8 TokensSent, 9 Subscribe, 10 LogsAnnounced, 11 Transaction(message)
     }
     MailRequest {
         0 Deliver(era, parcel), 1 Acknowledge(era, group, count),
@@ -171,7 +176,7 @@ encode_enums! {
     }
     MailChange {
         0 BeginEra, 1 Subscribe(group), 2 Create(config, groups), 3 Receive(parcel, has_room),
-        4 Acknowledge(group, count)
+        4 Acknowledge(group, count), 5 Transact(change)
     }
 }
 

@@ -50,12 +50,17 @@ impl ProducerBatch {
     pub fn split(block: &[u8]) -> (Option<ProducerBatch>, &[u8]) {
         match block.split_first_chunk::<{ Self::ENCODED_SIZE }>() {
             Some((header, records)) if header[2..4] == MARKER.to_le_bytes() => {
-                let header = u128::from_le_bytes(*header);
-                let (producer, first_sequence) = ((header >> 64) as u64, (header >> 32) as u32);
-                (Some(ProducerBatch { producer, epoch: header as u16, first_sequence }), records)
+                (Some(ProducerBatch::decode(header)), records)
             }
             _ => (None, block),
         }
+    }
+
+    #[inline]
+    pub(crate) fn decode(header: &[u8; Self::ENCODED_SIZE]) -> ProducerBatch {
+        let header = u128::from_le_bytes(*header);
+        let (producer, first_sequence) = ((header >> 64) as u64, (header >> 32) as u32);
+        ProducerBatch { producer, epoch: header as u16, first_sequence }
     }
 }
 
@@ -85,6 +90,12 @@ pub enum ProducerRejection {
     /// sequence 0. The batch may have overtaken the producer's first one.
     #[error("the log does not know this producer, and the batch does not begin at sequence 0")]
     UnknownProducer = 6,
+    /// The append belongs to a transaction that has ended, or has not joined the log's group.
+    #[error("the producer has no open transaction in this group")]
+    NotInTransaction = 7,
+    /// The log has too many separate ranges of undecided or aborted records.
+    #[error("the limit `transaction_ranges` is reached: too many records are undecided or aborted")]
+    TooManyRanges = 8,
 }
 
 impl ProducerRejection {
@@ -97,6 +108,8 @@ impl ProducerRejection {
             Self::TooManyProducers,
             Self::GuardFailed,
             Self::UnknownProducer,
+            Self::NotInTransaction,
+            Self::TooManyRanges,
         ]
         .into_iter()
         .find(|rejection| *rejection as u64 == number)

@@ -237,6 +237,8 @@ impl<'a, B: Backend> Worker<'a, B> {
         let generation = board.generation();
         if board.is_placed() {
             agent.start(&plan.data, &plan.agent)?;
+        } else if board.wants_courier() {
+            agent.start_courier(board, &plan.agent)?;
         }
         let division = Division::of(board);
         let group_count = division.map_or(0, |division| division.groups);

@@ -229,7 +229,7 @@ fn digest_result(sequence: u64, result: &Decision) -> u64 {
 impl Model {
     /// The state before the first slot, with these limits on logs and sessions.
     pub(super) fn new(logs_max: usize, limits: SessionLimits) -> Model {
-        let SessionLimits { sessions_max, results_max, producers } = limits;
+        let SessionLimits { sessions_max, results_max, producers, .. } = limits;
         let producers = Producers::new(producers);
         let mut model =
             Model { logs_max, sessions_max, results_max, producers, ..Model::default() };

@@ -19,7 +19,7 @@
 //! ```
 //!
 //! The block of an append is a record block, which may be compressed from feature level 3 on, and
-//! may follow a [`ProducerBatch`] from level 5 on. That of other commands depends on their kind.
+//! may follow a [`ProducerHeader`] from level 5 on. That of other commands depends on their kind.
 //! Fields that a kind does not use are zero, padding included.
 //!
 //! From level 7 on, a [`spanning`] run is stored as an append whose block is only the run's header.
@@ -37,10 +37,11 @@
 
 pub(crate) mod uploads;
 
+use loggos_protocol::FenceGuard;
 use loggos_protocol::kv::{ChangeRequest, SpaceRequest};
 use loggos_protocol::mail::MailCommand;
 use loggos_protocol::spanning::{self, Part};
-use loggos_protocol::{FenceGuard, ProducerBatch};
+use loggos_protocol::transaction::ProducerHeader;
 
 use super::cleaning_change::CleaningChange;
 use super::kv::Tick;
@@ -187,7 +188,7 @@ impl<'a> Command<'a> {
         if self.parts().is_some() {
             return &[];
         }
-        ProducerBatch::split(FenceGuard::split(self.block).1).1
+        ProducerHeader::split(FenceGuard::split(self.block).1).1
     }
 
     /// If this command starts an append to several logs, the number of per-log parts that follow.

@@ -9,6 +9,9 @@
 //!     | no tombstones | one record per key | its keys are mapped |     untouched     |
 //! ```
 //!
+//! A sweep also removes aborted records. In a log that is not compacted by key it does only that,
+//! and moves none of these positions.
+//!
 //! Guarantee: a removed record never returns. Every change raises the log's *generation*, and a
 //! command counts only in the generation for which it was built. Example: a leader copies a value
 //! for segment compaction, and dies. Its successor removes the value, and later its tombstone. If
@@ -104,8 +107,11 @@ impl Cleaning {
 
     pub(super) fn begin(&mut self, sweep: SweepPlan, tail: Position, (slot, time_ms): (Slot, u64)) {
         (self.generation, self.sweep_slot) = (self.generation + 1, slot);
-        self.purged = self.purgeable(tail, time_ms);
-        (self.horizon, self.running) = (self.horizon.max(sweep.end), Some(sweep));
+        self.running = Some(sweep);
+        if self.settings.is_some() {
+            self.purged = self.purgeable(tail, time_ms);
+            self.horizon = self.horizon.max(sweep.end);
+        }
     }
 
     /// Ends the running sweep, if there is one, and invalidates all commands in flight.
@@ -134,8 +140,11 @@ impl Cleaning {
     /// records, because those may include older values of the deleted keys.
     pub(super) fn complete(&mut self, is_tiered: bool, time_ms: u64) {
         let Some(sweep) = self.running else { return };
-        self.completed = sweep;
         self.cancel();
+        if self.settings.is_none() {
+            return;
+        }
+        self.completed = sweep;
         if self.expiring <= self.purged && !is_tiered {
             (self.expiring, self.expiring_ms) = (self.tombstones_end.min(sweep.end), time_ms);
         }
@@ -143,9 +152,10 @@ impl Cleaning {
 
     /// Whether a decoded state fits a log with this tail, and the last applied slot.
     pub(super) fn is_valid(&self, tail: Position, applied: Slot) -> bool {
-        let end = self.sweep_end().unwrap_or(self.horizon);
+        let end = self.sweep_end().filter(|_| self.settings.is_some()).unwrap_or(self.horizon);
         self.generation <= COUNTER_MAX
             && self.sweep_slot <= applied
+            && self.sweep_end() <= Some(tail)
             && [self.purged.max(self.expiring), self.cleaned(), end, self.horizon, tail].is_sorted()
     }
 }

@@ -3,8 +3,8 @@
 //! The node takes checkpoints this way, because encoding tens of thousands of logs and sessions at
 //! once would block a group's thread for longer than a commit takes. Before each slot, the logs and
 //! sessions that it may change are encoded out of turn and put aside. Unchanged data is never
-//! copied, and there is no cost between checkpoints. Key spaces, producers and pointers are encoded
-//! from clones.
+//! copied, and there is no cost between checkpoints. Key spaces, producers, pointers and
+//! transactions are encoded from clones.
 //!
 //! Guarantee: the bytes are the same however they were sliced, and whatever was applied meanwhile.
 
@@ -21,6 +21,7 @@ use super::snapshot::{Encoder, Parts};
 use super::state::StateMachine;
 use super::tier::Tier;
 use super::tier_change::TierChange;
+use super::transactions::TransactionsEncoding;
 
 /// A generous estimate of the encoded size of an access token with a few patterns.
 const TOKEN_BYTES_ESTIMATE: usize = 1024;
@@ -78,6 +79,7 @@ pub struct StateEncoding {
     sessions: Table<SessionId>,
     keys: Option<KeysEncoding>,
     pointers: Option<PointersEncoding>,
+    transactions: Option<TransactionsEncoding>,
 }
 
 impl StateEncoding {
@@ -98,6 +100,9 @@ impl StateEncoding {
             sessions: Table::new(|head| sessions.encode_head(head)),
             keys: keys.map(|keys| keys.begin_encoding()),
             pointers: machine.mail().map(|mail| mail.pointers().begin_encoding()),
+            transactions: machine
+                .coordinator()
+                .map(|home| TransactionsEncoding::begin(home, logs.transactions())),
         }
     }
 
@@ -154,6 +159,10 @@ impl StateEncoding {
         let pointers = self.pointers.as_mut();
         let is_done =
             is_done && pointers.is_none_or(|rows| out.put_with(|out| rows.advance(out, until)));
+        self.pointers.take_if(|_| is_done);
+        let transactions = self.transactions.as_mut();
+        let is_done =
+            is_done && transactions.is_none_or(|rows| out.put_with(|out| rows.advance(out, until)));
         is_done.then(|| std::mem::take(out).end())
     }
 }
@@ -168,6 +177,9 @@ impl StateMachine {
             + keys
             + self.producers().encoded_bytes_max()
             + self.mail().map_or(0, Mail::encoded_bytes_estimate)
+            + self.coordinator().map_or(0, |home| {
+                home.encoded_bytes_max() + self.logs().transactions().encoded_bytes_estimate()
+            })
     }
 
     /// An approximate upper bound on the size of [`StateMachine::encode`]'s result. Takes constant

@@ -41,6 +41,7 @@ mod tests;
 mod tier;
 mod tier_change;
 mod tokens;
+mod transactions;
 
 pub use batch::uploads::drop_last_commits;
 pub use batch::{BATCH_HEADER_SIZE, BatchBuilder, BatchView, Command, CommandKind};
@@ -67,3 +68,4 @@ pub use state::StateMachine;
 pub use tier::Tier;
 pub use tier_change::{Eviction, TierChange, TierCommit};
 pub use tokens::{SecretHash, StoredToken, TokenOutcome, Tokens};
+pub use transactions::{Coordinator, Participant, Ranges, TransactionLimits};

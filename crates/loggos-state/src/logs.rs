@@ -5,6 +5,7 @@
 
 mod relocations;
 mod sweeps;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +26,7 @@ use super::outcome::{AppendRejection, AppendResult, PositionRange};
 use super::runs::KeptRun;
 use super::snapshot::{COUNTER_MAX, DecodeError, Decoder, Encoder, Parts};
 use super::tier_change::Eviction;
+use super::transactions::Participant;
 
 /// The maximum number of logs of a group.
 pub const LOGS_MAX: usize = 1024 * 1024;
@@ -136,6 +138,7 @@ pub struct Logs {
     tails: LogMap<LogTail>,
     kept: KeptRecords,
     cleanings: Cleanings,
+    pub(super) participant: Participant,
     by_name: BTreeMap<String, LogId>,
     /// The logs that have a retention limit.
     limited: BTreeSet<LogId>,
@@ -156,6 +159,7 @@ impl Default for Logs {
             tails: LogMap::default(),
             kept: KeptRecords::default(),
             cleanings: Cleanings::default(),
+            participant: Participant::default(),
             last: LogId(0),
             count_max: LOGS_MAX,
             spans: Vec::new(),
@@ -281,6 +285,7 @@ impl Logs {
         self.tails.remove(log);
         self.kept.remove(log);
         self.cleanings.remove(log);
+        self.participant.on_log_deleted(log);
         // Also drop the records that the current slot has added to this log.
         self.spans.iter_mut().filter(|span| span.log == log).for_each(|span| span.records = 0);
         true
@@ -351,6 +356,7 @@ impl Logs {
         state.has_rules = settings.has_rules();
         let (first, next_point_slot) = self.kept.trim(log, before.min(state.tail), state.tail);
         state.next_point_slot = next_point_slot;
+        self.participant.retire(log, first);
         Ok(first)
     }
 
@@ -432,6 +438,7 @@ impl Logs {
                 self.kept.evict(eviction, LogEnd { tail: state.tail, bytes: state.bytes })
         {
             state.next_point_slot = due;
+            self.participant.erase(eviction.log, eviction.end);
         }
     }
 
@@ -535,6 +542,7 @@ impl Logs {
             tails: LogMap::default(),
             kept: KeptRecords::default(),
             cleanings: Cleanings::default(),
+            participant: Participant::default(),
             by_name: BTreeMap::new(),
             last: LogId(from.u32()?),
             count_max: LOGS_MAX,

@@ -1,4 +1,4 @@
-//! The effects of the messages between groups: spread logs, and forwarded access tokens.
+//! The effects of the messages between groups: spread logs, forwarded access tokens and transactions.
 //!
 //! A name's *home* has either its log or a pointer to the *holder*, where the log is a *guest*.
 //! Group 0 forwards its tokens to its *subscribers*, the added groups.
@@ -11,9 +11,10 @@ mod outboxes;
 mod pointers;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use loggos_base::limits::LOG_NAME_BYTES_MAX;
-use loggos_base::{ClusterId, GroupId, LogConfig, LogId};
+use loggos_base::{ClusterId, GroupId, LogConfig, LogId, TokenId};
 use loggos_protocol::kv::{Encoded, Reader};
 use loggos_protocol::mail::{MailChange, MailCommand, Message, Postmark, recovered_name};
 
@@ -22,6 +23,7 @@ use super::logs::Logs;
 use super::outcome::{CommandOutcome, MailOutcome};
 use super::snapshot::COUNTER_MAX;
 use super::tokens::{StoredToken, TokenOutcome, Tokens};
+use super::transactions::{Coordinator, TransactionLimits};
 pub use outboxes::Outboxes;
 pub(crate) use pointers::PointersEncoding;
 pub use pointers::{Pointer, Pointers};
@@ -35,6 +37,10 @@ pub(super) struct Tables<'a> {
     pub tokens: &'a mut Tokens,
     pub feature_level: u16,
     pub now_ms: u64,
+    pub time_ms: u64,
+    /// The command's access token.
+    pub token: TokenId,
+    pub transaction_limits: TransactionLimits,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,6 +57,7 @@ pub struct Mail {
     guests: u64,
     outboxes: Outboxes,
     pointers: Pointers,
+    pub(super) coordinator: Option<Coordinator>,
 }
 
 impl Mail {
@@ -100,6 +107,7 @@ impl Mail {
                 }
             }
             MailChange::Acknowledge(to, count) => self.outboxes.acknowledge(to, count),
+            MailChange::Transact(change) => return self.transact(change, at),
         }
         self.done(at)
     }
@@ -112,7 +120,9 @@ impl Mail {
 
     fn begin_era(&mut self, era: ClusterId, at: &mut Tables<'_>) {
         self.past_eras.push(std::mem::replace(&mut self.postmark.era, era));
+        let undelivered = self.undelivered_outcomes();
         self.outboxes = Outboxes::default();
+        self.end_old_transactions(undelivered, at);
         self.announced = 0;
         if self.postmark.is_added() {
             // This group may have lost a revocation, so it trusts none of its tokens.
@@ -187,6 +197,7 @@ impl Mail {
             Message::LogsAnnounced => self.announced |= 1 << from.0,
             Message::TokensSent => self.has_tokens = true,
             Message::Subscribe => self.subscribe(from, at.tokens),
+            Message::Transaction(message) => self.receive_about_transaction(from, message, at),
         }
     }
 
@@ -332,6 +343,7 @@ impl Mail {
             guests: u64::take(from).filter(|count| *count <= COUNTER_MAX)?,
             outboxes: Encoded::take(from)?,
             pointers: Pointers::default(),
+            coordinator: None,
         })
     }
 

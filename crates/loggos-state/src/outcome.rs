@@ -2,6 +2,7 @@
 
 use loggos_base::{Checksum, Epoch, FenceToken, GroupId, LogId, Position, Sequence, SessionId};
 use loggos_protocol::ProducerRejection;
+use loggos_protocol::transaction::Refusal;
 
 use super::tokens::TokenOutcome;
 
@@ -82,8 +83,10 @@ pub enum MailOutcome {
     Reserved(GroupId),
     /// No log was created, because the name is reserved or points to a log already.
     HasPointer,
-    /// Nothing was created, because the outbox for this group is full.
+    /// Nothing was created or joined, because the outbox for this group is full.
     Full(GroupId),
+    /// A commit or a pause must wait, because a backup is listing the groups or has just done so.
+    Paused,
 }
 
 pub(super) type AppendResult = Result<PositionRange, AppendRejection>;
@@ -134,6 +137,13 @@ pub enum CommandOutcome {
     TimeReset,
     Tier(TierOutcome),
     Mail(MailOutcome),
+    /// A transactional id has changed. These are its user and the number of its latest transaction.
+    Transacted {
+        producer: u64,
+        epoch: u16,
+        number: u64,
+    },
+    TransactionRefused(Refusal),
     /// The outcome of a command that copies records for segment compaction.
     Relocated {
         /// Whether the copies were accepted, so that the records' old slots are no longer needed.
@@ -193,6 +203,11 @@ impl CommandOutcome {
             CommandOutcome::Mail(MailOutcome::Reserved(group)) => other(20, u64::from(group.0)),
             CommandOutcome::Mail(MailOutcome::HasPointer) => other(21, 0),
             CommandOutcome::Mail(MailOutcome::Full(group)) => other(22, u64::from(group.0)),
+            CommandOutcome::Mail(MailOutcome::Paused) => other(23, 0),
+            CommandOutcome::Transacted { producer, epoch, number } => {
+                other(24, [epoch.into(), number].into_iter().fold(producer, super::hash::mix))
+            }
+            CommandOutcome::TransactionRefused(refusal) => other(25, refusal as u64),
             CommandOutcome::TimeReset => other(16, 0),
             CommandOutcome::Relocated { is_taken } => other(10, u64::from(is_taken)),
         }

@@ -81,6 +81,12 @@ impl Producers {
         self.rows.len()
     }
 
+    /// The producers of a log, each with its epoch and the sequence of its last record.
+    pub(super) fn of_log(&self, log: LogId) -> impl Iterator<Item = (u64, u16, Option<u32>)> {
+        let rows = self.rows.range((log, 0)..=(log, u64::MAX));
+        rows.map(|((_, producer), row)| (*producer, row.epoch, row.last_sequence()))
+    }
+
     /// Rejects a batch of an unknown producer, unless it begins at sequence 0.
     pub(super) fn check_first_sequence(
         &self,

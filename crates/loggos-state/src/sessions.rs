@@ -58,6 +58,7 @@ pub struct SessionLimits {
     pub results_max: u64,
     /// The limits of the producers, which deduplicate across sessions.
     pub producers: ProducerLimits,
+    pub transactions: crate::TransactionLimits,
 }
 
 impl Default for SessionLimits {
@@ -66,6 +67,7 @@ impl Default for SessionLimits {
             sessions_max: SESSIONS_MAX,
             results_max: RESULTS_MAX,
             producers: ProducerLimits::default(),
+            transactions: Default::default(),
         }
     }
 }
@@ -222,7 +224,12 @@ impl Sessions {
         self.results
     }
 
+    pub(super) fn limits(&self) -> SessionLimits {
+        self.limits
+    }
+
     /// Sets the limits. They must be the same on every replica, and set before anything is applied.
+
     pub(super) fn set_limits(&mut self, limits: SessionLimits) {
         self.limits = limits;
     }

@@ -30,6 +30,8 @@
 //!                u32 spanning runs, each u64 sequence, u32 parts, and a result for each
 //!      keys:     from version 6 on: the key spaces (`kv.rs`)
 //!      pointers: from version 13 on: by name (`mail/pointers.rs`)
+//!      from version 14 on: transactional ids, open transactions and aborted records
+//!                (`transactions.rs`)
 //!      u32 checksum of everything before
 //! ```
 //!
@@ -41,7 +43,7 @@ use loggos_base::{Checksum, Configuration, RunningChecksum};
 use loggos_protocol::kv::Reader;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"LgM1");
-const VERSION: u16 = Parts::Mail as u16;
+const VERSION: u16 = Parts::Transactions as u16;
 /// The oldest readable format version. It only lacks support for relocated records.
 const VERSION_OLDEST: u16 = 3;
 const CHECKSUM_SIZE: usize = 4;
@@ -74,6 +76,8 @@ pub(super) enum Parts {
     Cleaning = 12,
     /// Adds outboxes and pointers. Used only once the group has sent or received mail.
     Mail = 13,
+    /// Adds transactions. Used only once the group has taken part in one.
+    Transactions = 14,
 }
 
 impl Parts {
@@ -215,7 +219,8 @@ impl<'a> Decoder<'a> {
             return Err(DecodeError::Checksum);
         }
         match version {
-            VERSION => head.parts = Parts::Mail,
+            VERSION => head.parts = Parts::Transactions,
+            version if version == Parts::Mail as u16 => head.parts = Parts::Mail,
             version if version == Parts::Cleaning as u16 => head.parts = Parts::Cleaning,
             version if version == Parts::SpanningRuns as u16 => head.parts = Parts::SpanningRuns,
             version if version == Parts::Lineage as u16 => head.parts = Parts::Lineage,

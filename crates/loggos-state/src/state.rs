@@ -6,7 +6,7 @@
 
 mod spanning_runs;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use loggos_base::{
     Action, Checksum, Configuration, Epoch, FEATURE_LEVEL_MAX, GroupId, LogConfig, LogId, Position,
@@ -15,6 +15,7 @@ use loggos_base::{
 use loggos_protocol::kv::EXTENDED_FEATURE_LEVEL;
 use loggos_protocol::mail::{MailChange, MailCommand};
 use loggos_protocol::sparse::SparseBlock;
+use loggos_protocol::transaction::{self, ProducerHeader, ProducerReport, Transactor};
 use loggos_protocol::{
     FenceGuard, ProducerBatch, ProducerRejection, compaction, has_block_header, spanning,
 };
@@ -32,6 +33,7 @@ use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 use super::tier::Tier;
 use super::tier_change::TierChange;
 use super::tokens::{StoredToken, TokenOutcome, Tokens};
+use super::transactions::Coordinator;
 
 /// The state machine of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -124,6 +126,23 @@ impl StateMachine {
         self.mail.as_deref()
     }
 
+    /// The group's transactional ids, once it has taken part in a transaction in either role.
+    #[inline]
+    pub fn coordinator(&self) -> Option<&Coordinator> {
+        self.mail()?.coordinator.as_ref()
+    }
+
+    /// The idempotent producers that a log knows, in the order of their ids.
+    pub fn producers_of(&self, log: LogId) -> impl Iterator<Item = ProducerReport> {
+        let open = self.logs.transactions().open_in(log);
+        let open = BTreeMap::from_iter(open.map(|(first, producer)| (producer, first.0)));
+        self.producers.of_log(log).map(move |(producer, epoch, last_sequence)| ProducerReport {
+            transactor: Transactor { producer, epoch },
+            last_sequence,
+            open_from: open.get(&producer).copied(),
+        })
+    }
+
     pub fn pointer(&self, name: &str) -> Option<Pointer> {
         self.mail()?.pointers().get(name)
     }
@@ -201,6 +220,10 @@ impl StateMachine {
     pub fn set_session_limits(&mut self, limits: SessionLimits) {
         self.sessions.set_limits(limits);
         self.producers.limits = limits.producers;
+        self.logs.participant.set_limits(limits.transactions);
+        if let Some(home) = self.mail.as_mut().and_then(|mail| mail.coordinator.as_mut()) {
+            home.set_limits(limits.transactions);
+        }
     }
 
     /// Sets the limit on logs, including `default`; see [`super::LOGS_MAX`]. It must be the same on
@@ -237,8 +260,16 @@ impl StateMachine {
         self.feature_level() >= compaction::FEATURE_LEVEL || self.logs.cleanings().count() > 0
     }
 
+    /// Whether the tier's objects may hold gaps in place of aborted records.
+    pub fn tiers_gaps(&self) -> bool {
+        self.feature_level() >= transaction::FEATURE_LEVEL || self.coordinator().is_some()
+    }
+
     /// The lowest format version that can hold this state.
     pub(super) fn parts(&self) -> Parts {
+        if self.coordinator().is_some() {
+            return Parts::Transactions;
+        }
         if self.mail.is_some() {
             return Parts::Mail;
         }
@@ -318,7 +349,7 @@ impl StateMachine {
             }
             parts => (parts == Parts::Keys, Producers::default()),
         };
-        let logs = Logs::decode(&mut from, applied)?;
+        let mut logs = Logs::decode(&mut from, applied)?;
         producers.find_deleted_logs(&logs);
         let sessions = Sessions::decode(&mut from)?;
         let keys =
@@ -326,6 +357,11 @@ impl StateMachine {
         let keys = keys.ok_or(DecodeError::Wrong("its key spaces are cut off, or out of order"))?;
         if let Some(mail) = &mut mail {
             from.take_with(|from| mail.decode_pointers(from)).ok_or(wrong_mail)?;
+            if from.parts() >= Parts::Transactions {
+                let wrong = DecodeError::Wrong("its transactions are cut off, or out of order");
+                mail.coordinator = Some(from.take_with(Coordinator::decode).ok_or(wrong)?);
+                from.take_with(|from| logs.decode_transactions(from)).ok_or(wrong)?;
+            }
         }
         from.end()?;
         Ok(StateMachine {
@@ -382,6 +418,7 @@ impl StateMachine {
         self.timestamp_ms = self.timestamp_ms.max(batch.timestamp_ms());
         let group_ms = batch.is_backdated().then(|| self.backdate(&batch));
         self.keys.begin_slot(self.feature_level());
+        self.logs.participant.begin_slot();
         let mut layout = SlotLayout::default();
         let mut commands = batch.commands().enumerate();
         while let Some((index, command)) = commands.next() {
@@ -563,7 +600,7 @@ impl StateMachine {
                     return Tier::apply(&mut self.tier, &mut self.logs, place, change);
                 }
                 if let Some(change) = command.mail() {
-                    return self.change_mail(change);
+                    return self.change_mail(change, command.token);
                 }
                 if let Some(change) = CleaningChange::decode(command.block) {
                     let now = (self.applied, self.time_ms);
@@ -588,11 +625,15 @@ impl StateMachine {
         }
     }
 
-    fn change_mail(&mut self, command: MailCommand) -> CommandOutcome {
+    fn change_mail(&mut self, command: MailCommand, token: TokenId) -> CommandOutcome {
         let (feature_level, now_ms) = (self.feature_level(), self.timestamp_ms);
+        let (time_ms, transaction_limits) = (self.time_ms, self.sessions.limits().transactions);
         let StateMachine { mail, logs, tokens, .. } = self;
         let mail = mail.get_or_insert_with(|| Box::new(Mail::new(command.postmark)));
-        mail.apply(command, &mut Tables { logs, tokens, feature_level, now_ms })
+        mail.apply(
+            command,
+            &mut Tables { logs, tokens, feature_level, now_ms, time_ms, token, transaction_limits },
+        )
     }
 
     /// Applies an append. One that is not `permitted` still consumes its sequence number.
@@ -627,7 +668,8 @@ impl StateMachine {
     ) -> (CommandOutcome, bool) {
         let Command { log, ref conditions, records, .. } = *command;
         let (guard, block) = FenceGuard::split(command.block);
-        let (producer, block) = ProducerBatch::split(block);
+        let (header, block) = ProducerHeader::split(block);
+        let producer = header.and_then(|header| header.sequenced());
         let (now, block) = ((self.applied, self.timestamp_ms), (block, plain_bytes(block)));
         let mut is_new = false;
         let (outcome, _) = in_session(&mut self.sessions, command, self.time_ms, || {
@@ -643,7 +685,11 @@ impl StateMachine {
             }
             let mut append = || {
                 is_new = true;
-                self.logs.append(now, log, conditions, records, block)
+                let append = |logs: &mut Logs| logs.append(now, log, conditions, records, block);
+                match header.and_then(|header| header.transactor()) {
+                    Some(user) => self.logs.append_in_transaction(user, log, append),
+                    None => append(&mut self.logs),
+                }
             };
             match producer {
                 Some(batch) => {
@@ -664,6 +710,7 @@ impl StateMachine {
 fn permits_mail(token: &Token, block: &[u8]) -> Option<bool> {
     Some(match MailCommand::from_block(block)?.change {
         MailChange::Create(config, _) => token.permits(Action::Manage, &config.name),
+        MailChange::Transact(change) => change.is_permitted(token),
         _ => false,
     })
 }

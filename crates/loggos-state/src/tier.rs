@@ -134,7 +134,7 @@ impl Tier {
     fn commit(&mut self, slot: Slot, commit: TierCommit, logs: &mut Logs) -> TierOutcome {
         // Reject an upload that began before compaction by key cleaned one of its logs. It would
         // bring back the removed records.
-        let is_cleaned = commit.evictions.iter().any(|eviction| logs.has_gaps(eviction.log));
+        let is_cleaned = commit.evictions.iter().any(|eviction| logs.refuses_uploads(eviction.log));
         if is_cleaned {
             return TierOutcome::Stale;
         }

@@ -539,7 +539,7 @@ impl<T> AppendQueue<T> {
         let tag = self.entries[at].tag.take()?;
         let no_effect = self.entries[at].unresolved_attempts == 0;
         let is_first_batch =
-            self.entries[at].headers.producer.is_some_and(|of| of.first_sequence == 0);
+            self.entries[at].headers.producer.is_some_and(|of| of.batch.first_sequence == 0);
         if is_first_batch || self.entries.range(at..).any(|entry| entry.sent) {
             // Send a void instead. It consumes a sequence number that the server may be expecting,
             // and registers a new producer with the log.
@@ -700,7 +700,7 @@ mod tests {
         let mut queue = AppendQueue::new(CONFIG);
         let batch = |first_sequence| BlockHeaders {
             guard: None,
-            producer: Some(ProducerBatch { producer: 9, epoch: 0, first_sequence }),
+            producer: Some(ProducerBatch { producer: 9, epoch: 0, first_sequence }.into()),
         };
         (0..3).for_each(|tag| queue.push_batch(tag, ask(tag), batch(tag.into())));
         (0..2).for_each(|tag| assert_eq!(queue.give_up_oldest(), Some((tag, true))));

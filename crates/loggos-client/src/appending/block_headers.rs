@@ -1,11 +1,12 @@
 //! The conditions of an append that travel as headers of its record block.
 
-use loggos_protocol::{FenceGuard, ProducerBatch};
+use loggos_protocol::FenceGuard;
+use loggos_protocol::transaction::ProducerHeader;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BlockHeaders {
     pub(crate) guard: Option<FenceGuard>,
-    pub(crate) producer: Option<ProducerBatch>,
+    pub(crate) producer: Option<ProducerHeader>,
 }
 
 impl BlockHeaders {

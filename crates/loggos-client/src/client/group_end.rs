@@ -111,6 +111,8 @@ fn new_link(client: &Inner, group: GroupId) -> Arc<Link> {
     let cluster = options.cluster.as_deref().map(ClusterDigest::of_name);
     let (transport, token) = (options.transport.clone(), options.token.clone());
     let compression = client.compression.subscribe();
-    let destination = Destination { transport, cluster, group, token, compression };
+    let reads_uncommitted = client.reads_uncommitted;
+    let destination =
+        Destination { transport, cluster, group, token, compression, reads_uncommitted };
     Arc::new(Link::new(addresses, options, destination, client.seed()))
 }

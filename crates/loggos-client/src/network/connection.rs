@@ -363,7 +363,7 @@ impl<T> ClientConnection<T> {
         records: u32,
         block: &[u8],
     ) -> Result<RequestId, (T, SubmitError)> {
-        let headers = BlockHeaders { guard: None, producer: Some(producer) };
+        let headers = BlockHeaders { guard: None, producer: Some(producer.into()) };
         self.append_with_headers(tag, log, (conditions, &headers), records, block)
     }
 

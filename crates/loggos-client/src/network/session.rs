@@ -22,6 +22,7 @@ use loggos_protocol::kv::{self, Encoded};
 use loggos_protocol::mail::MailRequest;
 use loggos_protocol::placement::{PlacementEnvelope, PlacementReply, PlacementRequest};
 use loggos_protocol::tier::{TierEnvelope, TierMaintenance, TierReply, TierRequest};
+use loggos_protocol::transaction::{TransactionEnvelope, TransactionReply, TransactionRequest};
 use loggos_protocol::{
     AccessRequest, AppendConditions, ClusterId, Compression, Epoch, ErrorCode, FenceToken,
     LogConfig, LogId, LogStatus, MemberChange, NodeId, NodeStatus, PAYLOAD_SIZE_MAX, Position,
@@ -74,6 +75,7 @@ pub(crate) enum Operation {
     Compaction(CompactionRequest),
     Placing(Box<PlacementRequest>),
     Mail(Box<MailRequest>),
+    Transactions(Box<TransactionRequest>),
     Restore(Bytes),
     /// An encoded key space query if a read level is given, and an encoded change otherwise.
     Keys(Option<ReadLevel>, Bytes),
@@ -129,6 +131,9 @@ impl Operation {
                     | MailRequest::Subscribe(_)
             );
         }
+        if let Operation::Transactions(asked) = self {
+            return matches!(**asked, TransactionRequest::Change(_));
+        }
         if let Operation::Tier(asked) = self {
             return matches!(
                 **asked,
@@ -182,6 +187,7 @@ pub(crate) enum Reply {
     Tier(TierReply),
     Compacted(CompactedLogs),
     Placing(Box<PlacementReply>),
+    Transactions(Box<TransactionReply>),
     SessionOpened(SessionId),
     LogCreated(LogId),
     Trimmed(Position),
@@ -724,6 +730,11 @@ impl Task {
                 asked.put(&mut encoded);
                 connection.encoded_request(reply, &encoded)
             }
+            Operation::Transactions(asked) => {
+                let mut encoded = vec![TransactionRequest::KIND];
+                asked.put(&mut encoded);
+                connection.encoded_request(reply, &encoded)
+            }
             Operation::Access(asked) => connection.access(reply, &asked),
             Operation::Abandon(slot) => connection.abandon(reply, slot),
             Operation::ConfirmClock => connection.confirm_clock(reply),
@@ -820,6 +831,14 @@ fn answer_of(response: &Response<'_>, delivery: Delivery<'_>) -> Reply {
             match serde_json::from_slice(json) {
                 Ok(PlacementEnvelope { placement }) => Reply::Placing(Box::new(placement)),
                 Err(error) => Reply::Bad(format!("the reply about placement: {error}")),
+            }
+        }
+        Response::StatusReply { json, .. } if json.starts_with(TransactionEnvelope::PREFIX) => {
+            match serde_json::from_slice(json) {
+                Ok(TransactionEnvelope { transactions }) => {
+                    Reply::Transactions(Box::new(transactions))
+                }
+                Err(error) => Reply::Bad(format!("the reply about transactions: {error}")),
             }
         }
         Response::StatusReply { json, .. } => match serde_json::from_slice(json) {

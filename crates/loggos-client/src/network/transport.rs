@@ -226,4 +226,5 @@ pub(crate) struct Destination {
     pub(crate) group: GroupId,
     pub(crate) token: Option<Secret>,
     pub(crate) compression: watch::Receiver<Compression>,
+    pub(crate) reads_uncommitted: bool,
 }

@@ -53,6 +53,11 @@ fn is_batch(piece: &Piece<'_>) -> bool {
 }
 
 impl StoredRead {
+    /// Where reads end for a client that waits for open transactions.
+    pub fn stable(&self) -> Position {
+        self.marks.stable.unwrap_or(self.tail)
+    }
+
     /// Returns `None` unless `block` holds `count` records.
     pub(crate) fn new(
         first: Position,

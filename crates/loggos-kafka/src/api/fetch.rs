@@ -22,6 +22,7 @@ use crate::accounts::Usage;
 use crate::budget::Reservation;
 use crate::caller::Caller;
 use crate::error::Code;
+use crate::tails::Isolation;
 use crate::wire::{Decoded, Reader, Writer};
 
 /// The maximum size of the records in a response. The first batch may exceed it.
@@ -41,6 +42,7 @@ pub(crate) struct Fetch {
     wait: Duration,
     bytes_min: usize,
     bytes_max: usize,
+    isolation: Isolation,
     /// The request's session fields and partitions, until they have been turned into `topics`.
     request: Option<(SessionFields, Named)>,
     topics: Vec<WantedTopic>,
@@ -56,9 +58,9 @@ impl Fetch {
         let wait = Duration::from_millis(input.i32()?.max(0) as u64).min(WAIT_MAX);
         let bytes_min = input.i32()?.max(0) as usize;
         let bytes_max = (input.i32()?.max(1) as usize).min(RESPONSE_BYTES_MAX);
-        let _isolation = input.i8()?;
+        let isolation = Isolation::decode(input)?;
         let (request, topics) = (Some(SessionFields::decode(input)?), Vec::new());
-        Ok(Fetch { wait, bytes_min, bytes_max, request, topics, partitions: Vec::new() })
+        Ok(Fetch { wait, bytes_min, bytes_max, isolation, request, topics, partitions: Vec::new() })
     }
 
     /// Reads the partitions, waiting for records if necessary, and writes the response. Returns the
@@ -76,8 +78,9 @@ impl Fetch {
         match Session::apply(&mut rotation.session, fields, named, &caller.account.budgets.sessions)
         {
             Ok(all) => {
-                let topic =
-                    |(key, partitions)| WantedTopic::new(key, partitions, out.version >= 10);
+                let topic = |(key, partitions)| {
+                    WantedTopic::new(key, partitions, self.isolation, out.version >= 10)
+                };
                 self.topics = all.into_iter().map(topic).collect();
             }
             Err(code) => {
@@ -86,6 +89,10 @@ impl Fetch {
             }
         }
         let deadline = Instant::now() + self.wait;
+        if self.isolation == Isolation::Committed {
+            // If this fails, so does each partition that has records to read.
+            _ = caller.account.committed_reader(&caller.app.options).await;
+        }
         // Wait for the read quota only until the deadline. Then respond without records, so that a
         // throttled consumer does not time out.
         let paid = timeout_at(deadline, caller.account.charge(Usage::ReadBytes, 0));

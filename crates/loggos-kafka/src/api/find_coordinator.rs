@@ -1,4 +1,4 @@
-//! FindCoordinator: returns the gateway that coordinates a consumer group.
+//! FindCoordinator: returns the gateway that coordinates a consumer group or a transactional id.
 
 use super::admin::write_result;
 use super::call::Call;
@@ -7,6 +7,7 @@ use super::group_requests::{read_group_names, shard};
 use crate::brokers::Broker;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
+use crate::transactions::TransactionalId;
 use crate::wire::{Decoded, Reader, Writer};
 
 const GROUP: i8 = 0;
@@ -27,9 +28,16 @@ impl FindCoordinator {
                 let broker = caller.app.groups.coordinator(key);
                 broker.ok_or_else(|| Code::CoordinatorNotAvailable.because("no leader is known"))
             }
-            // Clients treat this code as fatal, whereas they retry most others for ever.
-            TRANSACTION => Err(Code::TransactionalIdAuthorizationFailed
-                .because("Loggos does not support transactions")),
+            TRANSACTION => {
+                let id = TransactionalId::new(caller, key).map_err(|code| match code {
+                    Code::InvalidRequest => {
+                        code.because("the transactional id must have 1 to 512 bytes")
+                    }
+                    _ => code.because("the access token does not cover this transactional id"),
+                })?;
+                let broker = caller.app.brokers.leader_of(id.home);
+                broker.ok_or_else(|| Code::CoordinatorNotAvailable.because("no leader is known"))
+            }
             other => Err(Code::InvalidRequest.because(format!("unknown key type {other}"))),
         }
     }

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::call::Call;
 use crate::caller::{Caller, partition_failure};
 use crate::error::{Code, Failure};
+use crate::tails::Isolation;
 use crate::topics::log_name;
 use crate::wire::{Decoded, Reader, Writer};
 use search::{Found, Search};
@@ -30,12 +31,13 @@ const TIME_MAX: Duration = Duration::from_secs(20);
 pub(super) type Wanted = Vec<(String, Vec<(i32, i64)>)>;
 
 pub(super) struct ListOffsets {
+    isolation: Isolation,
     topics: Wanted,
 }
 
 impl Call for ListOffsets {
     fn decode(input: &mut Reader) -> Decoded<ListOffsets> {
-        let (_replica, _isolation) = (input.i32()?, input.since(2, Reader::i8)?);
+        let (_replica, isolation) = (input.i32()?, input.since(2, Isolation::decode)?);
         let partition = |input: &mut Reader| {
             let (index, _leader_epoch) = (input.i32()?, input.since(4, Reader::i32)?);
             let timestamp = input.i64()?;
@@ -45,11 +47,11 @@ impl Call for ListOffsets {
             Ok((index, timestamp))
         };
         let topics = input.structs(|input| Ok((input.topic_name()?, input.structs(partition)?)))?;
-        Ok(ListOffsets { topics })
+        Ok(ListOffsets { isolation: isolation.unwrap_or(Isolation::Uncommitted), topics })
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
-        let mut results = find_all(caller, &self.topics).await.into_iter();
+        let mut results = find_all(caller, &self.topics, self.isolation).await.into_iter();
         out.since(2, Writer::throttle_time);
         out.structs(self.topics, |out, (name, partitions)| {
             out.string(&name);
@@ -68,12 +70,17 @@ impl Call for ListOffsets {
     }
 }
 
-pub(super) async fn find_all(caller: &Caller, topics: &Wanted) -> Vec<Result<Option<Found>, Code>> {
+pub(super) async fn find_all(
+    caller: &Caller,
+    topics: &Wanted,
+    isolation: Isolation,
+) -> Vec<Result<Option<Found>, Code>> {
     let deadline = Instant::now() + TIME_MAX;
     let mut results = Vec::new();
     for (name, partitions) in topics {
         for wave in partitions.chunks(CONCURRENCY) {
-            let find = |&(index, time)| timeout_at(deadline, find(caller, name, index, time));
+            let find =
+                |&(index, time)| timeout_at(deadline, find(caller, name, index, time, isolation));
             for result in join_all(Vec::from_iter(wave.iter().map(find))).await {
                 let result = result.or(Err(Code::NotLeaderOrFollower));
                 results.push(result.and_then(|found| found.map_err(|failure| failure.code)));
@@ -88,13 +95,28 @@ async fn find(
     topic: &str,
     index: i32,
     timestamp_ms: i64,
+    isolation: Isolation,
 ) -> Result<Option<Found>, Failure> {
     let reads = !matches!(timestamp_ms, LATEST | EARLIEST | EARLIEST_LOCAL | LATEST_TIERED);
     caller.partition(reads.then_some(Action::Read), topic, index).await?;
     let status = caller.app.client.find_log(&log_name(topic, index), ReadLevel::ReadIndex).await;
-    let Some(status) = status.map_err(partition_failure)? else {
+    let Some(mut status) = status.map_err(partition_failure)? else {
         return Err(Code::UnknownTopicOrPartition.because("the partition's log was deleted"));
     };
+    let mut client = &caller.client;
+    if isolation == Isolation::Committed && (reads || timestamp_ms == LATEST) {
+        let log = caller.app.client.of_log(LogId(status.log));
+        let stable =
+            Box::pin(log.stable_position(ReadLevel::ReadIndex)).await.map_err(partition_failure)?;
+        status.tail = stable.0.max(status.first);
+        if reads {
+            client = caller
+                .account
+                .committed_reader(&caller.app.options)
+                .await
+                .map_err(partition_failure)?;
+        }
+    }
     let at = |offset| Found { offset, timestamp_ms: -1 };
     let found = match timestamp_ms {
         LATEST => Ok(Some(at(status.tail))),
@@ -103,8 +125,8 @@ async fn find(
         LATEST_TIERED => {
             Ok((status.first..first_local(caller, &status).await?).next_back().map(at))
         }
-        HIGHEST_TIMESTAMP => Box::pin(Search::new(caller, &status).highest()).await,
-        0.. => Box::pin(Search::new(caller, &status).first_since(timestamp_ms)).await,
+        HIGHEST_TIMESTAMP => Box::pin(Search::new(caller, client, &status).highest()).await,
+        0.. => Box::pin(Search::new(caller, client, &status).first_since(timestamp_ms)).await,
         _ => return Err(Code::UnsupportedVersion.because("this kind of offset is unknown")),
     };
     found.map_err(partition_failure)

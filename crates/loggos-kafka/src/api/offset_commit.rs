@@ -10,7 +10,7 @@ use crate::wire::{Decoded, Reader, Writer};
 pub(super) struct OffsetCommit {
     group: String,
     claim: Claim,
-    topics: Vec<(String, Vec<Partition>)>,
+    topics: CommittedTopics,
 }
 
 struct Partition {
@@ -20,22 +20,34 @@ struct Partition {
     rejection: Option<Code>,
 }
 
-fn read_partition(input: &mut Reader) -> Decoded<Partition> {
-    let (index, offset) = (input.i32()?, input.i64()?);
-    let leader_epoch = input.since(6, Reader::i32)?.unwrap_or(-1);
-    if input.version == 1 {
-        let _timestamp = input.i64()?;
-    }
-    let metadata = input.nullable_string()?.unwrap_or_default();
-    Ok(Partition { index, offset: Offset { offset, leader_epoch, metadata }, rejection: None })
-}
+/// The offsets in a request.
+pub(super) struct CommittedTopics(Vec<(String, Vec<Partition>)>);
 
-impl OffsetCommit {
-    async fn commit(&mut self, caller: &Caller) -> Result<(), Code> {
-        let shard = shard(caller, &self.group)?;
+impl CommittedTopics {
+    /// `leader_epoch` reads the fields between an offset and its metadata.
+    pub(super) fn decode(
+        input: &mut Reader,
+        leader_epoch: fn(&mut Reader) -> Decoded<Option<i32>>,
+    ) -> Decoded<CommittedTopics> {
+        let partition = |input: &mut Reader| {
+            let (index, offset) = (input.i32()?, input.i64()?);
+            let leader_epoch = leader_epoch(input)?.unwrap_or(-1);
+            let metadata = input.nullable_string()?.unwrap_or_default();
+            Ok(Partition {
+                index,
+                offset: Offset { offset, leader_epoch, metadata },
+                rejection: None,
+            })
+        };
+        let topics = input.structs(|input| Ok((input.topic_name()?, input.structs(partition)?)));
+        topics.map(CommittedTopics)
+    }
+
+    /// Takes the offsets that the caller may commit, and notes why the others are rejected.
+    pub(super) async fn accept(&mut self, caller: &Caller) -> Result<OffsetsByTopic, Code> {
         refresh_topics(caller).await?;
         let mut accepted = OffsetsByTopic::new();
-        for (name, partitions) in &mut self.topics {
+        for (name, partitions) in &mut self.0 {
             let access = TopicAccess::new(caller, name);
             for Partition { index, offset, rejection } in partitions {
                 match access.check(*index) {
@@ -49,7 +61,25 @@ impl OffsetCommit {
                 }
             }
         }
-        shard.commit(&self.group, self.claim.clone(), accepted).await
+        Ok(accepted)
+    }
+
+    /// Writes each partition's result. `code` is that of the accepted ones.
+    pub(super) fn write(self, code: Code, out: &mut Writer) {
+        out.structs(self.0, |out, (name, partitions)| {
+            out.string(&name);
+            out.structs(partitions, |out, partition| {
+                out.i32(partition.index);
+                out.i16(partition.rejection.unwrap_or(code));
+            });
+        });
+    }
+}
+
+impl OffsetCommit {
+    async fn commit(&mut self, caller: &Caller) -> Result<(), Code> {
+        let shard = shard(caller, &self.group)?;
+        shard.commit(&self.group, self.claim.clone(), self.topics.accept(caller).await?).await
     }
 }
 
@@ -60,20 +90,18 @@ impl Call for OffsetCommit {
         if (2..=4).contains(&input.version) {
             let _retention_ms = input.i64()?;
         }
-        let topics =
-            input.structs(|input| Ok((input.topic_name()?, input.structs(read_partition)?)))?;
+        let topics = CommittedTopics::decode(input, |input| {
+            if input.version == 1 {
+                let _timestamp = input.i64()?;
+            }
+            input.since(6, Reader::i32)
+        })?;
         Ok(Self { group, claim, topics })
     }
 
     async fn serve(mut self, caller: &Caller, out: &mut Writer) {
         let code = code_of(&self.commit(caller).await);
         out.since(3, Writer::throttle_time);
-        out.structs(self.topics, |out, (name, partitions)| {
-            out.string(&name);
-            out.structs(partitions, |out, partition| {
-                out.i32(partition.index);
-                out.i16(partition.rejection.unwrap_or(code));
-            });
-        });
+        self.topics.write(code, out);
     }
 }

@@ -19,7 +19,12 @@ const CONCURRENCY: usize = 32;
 pub(super) struct OffsetFetch {
     /// One query per consumer group. Exactly one before version 8.
     queries: Vec<Query>,
+    /// Whether a partition with a pending offset must fail, instead of returning its old offset.
+    requires_stable: bool,
 }
+
+/// The committed offsets, and the partitions whose offsets are not stable.
+type Found = (OffsetsByTopic, Partitions);
 
 struct Query {
     group: String,
@@ -36,8 +41,13 @@ impl Query {
     }
 
     /// Returns the offsets that the caller may see, without those of deleted topics.
-    async fn fetch(&self, caller: &Caller) -> Result<OffsetsByTopic, Code> {
-        let stored = shard(caller, &self.group)?.fetch(&self.group, self.wanted.clone()).await?;
+    async fn fetch(&self, caller: &Caller, requires_stable: bool) -> Result<Found, Code> {
+        let shard = shard(caller, &self.group)?;
+        let (stored, unstable) = if requires_stable {
+            shard.fetch_stable(&self.group, self.wanted.clone()).await?
+        } else {
+            (shard.fetch(&self.group, self.wanted.clone()).await?, Partitions::new())
+        };
         refresh_topics(caller).await?;
         let mut visible = OffsetsByTopic::new();
         for (name, mut offsets) in stored {
@@ -47,11 +57,11 @@ impl Query {
                 visible.insert(name, offsets);
             }
         }
-        Ok(visible)
+        Ok((visible, unstable))
     }
 
-    fn write(self, caller: &Caller, result: Result<OffsetsByTopic, Code>, out: &mut Writer) {
-        let (code, found) = (code_of(&result), result.unwrap_or_default());
+    fn write(self, caller: &Caller, result: Result<Found, Code>, out: &mut Writer) {
+        let (code, (found, unstable)) = (code_of(&result), result.unwrap_or_default());
         let listed = self.wanted.unwrap_or_else(|| {
             let topics = found.iter();
             topics
@@ -62,12 +72,15 @@ impl Query {
         out.structs(listed, |out, (name, indexes)| {
             out.string(&name);
             out.structs(indexes, |out, index| {
+                let is_unstable = unstable.get(&name).is_some_and(|of| of.contains(&index));
                 let offset = found.get(&name).and_then(|topic| topic.partitions.get(&index));
+                let offset = offset.filter(|_| !is_unstable);
                 out.i32(index);
                 out.i64(offset.map_or(-1, |offset| offset.offset));
                 out.since(5, |out| out.i32(offset.map_or(-1, |offset| offset.leader_epoch)));
                 out.string(offset.map_or("", |offset| &offset.metadata));
                 let is_hidden = code == Code::None && !caller.sees(&log_name(&name, index));
+                let code = if is_unstable { Code::UnstableOffsetCommit } else { code };
                 out.i16(if is_hidden { Code::TopicAuthorizationFailed } else { code });
             });
         });
@@ -81,14 +94,15 @@ impl Call for OffsetFetch {
             Some(queries) => distinct_groups(queries, |query| &query.group)?,
             None => vec![Query::decode(input)?],
         };
-        let _require_stable = input.since(7, Reader::bool)?;
-        Ok(Self { queries })
+        Ok(Self { queries, requires_stable: input.since(7, Reader::bool)? == Some(true) })
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         let mut results = Vec::new();
         for wave in self.queries.chunks(CONCURRENCY) {
-            results.extend(join_all(wave.iter().map(|query| query.fetch(caller))).await);
+            results.extend(
+                join_all(wave.iter().map(|query| query.fetch(caller, self.requires_stable))).await,
+            );
         }
         let answers = self.queries.into_iter().zip(results);
         out.since(3, Writer::throttle_time);

@@ -7,6 +7,7 @@ use super::call::Call;
 use super::list_offsets::{LATEST, Wanted, find_all};
 use crate::caller::Caller;
 use crate::error::Code;
+use crate::tails::Isolation;
 use crate::wire::{Decoded, Reader, Writer};
 
 pub(super) struct OffsetForLeaderEpoch {
@@ -29,7 +30,10 @@ impl Call for OffsetForLeaderEpoch {
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
-        let mut results = find_all(caller, &self.topics).await.into_iter().zip(self.epochs);
+        let mut results = find_all(caller, &self.topics, Isolation::Uncommitted)
+            .await
+            .into_iter()
+            .zip(self.epochs);
         out.since(2, Writer::throttle_time);
         out.structs(self.topics, |out, (name, partitions)| {
             out.string(&name);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_protocol::transaction::GroupSet;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
@@ -20,6 +21,7 @@ use crate::brokers::Broker;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
 use crate::records::Batch;
+use crate::transactions::TransactionalId;
 use crate::wire::{Decoded, Reader, Writer};
 
 /// Limits the decompressed size of a request's batches, and thus its CPU time. [`INFLATION_MAX`]
@@ -41,6 +43,9 @@ pub(crate) type RefusedPartitions = BTreeMap<String, BTreeSet<i32>>;
 pub(crate) struct Produce {
     /// Why all of the request's batches are rejected.
     refusal: Option<Failure>,
+    transactional_id: Option<String>,
+    /// Whether a transactional batch adds its partition to the transaction by itself (KIP-890).
+    joins: bool,
     pub(crate) wants_response: bool,
     wants_replicas: bool,
     pub(crate) timeout: Duration,
@@ -64,17 +69,17 @@ impl Produce {
         let partition =
             |input: &mut Reader| Ok((input.i32()?, input.nullable_bytes()?.unwrap_or_default()));
         let topics = input.structs(|input| Ok((input.topic_name()?, input.structs(partition)?)))?;
-        let refusal = match transactional_id {
+        let refusal = match &transactional_id {
             None => Some(Code::UnsupportedVersion.because("Produce needs version 3 or later")),
-            Some(Some(id)) if !id.is_empty() => Some(
-                Code::TransactionalIdAuthorizationFailed.because("transactions are not supported"),
-            ),
+
             _ if (-1..=1).contains(&acks) => None,
             _ => Some(Code::InvalidRequiredAcks.because("acks must be 0, 1 or all")),
         };
         let timeout = Duration::from_millis(timeout_ms.max(0) as u64).max(TIMEOUT_MIN);
         Ok(Produce {
             refusal,
+            transactional_id: transactional_id.flatten().filter(|id| !id.is_empty()),
+            joins: input.version >= 12,
             wants_response: acks != 0,
             wants_replicas: acks == -1,
             timeout,
@@ -92,6 +97,15 @@ impl Produce {
             .flat_map(|(_, partitions)| partitions)
             .map(|(_, batch)| batch.len())
             .sum()
+    }
+
+    /// The Paxos groups of the request's partitions, as far as they are cached.
+    fn groups(&self, app: &App) -> GroupSet {
+        let logs = self.topics.iter().flat_map(|(name, partitions)| {
+            let topic = app.topics.cached(name);
+            partitions.iter().filter_map(move |(index, _)| topic.as_ref()?.log(*index))
+        });
+        logs.map(|log| log.group()).collect()
     }
 
     /// Queues the batches in order. After an error, the connection must be closed.
@@ -115,6 +129,9 @@ impl Produce {
             inflated_bytes: 0,
             inflated_bytes_max: INFLATED_BYTES_MAX.max(self.bytes() * INFLATION_MAX),
             has_producers: None,
+            transaction: self.transactional_id.as_ref().map(|id| TransactionalId::new(caller, id)),
+            joined: (self.joins && self.transactional_id.is_some())
+                .then(|| self.groups(&caller.app)),
         };
         let mut topics = Vec::with_capacity(self.topics.len());
         for (name, partitions) in self.topics {
@@ -224,7 +241,7 @@ impl StartedProduce {
                 if is_redirect
                     && let Some((leader, epoch)) = current_leader(&self.app, &name, index)
                 {
-                    out.first_tagged_field(|out| {
+                    out.tagged_field(|out| {
                         out.i32(leader.id);
                         out.i32(epoch);
                         out.tags();
@@ -236,7 +253,7 @@ impl StartedProduce {
         out.since(1, |out| out.i32(self.throttle.time_ms()));
         if !leaders.is_empty() {
             let leaders = Vec::from_iter(leaders.into_values());
-            out.first_tagged_field(|out| write_brokers(out, &leaders, self.listener, 0));
+            out.tagged_field(|out| write_brokers(out, &leaders, self.listener, 0));
         }
         Ok(self.wants_response.then_some(is_refusal))
     }

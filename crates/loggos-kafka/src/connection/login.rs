@@ -56,6 +56,7 @@ pub(super) async fn log_in(
         client,
         client_id: String::new(),
         refresh: Default::default(),
+        last_join: Default::default(),
         host,
         listener,
     };

@@ -6,9 +6,11 @@
 //! backup or a wrong system clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
-use loggos_gateway_common::kafka::groups::{Record, Stored};
+use loggos_gateway_common::kafka::groups::{Change, Record, Stored};
+use loggos_protocol::transaction::Outcomes;
 
 use super::group::Group;
 use super::messages::{Handle, Reply, Request};
@@ -27,6 +29,8 @@ pub(super) struct Coordinator {
     groups: BTreeMap<String, Group>,
     /// The consumer groups that have a timeout running.
     active: BTreeSet<String>,
+    /// The consumer groups that have pending offsets.
+    undecided: BTreeSet<String>,
     bytes: usize,
     now: Duration,
     swept_at: Duration,
@@ -45,6 +49,11 @@ impl Coordinator {
         Coordinator {
             settings,
             active: groups.keys().cloned().collect(),
+            undecided: groups
+                .iter()
+                .filter(|(_, group)| group.offsets.pending.span().is_some())
+                .map(|(name, _)| name.clone())
+                .collect(),
             bytes: groups.values().map(Group::bytes).sum(),
             groups,
             now,
@@ -82,6 +91,33 @@ impl Coordinator {
         self.effects.replies.push((handle, Ok(Reply::Listed(groups.collect()))));
     }
 
+    /// The positions from the first pending offset to the last, if there are any.
+    pub(super) fn undecided(&self) -> Option<Range<u64>> {
+        let spans =
+            self.undecided.iter().filter_map(|name| self.groups[name].offsets.pending.span());
+        spans
+            .reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))
+            .map(|(first, last)| first..last + 1)
+    }
+
+    /// Called when the records of a proposal have been appended, from position `first` on.
+    pub(super) fn add_pending(&mut self, first: u64, records: Vec<Record>) {
+        for (position, Record { time, group, change }) in (first..).zip(records) {
+            if let Change::Offsets { topic, offsets } = change {
+                self.step(&group, |group, _| {
+                    group.offsets.pending.push(position, topic, offsets, time)
+                });
+            }
+        }
+    }
+
+    /// Applies the outcomes of transactions. That writes nothing, because a replay sees them too.
+    pub(super) fn settle(&mut self, outcomes: &Outcomes) {
+        for name in self.undecided.clone() {
+            self.step(&name, |group, _| group.offsets.settle(outcomes));
+        }
+    }
+
     /// Advances the clock, and acts on the timeouts that have passed.
     pub(super) fn tick(&mut self, elapsed: Duration) {
         self.now += elapsed;
@@ -115,6 +151,11 @@ impl Coordinator {
             self.active.insert(name.to_owned());
         } else {
             self.active.remove(name);
+        }
+        if group.offsets.pending.span().is_some() {
+            self.undecided.insert(name.to_owned());
+        } else {
+            self.undecided.remove(name);
         }
         if !group.exists() {
             self.groups.remove(name);

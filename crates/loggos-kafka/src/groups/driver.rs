@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_client::{Client, ReadLevel};
+use loggos_client::{AppendError, Client, ProduceError, ReadLevel};
 use loggos_gateway_common::kafka::groups::Stored;
 use loggos_gateway_common::metrics::METRICS;
 use loggos_gateway_common::restore_marker::require_no_restore;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::coordinator::Coordinator;
 use super::messages::{Handle, Reply, Request};
 use super::settings::Settings;
-use super::step::Effects;
+use super::step::{Effects, Proposal};
 use super::store::{Store, StoreError};
 use crate::error::Code;
 
@@ -47,8 +47,15 @@ pub(super) struct Job {
 
 impl Job {
     fn is_read_only(&self) -> bool {
-        use Request::{Describe, DescribeConsumers, Fetch};
-        matches!(self.request, None | Some((_, Describe | DescribeConsumers | Fetch(..))))
+        self.reads_offsets()
+            || matches!(
+                self.request,
+                None | Some((_, Request::Describe | Request::DescribeConsumers))
+            )
+    }
+
+    fn reads_offsets(&self) -> bool {
+        matches!(self.request, Some((_, Request::Fetch(_) | Request::FetchStable(_))))
     }
 }
 
@@ -64,6 +71,30 @@ pub(super) struct Driver {
 fn tick(coordinator: &mut Coordinator, ticked_at: &mut Instant) {
     let before = std::mem::replace(ticked_at, Instant::now());
     coordinator.tick((*ticked_at - before).min(TICK_MAX));
+}
+
+/// Appends offsets within their transactions, and returns the replies to their requests.
+async fn append_proposals(
+    store: &mut Store,
+    coordinator: &mut Coordinator,
+    proposals: Vec<Proposal>,
+) -> Result<Vec<(Handle, Result<Reply, Code>)>, StoreError> {
+    let results = store.append_proposals(&proposals).await?;
+    let replies = proposals.into_iter().zip(results).map(|(proposal, result)| {
+        let reply = match result {
+            Ok(first) => {
+                coordinator.add_pending(first.0, proposal.records);
+                Ok(Reply::Done)
+            }
+            Err(ProduceError::NotInTransaction) => Err(Code::InvalidProducerEpoch),
+            Err(ProduceError::Append(AppendError::Invalid(_))) => {
+                Err(Code::InvalidCommitOffsetSize)
+            }
+            Err(_) => Err(Code::CoordinatorLoadInProgress),
+        };
+        (proposal.handle, reply)
+    });
+    Ok(replies.collect())
 }
 
 impl Driver {
@@ -127,6 +158,12 @@ impl Driver {
         let (mut callers, mut handle, mut ticked_at) = (BTreeMap::new(), Handle(0), Instant::now());
         let state_bytes = METRICS.shard_bytes.get_or_create(&self.labels()).clone();
         while (self.is_owner)() != Some(false) && !self.jobs.is_closed() {
+            // A fetch must see every transaction that had ended when it arrived.
+            if let Some(undecided) = coordinator.undecided()
+                && (ticked_at.elapsed() >= TICK || batch.iter().any(Job::reads_offsets))
+            {
+                coordinator.settle(&store.outcomes(undecided).await?);
+            }
             // Skip requests of disconnected clients, which may have committed newer offsets on
             // another connection.
             for Job { request, reply } in batch.drain(..).filter(|job| !job.reply.is_closed()) {
@@ -147,12 +184,13 @@ impl Driver {
             }
             state_bytes.set(coordinator.bytes() as i64);
 
-            let Effects { records, replies } = coordinator.take_effects();
+            let Effects { records, mut replies, proposals } = coordinator.take_effects();
             if !records.is_empty() {
                 store.append(&records).await?;
             } else if !replies.is_empty() {
                 store.confirm().await?;
             }
+            replies.extend(append_proposals(&mut store, &mut coordinator, proposals).await?);
             for (handle, reply) in replies {
                 if let Some(caller) = callers.remove(&handle) {
                     _ = caller.send(reply);
@@ -160,7 +198,8 @@ impl Driver {
             }
 
             if store.wants_snapshot() {
-                store.rewrite(&coordinator.snapshot()).await?;
+                let first_pending = coordinator.undecided().map(|positions| positions.start);
+                store.rewrite(&coordinator.snapshot(), first_pending).await?;
             }
             let _ = timeout_at(ticked_at + TICK, self.jobs.recv_many(batch, JOBS_MAX)).await;
         }

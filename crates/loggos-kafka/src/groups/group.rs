@@ -6,7 +6,7 @@ use loggos_gateway_common::kafka::groups::{Change, Offsets, StoredGroup};
 
 use super::consumers::{Consumers, uses_consumer_protocol};
 use super::membership::{MEMBERS_MAX, Membership};
-use super::messages::{Handle, Partitions, Reply, Request, State};
+use super::messages::{Claim, Handle, OffsetsByTopic, Partitions, Reply, Request, State};
 use super::offsets;
 use super::step::Step;
 use crate::error::Code;
@@ -26,7 +26,7 @@ pub(super) struct Group {
 impl Group {
     /// Rebuilds a consumer group from its stored state when a coordinator takes over.
     pub(super) fn resume(stored: StoredGroup, now: Duration) -> Group {
-        let StoredGroup { header, changed_at, members, offsets } = stored;
+        let StoredGroup { header, changed_at, members, offsets, .. } = stored;
         let membership = Membership::resume(header, changed_at, members, now);
         Group { consumers: Consumers::resume(&membership, now), membership, offsets }
     }
@@ -79,16 +79,19 @@ impl Group {
             }
             Request::Leave(leavers) => Reply::Removed(self.membership.leave(&leavers, step)),
             Request::Commit(claim, offsets) => {
-                if has_consumers {
-                    self.consumers.permit_commit(&mut self.membership, &claim, &offsets)?;
-                } else {
-                    self.membership.permit_commit(&claim, step.now)?;
-                }
+                self.permit_commit(&claim, &offsets, step)?;
                 offsets::commit(&mut self.offsets, offsets, step)?;
                 Reply::Done
             }
-            Request::Fetch(None) => Reply::Offsets(self.offsets.all()),
-            Request::Fetch(Some(wanted)) => Reply::Offsets(self.offsets.select(wanted)),
+            Request::CommitInTransaction(claim, offsets, user) => {
+                self.permit_transaction(&claim, &offsets, step)?;
+                offsets::check_room(&self.offsets, &offsets, step)?;
+                return offsets::propose((handle, user), &offsets, step);
+            }
+            Request::Fetch(wanted) => Reply::Offsets(self.fetch(wanted)),
+            Request::FetchStable(wanted) => {
+                Reply::StableOffsets(self.fetch(wanted), self.offsets.pending.partitions())
+            }
             _ if !self.exists() => return Err(Code::GroupIdNotFound),
             Request::DeleteOffsets(unwanted) => self.delete_offsets(unwanted, step)?,
             Request::Describe => Reply::Described(self.membership.describe()),
@@ -103,6 +106,41 @@ impl Group {
             Request::Delete => return Err(Code::NonEmptyGroup),
         };
         Ok(Some(reply))
+    }
+
+    fn fetch(&self, wanted: Option<Partitions>) -> OffsetsByTopic {
+        wanted.map_or_else(|| self.offsets.all(), |wanted| self.offsets.select(wanted))
+    }
+
+    fn permit_commit(
+        &mut self,
+        claim: &Claim,
+        offsets: &OffsetsByTopic,
+        step: &Step,
+    ) -> Result<(), Code> {
+        if self.has_consumers() {
+            self.consumers.permit_commit(&mut self.membership, claim, offsets)
+        } else {
+            self.membership.permit_commit(claim, step.now)
+        }
+    }
+
+    /// Like [`Group::permit_commit`], with the answers that a producer expects. Older producers name
+    /// no member, and rely on their transactional id alone to be fenced.
+    fn permit_transaction(
+        &mut self,
+        claim: &Claim,
+        offsets: &OffsetsByTopic,
+        step: &Step,
+    ) -> Result<(), Code> {
+        if claim.generation < 0 && claim.identity == Default::default() {
+            return Ok(());
+        }
+        match self.permit_commit(claim, offsets, step) {
+            Err(Code::RebalanceInProgress) => Ok(()),
+            Err(Code::StaleMemberEpoch) => Err(Code::IllegalGeneration),
+            result => result,
+        }
     }
 
     /// Acts on the timeouts that have passed.
@@ -134,7 +172,10 @@ impl Group {
             State::Empty => unchanged_for >= step.settings.retention,
             state => state == State::Stable,
         };
-        if is_settled && let Some(subscribed) = self.membership.subscribed_topics() {
+        if is_settled
+            && self.offsets.pending.span().is_none()
+            && let Some(subscribed) = self.membership.subscribed_topics()
+        {
             offsets::expire(&mut self.offsets, &subscribed, step);
         }
         if self.offsets.is_empty() && !self.membership.is_active() && unchanged_for >= LINGER {

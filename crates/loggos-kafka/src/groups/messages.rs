@@ -6,6 +6,7 @@ use bytes::Bytes;
 pub use loggos_gateway_common::kafka::groups::{
     Header, Identity, Offset, OffsetsByTopic, Partitions, Profile, State, TopicOffsets,
 };
+use loggos_protocol::transaction::Transactor;
 
 pub use super::claim::Claim;
 use super::consumer_messages::{ConsumerGroup, Heartbeat, Instructions};
@@ -70,8 +71,11 @@ pub(super) enum Request {
     ConsumerHeartbeat(Box<Heartbeat>),
     Leave(Vec<Identity>),
     Commit(Claim, OffsetsByTopic),
+    CommitInTransaction(Claim, OffsetsByTopic, Transactor),
     /// Reads the committed offsets of these partitions, or of all partitions if `None`.
     Fetch(Option<Partitions>),
+    /// Like `Fetch`, but also returns the partitions that have pending offsets.
+    FetchStable(Option<Partitions>),
     DeleteOffsets(Partitions),
     Describe,
     DescribeConsumers,
@@ -86,6 +90,7 @@ pub(super) enum Reply {
     Instructed(Instructions),
     Removed(Vec<Code>),
     Offsets(OffsetsByTopic),
+    StableOffsets(OffsetsByTopic, Partitions),
     /// The reply to `DeleteOffsets`: the topics that the group subscribes to, whose offsets are
     /// kept.
     Subscribed(BTreeSet<String>),

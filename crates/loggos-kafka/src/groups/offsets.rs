@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use loggos_gateway_common::kafka::groups::{Change, Offsets, RECORD_OFFSETS_MAX, changes};
+use loggos_gateway_common::kafka::groups::{
+    Change, Offsets, PendingOffsets, RECORD_OFFSETS_MAX, Record, changes,
+};
+use loggos_protocol::transaction::Transactor;
 
-use super::messages::{OffsetsByTopic, Partitions};
-use super::step::Step;
+use super::messages::{Handle, OffsetsByTopic, Partitions, Reply};
+use super::step::{Proposal, Step};
 use crate::error::Code;
 
 /// Stores offsets and emits their records. Fails if they need more memory than the shard has left,
@@ -15,15 +18,47 @@ pub(super) fn commit(
     topics: OffsetsByTopic,
     step: &mut Step,
 ) -> Result<(), Code> {
-    let growth = topics.iter().map(|(name, offsets)| committed.growth_bytes(name, offsets));
-    if growth.sum::<usize>() > step.room_bytes {
-        return Err(Code::InvalidCommitOffsetSize);
-    }
+    check_room(committed, &topics, step)?;
     for (name, offsets) in topics.into_iter().filter(|(_, it)| !it.partitions.is_empty()) {
         changes(&name, &offsets).for_each(|change| step.write(change));
         committed.put(name, offsets, step.now);
     }
     Ok(())
+}
+
+/// Proposes the records of offsets that take effect only if the transaction of `user` commits.
+/// Returns the reply if there is nothing to append.
+pub(super) fn propose(
+    (handle, user): (Handle, Transactor),
+    topics: &OffsetsByTopic,
+    step: &mut Step,
+) -> Result<Option<Reply>, Code> {
+    let bytes = topics.iter().map(|(name, offsets)| PendingOffsets::bytes_of(name, offsets));
+    if bytes.sum::<usize>() > step.rebalance_room_bytes {
+        return Err(Code::InvalidCommitOffsetSize);
+    }
+    let changes = topics.iter().flat_map(|(name, offsets)| changes(name, offsets));
+    let record = |change| Record { time: step.now, group: step.group.to_owned(), change };
+    let records = Vec::from_iter(changes.map(record));
+    if records.is_empty() {
+        return Ok(Some(Reply::Done));
+    }
+    step.effects.proposals.push(Proposal { handle, user, records });
+    Ok(None)
+}
+
+/// Checks that the shard has room for these offsets, once they are committed.
+pub(super) fn check_room(
+    committed: &Offsets,
+    topics: &OffsetsByTopic,
+    step: &Step,
+) -> Result<(), Code> {
+    let growth = topics.iter().map(|(name, offsets)| committed.growth_bytes(name, offsets));
+    if growth.sum::<usize>() > step.room_bytes {
+        Err(Code::InvalidCommitOffsetSize)
+    } else {
+        Ok(())
+    }
 }
 
 pub(super) fn delete(committed: &mut Offsets, unwanted: Partitions, step: &mut Step) {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use loggos_client::Client;
+use loggos_protocol::transaction::Transactor;
 use tokio::sync::{mpsc, oneshot};
 
 use super::consumer_messages::{ConsumerGroup, Heartbeat, Instructions};
@@ -101,6 +102,31 @@ impl Shard {
         offsets: OffsetsByTopic,
     ) -> Result<(), Code> {
         self.ask(group, Request::Commit(claim, offsets)).await.map(drop)
+    }
+
+    /// Stores offsets that take effect if the open transaction of `user` commits. That transaction
+    /// must have joined the Paxos group of the shard's log.
+    pub async fn commit_in_transaction(
+        &self,
+        group: &str,
+        claim: Claim,
+        offsets: OffsetsByTopic,
+        user: Transactor,
+    ) -> Result<(), Code> {
+        self.ask(group, Request::CommitInTransaction(claim, offsets, user)).await.map(drop)
+    }
+
+    /// Like [`Shard::fetch`], but also returns the partitions whose offsets an open transaction may
+    /// yet change.
+    pub async fn fetch_stable(
+        &self,
+        group: &str,
+        wanted: Option<Partitions>,
+    ) -> Result<(OffsetsByTopic, Partitions), Code> {
+        match self.ask(group, Request::FetchStable(wanted)).await? {
+            Reply::StableOffsets(offsets, unstable) => Ok((offsets, unstable)),
+            _ => Err(Code::UnknownServerError),
+        }
     }
 
     /// Returns the committed offsets of the `wanted` partitions, or all offsets if it is `None`.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use loggos_gateway_common::kafka::groups::{Change, Record};
+use loggos_protocol::transaction::Transactor;
 
 use super::messages::{Handle, Reply};
 use super::settings::Settings;
@@ -18,6 +19,16 @@ pub(super) struct Effects {
     /// may be split over several appends.
     pub records: Vec<Record>,
     pub replies: Vec<(Handle, Result<Reply, Code>)>,
+    /// These are appended after `records`, and answered according to the outcome of that.
+    pub proposals: Vec<Proposal>,
+}
+
+/// The records of offsets that are committed within a transaction. They must be one append.
+#[derive(Debug)]
+pub(super) struct Proposal {
+    pub handle: Handle,
+    pub user: Transactor,
+    pub records: Vec<Record>,
 }
 
 pub(super) struct Step<'a> {

@@ -5,14 +5,17 @@
 //! even if both chose the same fence. After any error the coordinator's state may differ from the
 //! log, so it must stop.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use loggos_client::{AppendError, Client, ClientError, ReadLevel};
+use loggos_client::{AppendError, Client, ClientError, Position, ProduceError, ReadLevel};
 use loggos_gateway_common::kafka::groups::{Record, Stored, replay};
 use loggos_gateway_common::table_log::TableLog;
 use loggos_protocol::APPEND_RECORDS_MAX;
+use loggos_protocol::transaction::Outcomes;
 
 use super::settings::Settings;
+use super::step::Proposal;
 
 const LEVEL: ReadLevel = ReadLevel::ReadIndex;
 
@@ -59,6 +62,27 @@ impl Store {
         Ok(())
     }
 
+    /// Appends each proposal within its transaction. Returns its position, or why it was rejected.
+    pub(super) async fn append_proposals(
+        &mut self,
+        proposals: &[Proposal],
+    ) -> Result<Vec<Result<Position, ProduceError>>, StoreError> {
+        let encode =
+            |of: &Proposal| (of.user, Vec::from_iter(of.records.iter().map(Record::encode)));
+        let appends = Vec::from_iter(proposals.iter().map(encode));
+        self.bytes += appends
+            .iter()
+            .flat_map(|(_, records)| records)
+            .map(|record| record.len())
+            .sum::<usize>();
+        Ok(self.log.append_in_transactions(&appends).await?)
+    }
+
+    /// Which of the records at these positions are still undecided, and which were aborted.
+    pub(super) async fn outcomes(&self, positions: Range<u64>) -> Result<Outcomes, StoreError> {
+        Ok(self.log.client().outcomes(positions).await?)
+    }
+
     /// Confirms that no other coordinator had taken over when this was called.
     pub(super) async fn confirm(&self) -> Result<(), StoreError> {
         let tail = self.log.client().tail(LEVEL).await?;
@@ -69,11 +93,16 @@ impl Store {
         self.bytes > 2 * self.snapshot_bytes + self.settings.slack_bytes
     }
 
-    /// Appends a snapshot. Once the whole snapshot is durable, trims all earlier records.
-    pub(super) async fn rewrite(&mut self, snapshot: &[Record]) -> Result<(), StoreError> {
-        let write =
-            async |log: &mut TableLog| append_in_batches(log, snapshot, &self.settings).await;
-        self.snapshot_bytes = self.log.rewrite::<_, StoreError>(write).await?;
+    /// Appends a snapshot. Once the whole snapshot is durable, trims the earlier records. A pending
+    /// offset cannot be copied, so the records from `first_pending` on are kept.
+    pub(super) async fn rewrite(
+        &mut self,
+        snapshot: &[Record],
+        first_pending: Option<u64>,
+    ) -> Result<(), StoreError> {
+        let covered = first_pending.map_or(self.log.next(), Position);
+        self.snapshot_bytes = append_in_batches(&mut self.log, snapshot, &self.settings).await?;
+        self.log.trim(covered).await?;
         self.bytes = self.snapshot_bytes;
         Ok(())
     }

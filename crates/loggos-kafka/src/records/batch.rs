@@ -17,6 +17,10 @@ use crate::error::{Code, Failure};
 /// buffers.
 const GROWTH_BYTES: usize = 22;
 
+/// Marks a batch of a transaction. It is cleared when the batch is stored, because consumers get no
+/// markers that they could match it with.
+const TRANSACTIONAL_FLAG: u16 = 0x10;
+
 /// The contents of one append.
 #[derive(Debug)]
 pub struct Block {
@@ -54,7 +58,7 @@ impl<'a> Batch<'a> {
     /// Checks that `bytes` are exactly one batch.
     ///
     /// # Errors
-    /// If the batch is damaged, has an old format, or belongs to a transaction.
+    /// If the batch is damaged, has an old format, or is a control batch.
     pub fn parse(bytes: &'a [u8]) -> Result<Batch<'a>, Failure> {
         if bytes.get(at::MAGIC).is_some_and(|magic| *magic != MAGIC) {
             return Err(invalid("only record batches of format 2 are supported"));
@@ -68,8 +72,8 @@ impl<'a> Batch<'a> {
         if checksum != crc32c::crc32c(&bytes[at::ATTRIBUTES..]) {
             return Err(Code::CorruptMessage.because("the batch has a wrong checksum"));
         }
-        if header.attributes() & TRANSACTION_FLAGS != 0 {
-            return Err(invalid("transactional and control batches are not supported"));
+        if header.attributes() & TRANSACTION_FLAGS & !TRANSACTIONAL_FLAG != 0 {
+            return Err(invalid("clients must not send control batches"));
         }
         let has_id = i64::from_be_bytes(header.field(at::PRODUCER_ID)) >= 0;
         if has_id && Batch::producer_of(bytes).is_none() {
@@ -80,6 +84,10 @@ impl<'a> Batch<'a> {
         }
         let unknown = || Code::UnsupportedCompressionType.because("the batch's codec is unknown");
         Ok(Batch { header, codec: header.codec().ok_or_else(unknown)?, records })
+    }
+
+    pub(crate) fn is_transactional(&self) -> bool {
+        self.header.attributes() & TRANSACTIONAL_FLAG != 0
     }
 
     pub(crate) fn codec(&self) -> Codec {

@@ -81,6 +81,10 @@ impl Proposer {
         self.ticker = Ticker::default();
     }
 
+    pub(super) fn log_time_ms(&self) -> u64 {
+        self.log_time.ms()
+    }
+
     pub(super) fn step_log_time(&mut self, now: Instant) {
         self.log_time.step(now);
     }

@@ -395,7 +395,7 @@ impl Tiering {
             // Compaction by key cleaned one of the logs during the upload, so the state machine
             // ignores the commit.
             Step::Committing { command: Proposed::Commit(logs), .. }
-                if logs.iter().any(|log| at.machine.logs().has_gaps(*log)) =>
+                if logs.iter().any(|log| at.machine.logs().refuses_uploads(*log)) =>
             {
                 self.drains_as_of = None;
                 (Step::Idle, Some(now))

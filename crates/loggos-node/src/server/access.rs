@@ -14,6 +14,7 @@ use loggos_protocol::compaction::CompactionRequest;
 use loggos_protocol::mail::MailRequest;
 use loggos_protocol::placement::PlacementRequest;
 use loggos_protocol::tier::TierRequest;
+use loggos_protocol::transaction::TransactionRequest;
 use loggos_state::{Logs, SecretHash, Tokens};
 use ring::digest::{SHA256, digest};
 
@@ -139,7 +140,9 @@ pub(super) fn check_request(
         // Checked in `keys.rs`, which decodes the name of the key space.
         Request::ChangeKeys { .. } | Request::QueryKeys { .. } => return Ok(()),
         // Their handlers check these after decoding.
-        Request::Access { asked: [MailRequest::KIND, ..], .. } => return Ok(()),
+        Request::Access { asked: [MailRequest::KIND | TransactionRequest::KIND, ..], .. } => {
+            return Ok(());
+        }
         Request::Access {
             asked: [TierRequest::KIND | CompactionRequest::KIND | PlacementRequest::KIND, ..],
             ..

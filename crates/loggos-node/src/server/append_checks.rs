@@ -4,6 +4,7 @@
 //! a node does not look into.
 
 use loggos_protocol::kafka::StoredBatch;
+use loggos_protocol::transaction::ProducerHeader;
 use loggos_protocol::{
     APPEND_RECORDS_MAX, CompressedBlock, CompressionError, ErrorCode, FenceGuard, ProducerBatch,
     RECORD_BYTES_MAX, RecordsError, SessionId, check_record_block, is_huge_record,
@@ -38,8 +39,11 @@ pub(super) fn check_append_with_header(
     if guard.is_some() {
         check_level(node, "a guarded append", limits.guards_feature_level)?;
     }
-    let (producer, block) = ProducerBatch::split(block);
-    if let Some(batch) = producer {
+    let (producer, block) = ProducerHeader::split(block);
+    if producer.is_some_and(|header| header.is_transactional) {
+        check_level(node, "a transaction", limits.transactions_feature_level)?;
+    }
+    if let Some(batch) = producer.and_then(|header| header.sequenced()) {
         check_level(node, "an idempotent producer", limits.producers_feature_level)?;
         if batch.first_sequence > ProducerBatch::SEQUENCE_MAX {
             return Err(invalid_argument("a producer's sequence must be below 2^31"));

@@ -16,6 +16,10 @@ type Courier = Box<dyn Fn(Errand) -> bool + Send + Sync>;
 struct State {
     identity: Identity,
     map: Option<Arc<ClusterMap>>,
+    /// The cluster's members, for the courier of a node without a map.
+    members: Vec<(NodeId, String)>,
+    /// Whether an errand has found no courier.
+    wants_courier: bool,
     /// The first seed that an operator has sent.
     seed: Option<Seed>,
     /// For each group, the last replica that was opened or found to be lost.
@@ -41,7 +45,8 @@ pub struct Board(Arc<Shared>);
 
 impl Board {
     pub(crate) fn new(identity: Identity) -> Board {
-        let state = State { identity, map: None, seed: None, conditions: BTreeMap::new() };
+        let (map, members, wants_courier, seed, conditions) = Default::default();
+        let state = State { identity, map, members, wants_courier, seed, conditions };
         let (generation, wake, courier) = Default::default();
         Board(Arc::new(Shared { state: Mutex::new(state), generation, wake, courier }))
     }
@@ -68,7 +73,31 @@ impl Board {
 
     /// Returns whether the courier has taken the errand.
     pub(super) fn dispatch(&self, errand: Errand) -> bool {
-        self.0.courier.get().is_some_and(|queue| queue(errand))
+        let Some(queue) = self.0.courier.get() else {
+            self.change(|state| state.wants_courier = true);
+            return false;
+        };
+        queue(errand)
+    }
+
+    /// Whether a courier must be started. Without placement, a node needs one only for transactions.
+    pub fn wants_courier(&self) -> bool {
+        self.state().wants_courier && self.0.courier.get().is_none()
+    }
+
+    pub(super) fn set_members(&self, members: &[(NodeId, String)]) {
+        let mut state = self.state();
+        if state.members != members {
+            state.members = members.to_vec();
+        }
+    }
+
+    /// The addresses of the members that a group with mail has last reported, with this node's first.
+    pub fn member_addresses(&self) -> Vec<String> {
+        let state = self.state();
+        let mut members = Vec::from_iter(&state.members);
+        members.sort_by_key(|(node, _)| *node != state.identity.node);
+        members.into_iter().map(|(_, address)| address.clone()).collect()
     }
 
     /// A number that grows whenever the lanes must be reviewed.

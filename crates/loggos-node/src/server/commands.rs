@@ -66,6 +66,12 @@ pub(super) fn outcome_response(
         CommandOutcome::Rejected(refusal) => Err(append_error(refusal, numbers)),
         CommandOutcome::KeysChanged(_) => unreachable!("its reply comes with its bytes"),
         CommandOutcome::Spanning { .. } => unreachable!("its reply comes with its parts"),
+        CommandOutcome::Transacted { .. } | CommandOutcome::TransactionRefused(_) => {
+            unreachable!("its reply is a report")
+        }
+        CommandOutcome::Mail(MailOutcome::Paused) => {
+            Err(RequestError::new(ErrorCode::Overloaded, "a backup is listing the groups"))
+        }
         CommandOutcome::SessionRefused => {
             limit("the limit `sessions` is reached: the table of sessions is full")
         }

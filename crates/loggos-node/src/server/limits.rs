@@ -39,6 +39,7 @@ pub struct ServerLimits {
     pub batches_feature_level: u16,
     /// The feature level required for compaction by key.
     pub compaction_feature_level: u16,
+    pub transactions_feature_level: u16,
 }
 
 impl Default for ServerLimits {
@@ -58,6 +59,7 @@ impl Default for ServerLimits {
             backdating_feature_level: loggos_state::Command::BACKDATE_FEATURE_LEVEL,
             batches_feature_level: loggos_protocol::HUGE_FEATURE_LEVEL,
             compaction_feature_level: loggos_protocol::compaction::FEATURE_LEVEL,
+            transactions_feature_level: loggos_protocol::transaction::FEATURE_LEVEL,
         }
     }
 }

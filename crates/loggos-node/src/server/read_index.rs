@@ -10,6 +10,7 @@ use loggos_io::ConnId;
 use loggos_protocol::compaction::CompactionRequest;
 use loggos_protocol::kv::QueryRequest;
 use loggos_protocol::tier::TierRequest;
+use loggos_protocol::transaction::TransactionRequest;
 
 use super::record_read::RecordRead;
 use super::side_effects::HeldRequest;
@@ -42,6 +43,8 @@ pub(super) enum AwaitingReadIndex {
     Tier { conn: ConnId, request: RequestId, asked: Box<TierRequest> },
     /// A request about compaction by key.
     Compaction { conn: ConnId, request: RequestId, asked: CompactionRequest },
+    /// A report about transactions.
+    Transactions { conn: ConnId, request: RequestId, asked: Box<TransactionRequest> },
     /// The members of the group and their progress.
     Describe { conn: ConnId, request: RequestId },
     /// A query of a key space.
@@ -66,6 +69,7 @@ impl AwaitingReadIndex {
             | AwaitingReadIndex::Tokens { conn, request, .. }
             | AwaitingReadIndex::Tier { conn, request, .. }
             | AwaitingReadIndex::Compaction { conn, request, .. }
+            | AwaitingReadIndex::Transactions { conn, request, .. }
             | AwaitingReadIndex::Keys { conn, request, .. }
             | AwaitingReadIndex::ListLogs { conn, request, .. } => (*conn, *request),
         }

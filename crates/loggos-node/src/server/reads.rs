@@ -36,6 +36,9 @@ use tiered::TieredReads;
 
 /// The longest that a read may wait for new records.
 const READ_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long a linearizable read waits for the outcome of a transaction, before its client must retry.
+const OUTCOME_WAIT_MAX: Duration = Duration::from_millis(500);
+
 /// After this long on the disk, a read returns the records collected so far, at least one.
 /// Otherwise the client would close the silent connection (after 4 s by default) and repeat the
 /// whole read.
@@ -57,13 +60,16 @@ impl<I> Backend<'_, I> {
         self.node.machine().logs().tail(log)
     }
 
-    /// How far a log has been cleaned, if it was ever compacted.
+    /// How far a log has been cleaned and decided, if it was ever compacted or has undecided records.
     fn marks(&self, log: LogId) -> Option<Marks> {
         let logs = self.node.machine().logs();
-        let cleaning = logs.cleanings().get(log)?;
+        let stable = logs.transactions().first_open(log).and_then(|_| logs.stable(log));
+        let Some(cleaning) = logs.cleanings().get(log) else {
+            return stable.map(|_| Marks { stable, ..Marks::default() });
+        };
         let is_tiered = logs.first(log) < logs.first_local(log);
         let cleaned = if is_tiered { Position(0) } else { cleaning.cleaned() };
-        Some(Marks { cleaned, purged: cleaning.purged, horizon: cleaning.horizon })
+        Some(Marks { cleaned, purged: cleaning.purged, horizon: cleaning.horizon, stable })
     }
 
     /// The error for a read from `position` on, if the record there was trimmed.
@@ -150,15 +156,19 @@ impl ReadService {
     pub(super) fn start<I: Io>(
         &mut self,
         at: &mut Backend<'_, I>,
-        read: RecordRead,
-        wait: Duration,
+        mut read: RecordRead,
+        mut wait: Duration,
     ) {
-        let Some(tail) = at.tail(read.log) else {
+        let Some(end) = read.visible_end(at.node.machine().logs()) else {
             return at.clients.fail_no_log(read.conn, read.request, read.log);
         };
+        if read.must_not_be_empty && (end..at.tail(read.log).unwrap_or(end)).contains(&read.from) {
+            wait = OUTCOME_WAIT_MAX;
+        }
         if let Some(error) = at.check_trimmed(read.log, read.from) {
             at.clients.fail(read.conn, read.request, error);
-        } else if read.from < tail {
+        } else if read.from < end {
+            read.begin(at.node.machine().logs(), end);
             self.advance(at, read);
         } else if wait.is_zero() {
             self.reply(at, read);
@@ -413,15 +423,22 @@ impl ReadService {
         logs.sort_unstable();
         logs.dedup();
         for log in &logs {
-            let tail = at.tail(*log);
-            let is_ready = |read: &RecordRead| tail.is_none_or(|tail| read.from < tail);
+            let state = at.node.machine().logs();
+            let is_ready =
+                |read: &RecordRead| read.visible_end(state).is_none_or(|end| read.from < end);
             for read in self.long_polls.take_ready(*log, is_ready) {
                 self.start(at, read, Duration::ZERO);
             }
         }
         let now = at.io.now();
         while let Some(read) = self.long_polls.take_expired(now) {
-            self.reply(at, read);
+            if read.must_not_be_empty {
+                let text =
+                    format!("the record at position {} is behind an open transaction", read.from);
+                self.fail(at, &read, RequestError::new(ErrorCode::Overloaded, text));
+            } else {
+                self.reply(at, read);
+            }
         }
         logs.iter().for_each(|log| self.serve_followers_of(at, *log));
         logs.clear();
@@ -434,5 +451,5 @@ fn is_tiered<I>(at: &Backend<'_, I>, read: &RecordRead) -> bool {
 }
 
 fn is_at_tail<I>(at: &Backend<'_, I>, read: &RecordRead) -> bool {
-    at.tail(read.log).is_none_or(|tail| read.next() >= tail)
+    at.tail(read.log).is_none_or(|tail| read.next() >= tail.min(read.view.end))
 }

@@ -4,6 +4,7 @@
 //! tail. It may take the first slots from the log's files and the rest from the cache.
 
 mod gaps;
+mod visibility;
 
 use loggos_base::records::{Codecs, Records};
 use loggos_base::{Instant, LogId, Position, SlotLayout, Span};
@@ -16,6 +17,7 @@ use loggos_protocol::{
 };
 use loggos_state::{StoredRecords, visit_records};
 
+use self::visibility::View;
 use super::reply_buffers::ReplyBuffers;
 use crate::wire::{RequestId, Response, Timestamps, push_timestamp};
 
@@ -54,6 +56,10 @@ pub(super) struct RecordRead {
     pub(super) log: LogId,
     /// The first position asked for.
     pub(super) from: Position,
+    pub(super) view: View,
+    /// Set for a linearizable read that does not wait for new records. Its client takes an empty
+    /// reply for the end of the log, so it gets none below the tail.
+    pub(super) must_not_be_empty: bool,
     /// The reply being built: space for its header, then the records. Empty until the first record.
     frame: Vec<u8>,
     /// The uncompressed size of the records, which counts against limits and subscribers' credit.
@@ -96,6 +102,8 @@ impl RecordRead {
             purpose: ReadPurpose::Request,
             log,
             from,
+            view: View::ALL,
+            must_not_be_empty: false,
             frame: Vec::new(),
             wants_batches: records_max >= READ_FOR_COPY,
             kept_from: from,
@@ -147,7 +155,8 @@ impl RecordRead {
 
     /// The range of records before `tail` that the read may still collect.
     pub(super) fn wanted(&self, tail: Position) -> Span {
-        let stored = u32::try_from(tail.0.saturating_sub(self.next().0)).unwrap_or(u32::MAX);
+        let end = tail.min(self.view.end);
+        let stored = u32::try_from(end.0.saturating_sub(self.next().0)).unwrap_or(u32::MAX);
         let records = stored.min(self.records_left());
         Span { log: self.log, first: self.next(), records }
     }
@@ -225,9 +234,19 @@ impl RecordRead {
     /// Collects the records in `stored` that the read needs. Returns whether there is room for
     /// more.
     pub(super) fn collect_stored(&mut self, stored: StoredRecords<'_>) -> bool {
-        if stored.first.plus(stored.records.into()) <= self.next() {
+        let end = stored.first.plus(stored.records.into());
+        if end <= self.next() {
             return true;
         }
+        if end > self.view.end || self.view.aborted.is_some() {
+            return self.collect_visible(stored);
+        }
+        self.collect_all(stored)
+    }
+
+    /// Like [`RecordRead::collect_stored`], for a block whose remaining records are all visible.
+    #[inline]
+    fn collect_all(&mut self, stored: StoredRecords<'_>) -> bool {
         let (before, compressed) = (self.records, stored.compressed());
         let sparse = compressed.as_ref().and_then(SparseBlock::of);
         let had_room = match (compressed.as_ref().and_then(StoredBatch::of), sparse) {

@@ -12,6 +12,7 @@ mod placement;
 mod requests;
 mod spanning_runs;
 mod tier;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -428,6 +429,9 @@ impl Server {
             if let Some((group, received)) = self.clients.take_migrating(conn) {
                 Net::migrate(io, conn, group, received);
             }
+        }
+        if !self.mailroom.has_timer && self.node.machine().coordinator().is_some() {
+            self.start_mail_timer();
         }
         if self.has_deadlines {
             self.tend_handshakes(io);

@@ -170,7 +170,7 @@ pub fn is_gap(block: &[u8], positions: u32) -> bool {
         && block == gap(positions)
 }
 
-/// How far a log had been cleaned on the node that served a read.
+/// How far a log had been cleaned and decided on the node that served a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Marks {
     /// When the read began, each key had at most one record below this position.
@@ -179,12 +179,15 @@ pub struct Marks {
     pub purged: Position,
     /// When the read ended, only records below this position had replaced earlier ones.
     pub horizon: Position,
+    /// When the read ended, this was the log's first undecided record.
+    pub stable: Option<Position>,
 }
 
 impl Marks {
     pub fn encode(self, out: &mut Vec<u8>) {
         let mut marks = Survivors::default();
         [self.cleaned, self.purged, self.horizon].iter().for_each(|at| at.0.put(&mut marks.plain));
+        self.stable.inspect(|at| at.0.put(&mut marks.plain));
         marks.encode(0, 0, false, out);
     }
 
@@ -192,7 +195,7 @@ impl Marks {
     pub fn of(block: &SparseBlock<'_>) -> Option<Marks> {
         let mut from = Reader::new((block.positions == 0).then_some(block.rest)?);
         let mut take = || u64::take(&mut from).map(Position);
-        Some(Marks { cleaned: take()?, purged: take()?, horizon: take()? })
+        Some(Marks { cleaned: take()?, purged: take()?, horizon: take()?, stable: take() })
     }
 }
 

@@ -15,6 +15,7 @@ const LIMITS: SessionLimits = SessionLimits {
     sessions_max: 4,
     results_max: 12,
     producers: ProducerLimits { count_max: 4, protected_ms: 500, timeout_ms: 3000 },
+    transactions: loggos_state::TransactionLimits::DEFAULT,
 };
 
 fn decided_by(outcome: CommandOutcome) -> Decision {
@@ -36,6 +37,8 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
         | CommandOutcome::TimeReset
         | CommandOutcome::Tier(_)
         | CommandOutcome::Mail(_)
+        | CommandOutcome::Transacted { .. }
+        | CommandOutcome::TransactionRefused(_)
         | CommandOutcome::Founded => Decision::Done,
         CommandOutcome::SessionRefused | CommandOutcome::LogRefused => {
             refused(ErrorCode::LimitReached, 0)

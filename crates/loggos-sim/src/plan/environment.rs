@@ -146,6 +146,7 @@ impl Default for Environment {
                 backdating_feature_level: 0,
                 batches_feature_level: 0,
                 compaction_feature_level: 0,
+                transactions_feature_level: 0,
                 ..ServerLimits::default()
             },
             // A state of some KiB is sent in many chunks, any of which may be lost.

@@ -2,6 +2,7 @@
 //! the logs' sizes to match.
 
 use loggos_base::{LogId, Position, Slot};
+use loggos_protocol::internal_logs::is_internal;
 
 use super::Logs;
 use crate::cleaning::{Backlog, Cleanings};
@@ -20,11 +21,13 @@ impl Logs {
     /// The lowest slot from which this record may be read. Earlier copies may be uncleaned.
     #[inline]
     pub fn floor(&self, log: LogId, position: Position) -> Slot {
-        if self.cleanings.get(log).is_none_or(|cleaning| cleaning.horizon <= position) {
+        let is_erased = position < self.participant.erased(log);
+        if !is_erased && self.cleanings.get(log).is_none_or(|of| of.horizon <= position) {
             return Slot::NONE;
         }
         let run = self.runs(log).find(|run| (run.first..run.end).contains(&position));
-        run.map_or(Slot::NONE, |run| run.slot)
+        // In the tier, aborted records are gaps, but no local copy has had them removed.
+        run.map_or(if is_erased { Slot::MAX } else { Slot::NONE }, |run| run.slot)
     }
 
     /// Whether the log's local records may have gaps. The tier must not take such records.
@@ -32,9 +35,21 @@ impl Logs {
         self.cleanings.get(log).is_some_and(|of| Some(of.horizon) > self.first_local(log))
     }
 
+    /// Whether an upload of the log's records would be ignored, because of a sweep.
+    pub fn refuses_uploads(&self, log: LogId) -> bool {
+        self.has_gaps(log) || self.cleanings.sweep_end(log).is_some()
+    }
+
     /// Whether compaction keeps the log's records out of the tier.
     pub fn stays_local(&self, log: LogId) -> bool {
-        self.has_gaps(log) || self.cleanings.get(log).is_some_and(|of| of.settings.is_some())
+        self.refuses_uploads(log) || self.cleanings.get(log).is_some_and(|of| of.settings.is_some())
+    }
+
+    /// Whether the log has so many ranges of aborted records that a sweep should remove them.
+    /// Internal logs trim themselves instead.
+    pub fn needs_erasing(&self, log: LogId) -> bool {
+        self.stable(log).is_some_and(|stable| self.participant.is_crowded(log, stable))
+            && !self.name(log).is_some_and(is_internal)
     }
 
     /// Whether the log has few enough runs for a sweep to begin.
@@ -102,7 +117,8 @@ impl Logs {
             }
             CleaningChange::Begin(generation, plan) if generation == cleaning.generation => {
                 if let Some([local, uncleaned, _]) = self.cleaning_boundaries(log)
-                    && (uncleaned.position.max(local.position.plus(1))..=tail).contains(&plan.end)
+                    && let Some(stable) = self.stable(log)
+                    && (uncleaned.position.max(local.position.plus(1))..=stable).contains(&plan.end)
                     && self.can_sweep(log)
                 {
                     let bytes = uncleaned.bytes.saturating_add(plan.bytes);
@@ -141,7 +157,8 @@ impl Logs {
 
     /// Completes the log's sweep if a relocation or a trim has left nothing for it.
     pub(crate) fn advance_sweep(&mut self, log: LogId, time_ms: u64) {
-        if self.cleanings.sweeping().contains(&log) && self.unswept(log).is_none() {
+        if let Some(end) = self.cleanings.sweep_end(log).filter(|_| self.unswept(log).is_none()) {
+            self.participant.erase(log, end);
             let is_tiered = self.first(log) < self.first_local(log);
             self.cleanings.update(log, |cleaning| cleaning.complete(is_tiered, time_ms));
         }

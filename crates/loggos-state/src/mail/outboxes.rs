@@ -50,15 +50,29 @@ impl Outboxes {
         self.0.iter().filter(|(_, channel)| !channel.queued.is_empty()).map(|(to, _)| *to)
     }
 
+    /// How many messages have been queued for the receiver in this era.
+    pub fn sent(&self, to: GroupId) -> u64 {
+        self.0.get(&to).map_or(0, |channel| channel.acknowledged + channel.queued.len() as u64)
+    }
+
     /// The oldest messages for a receiver, as many as fit one request.
     pub fn parcel(&self, from: GroupId, to: GroupId) -> MessageBatch {
+        self.parcel_from(self.acknowledged(to), from, to)
+    }
+
+    /// Like [`Outboxes::parcel`], but begins with the queued message that has the number `first`.
+    pub fn parcel_from(&self, first: u64, from: GroupId, to: GroupId) -> MessageBatch {
         let mut encoded = Vec::new();
         let queued = self.0.get(&to).into_iter().flat_map(|channel| &channel.queued);
-        let fitting = queued.take_while(|message| {
+        let fitting = queued.skip((first - self.acknowledged(to)) as usize).take_while(|message| {
             message.put(&mut encoded);
             encoded.len() <= MessageBatch::BYTES_MAX
         });
-        MessageBatch { from, first: self.acknowledged(to), messages: fitting.cloned().collect() }
+        MessageBatch { from, first, messages: fitting.cloned().collect() }
+    }
+
+    pub(super) fn queued(&self) -> impl Iterator<Item = (GroupId, &Message)> {
+        self.0.iter().flat_map(|(to, channel)| channel.queued.iter().map(|message| (*to, message)))
     }
 
     pub(super) fn count(&self) -> usize {

@@ -21,7 +21,7 @@ const SEQUENCE_MASK: u32 = ProducerBatch::SEQUENCE_MAX;
 pub(super) struct Row {
     /// The log time of the producer's last batch, whatever its result.
     pub(super) used_ms: u64,
-    epoch: u16,
+    pub(super) epoch: u16,
     next_sequence: u32,
     /// The number of records before `next_sequence` that were appended in the producer's epoch.
     seen_records: u32,
@@ -39,6 +39,10 @@ impl Row {
     pub(super) fn starting_at(batch: ProducerBatch, used_ms: u64) -> Row {
         let (epoch, next_sequence) = (batch.epoch, batch.first_sequence & SEQUENCE_MASK);
         Row { used_ms, epoch, next_sequence, seen_records: 0, batches: NO_BATCHES }
+    }
+
+    pub(super) fn last_sequence(&self) -> Option<u32> {
+        (self.seen_records > 0).then(|| self.next_sequence.wrapping_sub(1) & SEQUENCE_MASK)
     }
 
     /// Returns the position of a repeated batch, or `None` if the batch is to be appended.

@@ -6,6 +6,7 @@ use loggos_base::{LogId, Position};
 use loggos_io::tier::{Arrival, RecordBlock};
 use loggos_protocol::kafka::StoredBatch;
 use loggos_protocol::kv::Reader;
+use loggos_protocol::sparse::SparseBlock;
 
 use super::entry::Entry;
 use super::{Flaw, put_all, take};
@@ -78,6 +79,11 @@ fn push_rest(arrival: &[u8], trimmed: u32, out: &mut Vec<u8>) -> Option<()> {
     if let Some(batch) = StoredBatch::parse(arrival) {
         let rest = trimmed..batch.block.records;
         return (!rest.is_empty()).then(|| batch.push_slice(rest, out));
+    }
+    if let Some(sparse) = SparseBlock::parse(arrival) {
+        return (trimmed < sparse.positions)
+            .then(|| sparse.push_slice(trimmed..sparse.positions, out))?
+            .map(drop);
     }
     let mut plain = Vec::new();
     let (codec, mut records) = if CompressedBlock::begins(arrival) {

@@ -16,5 +16,5 @@ pub fn shard_of(group: &str) -> usize {
 
 /// The name of a shard's log.
 pub fn log_name(shard: usize) -> String {
-    format!("loggos/kafka/groups/{shard}")
+    format!("{}{shard}", loggos_protocol::internal_logs::KAFKA_GROUPS_PREFIX)
 }

@@ -1,8 +1,12 @@
 //! The committed offsets of one consumer group.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
+use loggos_protocol::transaction::Outcomes;
+
+use super::pending::{Entry, PendingOffsets};
 use super::record::Change;
 use super::values::{ENTRY_BYTES, Offset, OffsetsByTopic, Partitions, TopicOffsets};
 
@@ -25,27 +29,60 @@ struct Topic {
 #[derive(Debug, Default)]
 pub struct Offsets {
     topics: BTreeMap<String, Topic>,
+    /// The offsets that wait for the outcome of a transaction.
+    pub pending: PendingOffsets,
 }
 
 impl Offsets {
-    /// Whether the group has no offset in any topic.
+    /// Whether the group has no offset in any topic, not even a pending one.
     pub fn is_empty(&self) -> bool {
-        self.topics.is_empty()
+        self.topics.is_empty() && self.pending.span().is_none()
     }
 
     /// The approximate size in memory.
     pub fn bytes(&self) -> usize {
-        self.topics.iter().map(|(name, topic)| topic_bytes(name) + topic.bytes).sum()
+        let committed = self.topics.iter().map(|(name, topic)| topic_bytes(name) + topic.bytes);
+        committed.sum::<usize>() + self.pending.bytes()
     }
 
     /// Stores offsets committed at `time`. If the topic id has changed, first drops the offsets of
     /// the former topic.
     pub fn put(&mut self, name: String, offsets: TopicOffsets, time: Duration) {
+        let TopicOffsets { topic_id, partitions } = &offsets;
+        self.pending.replace(&name, |id, index| id != *topic_id || partitions.contains_key(&index));
+        self.put_beneath_pending(name, offsets, time);
+    }
+
+    /// Applies the pending offsets that have committed, and drops the aborted ones.
+    pub fn settle(&mut self, outcomes: &Outcomes) {
+        for Entry { position, topic, offsets, time } in self.pending.take_all() {
+            if covers(&outcomes.open, position) || !outcomes.known.contains(&position) {
+                self.pending.push(position, topic, offsets, time);
+            } else if !covers(&outcomes.aborted, position) {
+                self.put(topic, offsets, time);
+            }
+        }
+    }
+
+    /// The id of the topic whose offsets are stored under this name, and whether a partition has one.
+    pub(super) fn find(&self, name: &str, index: i32) -> Option<(u128, bool)> {
+        let offsets = &self.topics.get(name)?.offsets;
+        Some((offsets.topic_id, offsets.partitions.contains_key(&index)))
+    }
+
+    /// Like [`Offsets::put`], for offsets that are older than all pending ones.
+    pub(super) fn put_beneath_pending(
+        &mut self,
+        name: String,
+        offsets: TopicOffsets,
+        time: Duration,
+    ) {
         let topic = self.topics.entry(name).or_default();
         if topic.offsets.topic_id != offsets.topic_id {
             *topic = Topic::default();
         }
-        (topic.offsets.topic_id, topic.committed_at) = (offsets.topic_id, time);
+        (topic.offsets.topic_id, topic.committed_at) =
+            (offsets.topic_id, time.max(topic.committed_at));
         for (index, offset) in offsets.partitions {
             topic.bytes += offset_bytes(&offset);
             let replaced = topic.offsets.partitions.insert(index, offset);
@@ -55,6 +92,7 @@ impl Offsets {
 
     /// Removes the offsets of some partitions of a topic.
     pub fn remove(&mut self, name: &str, partitions: &[i32]) {
+        self.pending.replace(name, |_, index| partitions.contains(&index));
         let Some(topic) = self.topics.get_mut(name) else { return };
         for index in partitions {
             topic.bytes -= topic.offsets.partitions.remove(index).as_ref().map_or(0, offset_bytes);
@@ -97,17 +135,29 @@ impl Offsets {
 
     /// Returns changes that recreate all offsets, each with the time of its topic's last commit.
     pub fn snapshot(&self) -> impl Iterator<Item = (Duration, Change)> {
-        self.topics.iter().flat_map(|(name, topic)| {
-            changes(name, &topic.offsets).map(|change| (topic.committed_at, change))
+        let has_pending = self.pending.span().is_some();
+        self.topics.iter().flat_map(move |(name, topic)| {
+            changes(name, &topic.offsets).map(move |change| match change {
+                Change::Offsets { topic: name, offsets } if has_pending => {
+                    (topic.committed_at, Change::FallbackOffsets { topic: name, offsets })
+                }
+                change => (topic.committed_at, change),
+            })
         })
     }
 }
 
-fn topic_bytes(name: &str) -> usize {
+/// Whether one of these sorted ranges holds the position.
+pub(super) fn covers(ranges: &[Range<u64>], position: u64) -> bool {
+    let after = ranges.partition_point(|range| range.end <= position);
+    ranges.get(after).is_some_and(|range| range.start <= position)
+}
+
+pub(super) fn topic_bytes(name: &str) -> usize {
     6 * ENTRY_BYTES + name.len()
 }
 
-fn offset_bytes(offset: &Offset) -> usize {
+pub(super) fn offset_bytes(offset: &Offset) -> usize {
     ENTRY_BYTES + offset.metadata.len()
 }
 

@@ -46,6 +46,13 @@ pub enum Change {
         topic: String,
         offsets: TopicOffsets,
     },
+    /// A snapshot's offsets of a group that also has pending ones. Those are in earlier records,
+    /// which stay in the log and take precedence if they commit. Older releases read this as
+    /// [`Change::Offsets`].
+    FallbackOffsets {
+        topic: String,
+        offsets: TopicOffsets,
+    },
     OffsetsRemoved {
         topic: String,
         partitions: Vec<i32>,
@@ -88,10 +95,13 @@ impl Record {
                 out.i8(4);
                 out.string(member);
             }
-            Change::Offsets { topic, offsets } => {
+            Change::Offsets { topic, offsets } | Change::FallbackOffsets { topic, offsets } => {
                 out.i8(5);
                 out.string(topic);
                 write_offsets(&mut out, offsets);
+                if matches!(self.change, Change::FallbackOffsets { .. }) {
+                    out.bool(true);
+                }
             }
             Change::OffsetsRemoved { topic, partitions } => {
                 out.i8(6);
@@ -114,7 +124,13 @@ impl Record {
             2 => Change::Member(read_profile(input)?),
             3 => Change::Assignment { member: input.string()?, assignment: input.owned_bytes()? },
             4 => Change::MemberRemoved(input.string()?),
-            5 => Change::Offsets { topic: input.string()?, offsets: read_offsets(input)? },
+            5 => {
+                let (topic, offsets) = (input.string()?, read_offsets(input)?);
+                match input.bool() {
+                    Ok(true) => Change::FallbackOffsets { topic, offsets },
+                    _ => Change::Offsets { topic, offsets },
+                }
+            }
             6 => {
                 let topic = input.string()?;
                 Change::OffsetsRemoved { topic, partitions: input.array(Reader::i32)? }

@@ -1,13 +1,13 @@
 //! Rebuilds a shard's consumer groups from its records, for a new coordinator or for a report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::offsets::Offsets;
 use super::record::{Change, Record};
-use super::values::{Header, Identity, Profile, State};
+use super::values::{Header, Identity, Profile, State, TopicOffsets};
 
 /// The state of a shard's consumer groups, rebuilt from its log.
 #[derive(Debug, Default)]
@@ -25,6 +25,18 @@ impl Stored {
         self.time = self.time.max(time);
         self.groups.entry(group).or_default().replay(time, change);
     }
+
+    /// Like [`Stored::replay`], for a record of an open transaction. Only offsets can be such records.
+    pub fn replay_undecided(&mut self, position: u64, Record { time, group, change }: Record) {
+        if let Change::Offsets { topic, offsets } = change {
+            self.groups
+                .entry(group)
+                .or_default()
+                .offsets
+                .pending
+                .push(position, topic, offsets, time);
+        }
+    }
 }
 
 /// The part of a consumer group that survives a change of coordinator.
@@ -38,6 +50,8 @@ pub struct StoredGroup {
     pub members: BTreeMap<String, StoredMember>,
     /// The committed offsets, possibly including those of deleted topics.
     pub offsets: Offsets,
+    /// By topic, the partitions whose offset comes from a [`Change::FallbackOffsets`].
+    fallbacks: BTreeMap<String, BTreeSet<i32>>,
 }
 
 impl StoredGroup {
@@ -58,11 +72,33 @@ impl StoredGroup {
             Change::Silence { member, silence } => {
                 self.members.entry(member).and_modify(|it| it.silence = silence);
             }
-            Change::Offsets { topic, offsets } => self.offsets.put(topic, offsets, time),
+            Change::Offsets { topic, offsets } => {
+                if let Some(fallbacks) = self.fallbacks.get_mut(&topic) {
+                    offsets.partitions.keys().for_each(|index| _ = fallbacks.remove(index));
+                }
+                self.offsets.put(topic, offsets, time);
+            }
+            Change::FallbackOffsets { topic, offsets } => self.fall_back(topic, offsets, time),
             Change::OffsetsRemoved { topic, partitions } => {
                 self.offsets.remove(&topic, &partitions)
             }
             Change::GroupRemoved => *self = StoredGroup::default(),
+        }
+    }
+
+    /// Takes a snapshot's offsets for the partitions that no retained record has set. Such a record
+    /// is at least as new, and newer if it was still undecided at the time of the snapshot.
+    fn fall_back(&mut self, topic: String, mut offsets: TopicOffsets, time: Duration) {
+        let (fallbacks, topic_id) =
+            (self.fallbacks.entry(topic.clone()).or_default(), offsets.topic_id);
+        offsets.partitions.retain(|index, _| match self.offsets.find(&topic, *index) {
+            Some((id, has_offset)) if id == topic_id => !has_offset || fallbacks.contains(index),
+            Some(_) => !fallbacks.is_empty(),
+            None => true,
+        });
+        if !offsets.partitions.is_empty() {
+            fallbacks.extend(offsets.partitions.keys());
+            self.offsets.put_beneath_pending(topic, offsets, time);
         }
     }
 

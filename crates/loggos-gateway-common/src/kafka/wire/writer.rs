@@ -15,7 +15,7 @@ pub struct Writer {
     pub version: i16,
     is_flexible: bool,
     /// The current structure's tagged field (tag 0), kept until [`Writer::tags`] writes it.
-    tagged: Option<Bytes>,
+    tagged: Vec<Bytes>,
 }
 
 impl Writer {
@@ -28,7 +28,7 @@ impl Writer {
             bytes: Vec::with_capacity(128),
             version,
             is_flexible,
-            tagged: None,
+            tagged: Vec::new(),
         }
     }
 
@@ -196,12 +196,12 @@ impl Writer {
         });
     }
 
-    /// Sets the current structure's tagged field 0, which the next [`Writer::tags`] writes. Call
-    /// this after all other fields, or a nested structure would get the tagged field.
-    pub fn first_tagged_field(&mut self, write: impl FnOnce(&mut Writer)) {
+    /// Adds the current structure's next tagged field, counting from 0. The next [`Writer::tags`]
+    /// writes them. Call this after all other fields, or a nested structure would get the field.
+    pub fn tagged_field(&mut self, write: impl FnOnce(&mut Writer)) {
         let mut field = Writer::new(self.version, self.is_flexible);
         write(&mut field);
-        self.tagged = Some(field.into_bytes());
+        self.tagged.push(field.into_bytes());
     }
 
     /// Writes the list of tagged fields that ends a structure in a flexible message.
@@ -210,16 +210,18 @@ impl Writer {
         if !self.is_flexible {
             return;
         }
-        match self.tagged.take() {
-            None => self.varint(0),
-            Some(field) => self.only_tagged_field(field),
+        self.varint(self.tagged.len());
+        if !self.tagged.is_empty() {
+            self.write_tagged_fields();
         }
     }
 
     #[cold]
-    fn only_tagged_field(&mut self, field: Bytes) {
-        let (count, tag) = (1, 0);
-        [count, tag, field.len()].into_iter().for_each(|number| self.varint(number));
-        self.bytes.extend_from_slice(&field);
+    fn write_tagged_fields(&mut self) {
+        for (tag, field) in std::mem::take(&mut self.tagged).into_iter().enumerate() {
+            self.varint(tag);
+            self.varint(field.len());
+            self.bytes.extend_from_slice(&field);
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use loggos_client::tier::ReadError;
 use loggos_client::{Action, ClientError, LogId, ReadLevel};
 use tokio::time::{Instant, timeout};
@@ -15,7 +16,7 @@ use crate::caller::{Caller, partition_failure};
 use crate::error::Code;
 use crate::records::Fetched;
 use crate::store_errors;
-use crate::tails::{Bounds, Tail};
+use crate::tails::{Bounds, Isolation, Tail};
 use crate::topics::{Topic, log_name, read_partitions};
 use crate::wire::{Decoded, Reader, Writer};
 
@@ -97,13 +98,18 @@ impl Partition {
     }
 
     /// Looks a partition up in the current catalog, and checks that the caller may read it.
-    pub(super) async fn find_source(caller: &Caller, key: &TopicKey, index: i32) -> Source {
+    pub(super) async fn find_source(
+        caller: &Caller,
+        key: &TopicKey,
+        index: i32,
+        isolation: Isolation,
+    ) -> Source {
         let found = match key {
             TopicKey::Name(name) => caller.partition(Some(Action::Read), name, index).await,
             TopicKey::Id(id) => caller.partition_by_id(Action::Read, *id, index).await,
         };
         let (topic, _) = found.map_err(|failure| failure.code)?;
-        let tail = caller.app.tails.of(topic.clone()).get(index).cloned();
+        let tail = caller.app.tails.of(topic.clone(), isolation).get(index).cloned();
         Ok((topic, tail.ok_or(Code::UnknownTopicOrPartition)?))
     }
 
@@ -164,20 +170,33 @@ impl Partition {
                 timeout(LISTING_TIME_MAX, Box::pin(read_partitions(&caller.app.client, topic)))
                     .await
         {
+            let look_up = async |partition: &Partition| {
+                let (_, tail) = partition.source.as_ref().ok()?;
+                let status =
+                    logs.get(&partition.index).filter(|status| status.log == tail.log.0)?;
+                let stable = if status.first < status.tail {
+                    tail.look_up_stable(&caller.app.client).await.ok()?
+                } else {
+                    None
+                };
+                Some(tail.learn(status, stable))
+            };
+            let mut found = Vec::with_capacity(partitions.len());
+            for wave in partitions.chunks(super::LOOKUPS_MAX) {
+                found.extend(
+                    join_all(Vec::from_iter(wave.iter().map(|partition| look_up(partition)))).await,
+                );
+            }
+            let mut found = found.into_iter();
             partitions.retain_mut(|partition| {
-                let Ok((_, tail)) = &partition.source else { return false };
-                let status = logs.get(&partition.index).filter(|status| status.log == tail.log.0);
-                status
-                    .map(|status| tail.learn(status))
-                    .map(|it| partition.take_bounds(it))
-                    .is_none()
+                found.next().flatten().map(|bounds| partition.take_bounds(bounds)).is_none()
             });
         }
         partitions
     }
 
     fn take_bounds(&mut self, bounds: Bounds) {
-        if (bounds.first..=bounds.tail).contains(&self.offset) {
+        if (bounds.first..=bounds.high).contains(&self.offset) {
             (self.bounds, self.was_looked_up) = (bounds, true);
         } else {
             // This error makes a consumer reset its offset, so `bounds` must come from a
@@ -205,7 +224,7 @@ impl Partition {
     /// Whether the partition has neither an error nor more records to return, so the fetch may
     /// wait.
     pub(super) fn may_wait(&self) -> bool {
-        self.source.is_ok() && (self.is_paused || self.records.next == self.bounds.tail)
+        self.source.is_ok() && (self.is_paused || self.records.next >= self.bounds.tail)
     }
 
     /// The cached bounds to watch while the fetch waits, and the tail that it has seen.
@@ -229,7 +248,8 @@ impl Partition {
     pub(super) fn next_read(&self, caller: &Caller, bytes_max: usize) -> Option<Read> {
         let (topic, tail) = self.source.as_ref().ok()?;
         Some(Read {
-            client: caller.client.of_log(tail.log),
+            client: caller.account.reader(tail.isolation)?.of_log(tail.log),
+            isolation: tail.isolation,
             offset: self.records.next,
             bytes_max: bytes_max.min(self.bytes_max),
             uses_append_time: topic.uses_append_time(),
@@ -239,7 +259,9 @@ impl Partition {
     }
 
     pub(super) fn continues_with(&self, ahead: &ReadAhead) -> bool {
-        self.log().is_some_and(|log| ahead.from == (log, self.records.next))
+        self.source.as_ref().is_ok_and(|(_, tail)| {
+            ahead.from == (tail.log, self.records.next) && ahead.isolation == tail.isolation
+        })
     }
 
     /// Fills `records` from the last long poll, from `ahead`, or else with a new read. An error
@@ -251,7 +273,11 @@ impl Partition {
         bytes_max: usize,
         ahead: Option<ReadAhead>,
     ) -> bool {
-        let Some(read) = self.next_read(caller, bytes_max) else { return true };
+        let Some(read) = self.next_read(caller, bytes_max) else {
+            let had_failed = self.source.is_err();
+            self.fail(self.source.as_ref().err().copied().unwrap_or(Code::NotLeaderOrFollower));
+            return had_failed;
+        };
         // The poll has read with the gateway's own token, so no node has checked the caller's.
         if self.was_at_tail
             && !caller.account.credential.is_revocable()
@@ -292,7 +318,8 @@ impl Partition {
 
     fn accept(&mut self, chunk: Chunk) {
         if let Ok((_, tail)) = &self.source {
-            self.bounds.tail = tail.advance_to(chunk.tail);
+            Bounds { tail: self.bounds.tail, high: self.bounds.high, .. } =
+                tail.advance_to(chunk.tail, chunk.high);
             self.records = chunk.records;
         }
     }
@@ -312,20 +339,26 @@ impl Partition {
 
     pub(super) fn write(&mut self, out: &mut Writer) {
         let code = self.source.as_ref().map_or_else(|code| code.counted(), |_| Code::None);
-        write_bounds(out, self.index, code, self.bounds.first..self.bounds.tail);
+        write_bounds(out, self.index, code, self.bounds.first..self.bounds.tail, self.bounds.high);
         std::mem::take(&mut self.records).write(out);
     }
 }
 
 /// Writes the fields of a partition's response that precede its records.
 #[inline]
-pub(super) fn write_bounds(out: &mut Writer, index: i32, code: Code, bounds: Range<u64>) {
+pub(super) fn write_bounds(
+    out: &mut Writer,
+    index: i32,
+    code: Code,
+    bounds: Range<u64>,
+    high: u64,
+) {
     let offset = |position: u64| if code == Code::None { position as i64 } else { -1 };
     out.i32(index);
     out.i16(code);
-    out.i64(offset(bounds.end)); // The high watermark.
+    out.i64(offset(bounds.end.max(high))); // The high watermark.
     out.i64(offset(bounds.end)); // The last stable offset.
     out.since(5, |out| out.i64(offset(bounds.start)));
-    out.empty_array(); // Aborted transactions.
+    out.empty_array(); // There is no list of aborted transactions, because their records are gaps.
     out.since(11, |out| out.i32(-1)); // There is no preferred replica.
 }

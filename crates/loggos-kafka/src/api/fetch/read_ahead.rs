@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::budget::Reservation;
 use crate::records::Fetched;
+use crate::tails::Isolation;
 
 /// Prefetched records are dropped if no fetch claims them within this time.
 const KEEP_TIME: Duration = Duration::from_secs(1);
@@ -24,11 +25,13 @@ const GAP_READS_MAX: u32 = 1024;
 pub(super) struct Chunk {
     pub(super) records: Fetched,
     pub(super) tail: u64,
+    pub(super) high: u64,
 }
 
 /// One read of a partition's log.
 pub(super) struct Read {
     pub(super) client: Client,
+    pub(super) isolation: Isolation,
     pub(super) offset: u64,
     pub(super) bytes_max: usize,
     pub(super) uses_append_time: bool,
@@ -59,7 +62,7 @@ impl Read {
                 continue;
             }
             let chunk = self.chunk_of(&read?);
-            let Chunk { records, tail } = &chunk;
+            let Chunk { records, tail, .. } = &chunk;
             if records.is_gap && records.next < *tail && gap_reads < GAP_READS_MAX {
                 (self.offset, gap_reads) = (records.next, gap_reads + 1);
                 continue;
@@ -77,7 +80,8 @@ impl Read {
     pub(super) fn chunk_of(&self, read: &StoredRead) -> Chunk {
         Chunk {
             records: Fetched::new(read, self.uses_append_time, self.bytes_max),
-            tail: read.tail.0,
+            tail: self.isolation.end_of(read),
+            high: read.tail.0,
         }
     }
 
@@ -93,13 +97,15 @@ impl Read {
 /// A background read for the next fetch. Its task drops the records after [`KEEP_TIME`].
 pub(super) struct ReadAhead {
     pub(super) from: (LogId, u64),
+    pub(super) isolation: Isolation,
     claim: oneshot::Sender<oneshot::Sender<Chunk>>,
 }
 
 impl ReadAhead {
     pub(super) fn start(read: Read, memory: Reservation) -> ReadAhead {
         let (claim, claimed) = oneshot::channel();
-        let ahead = ReadAhead { from: (read.client.log(), read.offset), claim };
+        let ahead =
+            ReadAhead { from: (read.client.log(), read.offset), isolation: read.isolation, claim };
         tokio::spawn(async move {
             if let Ok(chunk) = read.run(ReadLevel::Local).await
                 && chunk.records.size() <= OVERSIZE_RECORD_BYTES_MAX

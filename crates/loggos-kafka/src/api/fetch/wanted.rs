@@ -13,7 +13,7 @@ use super::session::Session;
 use crate::api::topic_lookup::TopicKey;
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::tails::{Bounds, Tail, TopicTails};
+use crate::tails::{Bounds, Isolation, Tail, TopicTails};
 use crate::wire::Writer;
 
 /// The size of a partition without records in a response.
@@ -35,13 +35,19 @@ pub(super) struct WantedTopic {
     partitions: Vec<(Wanted, Progress)>,
     /// `None` if the cached catalog lacks the topic.
     tails: Option<Arc<TopicTails>>,
+    isolation: Isolation,
     accepts_zstd: bool,
 }
 
 impl WantedTopic {
-    pub(super) fn new(key: TopicKey, partitions: Vec<Wanted>, accepts_zstd: bool) -> WantedTopic {
+    pub(super) fn new(
+        key: TopicKey,
+        partitions: Vec<Wanted>,
+        isolation: Isolation,
+        accepts_zstd: bool,
+    ) -> WantedTopic {
         let partitions = partitions.into_iter().map(|wanted| (wanted, Progress::New)).collect();
-        WantedTopic { key, partitions, tails: None, accepts_zstd }
+        WantedTopic { key, partitions, tails: None, isolation, accepts_zstd }
     }
 
     pub(super) fn partition_count(&self) -> usize {
@@ -60,7 +66,7 @@ impl WantedTopic {
                 TopicKey::Name(name) => caller.app.topics.cached(name),
                 TopicKey::Id(id) => caller.app.topics.cached_by_id(*id),
             };
-            self.tails = topic.map(|topic| caller.app.tails.of(topic));
+            self.tails = topic.map(|topic| caller.app.tails.of(topic, self.isolation));
         }
         let may_read_all =
             self.tails.as_ref().is_some_and(|of| caller.may_read_all(&of.topic.name));
@@ -80,7 +86,15 @@ impl WantedTopic {
             }
             let source = match cached {
                 Some((topic, tail)) => Ok((topic.clone(), tail.clone())),
-                None => Box::pin(Partition::find_source(caller, &self.key, wanted.index)).await,
+                None => {
+                    Box::pin(Partition::find_source(
+                        caller,
+                        &self.key,
+                        wanted.index,
+                        self.isolation,
+                    ))
+                    .await
+                }
             };
             let is_current = matches!(progress, Progress::Idle { .. });
             let known = Bounds { tail: wanted.offset, is_current, ..Bounds::default() };
@@ -117,7 +131,9 @@ impl WantedTopic {
         out.reserve(self.partitions.len() * EMPTY_PARTITION_BYTES_MAX);
         out.structs(self.partitions, |out, (wanted, progress)| match progress {
             Progress::Idle { first } => {
-                write_bounds(out, wanted.index, Code::None, first..wanted.offset);
+                let high =
+                    self.tails.as_ref().and_then(|of| of.get(wanted.index)).map_or(0, Tail::high);
+                write_bounds(out, wanted.index, Code::None, first..wanted.offset, high);
                 out.bytes(&[]);
             }
             Progress::Active(at) => active[at].write(out),

@@ -49,8 +49,8 @@ pub(crate) struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    pub(super) fn new(caller: &'a Caller, log: &LogStatus) -> Search<'a> {
-        Search { account: Some(&caller.account), ..Search::without_quota(&caller.client, log) }
+    pub(super) fn new(caller: &'a Caller, client: &Client, log: &LogStatus) -> Search<'a> {
+        Search { account: Some(&caller.account), ..Search::without_quota(client, log) }
     }
 
     pub(crate) fn without_quota(client: &Client, log: &LogStatus) -> Search<'a> {

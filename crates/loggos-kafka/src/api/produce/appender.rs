@@ -8,6 +8,7 @@ use loggos_client::{Action, AppendError, ClientError, GroupId, ProduceError};
 use loggos_gateway_common::metrics::METRICS;
 use loggos_protocol::kafka::StoredBatch;
 use loggos_protocol::kafka::fields::Codec;
+use loggos_protocol::transaction::{GroupSet, ProducerHeader, Transactor};
 use loggos_protocol::{LARGE_APPEND_BYTES_MAX, LogId};
 use tokio::task::{block_in_place, yield_now};
 use tokio::time::{Instant, timeout_at};
@@ -23,6 +24,7 @@ use crate::leadership::Permit;
 use crate::pacer::Turn;
 use crate::records::{Batch, Block, Intake, Rules};
 use crate::topics::{self, Topic};
+use crate::transactions::TransactionalId;
 
 /// How long a request waits for this broker to finish starting or to begin its leader epoch.
 const TAKE_OVER_TIME_MAX: Duration = Duration::from_secs(5);
@@ -49,6 +51,9 @@ pub(super) struct Appender<'a> {
     pub inflated_bytes_max: usize,
     /// The cached result of enabling idempotent producers. `None` until the first idempotent batch.
     pub has_producers: Option<Result<(), Failure>>,
+    pub transaction: Option<Result<TransactionalId<'a>, Code>>,
+    /// The Paxos groups that the request adds to its transaction, if it does so by itself.
+    pub joined: Option<GroupSet>,
 }
 
 impl Appender<'_> {
@@ -78,6 +83,34 @@ impl Appender<'_> {
         }
         self.is_stale |= leadership.is_some_and(|leadership| leadership.is_held());
         Err(Code::NotLeaderOrFollower.because("the request did not reach the partition's leader"))
+    }
+
+    /// Checks that the caller may write in a transaction, which joins `group` if that is up to this
+    /// request.
+    async fn enter_transaction(
+        &mut self,
+        user: Option<Transactor>,
+        group: GroupId,
+    ) -> Result<(), Failure> {
+        let (Some(id), Some(user)) = (&self.transaction, user) else {
+            return Err(Code::InvalidRecord
+                .because("a transactional batch needs a producer and a transactional id"));
+        };
+        let joined = match (id, self.joined) {
+            (Ok(id), Some(more)) => id.join_implicitly(user, group, more).await,
+            (id, _) => id.as_ref().map(drop).map_err(|code| *code),
+        };
+        // The request's other batches fail too, instead of each waiting for the same group.
+        let Err(code) = joined else { return Ok(()) };
+        self.transaction = Some(Err(code));
+        Err(match code {
+            Code::ProducerFenced => Code::InvalidProducerEpoch,
+            Code::CoordinatorNotAvailable | Code::CoordinatorLoadInProgress => {
+                Code::NotEnoughReplicas
+            }
+            code => code,
+        }
+        .because("the partition cannot be added to the transaction"))
     }
 
     /// Waits until the request quota and the byte quota both admit the batch. Fails at
@@ -168,6 +201,11 @@ impl Appender<'_> {
             account.compress(app.options.compression).await;
         }
         let permit = self.admit(log.group(), producer.is_some()).await?;
+        let is_transactional = batch.is_transactional();
+        let producer = producer.map(|batch| ProducerHeader { batch, is_transactional });
+        if is_transactional {
+            self.enter_transaction(producer.and_then(|of| of.transactor()), log.group()).await?;
+        }
         if self.wants_replicas && app.brokers.lacks_replicas(log.group(), topic.replicas_min()) {
             return Err(
                 Code::NotEnoughReplicas.because("fewer replicas than min.insync.replicas are up")
@@ -204,7 +242,9 @@ impl Appender<'_> {
             Some(permit) => {
                 Either::Left(permit.queue(client, (bytes, records), options, producer).await)
             }
-            None => Either::Right(client.queue_block(bytes, records, options, producer).await),
+            None => Either::Right(
+                client.queue_producer_block((bytes, records), options, producer, None).await,
+            ),
         };
         let (app, highest_ms) = (app.clone(), block.highest_ms);
         Ok(tokio::spawn(async move {
@@ -238,7 +278,7 @@ fn check_size(size: usize, limit: usize) -> Result<(), Failure> {
 fn failure(error: ProduceError) -> Failure {
     let code = match error {
         ProduceError::GuardFailed | ProduceError::UnknownProducer => Code::NotLeaderOrFollower,
-        ProduceError::StaleEpoch => Code::InvalidProducerEpoch,
+        ProduceError::StaleEpoch | ProduceError::NotInTransaction => Code::InvalidProducerEpoch,
         // Do not report DUPLICATE_SEQUENCE_NUMBER: clients treat it as success, but the batch may
         // hold new records under an old sequence number.
         ProduceError::SequenceGap | ProduceError::AlreadyAppended => Code::OutOfOrderSequenceNumber,

@@ -186,6 +186,7 @@ impl Applier {
             CommandOutcome::LogDeleted(log) => Some(*log),
             _ => None,
         }));
+        self.changed_logs.extend_from_slice(self.machine.logs().transactions().settled_logs());
         self.slots += 1;
         let applied = AppliedSlot { slot, ballot, layout: layout.clone(), batch };
         self.audit.on_applied(|| applied.clone());

@@ -69,6 +69,17 @@ impl AppendGate<'_> {
         if self.is_paused_by_tier() { 0 } else { self.proposer.window.limit() }
     }
 
+    /// Whether the leader's own commands may be proposed now. On a full disk, only one batch of them
+    /// may be in flight.
+    pub(crate) fn may_use_reserve(&self) -> bool {
+        self.log.admits_appends() || self.proposer.appends.is_idle()
+    }
+
+    /// The log time that the leader will write into its next batch, at least.
+    pub(crate) fn log_time_ms(&self) -> u64 {
+        self.proposer.log_time_ms()
+    }
+
     /// Whether appends are rate-limited because uploads to the object store cannot keep up.
     #[inline]
     pub(crate) fn is_limited_by_tier(&self) -> bool {

@@ -47,6 +47,7 @@ impl Catalog {
             through_slot,
             before_ms: 0,
             excess_bytes: 0,
+            generation: at.machine.logs().cleanings().generation(log),
         })
     }
 }

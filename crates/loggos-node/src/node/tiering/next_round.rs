@@ -96,6 +96,7 @@ mod tests {
             through_slot: Slot(7),
             before_ms: 0,
             excess_bytes: 0,
+            generation: 0,
         }];
         let is_used = |uploaded_root: Option<&'static str>| {
             let (options, machine) = (TieringOptions::default(), StateMachine::new());

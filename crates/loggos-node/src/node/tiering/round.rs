@@ -5,11 +5,15 @@
 //! describes the rest correctly. The round sees every slot with records of an open log from that
 //! log's run on, so a record that it has not found has its newest copy at or after the cursor.
 
+use std::sync::Arc;
+
 use loggos_base::records::CompressedBlock;
 use loggos_base::{IdMap, LogId, Position, Slot, SlotLayout};
 use loggos_io::tier::{Arrival, RecordBlock};
-use loggos_protocol::sparse::SparseBlock;
-use loggos_state::{BatchView, Eviction, StateMachine, StoredRecords, visit_all_records};
+use loggos_protocol::sparse::{BLOCK_POSITIONS_MAX, SparseBlock, gap};
+use loggos_state::{
+    BatchView, Eviction, Logs, Ranges, StateMachine, StoredRecords, visit_all_records,
+};
 
 use super::TieringOptions;
 use super::survey::DueLog;
@@ -17,6 +21,9 @@ use super::survey::DueLog;
 /// The records of one log in a round.
 struct Collected {
     due: DueLog,
+    /// The aborted records, which are uploaded as gaps.
+    aborted: Option<Arc<Ranges>>,
+
     /// The range of records collected so far. Its `end` is the next record to collect.
     eviction: Eviction,
     /// Whether the round still collects records of this log.
@@ -30,10 +37,16 @@ struct Collected {
 }
 
 impl Collected {
-    fn new(due: DueLog) -> Collected {
+    fn new(due: DueLog, logs: &Logs) -> Collected {
         let DueLog { log, run, first_ms, .. } = due;
         Collected {
             due,
+            // Only the copy of a catalog goes beyond the stable position.
+            aborted: if logs.stable(log) < Some(run.end) {
+                Some(Arc::new(logs.transactions().uncommitted(log)))
+            } else {
+                logs.transactions().aborted(log).cloned()
+            },
             eviction: Eviction {
                 log,
                 end: run.first,
@@ -58,10 +71,26 @@ impl Collected {
 
     /// Adds the records from `eviction.end` on. Returns the memory that they take.
     fn push(&mut self, stored: &StoredRecords<'_>) -> usize {
+        let (end, mut bytes) = (stored.first.plus(stored.records.into()).min(self.due.run.end), 0);
+        while self.eviction.end < end {
+            let first = self.eviction.end;
+            let part = self.aborted.as_ref().map_or((end, false), |aborted| {
+                aborted.prefix_of(first..end.min(first.plus(BLOCK_POSITIONS_MAX.into())))
+            });
+            bytes += self.push_part(stored, part);
+        }
+        bytes
+    }
+
+    /// Adds the records from `eviction.end` up to `end`, or a gap in their place.
+    fn push_part(&mut self, stored: &StoredRecords<'_>, (end, is_gap): (Position, bool)) -> usize {
         let (start, timestamp_ms) = (self.data.len(), stored.timestamp_ms);
-        let end = stored.first.plus(stored.records.into()).min(self.due.run.end);
+        let records = (end.0 - self.eviction.end.0) as u32;
         self.eviction.bytes += stored.copy_to(self.eviction.end..end, &mut self.data) as u64;
-        let (records, bytes) = ((end.0 - self.eviction.end.0) as u32, self.data.len() - start);
+        if is_gap {
+            self.data.splice(start.., gap(records));
+        }
+        let bytes = self.data.len() - start;
         self.eviction.end = end;
         let is_compressed = CompressedBlock::begins(&self.data[start..]);
         let was_compressed = std::mem::replace(&mut self.ends_compressed, is_compressed);
@@ -106,6 +135,8 @@ pub(super) struct Round {
     /// The last applied slot when the round began.
     last_slot: Slot,
     newest_ms: u64,
+    /// Whether objects may hold gaps, which older versions cannot read.
+    takes_gaps: bool,
     /// All slots below the cursor have been collected or are not needed.
     cursor: Slot,
     /// A lower bound on the timestamps of records appended at or after the cursor.
@@ -114,10 +145,20 @@ pub(super) struct Round {
 }
 
 impl Round {
-    pub(super) fn new(due: Vec<DueLog>, options: TieringOptions, machine: &StateMachine) -> Round {
+    pub(super) fn new(
+        mut due: Vec<DueLog>,
+        options: TieringOptions,
+        machine: &StateMachine,
+    ) -> Round {
+        let state = machine.logs();
+        due.retain(|due| {
+            state.transactions().erased(due.log) <= due.run.first
+                || state.cleanings().generation(due.log) == due.generation
+        });
         let mut starts = Vec::from_iter(due.iter().map(|due| (due.run.slot, due.log)));
         starts.sort_unstable_by(|one, other| other.cmp(one));
-        let logs: IdMap<_, _> = due.into_iter().map(|due| (due.log, Collected::new(due))).collect();
+        let logs: IdMap<_, _> =
+            due.into_iter().map(|due| (due.log, Collected::new(due, state))).collect();
         let others = || logs.values().filter(|of| !of.ends_by_itself()).map(|of| &of.due);
         Round {
             options,
@@ -128,6 +169,7 @@ impl Round {
             logs,
             last_slot: machine.applied(),
             newest_ms: machine.timestamp_ms(),
+            takes_gaps: machine.tiers_gaps(),
             cursor: Slot::NONE,
             cursor_ms: 0,
             bytes: 0,
@@ -201,8 +243,8 @@ impl Round {
         let is_due = self.cursor <= through_slot
             || timestamp_ms < before_ms
             || log.eviction.bytes < excess_bytes;
-        // The log may have been cleaned since the survey, and objects cannot hold gaps.
-        let is_due = is_due && SparseBlock::parse(stored.block).is_none();
+        // The log may have been cleaned since the survey.
+        let is_due = is_due && (self.takes_gaps || SparseBlock::parse(stored.block).is_none());
         (log.eviction.rest_from, log.eviction.rest_ms) = (self.cursor, timestamp_ms);
         if is_due {
             self.bytes += log.push(stored);

@@ -23,6 +23,9 @@ pub(super) struct DueLog {
     pub through_slot: Slot,
     pub before_ms: u64,
     pub excess_bytes: u64,
+    /// The log's generation of sweeps. A later sweep may have retired ranges of aborted records that
+    /// are still in the slots of `run`.
+    pub generation: u64,
 }
 
 impl DueLog {
@@ -101,7 +104,10 @@ impl Survey {
             None => (LocalRetention { bytes: None, ..at.tier.settings().local }, self.horizon),
         };
         let mut runs = logs.runs(log);
-        let run = runs.next()?;
+        // An object never changes, so it takes only records whose outcome is known.
+        let stable = logs.stable(log)?;
+        let run = runs.next().filter(|run| run.first < stable)?;
+        let run = KeptRun { end: run.end.min(stable), ..run };
         let later_slot = runs.map(|later| later.slot).min().unwrap_or(Slot::MAX);
         let age_ms = local.age_s.map_or(u64::MAX, |age_s| age_s.saturating_mul(1000));
         let due = DueLog {
@@ -114,6 +120,7 @@ impl Survey {
             through_slot: if later_slot <= horizon { Slot::MAX } else { horizon },
             before_ms: self.now_ms.saturating_sub(age_ms),
             excess_bytes: placed.local_bytes.saturating_sub(local.bytes.unwrap_or(u64::MAX)),
+            generation: logs.cleanings().generation(log),
         };
         due.is_due().then_some(due)
     }

@@ -168,6 +168,10 @@ impl ReadService {
             let bytes_max = credit_bytes.min(self.limits.read_bytes_max);
             let read = RecordRead::new(key, log, follower.next, 0, bytes_max);
             let mut read = read.for_follower().with_codecs(at.clients.codecs(conn));
+            match read.visible_end(at.node.machine().logs()) {
+                Some(end) if follower.next < end => read.begin(at.node.machine().logs(), end),
+                _ => return,
+            }
             let is_complete = self.collect_cached(at, &mut read);
             if !is_complete || read.obstacle.is_some() {
                 self.followers.all.get_mut(&key).expect("found above").is_reading = true;

@@ -7,11 +7,11 @@ use loggos_state::StoredRecords;
 use super::RecordRead;
 
 impl RecordRead {
-    /// Appends the marks that tell a gap-aware client how far the log is cleaned. Call this after
-    /// the last record.
+    /// Appends the marks that tell a gap-aware client how far the log is cleaned and decided. Call
+    /// this after the last record.
     pub(in crate::server) fn end_with(&mut self, marks: Marks) {
-        if self.codecs.has_gaps() && !self.is_empty() {
-            Marks { cleaned: self.cleaned.unwrap_or_default(), ..marks }.encode(&mut self.frame);
+        if self.codecs.has_gaps() && (!self.is_empty() || marks.stable.is_some()) {
+            Marks { cleaned: self.cleaned.unwrap_or_default(), ..marks }.encode(self.add(0, 0));
         }
     }
 

@@ -12,6 +12,9 @@ use loggos_io::{ConnId, Io};
 use loggos_protocol::kv::Encoded;
 use loggos_protocol::mail::{MailChange, MailCommand, MailRequest, Message, Postmark};
 use loggos_protocol::placement::{FEATURE_LEVEL, GroupPlacement, GroupStage, PlacementReply};
+use loggos_protocol::transaction::{
+    GroupSet, Standing, TransactionChange, TransactionReply, Transactor,
+};
 use loggos_state::{Command, CommandKind, CommandOutcome, Mail, MailOutcome};
 
 use super::Server;
@@ -33,9 +36,13 @@ const DELAYED_MAX: usize = 16 * 1024;
 /// Why a command was proposed, where its outcome is not enough for the reply.
 pub(super) enum Proposal {
     Creation(String),
-    Delivery { from: GroupId },
+    Delivery {
+        from: GroupId,
+    },
     Acknowledgement,
     Subscription(GroupId),
+    /// A change to a transaction, whose reply waits until these groups have all earlier messages.
+    Transaction(GroupSet),
 }
 
 enum Awaited {
@@ -43,6 +50,8 @@ enum Awaited {
     Log { name: String, created: bool },
     /// These receivers must apply the messages with these numbers, before the outcome is returned.
     Receipts(Vec<(GroupId, u64)>, CommandOutcome),
+    /// Like `Receipts`, but without waiting until this group has applied the acknowledgement.
+    Deliveries(Vec<(GroupId, u64)>, CommandOutcome),
 }
 
 struct DelayedReply {
@@ -59,7 +68,10 @@ pub(super) struct Mailroom {
     delayed: Vec<DelayedReply>,
     /// For each receiver, the first message of the last parcel, and when to post it again.
     in_transit: BTreeMap<GroupId, (u64, Instant)>,
-    has_timer: bool,
+    /// How many messages each receiver has reported as applied. The outboxes know that one commit
+    /// later.
+    delivered: BTreeMap<GroupId, u64>,
+    pub has_timer: bool,
 }
 
 impl Mailroom {
@@ -105,14 +117,20 @@ impl Server {
         self.postmark().is_added() && !self.current_mail().is_some_and(Mail::has_tokens)
     }
 
-    /// Proposes a change. Only new logs need room: a full disk must not hold up a revocation.
+    /// Proposes a change. Only new logs and transactions need room: a full disk must not hold up a
+    /// revocation, or the end of a transaction.
     pub(super) fn submit_mail(
         &mut self,
         (now, handle): (Instant, RequestHandle),
         token: TokenId,
         change: MailChange,
     ) -> Result<(), Rejection> {
-        let needs_room = matches!(change, MailChange::Create(..) | MailChange::Receive(_, true));
+        let needs_room = matches!(
+            change,
+            MailChange::Create(..)
+                | MailChange::Receive(_, true)
+                | MailChange::Transact(TransactionChange::Claim(..) | TransactionChange::Join(..))
+        );
         let block = MailCommand { postmark: self.postmark(), change }.to_block();
         let command = Command::new(CommandKind::SetRetention, LogId(0), &block);
         self.node.submit_as(now, handle, &Command { token, ..command }, !needs_room)
@@ -179,18 +197,25 @@ impl Server {
     }
 
     fn propose_mail(&mut self, caller: Caller, asked: MailRequest) -> Result<(), RequestError> {
-        let map =
-            self.node.map().ok_or_else(|| invalid_argument("placement is off on this node"))?;
-        check_level(&self.node, "mail between groups", FEATURE_LEVEL)?;
+        let transactions_level = self.limits.transactions_feature_level;
+        check_level(&self.node, "mail between groups", FEATURE_LEVEL.min(transactions_level))?;
         let own = self.postmark();
         let (proposal, change) = match asked {
             MailRequest::Deliver(era, parcel) if era == own.era && own.group != own.control => {
+                if parcel.messages.iter().any(|sent| matches!(sent, Message::Transaction(_))) {
+                    check_level(&self.node, "a transaction", transactions_level)?;
+                }
                 (Proposal::Delivery { from: parcel.from }, MailChange::Receive(parcel, true))
             }
             MailRequest::Acknowledge(era, to, count) if era == own.era => {
+                self.note_delivery(caller.now, to, count);
                 (Proposal::Acknowledgement, MailChange::Acknowledge(to, count))
             }
             MailRequest::Subscribe(group) if own.group == GroupId(0) && group > own.control => {
+                let map = self
+                    .node
+                    .map()
+                    .ok_or_else(|| invalid_argument("placement is off on this node"))?;
                 // A subscriber that never runs would hold up every revocation.
                 if !map.group(group).is_some_and(should_subscribe) {
                     let text = format!("group {group} is not ready according to this node's map");
@@ -209,6 +234,23 @@ impl Server {
         }
         self.mailroom.note(caller.handle, proposal);
         Ok(())
+    }
+
+    /// Acts on a receiver's report at once, so that a transaction does not wait for the commit of
+    /// the acknowledgement.
+    fn note_delivery(&mut self, now: Instant, to: GroupId, count: u64) {
+        let sent = self.current_mail().map_or(0, |mail| mail.outboxes().sent(to));
+        if self.node.machine().coordinator().is_some() && count <= sent {
+            let delivered = self.mailroom.delivered.entry(to).or_default();
+            *delivered = count.max(*delivered);
+            self.review_mail(now);
+        }
+    }
+
+    /// How many messages the receiver is known to have applied.
+    fn delivered(&self, mail: &Mail, to: GroupId) -> u64 {
+        let reported = self.mailroom.delivered.get(&to).copied().unwrap_or(0);
+        reported.max(mail.outboxes().acknowledged(to))
     }
 
     /// A group that should have subscribed but has not. If `recover` has lost its subscription, it
@@ -279,6 +321,14 @@ impl Server {
                 messages.retain(|(to, _)| *to == group);
                 Awaited::Receipts(messages, outcome)
             }
+            (Some(Proposal::Transaction(groups)), _) => {
+                let is_done = matches!(outcome, CommandOutcome::Transacted { .. });
+                let receivers = outboxes.receivers().filter(|to| is_done && groups.contains(*to));
+                Awaited::Deliveries(
+                    receivers.map(|to| (to, outboxes.sent(to) - 1)).collect(),
+                    outcome,
+                )
+            }
             (Some(Proposal::Creation(name)), CommandOutcome::Mail(MailOutcome::Reserved(_))) => {
                 Awaited::Log { name, created: true }
             }
@@ -315,11 +365,19 @@ impl Server {
         handle: RequestHandle,
         outcome: CommandOutcome,
     ) -> Result<(), RequestError> {
-        if outcome == CommandOutcome::LogRefused {
-            return Err(no_room_for_log(self.node.machine()));
-        }
-        let response = outcome_response(RequestId(handle.request), outcome, self.numbers)?;
-        self.clients.respond(handle.conn, &response);
+        let changed = match outcome {
+            CommandOutcome::LogRefused => return Err(no_room_for_log(self.node.machine())),
+            CommandOutcome::Transacted { producer, epoch, number } => {
+                Ok(Standing { transactor: Transactor { producer, epoch }, number })
+            }
+            CommandOutcome::TransactionRefused(refusal) => Err(refusal),
+            _ => {
+                let response = outcome_response(RequestId(handle.request), outcome, self.numbers)?;
+                self.clients.respond(handle.conn, &response);
+                return Ok(());
+            }
+        };
+        self.respond_transactions(handle, TransactionReply::Changed(changed));
         Ok(())
     }
 
@@ -339,6 +397,10 @@ impl Server {
                 .iter()
                 .find(|(to, number)| mail.outboxes().acknowledged(*to) <= *number)
                 .map(|(to, _)| *to),
+            Awaited::Deliveries(messages, _) => messages
+                .iter()
+                .find(|(to, number)| self.delivered(mail, *to) <= *number)
+                .map(|(to, _)| *to),
         }
     }
 
@@ -352,7 +414,9 @@ impl Server {
             (Some(group), _) => {
                 Err(self.unknown_outcome(format!("group {group} has not applied the change yet")))
             }
-            (None, Awaited::Receipts(_, outcome)) => self.respond_outcome(reply.handle, outcome),
+            (None, Awaited::Receipts(_, outcome) | Awaited::Deliveries(_, outcome)) => {
+                self.respond_outcome(reply.handle, outcome)
+            }
             (None, Awaited::Log { name, created }) => {
                 let at_home = self.node.machine().logs().find(&name);
                 let at_home = at_home.map(|(log, _)| self.numbers.for_clients(log));
@@ -391,6 +455,7 @@ impl Server {
             // A rejected change is still due the next time.
             _ = self.submit_mail((now, RequestHandle::NOBODY), TokenId::NONE, MailChange::BeginEra);
         }
+        self.tend_transactions(now);
         self.review_mail(now);
         self.finish_lookups(now);
     }
@@ -411,14 +476,20 @@ impl Server {
             return;
         };
         for to in mail.outboxes().receivers() {
-            let (first, last) =
-                (mail.outboxes().acknowledged(to), self.mailroom.in_transit.get(&to));
+            let (first, last) = (self.delivered(mail, to), self.mailroom.in_transit.get(&to));
             if last.is_some_and(|(posted, resend_at)| *posted == first && now < *resend_at) {
                 continue;
             }
-            let parcel = mail.outboxes().parcel(own.group, to);
+            // An empty parcel only makes the courier repeat a lost acknowledgement.
+            let parcel = mail.outboxes().parcel_from(first, own.group, to);
+            let is_recent = |(_, resend_at): &(u64, Instant)| now < *resend_at;
+            if parcel.messages.is_empty() && last.is_some_and(is_recent) {
+                continue;
+            }
+            board.set_members(&self.node.identity().members);
+            let posted = if parcel.messages.is_empty() { u64::MAX } else { first };
             if board.dispatch(Errand::Deliver { era: own.era, to, parcel }) {
-                self.mailroom.in_transit.insert(to, (first, now + RESEND_AFTER));
+                self.mailroom.in_transit.insert(to, (posted, now + RESEND_AFTER));
             }
         }
     }

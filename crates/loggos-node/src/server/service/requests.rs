@@ -12,6 +12,7 @@ use loggos_protocol::compaction::CompactionRequest;
 use loggos_protocol::mail::MailRequest;
 use loggos_protocol::placement::PlacementRequest;
 use loggos_protocol::tier::TierRequest;
+use loggos_protocol::transaction::TransactionRequest;
 use loggos_protocol::{ClockStatus, LimitStatus, has_block_header, spanning};
 use loggos_state::{Command, CommandKind, CommandOutcome, PositionRange};
 
@@ -98,7 +99,8 @@ impl Server {
                 let log = log.within_group();
                 let bytes_max = self.limits.read_bytes(bytes_max);
                 let read = RecordRead::new((conn, request), log, from, records_max, bytes_max);
-                let read = read.with_codecs(self.clients.codecs(conn));
+                let mut read = read.with_codecs(self.clients.codecs(conn));
+                read.must_not_be_empty = wait_ms == 0 && level != ReadLevel::Local;
                 let wait = Duration::from_millis(u64::from(wait_ms));
                 self.await_read_index(io, level, AwaitingReadIndex::Read(read, wait));
             }
@@ -142,6 +144,11 @@ impl Server {
             }
             Request::Access { asked: [MailRequest::KIND, encoded @ ..], .. } => {
                 if let Err(error) = self.on_mail_request(io, caller, encoded) {
+                    self.clients.fail(conn, id, error);
+                }
+            }
+            Request::Access { asked: [TransactionRequest::KIND, encoded @ ..], .. } => {
+                if let Err(error) = self.on_transaction_request(io, caller, encoded) {
                     self.clients.fail(conn, id, error);
                 }
             }
@@ -505,6 +512,13 @@ impl Server {
                     now: io.now(),
                 };
                 if let Err(error) = self.serve_compaction_request(caller, asked) {
+                    self.clients.fail(conn, request, error);
+                }
+            }
+            AwaitingReadIndex::Transactions { asked, .. } => {
+                let handle = RequestHandle { conn, request: request.0 };
+                let caller = Caller { handle, principal, now: io.now() };
+                if let Err(error) = self.report_transactions(caller, *asked, io.time_of_day_ms()) {
                     self.clients.fail(conn, request, error);
                 }
             }

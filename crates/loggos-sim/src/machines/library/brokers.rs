@@ -90,7 +90,8 @@ impl Brokers {
 async fn serve(leadership: &Arc<Leadership>, log: &Client, request: Request) {
     let Request { block, header, arrived_at, reply } = request;
     let Some(permit) = leadership.admit(header.is_none().then_some(arrived_at)) else { return };
-    let outcome =
-        permit.queue(log.clone(), (block.into(), 1), AppendOptions::default(), header).await;
+    let outcome = permit
+        .queue(log.clone(), (block.into(), 1), AppendOptions::default(), header.map(Into::into))
+        .await;
     tokio::spawn(async move { _ = reply.send(outcome.await) });
 }

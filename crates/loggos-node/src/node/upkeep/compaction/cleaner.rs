@@ -279,7 +279,7 @@ impl Cleaner {
                 }
                 let sieve = || Sieve::new(log, &copies, machine.logs(), self.append_bytes_max);
                 job.sieve = (job.phase == Phase::Copying).then(sieve);
-                job.input = Some(Chunks::new(log, copies, machine.logs().size_boundaries(log)));
+                job.input = Some(Chunks::new(log, copies, machine.logs()));
                 continue;
             };
             let goes_on = input.next().is_some_and(|chunk| {

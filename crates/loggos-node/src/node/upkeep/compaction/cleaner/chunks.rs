@@ -1,12 +1,14 @@
 //! Decodes a log's collected records a little at a time, so that even a Kafka batch that inflates
 //! to many megabytes does not delay appends.
 
+use std::sync::Arc;
+
 use loggos_base::limits::KIB;
 use loggos_base::records::{CompressedBlock, Records};
 use loggos_base::{LogId, Position};
 use loggos_protocol::kafka::{Expansion, StoredBatch};
 use loggos_protocol::sparse::Survivors;
-use loggos_state::StoredRecords;
+use loggos_state::{Logs, Ranges, StoredRecords};
 
 use crate::node::upkeep::compaction::copies::Copies;
 
@@ -20,9 +22,14 @@ pub(super) struct Chunk<'a> {
     pub ends_block: bool,
     /// The bytes that were decoded for this chunk.
     pub cost: usize,
+    aborted: Option<&'a Ranges>,
 }
 
 impl Chunk<'_> {
+    pub(super) fn is_aborted(&self, position: Position) -> bool {
+        self.aborted.is_some_and(|aborted| aborted.contains(position))
+    }
+
     pub(super) fn block_end(&self) -> Position {
         self.block.first.plus(self.block.records.into())
     }
@@ -44,11 +51,14 @@ pub(super) struct Chunks {
     /// The positions at which the state tracks the log's size. Blocks of plain records are split
     /// there, so that freed bytes are attributed to the correct interval.
     boundaries: Vec<Position>,
+    aborted: Option<Arc<Ranges>>,
 }
 
 impl Chunks {
-    pub(super) fn new(log: LogId, copies: Copies, boundaries: Vec<Position>) -> Chunks {
-        Chunks { log, copies, batch: None, records: Survivors::default(), boundaries }
+    pub(super) fn new(log: LogId, copies: Copies, logs: &Logs) -> Chunks {
+        let (boundaries, aborted) =
+            (logs.size_boundaries(log), logs.transactions().aborted(log).cloned());
+        Chunks { log, copies, batch: None, records: Survivors::default(), boundaries, aborted }
     }
 
     pub(super) fn next(&mut self) -> Option<Chunk<'_>> {
@@ -95,7 +105,8 @@ impl Chunks {
             }
         }
         let cost = skipped_bytes + self.records.plain.len();
-        Some(Chunk { block: stored, records: &self.records, begins_block, ends_block, cost })
+        let (records, aborted) = (&self.records, self.aborted.as_deref());
+        Some(Chunk { block: stored, records, begins_block, ends_block, cost, aborted })
     }
 }
 
@@ -127,7 +138,10 @@ mod tests {
         let mut copies =
             Copies::new(KeptRun { first, end: Position(5), slot: Slot(1), is_original: true }, 1);
         copies.add(StoredRecords { log, first, records: 5, timestamp_ms: 0, block: &[0; 20] });
-        let mut chunks = Chunks::new(log, copies, vec![first, Position(2)]);
+        let mut chunks = Chunks {
+            boundaries: vec![first, Position(2)],
+            ..Chunks::new(log, copies, &Logs::default())
+        };
         let ends = std::iter::from_fn(|| chunks.next().map(|chunk| chunk.block_end().0));
         assert_eq!(Vec::from_iter(ends), [2, 5]);
     }

@@ -97,7 +97,12 @@ impl MappedLog {
         seen: &mut Sightings,
         is_disk_full: bool,
     ) -> Option<MappedLog> {
-        let (settings, tail) = (cleaning.settings?, logs.tail(log)?);
+        let Some(settings) = cleaning.settings else {
+            let end = logs.stable(log).filter(|_| logs.needs_erasing(log))?;
+            return Some(MappedLog::without_keys(cleaning, end));
+        };
+        // An undecided record must not replace another, nor be cleaned before it is aborted.
+        let tail = logs.stable(log)?;
         let backlog @ Backlog { first, cleaned_bytes, oldest_ms, .. } = logs.backlog(log)?;
         let day_ms = clocks.day_ms.filter(|day_ms| backlog.newest_ms <= day_ms + AHEAD_MS_MAX);
         if day_ms.is_some() || seen.tails.get(&log).is_some_and(|(tail, _)| *tail <= first) {
@@ -141,8 +146,9 @@ impl MappedLog {
             let rest_ms = seen.rest_ms(log, cleaning.generation, clocks.log_ms);
             lag_ms <= age_ms && (need_not_wait || rest_ms >= settings.lag_ms_min)
         });
-        let is_dirty =
-            first < limit && oldest_ms <= until_ms && (has_share || frees_disk || is_overdue);
+        let is_dirty = first < limit
+            && oldest_ms <= until_ms
+            && (has_share || frees_disk || is_overdue || logs.needs_erasing(log));
         let purges = cleaning.purgeable(tail, clocks.log_ms) > cleaning.purged
             && Some(first) > logs.first_local(log);
         let began_ms = clocks.day_ms.unwrap_or(backlog.newest_ms);
@@ -156,9 +162,24 @@ impl MappedLog {
         })
     }
 
+    /// The finished mapping for a sweep that only removes the aborted records below `end`.
+    fn without_keys(cleaning: &Cleaning, end: Position) -> MappedLog {
+        MappedLog {
+            generation: cleaning.generation,
+            plan: SweepPlan { end, ..SweepPlan::default() },
+            limit: end,
+            slot: Slot::NONE,
+            until_ms: u64::MAX,
+            is_useful: true,
+        }
+    }
+
     /// The mapping for the rest of a running sweep.
     pub(super) fn resumed(logs: &Logs, log: LogId) -> Option<MappedLog> {
         let cleaning = logs.cleanings().get(log)?;
+        if cleaning.settings.is_none() {
+            return Some(MappedLog::without_keys(cleaning, cleaning.sweep_end()?));
+        }
         let end = cleaning.cleaned().max(logs.unswept(log)?.first);
         Some(MappedLog {
             generation: cleaning.generation,
@@ -259,7 +280,9 @@ impl Mapping {
         mapped.is_useful = true;
         for (offset, framed) in chunk.records.iter() {
             let (position, key) = (block.first.plus(offset.into()), parts_of(framed).key());
-            if key.is_some_and(|key| !table.insert(block.log, key, position)) {
+            if !chunk.is_aborted(position)
+                && key.is_some_and(|key| !table.insert(block.log, key, position))
+            {
                 (mapped.plan.end, mapped.limit) = (position, position);
                 return false;
             }

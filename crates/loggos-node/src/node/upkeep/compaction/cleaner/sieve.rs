@@ -48,7 +48,11 @@ impl Sieve {
     pub(super) fn new(log: LogId, input: &Copies, logs: &Logs, append_bytes_max: usize) -> Sieve {
         Sieve {
             log,
-            purged: logs.cleanings().get(log).map(|of| of.purged).unwrap_or_default(),
+            purged: logs
+                .cleanings()
+                .get(log)
+                .filter(|of| of.settings.is_some())
+                .map_or(Position(0), |of| of.purged),
             block_bytes_max: append_bytes_max.saturating_sub(OVERHEAD_BYTES),
             out: Copies::new(input.run, input.generation),
             removals: Removals { boundaries: logs.size_boundaries(log), ..Removals::default() },
@@ -67,6 +71,10 @@ impl Sieve {
         self.timestamp_ms = chunk.block.timestamp_ms;
         for (offset, framed) in chunk.records.iter() {
             let (position, record) = (chunk.block.first.plus(offset.into()), parts_of(framed));
+            if chunk.is_aborted(position) {
+                self.draft.has_removed = true;
+                continue;
+            }
             if let Some(key) = record.key() {
                 let is_purged = position < self.purged && record.is_tombstone();
                 if is_purged || table.is_replaced(self.log, key, position) {

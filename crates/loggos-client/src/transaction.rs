@@ -1,0 +1,273 @@
+//! Atomic appends to several logs, in any groups.
+//!
+//! Readers get either all of a transaction's records or none. Until its outcome is known, reads of
+//! its logs stop before its first record. The records of an aborted transaction keep their
+//! positions, which readers skip like the gaps of a [compacted](crate::compaction) log.
+//!
+//! ```no_run
+//! # use loggos_client::{Client, LogId};
+//! # async fn example(client: Client, orders: LogId, invoices: LogId)
+//! # -> Result<(), Box<dyn std::error::Error>> {
+//! let appended = client
+//!     .transaction()
+//!     .append(orders, &["order 17: paid"])
+//!     .append(invoices, &["invoice for order 17"])
+//!     .commit()
+//!     .await?;
+//! println!("the invoice is at position {}", appended[1].first);
+//! # Ok(()) }
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use loggos_protocol::transaction::{
+    Claim, Ending, GroupSet, ProducerHeader, Refusal, Stage, TIMEOUT_MS_MAX, TransactionChange,
+    Transactor,
+};
+pub use loggos_protocol::transaction::{OpenTransaction, OpenTransactions};
+use loggos_protocol::{ErrorCode, GROUPS_MAX, GroupId, LogId};
+
+use crate::client::block_of;
+use crate::{
+    AppendError, AppendOptions, Appended, AsRecord, Client, ClientError, ProduceError, SubmitError,
+};
+
+/// The prefix of this library's transactional ids. The home's number and a random number follow.
+const ID_PREFIX: &str = "native/";
+
+/// A transaction times out after this many times the client's `operation_timeout`: once each for
+/// joining, appending and committing.
+const STEPS: u64 = 3;
+
+/// Why a transaction has failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransactionError {
+    /// One of the appends has failed. No reader gets any of the records, even if `source` says that
+    /// the outcome of that append is unknown.
+    #[error("append {index} of the transaction failed, so nothing was committed: {source}")]
+    #[non_exhaustive]
+    Append {
+        /// The index of the append, in the order in which the appends were added.
+        index: usize,
+        /// Why it has failed.
+        source: AppendError,
+    },
+    /// The transaction could not begin, or has timed out. No reader gets any of the records.
+    #[error("the transaction was not committed: {0}")]
+    Aborted(ClientError),
+    /// The commit was sent, but not answered. [`Client::transaction_outcome`] can find out more.
+    #[error("the outcome of the transaction {id} is unknown: {why}")]
+    #[non_exhaustive]
+    OutcomeUnknown {
+        /// The id under which to look the outcome up.
+        id: String,
+        /// Why no definite reply was received.
+        why: String,
+    },
+}
+
+impl TransactionError {
+    /// Whether it is certain that the transaction has not committed, and never will.
+    pub fn is_aborted(&self) -> bool {
+        !matches!(self, TransactionError::OutcomeUnknown { .. })
+    }
+}
+
+impl From<ClientError> for TransactionError {
+    fn from(error: ClientError) -> TransactionError {
+        TransactionError::Aborted(error)
+    }
+}
+
+fn refused(refusal: Refusal) -> TransactionError {
+    let code = match refusal {
+        Refusal::TooManyIds => ErrorCode::LimitReached,
+        _ => ErrorCode::Unavailable,
+    };
+    TransactionError::Aborted(ClientError::Server { code, text: refusal.to_string() })
+}
+
+/// A transactional id that a client has claimed.
+#[derive(Debug)]
+struct ClaimedId {
+    name: String,
+    user: Transactor,
+}
+
+/// A client's ids without an open transaction, by home. Reusing one saves a commit.
+#[derive(Debug, Default)]
+pub(crate) struct IdleIds(Mutex<BTreeMap<GroupId, Vec<ClaimedId>>>);
+
+impl IdleIds {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Vec<ClaimedId>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Part {
+    log: LogId,
+    options: AppendOptions,
+    records: u32,
+    block: Result<Bytes, SubmitError>,
+}
+
+/// The appends of one transaction. Nothing is sent before [`Transaction::commit`].
+#[derive(Clone, Debug)]
+#[must_use = "a transaction does nothing until it is committed"]
+pub struct Transaction {
+    client: Client,
+    parts: Vec<Part>,
+}
+
+impl Transaction {
+    /// Adds an append, which has the usual limits. A log may have several, which keep their order.
+    pub fn append<R: AsRecord>(self, log: LogId, records: &[R]) -> Transaction {
+        self.append_if(log, AppendOptions::default(), records)
+    }
+
+    /// Like [`Transaction::append`], but the whole transaction aborts unless the conditions hold.
+    ///
+    /// They are checked when the append is applied, not at the commit. `if_tail` counts undecided
+    /// and aborted records too, and a raised fence stays raised even if the transaction aborts.
+    pub fn append_if<R: AsRecord>(
+        mut self,
+        log: LogId,
+        options: AppendOptions,
+        records: &[R],
+    ) -> Transaction {
+        let (block, records) = (block_of(records), records.len() as u32);
+        self.parts.push(Part { log, options, records, block });
+        self
+    }
+
+    /// Appends all records and commits them. Returns the positions of each append once the decision
+    /// is durable. The transaction runs to its end even if the future is dropped.
+    ///
+    /// # Errors
+    /// [`TransactionError`]. Use [`TransactionError::is_aborted`] before trying again.
+    pub async fn commit(self) -> Result<Vec<Appended>, TransactionError> {
+        let mut blocks = Vec::with_capacity(self.parts.len());
+        for (index, part) in self.parts.iter().enumerate() {
+            let invalid =
+                |error| TransactionError::Append { index, source: AppendError::Invalid(error) };
+            blocks.push(part.block.clone().map_err(invalid)?);
+        }
+        // Without its own task, a cancelled transaction would hold up readers until its timeout.
+        tokio::spawn(self.run(blocks)).await.unwrap_or_else(|error| {
+            Err(TransactionError::OutcomeUnknown { id: String::new(), why: error.to_string() })
+        })
+    }
+
+    async fn run(self, blocks: Vec<Bytes>) -> Result<Vec<Appended>, TransactionError> {
+        let Some(first) = self.parts.first() else { return Ok(Vec::new()) };
+        // If all logs are in the home, no message has to travel between groups.
+        let home = self.client.of_group(first.log.group());
+        home.enable_transactions().await?;
+        let id = begin(&home, self.parts.iter().map(|part| part.log.group()).collect()).await?;
+        let appended = self.append_all(id.user, blocks).await;
+        let ending = Ending { commits: appended.is_ok(), number: None };
+        let ended =
+            home.change_transaction(TransactionChange::End(id.name.clone(), id.user, ending));
+        let why = match ended.await {
+            Ok(Ok(standing)) => {
+                let idle = ClaimedId { user: standing.transactor, ..id };
+                home.idle_ids().lock().entry(first.log.group()).or_default().push(idle);
+                return appended;
+            }
+            _ if appended.is_err() => return appended,
+            // A full table may have dropped the id after an earlier attempt had committed.
+            Ok(Err(refusal @ Refusal::UnknownProducer)) => refusal.to_string(),
+            Ok(Err(refusal)) => return Err(refused(refusal)),
+            Err(error) => error.to_string(),
+        };
+        Err(TransactionError::OutcomeUnknown { id: id.name, why })
+    }
+
+    async fn append_all(
+        &self,
+        user: Transactor,
+        blocks: Vec<Bytes>,
+    ) -> Result<Vec<Appended>, TransactionError> {
+        let (header, mut queued) = (Some(ProducerHeader::unsequenced(user)), Vec::new());
+        for (part, block) in self.parts.iter().zip(blocks) {
+            let log = self.client.of_log(part.log);
+            queued.push(
+                log.queue_producer_block((block, part.records), part.options, header, None).await,
+            );
+        }
+        let mut appended = Vec::with_capacity(queued.len());
+        for (index, (append, part)) in queued.into_iter().zip(&self.parts).enumerate() {
+            let first = append.await.map_err(|error| match error {
+                ProduceError::Append(source) => TransactionError::Append { index, source },
+                _ => refused(Refusal::Fenced),
+            })?;
+            appended.push(Appended { first, count: part.records });
+        }
+        Ok(appended)
+    }
+}
+
+/// Opens a transaction with these participants, under an idle id or else a new one.
+async fn begin(home: &Client, groups: GroupSet) -> Result<ClaimedId, TransactionError> {
+    let join = |id: &ClaimedId| {
+        home.change_transaction(TransactionChange::Join(id.name.clone(), id.user, groups))
+    };
+    let (group, options) = (home.log().group(), home.for_keys().0);
+    let idle = home.idle_ids().lock().get_mut(&group).and_then(Vec::pop);
+    // The home forgets an id that has been idle for long.
+    if let Some(id) = idle
+        && join(&id).await?.is_ok()
+    {
+        return Ok(id);
+    }
+    let random = options.transport.draw_client_nonce();
+    let timeout_ms = u64::try_from(options.operation_timeout.as_millis()).unwrap_or(u64::MAX);
+    let timeout_ms = timeout_ms.saturating_mul(STEPS).clamp(1, TIMEOUT_MS_MAX);
+    let claim = Claim { nonce: (random ^ random >> 64) as u64, timeout_ms, expected: None };
+    let name = format!("{ID_PREFIX}{group}/{random:032x}");
+    let claimed = home.change_transaction(TransactionChange::Claim(name.clone(), claim)).await?;
+    let id = ClaimedId { name, user: claimed.map_err(refused)?.transactor };
+    join(&id).await?.map_err(refused)?;
+    Ok(id)
+}
+
+/// # Appending to several logs atomically
+impl Client {
+    /// Starts an empty [transaction](crate::transaction).
+    pub fn transaction(&self) -> Transaction {
+        Transaction { client: self.clone(), parts: Vec::new() }
+    }
+
+    /// Finds out whether the transaction of a [`TransactionError::OutcomeUnknown`] has committed.
+    /// If it is still undecided, this aborts it. Returns `None` if the cluster does not know the
+    /// id, which it keeps for 15 minutes. Use the access token that has run the transaction.
+    ///
+    /// # Errors
+    /// [`ClientError`]
+    pub async fn transaction_outcome(&self, id: &str) -> Result<Option<bool>, ClientError> {
+        let group =
+            id.strip_prefix(ID_PREFIX).and_then(|rest| rest.split_once('/')?.0.parse().ok());
+        let Some(group) = group.filter(|group: &u16| usize::from(*group) < GROUPS_MAX) else {
+            return Ok(None);
+        };
+        let home = self.of_group(GroupId(group));
+        if !home.may_have_transactions().await? {
+            return Ok(None);
+        }
+        loop {
+            let Some(report) = home.describe_transaction(id).await? else { return Ok(None) };
+            if report.stage != Stage::Open {
+                return Ok(Some(report.stage == Stage::Committed));
+            }
+            let ending = Ending { commits: false, number: Some(report.standing.number) };
+            let abort = TransactionChange::End(id.to_owned(), report.standing.transactor, ending);
+            if home.change_transaction(abort).await? == Err(Refusal::NotOwner) {
+                return Ok(None);
+            }
+        }
+    }
+}

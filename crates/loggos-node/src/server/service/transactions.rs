@@ -1,0 +1,215 @@
+//! Serves the requests about transactions, and proposes their upkeep.
+//!
+//! An ending is answered as soon as its decision is applied, before the participants know it. That
+//! is safe for readers, who wait at the stable position until the outcome arrives. It is also safe
+//! for the next transaction, whose `Begin` follows the `End` in the same outbox.
+
+use loggos_base::{GroupId, Instant, LogId, Position, Token, TokenId};
+use loggos_io::Io;
+use loggos_protocol::kv::Encoded;
+use loggos_protocol::mail::MailChange;
+use loggos_protocol::transaction::{
+    self, Claim, GroupSet, ID_BYTES_MAX, OpenTransaction, OpenTransactions, TIMEOUT_MS_MAX,
+    TransactionChange, TransactionEnvelope, TransactionReply, TransactionRequest,
+};
+use loggos_state::{CleaningChange, Command, CommandKind};
+use serde_json::json;
+
+use super::Server;
+use super::mail::Proposal;
+use crate::node::RequestHandle;
+use crate::server::access::{check_log, denied};
+use crate::server::append_checks::check_level;
+use crate::server::audit_log::AuditEntry;
+use crate::server::authorizer::Caller;
+use crate::server::commands::invalid_argument;
+use crate::server::error::RequestError;
+use crate::server::read_index::AwaitingReadIndex;
+use crate::wire::{ErrorCode, ReadLevel, RequestId, Response};
+
+// These limits keep each reply within a frame.
+const IDS_PER_PAGE_MAX: usize = 512;
+const OPEN_LISTED_MAX: usize = 100;
+const LOGS_LISTED_MAX: usize = 4096;
+const PRODUCERS_LISTED_MAX: usize = 8192;
+
+impl Server {
+    pub(super) fn on_transaction_request<I: Io>(
+        &mut self,
+        io: &mut I,
+        caller: Caller,
+        encoded: &[u8],
+    ) -> Result<(), RequestError> {
+        let asked = TransactionRequest::decode(encoded).ok_or_else(|| {
+            RequestError::new(ErrorCode::Unsupported, "this node does not support that request")
+        })?;
+        if let TransactionRequest::Change(change) = asked {
+            return self.propose_transaction_change(caller, change);
+        }
+        let (conn, request) = (caller.handle.conn, RequestId(caller.handle.request));
+        let waiting = AwaitingReadIndex::Transactions { conn, request, asked: Box::new(asked) };
+        self.await_read_index(io, ReadLevel::ReadIndex, waiting);
+        Ok(())
+    }
+
+    fn propose_transaction_change(
+        &mut self,
+        caller: Caller,
+        change: TransactionChange,
+    ) -> Result<(), RequestError> {
+        let token = self.authorizer.token_of(&self.node, caller.principal)?;
+        if let Some(token) = token.filter(|token| !change.is_permitted(token)) {
+            return Err(denied(token, "make this change to a transaction"));
+        }
+        check_level(&self.node, "a transaction", self.limits.transactions_feature_level)?;
+        if change.id().is_some_and(|id| !(1..=ID_BYTES_MAX).contains(&id.len())) {
+            return Err(invalid_argument("the transactional id is empty or too long"));
+        }
+        let awaited = match &change {
+            TransactionChange::Claim(_, Claim { timeout_ms, .. })
+                if !(1..=TIMEOUT_MS_MAX).contains(timeout_ms) =>
+            {
+                return Err(invalid_argument("a transaction's timeout must be from 1 ms to 2 h"));
+            }
+            TransactionChange::Join(_, _, groups) => {
+                groups.iter().try_for_each(|group| self.check_participant(group))?;
+                *groups
+            }
+            TransactionChange::Pause(_) => GroupSet(u64::MAX),
+            TransactionChange::Abort(id) => {
+                self.audit_change(caller, &AuditEntry::new("abort-transaction", id, json!({})))?;
+                GroupSet::default()
+            }
+            _ => GroupSet::default(),
+        };
+        if self.postmark().group == self.postmark().control {
+            return Err(invalid_argument("the control group takes no transactions"));
+        }
+        let change = MailChange::Transact(change);
+        self.submit_mail((caller.now, caller.handle), caller.principal.token(), change)?;
+        self.mailroom.note(caller.handle, Proposal::Transaction(awaited));
+        Ok(())
+    }
+
+    /// Mail for a group that does not exist would stay in its outbox for ever.
+    fn check_participant(&self, group: GroupId) -> Result<(), RequestError> {
+        let control = self.postmark().control;
+        let placement = self.node.map().and_then(|map| map.group(group));
+        if group < control || (group > control && placement.is_some_and(|of| of.stage.is_active()))
+        {
+            return Ok(());
+        }
+        // The group may be so new that this node's map lacks it.
+        let text = format!("group {group} holds no logs according to this node");
+        Err(RequestError::new(ErrorCode::Overloaded, text))
+    }
+
+    /// Answers a request that changes nothing, once its read index is confirmed.
+    pub(super) fn report_transactions(
+        &mut self,
+        caller: Caller,
+        asked: TransactionRequest,
+        time_of_day_ms: u64,
+    ) -> Result<(), RequestError> {
+        let token = self.authorizer.token_of(&self.node, caller.principal)?;
+        let sees = |id: &str| token.is_none_or(|token| transaction::permits(token, id));
+        let (machine, logs) = (self.node.machine(), self.node.machine().logs());
+        let visible = |log: LogId| {
+            let (log, _) = self.existing_log(log.0)?;
+            token.map_or(Ok(()), |token| check_log(token, None, logs, log)).map(|()| log)
+        };
+        let ids = machine.coordinator().into_iter();
+        let reply = match asked {
+            TransactionRequest::Describe(id) => {
+                let found = ids.filter(|_| sees(&id)).filter_map(|home| home.describe(&id));
+                TransactionReply::Ids(found.collect())
+            }
+            TransactionRequest::List(after) => {
+                let found = ids.flat_map(|home| home.after(&after)).filter(|of| sees(&of.id));
+                TransactionReply::Ids(found.take(IDS_PER_PAGE_MAX).collect())
+            }
+            TransactionRequest::ListOpen(producer) => {
+                TransactionReply::Open(self.open_transactions(token, producer, time_of_day_ms))
+            }
+            TransactionRequest::Producers(log) => {
+                let mut all = Vec::from_iter(machine.producers_of(visible(log)?));
+                all.sort_by_key(|producer| producer.open_from.unwrap_or(u64::MAX));
+                all.truncate(PRODUCERS_LISTED_MAX);
+                TransactionReply::Producers(all)
+            }
+            TransactionRequest::Outcomes(log, from) => {
+                let log = visible(log)?;
+                let state = logs.get(log).expect("it was found above");
+                let positions = Position(from).clamp(state.first, state.tail)..state.tail;
+                TransactionReply::Outcomes(logs.transactions().outcomes(log, positions))
+            }
+            TransactionRequest::Change(_) => unreachable!("a change is proposed instead"),
+        };
+        self.respond_transactions(caller.handle, reply);
+        Ok(())
+    }
+
+    /// A token sees a transaction if it may use its id, or sees a log in which it holds up readers.
+    fn open_transactions(
+        &self,
+        token: Option<&Token>,
+        producer: Option<u64>,
+        time_of_day_ms: u64,
+    ) -> OpenTransactions {
+        let logs = self.node.machine().logs();
+        let name_of = |log| logs.name(log).filter(|name| token.is_none_or(|of| of.sees(name)));
+        let mut open = Vec::from_iter(logs.transactions().open().filter(|open| {
+            producer.is_none_or(|wanted| wanted == open.transaction.transactor.producer)
+                && (token.is_none_or(|token| token.sees(&open.transaction.id))
+                    || open.firsts().any(|(log, _)| name_of(log).is_some()))
+        }));
+        open.sort_by_key(|open| open.transaction.began_ms);
+        let (mut reply, mut room) = (OpenTransactions::default(), LOGS_LISTED_MAX);
+        reply.count = open.len() as u64;
+        for open in open.into_iter().take(OPEN_LISTED_MAX) {
+            let mut listed = OpenTransaction::default();
+            (listed.id, listed.home) = (open.transaction.id.clone(), open.home.0);
+            listed.age_ms = time_of_day_ms.saturating_sub(open.transaction.began_ms);
+            let named = open.firsts().filter_map(|(log, at)| Some((name_of(log)?.into(), at.0)));
+            listed.logs.extend(named.take(room));
+            room -= listed.logs.len();
+            reply.oldest.push(listed);
+        }
+        reply
+    }
+
+    pub(super) fn respond_transactions(&mut self, handle: RequestHandle, reply: TransactionReply) {
+        let request = RequestId(handle.request);
+        let json = serde_json::to_vec(&TransactionEnvelope { transactions: reply });
+        self.respond_json(handle.conn, request, json, |json| Response::StatusReply {
+            request,
+            json,
+        });
+    }
+
+    /// Proposes the leader's own commands. One that is rejected is still due the next time.
+    pub(super) fn tend_transactions(&mut self, now: Instant) {
+        let Some(home) = self.node.machine().coordinator() else { return };
+        // Without a quorum, repeated commands would use up the reserve of a full disk.
+        if !self.node.leads() || !self.node.gate().may_use_reserve() {
+            return;
+        }
+        if home.next_expiry_ms().is_some_and(|due_ms| due_ms <= self.node.gate().log_time_ms()) {
+            self.node.request_upkeep();
+            let expire = MailChange::Transact(TransactionChange::Expire);
+            _ = self.submit_mail((now, RequestHandle::NOBODY), TokenId::NONE, expire);
+        }
+        // The cleaner examines only logs that have a state of cleaning, which any change creates.
+        let logs = self.node.machine().logs();
+        let mut aborting = logs.transactions().logs_with_aborts();
+        let crowded =
+            aborting.find(|log| logs.cleanings().get(*log).is_none() && logs.needs_erasing(*log));
+        drop(aborting);
+        if let Some(log) = crowded {
+            self.node.request_upkeep();
+            let block = CleaningChange::Cancel(0).encode();
+            let command = Command::new(CommandKind::SetRetention, log, &block);
+            _ = self.node.submit(now, RequestHandle::NOBODY, &command);
+        }
+    }
+}

@@ -1,0 +1,368 @@
+//! The transactional ids of a home: their decisions, their deadlines, and who may add one.
+//!
+//! Guarantee: every transaction that leaves the stage `Open` sends its outcome to all of its
+//! participants, in the same step. [`Coordinator::update`] is the only way to change a row.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+
+use imbl::OrdMap;
+use loggos_base::{GroupId, TokenId};
+use loggos_protocol::kv::{Encoded, Reader};
+use loggos_protocol::transaction::{
+    Claim, Ending, Enlistment, GroupSet, IdReport, KAFKA_PREFIX, Refusal, Stage, Standing,
+    TransactionChange, TransactionMessage, Transactor,
+};
+
+use super::row::Row;
+use super::{Derived, TableEncoding, TransactionLimits, take_table};
+use crate::snapshot::COUNTER_MAX;
+
+/// The most rows that one `Expire` handles, so that a mass expiry does not stall the group.
+const EXPIRIES_MAX: usize = 1024;
+
+/// The longest pause of commits for a backup.
+const PAUSE_MS_MAX: u64 = 3000;
+
+/// `recover` may have lost transactions whose numbers participants still hold, so each era skips
+/// this many.
+const ERA_NUMBERS: u64 = 1 << 40;
+
+/// The inputs of a change, and the messages that result from it.
+pub(crate) struct Context {
+    pub token: TokenId,
+    pub time_ms: u64,
+    pub timestamp_ms: u64,
+    pub messages: Vec<(GroupId, TransactionMessage)>,
+}
+
+pub(crate) enum Rejection {
+    Refused(Refusal),
+    /// The change must wait for a backup's pause, or for the rest after one.
+    Paused,
+}
+
+impl From<Refusal> for Rejection {
+    fn from(refusal: Refusal) -> Rejection {
+        Rejection::Refused(refusal)
+    }
+}
+
+/// The latest pause of commits. The times are log times.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Pause {
+    /// The backup that has asked for it, until a transaction with several participants commits.
+    backup: Option<u64>,
+    began_ms: u64,
+    ends_ms: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Indexes {
+    limits: TransactionLimits,
+    /// The open transactions, by their deadlines.
+    deadlines: BTreeSet<(u64, String)>,
+    /// Each token's ids, by the log time at which they are forgotten.
+    by_owner: BTreeMap<TokenId, BTreeSet<(u64, String)>>,
+    id_bytes: usize,
+}
+
+impl Indexes {
+    fn forgotten_ms(&self, id: &str, row: &Row) -> u64 {
+        let TransactionLimits { protected_ms, retention_ms, .. } = self.limits;
+        row.time_ms + if id.starts_with(KAFKA_PREFIX) { retention_ms } else { protected_ms }
+    }
+
+    fn insert(&mut self, id: &str, row: &Row) {
+        if row.is_open() {
+            self.deadlines.insert((row.time_ms, id.to_owned()));
+        }
+        let key = (self.forgotten_ms(id, row), id.to_owned());
+        self.by_owner.entry(row.owner).or_default().insert(key);
+        self.id_bytes += id.len();
+    }
+
+    fn remove(&mut self, id: &str, row: &Row) {
+        self.deadlines.remove(&(row.time_ms, id.to_owned()));
+        let key = (self.forgotten_ms(id, row), id.to_owned());
+        let owned = self.by_owner.get_mut(&row.owner).expect("every row is indexed");
+        owned.remove(&key);
+        if owned.is_empty() {
+            self.by_owner.remove(&row.owner);
+        }
+        self.id_bytes -= id.len();
+    }
+
+    fn oldest_ids(&self) -> impl Iterator<Item = &(u64, String)> {
+        self.by_owner.values().filter_map(BTreeSet::first)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Coordinator {
+    rows: OrdMap<String, Row>,
+    last_number: u64,
+    pause: Pause,
+    indexes: Derived<Indexes>,
+}
+
+impl Coordinator {
+    pub(crate) fn set_limits(&mut self, limits: TransactionLimits) {
+        if limits != self.indexes.0.limits {
+            self.rebuild_indexes(limits);
+        }
+    }
+
+    fn rebuild_indexes(&mut self, limits: TransactionLimits) {
+        self.indexes.0 = Indexes { limits, ..Indexes::default() };
+        self.rows.iter().for_each(|(id, row)| self.indexes.0.insert(id, row));
+    }
+
+    /// The number of transactional ids, and the limit on it.
+    pub fn usage(&self) -> (usize, usize) {
+        (self.rows.len(), self.indexes.0.limits.ids_max)
+    }
+
+    /// The log time from which [`TransactionChange::Expire`] has something to do.
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        let indexes = &self.indexes.0;
+        indexes.deadlines.first().into_iter().chain(indexes.oldest_ids()).map(|(ms, _)| *ms).min()
+    }
+
+    pub fn describe(&self, id: &str) -> Option<IdReport> {
+        self.rows.get_key_value(id).map(report)
+    }
+
+    /// The ids that sort after `id`, in order.
+    pub fn after(&self, id: &str) -> impl Iterator<Item = IdReport> {
+        self.rows.range((Excluded(id.to_owned()), Unbounded)).map(report)
+    }
+
+    pub(crate) fn apply(
+        &mut self,
+        change: TransactionChange,
+        at: &mut Context,
+    ) -> Result<Standing, Rejection> {
+        if let Some(id) = change.id() {
+            self.prepare(id, at)?;
+        }
+        match change {
+            TransactionChange::Claim(id, claim) => Ok(self.claim(id, claim, at)?),
+            TransactionChange::Join(id, user, groups) => Ok(self.join(&id, user, groups, at)?),
+            TransactionChange::End(id, user, ending) => self.end(&id, user, ending, at),
+            TransactionChange::Abort(id) => Ok(self.time_out(&id, at)?),
+            TransactionChange::Expire => {
+                self.expire(at);
+                Ok(Standing::default())
+            }
+            TransactionChange::Pause(backup) => self.pause(backup, at.time_ms),
+            TransactionChange::Resume(backup) if self.pause.backup == Some(backup) => {
+                self.pause.ends_ms = self.pause.ends_ms.min(at.time_ms);
+                Ok(Standing::default())
+            }
+            TransactionChange::Resume(_) => Err(Refusal::PauseLapsed.into()),
+        }
+    }
+
+    /// Checks who owns an id, and applies its timeout, which must not depend on when `Expire` runs.
+    fn prepare(&mut self, id: &str, at: &mut Context) -> Result<(), Refusal> {
+        let Some(row) = self.rows.get(id) else { return Ok(()) };
+        if !id.starts_with(KAFKA_PREFIX) && ![row.owner, TokenId::NONE].contains(&at.token) {
+            return Err(Refusal::NotOwner);
+        }
+        if row.is_open() && row.time_ms <= at.time_ms {
+            self.time_out(id, at)?;
+        }
+        Ok(())
+    }
+
+    /// Changes a row. If that decides its transaction, tells the participants.
+    fn update(
+        &mut self,
+        id: &str,
+        at: &mut Context,
+        change: impl FnOnce(&mut Row) -> Result<(), Refusal>,
+    ) -> Result<Standing, Refusal> {
+        let row = self.rows.get_mut(id).ok_or(Refusal::UnknownProducer)?;
+        let before = row.clone();
+        change(row)?;
+        if !row.is_open() {
+            row.time_ms = at.time_ms;
+        }
+        if before.is_open() && !row.is_open() {
+            let commits = row.stage == Stage::Committed;
+            let end = TransactionMessage::End(before.user.producer, before.number, commits);
+            at.messages.extend(before.participants.iter().map(|group| (group, end.clone())));
+        }
+        self.indexes.0.remove(id, &before);
+        self.indexes.0.insert(id, row);
+        Ok(row.standing())
+    }
+
+    fn claim(&mut self, id: String, claim: Claim, at: &mut Context) -> Result<Standing, Refusal> {
+        let owner = at.token;
+        if self.rows.contains_key(&id) {
+            return self.update(&id, at, |row| row.claim(claim, owner));
+        }
+        self.make_room(at)?;
+        let row = Row::new(claim, owner, at.time_ms);
+        let standing = row.standing();
+        self.indexes.0.insert(&id, &row);
+        self.rows.insert(id, row);
+        Ok(standing)
+    }
+
+    /// In a full table, forgets the oldest id of the token that has the most. So one token cannot
+    /// lock others out. That token itself must wait until its oldest id is no longer protected.
+    fn make_room(&mut self, at: &mut Context) -> Result<(), Refusal> {
+        let Indexes { limits, by_owner, .. } = &self.indexes.0;
+        if self.rows.len() < limits.ids_max {
+            return Ok(());
+        }
+        let largest = by_owner.values().max_by_key(|ids| ids.len()).ok_or(Refusal::TooManyIds)?;
+        let (_, id) = largest.first().expect("empty sets are removed").clone();
+        let is_smaller = by_owner.get(&at.token).map_or(0, BTreeSet::len) + 1 < largest.len();
+        if !is_smaller && at.time_ms < self.rows[&id].time_ms + limits.protected_ms {
+            return Err(Refusal::TooManyIds);
+        }
+        self.forget(&id, at);
+        Ok(())
+    }
+
+    fn forget(&mut self, id: &str, at: &mut Context) {
+        _ = self.time_out(id, at);
+        let row = self.rows.remove(id).expect("the indexes name only existing rows");
+        self.indexes.0.remove(id, &row);
+    }
+
+    fn join(
+        &mut self,
+        id: &str,
+        user: Transactor,
+        groups: GroupSet,
+        at: &mut Context,
+    ) -> Result<Standing, Refusal> {
+        let (next, time_ms, timestamp_ms) = (self.last_number + 1, at.time_ms, at.timestamp_ms);
+        let mut added = groups;
+        let standing = self.update(id, at, |row| {
+            row.check_user(user)?;
+            if !row.is_open() {
+                (row.stage, row.number, row.began_ms) = (Stage::Open, next, timestamp_ms);
+                (row.time_ms, row.participants) = (time_ms + row.timeout_ms, GroupSet::default());
+            }
+            added.0 &= !row.participants.0;
+            row.participants.0 |= added.0;
+            Ok(())
+        })?;
+        let Row { number, began_ms, .. } = self.rows[id];
+        self.last_number = self.last_number.max(number);
+        let begin = Enlistment { id: id.to_owned(), transactor: user, number, began_ms };
+        let messages = added.iter().map(|group| (group, TransactionMessage::Begin(begin.clone())));
+        at.messages.extend(messages);
+        Ok(standing)
+    }
+
+    fn end(
+        &mut self,
+        id: &str,
+        user: Transactor,
+        ending: Ending,
+        at: &mut Context,
+    ) -> Result<Standing, Rejection> {
+        let spans_groups = |row: &Row| row.is_open() && row.participants.0.count_ones() > 1;
+        let affects_backups = ending.commits && self.rows.get(id).is_some_and(spans_groups);
+        if affects_backups && at.time_ms < self.pause.ends_ms {
+            return Err(Rejection::Paused);
+        }
+        let standing = self.update(id, at, |row| row.end(user, ending))?;
+        self.pause.backup.take_if(|_| affects_backups);
+        Ok(standing)
+    }
+
+    fn time_out(&mut self, id: &str, at: &mut Context) -> Result<Standing, Refusal> {
+        self.update(id, at, |row| row.is_open().then(|| row.time_out()).ok_or(Refusal::NotOpen))
+    }
+
+    fn expire(&mut self, at: &mut Context) {
+        let now_ms = at.time_ms;
+        let is_due = |(ms, _): &&(u64, String)| *ms <= now_ms;
+        for _ in 0..EXPIRIES_MAX {
+            let Some((_, id)) = self.indexes.0.deadlines.first().filter(is_due).cloned() else {
+                break;
+            };
+            self.time_out(&id, at).expect("only open transactions have deadlines");
+        }
+        let idle = self.indexes.0.by_owner.values().flat_map(|ids| ids.iter().take_while(is_due));
+        for (_, id) in Vec::from_iter(idle.take(EXPIRIES_MAX).cloned()) {
+            self.forget(&id, at);
+        }
+    }
+
+    /// Begins a pause. Commits first get as much time as the last pause took from them.
+    fn pause(&mut self, backup: u64, time_ms: u64) -> Result<Standing, Rejection> {
+        let Pause { began_ms, ends_ms, .. } = self.pause;
+        if self.pause.backup != Some(backup) {
+            if time_ms < ends_ms + (ends_ms - began_ms) {
+                return Err(Rejection::Paused);
+            }
+            let ends_ms = time_ms + PAUSE_MS_MAX;
+            self.pause = Pause { backup: Some(backup), began_ms: time_ms, ends_ms };
+        }
+        Ok(Standing::default())
+    }
+
+    /// Called after `recover`. Any open transaction may have lost records, so none may commit.
+    pub(crate) fn begin_era(&mut self, at: &mut Context) {
+        self.last_number += ERA_NUMBERS;
+        self.pause.backup = None;
+        while let Some((_, id)) = self.indexes.0.deadlines.first().cloned() {
+            self.time_out(&id, at).expect("only open transactions have deadlines");
+        }
+    }
+
+    /// The outcome for a participant that asks after `recover`, unless the transaction is open. A
+    /// transaction that this home no longer knows is aborted.
+    pub(crate) fn outcome_of(&self, asked: &Enlistment) -> Option<TransactionMessage> {
+        let stage = self.rows.get(&asked.id).filter(|row| row.number == asked.number);
+        let stage = stage.map(|row| row.stage);
+        let (producer, commits) = (asked.transactor.producer, stage == Some(Stage::Committed));
+        (stage != Some(Stage::Open)).then_some(TransactionMessage::End(
+            producer,
+            asked.number,
+            commits,
+        ))
+    }
+
+    // ---- checkpoints ------------------------------------------------------------------------
+
+    pub(crate) fn encoded_bytes_max(&self) -> usize {
+        self.indexes.0.id_bytes + (self.rows.len() + 1) * Row::ENCODED_SIZE_MAX
+    }
+
+    /// Encodes the fields that precede the rows.
+    pub(super) fn begin_encoding(&self, out: &mut Vec<u8>) -> TableEncoding<String, Row> {
+        let Pause { backup, began_ms, ends_ms } = self.pause;
+        backup.put(out);
+        [began_ms, ends_ms - began_ms, self.last_number].iter().for_each(|field| field.put(out));
+        TableEncoding::new(&self.rows)
+    }
+
+    pub(crate) fn decode(from: &mut Reader<'_>) -> Option<Coordinator> {
+        let backup = Encoded::take(from)?;
+        let mut counter = |max| u64::take(from).filter(|number| *number <= max);
+        let (began_ms, pause_ms) = (counter(COUNTER_MAX)?, counter(PAUSE_MS_MAX)?);
+        let mut coordinator = Coordinator {
+            pause: Pause { backup, began_ms, ends_ms: began_ms + pause_ms },
+            last_number: counter(COUNTER_MAX)?,
+            rows: take_table(from)?,
+            indexes: Derived::default(),
+        };
+        coordinator.rebuild_indexes(TransactionLimits::DEFAULT);
+        Some(coordinator)
+    }
+}
+
+fn report((id, row): (&String, &Row)) -> IdReport {
+    let Row { stage, timeout_ms, began_ms, participants, .. } = *row;
+    IdReport { id: id.clone(), standing: row.standing(), stage, timeout_ms, began_ms, participants }
+}
