@@ -23,12 +23,6 @@ public class JavaClient {
             consume(admin, produce());
             produceConditionally();
             consumeManyPartitions(admin);
-            try (var producer = producer(Map.of("transactional.id", "refused"))) {
-                fails(TransactionalIdAuthorizationException.class, () -> {
-                    producer.initTransactions();
-                    return null;
-                });
-            }
             delete(admin);
         }
     }

@@ -19,8 +19,8 @@ def text(data):
     return base64.b64encode(data).decode()
 
 
-def batch(value):
-    builder = MemoryRecordsBuilder(magic=2, compression_type=0, batch_size=1 << 20)
+def batch(value, **producer):
+    builder = MemoryRecordsBuilder(magic=2, compression_type=0, batch_size=1 << 20, **producer)
     builder.append(timestamp=77, key=None, value=value)
     builder.close()
     return text(builder.buffer())

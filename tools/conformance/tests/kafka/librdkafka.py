@@ -56,7 +56,7 @@ def subtest_functions(test):
     called = [f"main_{test}"]
     for caller in called:
         called += [name for name in bodies if name not in called and re.search(rf"\b{name}\(", bodies[caller])]
-    return [name for name in called if re.search(r"SUB_TEST(_QUICK)?\(", bodies[name])]
+    return [name for name in called if re.search(r"SUB_TEST(0|_QUICK)?\(", bodies[name])]
 
 
 def plan(numbers, protocol):
@@ -107,6 +107,7 @@ def environment(cluster, patience, protocol):
                    "ssl.key.location": variables["SSL_priv_pem"]}
     return {**os.environ, **variables, "RDKAFKA_TEST_CONF": properties(cluster.folder / "test.conf", config),
             "TEST_CONSUMER_GROUP_PROTOCOL": protocol,
+            "KAFKA_JARS": TOOLS / "jars",
             "BROKERS": cluster.bootstrap, "KAFKA_PATH": HERE, "LD_LIBRARY_PATH": f"{SOURCE}/src:{SOURCE}/src-cpp"}
 
 

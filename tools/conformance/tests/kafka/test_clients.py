@@ -3,9 +3,7 @@
 import json
 
 import kafka
-import pytest
 from brokers import HERE, JAVA, flags, properties, unique
-from confluent_kafka import KafkaException
 from processes import run
 
 
@@ -60,9 +58,3 @@ def test_kafka_python(cluster):
     consumer.commit()
     assert consumer.committed(kafka.TopicPartition(topic, 0)) == 1
     consumer.close()
-
-
-def test_librdkafka_takes_a_refused_transaction_as_final(plain):
-    with pytest.raises(KafkaException) as refused:
-        plain.producer({"transactional.id": "refused"}).init_transactions(30)
-    assert refused.value.args[0].fatal(), refused.value

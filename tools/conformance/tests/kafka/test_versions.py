@@ -9,6 +9,7 @@ import struct
 
 import pytest
 from brokers import deliver, unique
+from claims import claim_ids
 from codec import SCHEMAS, Codec, Connection, batch, find, text
 from confluent_kafka import KafkaError as Error
 from kafka.protocol.old import (
@@ -27,12 +28,18 @@ REMOVED = {"Produce": [0, 1, 2], "ListOffsets": [0], "OffsetCommit": [0, 1], "Of
            "CreateTopics": [0, 1], "DeleteTopics": [0], "OffsetForLeaderEpoch": [0, 1], "DescribeConfigs": [0],
            "DescribeAcls": [0], "DescribeLogDirs": [0]}
 RETRIED = {Error.COORDINATOR_LOAD_IN_PROGRESS, Error.COORDINATOR_NOT_AVAILABLE}
+# librdkafka has no name for this error.
+TRANSACTIONAL_ID_NOT_FOUND = 105
 
 
 @pytest.fixture(scope="module")
 def codec():
     with Codec() as process:
         yield process
+
+
+def errors(response):
+    return find(response, "errorCode") + find(response, "partitionErrorCode")
 
 
 class Round:
@@ -60,19 +67,19 @@ class Round:
         else:
             self.call("SaslAuthenticate", authBytes=text(secret))
 
-    def connect_to_coordinator(self, group):
-        found = self.call("FindCoordinator", key=group, coordinatorKeys=[group])
+    def connect_to_coordinator(self, key, key_type=0):
+        found = self.call("FindCoordinator", key=key, keyType=key_type, coordinatorKeys=[key])
         self.connect("{}:{}".format(*find(found, "host"), *find(found, "port")))
 
     def call(self, api, error=0, **values):
         def attempt():
             self.connection.send(api, self.versions[api], **values)
             response = self.connection.receive()
-            return RETRIED.isdisjoint(find(response, "errorCode")) and response
+            return RETRIED.isdisjoint(errors(response)) and response
 
         self.used.add(api)
         response = wait_for(attempt, 30)
-        assert {0, *find(response, "errorCode")} == {0, error}, (api, self.versions[api], response)
+        assert {0, *errors(response)} == {0, error}, (api, self.versions[api], response)
         return response
 
 
@@ -124,7 +131,7 @@ def use_records(call, topic):
         return {"topics": topics, "topicData": topics, "timeoutMs": 30_000, "acks": -1, "replicaId": -1}
 
     assert call("InitProducerId", transactionalId=None)["producerId"] >= 0
-    call("InitProducerId", Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, transactionalId="refused")
+    call("InitProducerId", Error.INVALID_REQUEST, transactionalId="", transactionTimeoutMs=60_000)
     for offset, value in enumerate([b"a", b"b", b"c"]):
         assert find(call("Produce", **at(1, records=batch(value))), "baseOffset") == [offset]
     fetched = call("Fetch", maxWaitMs=10_000, minBytes=1, **at(1, fetchOffset=2, partitionMaxBytes=1000))
@@ -205,6 +212,95 @@ def use_consumer_protocol(call, name):
     call("ConsumerGroupHeartbeat", **member, memberEpoch=-1)
 
 
+class Transactor:
+    """The requests of one producer, whose id, topic and consumer group have the same name."""
+
+    def __init__(self, call, name):
+        self.call, self.name = call, name
+        self.user = call("InitProducerId", transactionalId=name, transactionTimeoutMs=600_000)
+
+    def send(self, api, error=0, **values):
+        user = {"transactionalId": self.name, "producerId": self.user["producerId"],
+                "producerEpoch": self.user["producerEpoch"]}
+        older = {f"v3AndBelow{field[0].upper()}{field[1:]}": value for field, value in user.items()}
+        return self.call(api, error, groupId=self.name, **user, **older, **values)
+
+    def add_partition(self, error=0, index=0):
+        self.send("AddPartitionsToTxn", error, v3AndBelowTopics=[{"name": self.name, "partitions": [index]}])
+
+    def produce(self, value, error=0, sequence=0):
+        records = batch(value, transactional=True, producer_id=self.user["producerId"],
+                        producer_epoch=self.user["producerEpoch"], base_sequence=sequence)
+        data = [{"name": self.name, "partitionData": [{"index": 0, "records": records}]}]
+        return find(self.send("Produce", error, acks=-1, timeoutMs=30_000, topicData=data), "baseOffset")
+
+    def send_offset(self, offset, error=0):
+        self.send("TxnOffsetCommit", error, topics=[{"name": self.name, "partitions": [{"committedOffset": offset}]}])
+
+    def end(self, commits):
+        """Sends the request twice, as if the first response had been lost."""
+        ended = self.send("EndTxn", committed=commits)
+        assert self.send("EndTxn", committed=commits) == ended
+        self.user = self.user | ended
+
+
+def use_transactions(client, name):
+    call, versions = client.call, client.versions
+    topics = [{"name": name, "topic": name, "partitionIndexes": [0],
+               "topicId": find(call("DescribeTopicPartitions", topics=[{"name": name}]), "topicId")[0],
+               "partitions": [{"timestamp": -1, "partitionMaxBytes": 1000}]}]
+
+    def committed_offset(error=0):
+        request = {"groupId": name, "topics": topics, "requireStable": True}
+        return find(call("OffsetFetch", error, groups=[request], **request), "committedOffset")
+
+    def fenced(api, since):
+        return Error.PRODUCER_FENCED if versions[api] >= since else Error.INVALID_PRODUCER_EPOCH
+
+    call("InitProducerId", Error.INVALID_TRANSACTION_TIMEOUT, transactionalId=name, transactionTimeoutMs=2**31 - 1)
+    call("DescribeTransactions", TRANSACTIONAL_ID_NOT_FOUND, transactionalIds=[name])
+    client.connect_to_coordinator(name, key_type=1)
+    for offset, commits in enumerate([True, False]):
+        producer = Transactor(call, name)
+        user = producer.user
+        producer.add_partition(Error.UNKNOWN_TOPIC_OR_PART, index=2)
+        if versions["Produce"] < 12:
+            producer.produce(b"early", Error.INVALID_PRODUCER_EPOCH)
+            producer.add_partition()
+        assert producer.produce(b"kept" if commits else b"dropped") == [offset]
+        if versions["TxnOffsetCommit"] < 5:
+            producer.send("AddOffsetsToTxn")
+        producer.send_offset(7 + offset)
+
+        if versions["OffsetFetch"] >= 7:
+            committed_offset(Error.UNSTABLE_OFFSET_COMMIT)
+        if versions["ListOffsets"] >= 2:
+            for level, end in enumerate([offset + 1, offset]):
+                assert find(call("ListOffsets", replicaId=-1, isolationLevel=level, topics=topics), "offset") == [end]
+        assert find(call("DescribeProducers", topics=topics), "currentTxnStartOffset") == [offset]
+        [described] = call("DescribeTransactions", transactionalIds=[name])["transactionStates"]
+        assert (described["transactionState"], described["topics"]) == ("Ongoing", [{"topic": name, "partitions": [0]}])
+        listed = call("ListTransactions", stateFilters=["Ongoing", "Odd"], producerIdFilters=[user["producerId"]])
+        assert (find(listed, "transactionalId"), listed["unknownStateFilters"]) == ([name], ["Odd"])
+
+        producer.end(commits)
+        assert producer.user["producerEpoch"] == user["producerEpoch"] + (versions["EndTxn"] >= 5)
+        assert committed_offset() == [7]
+    fetched = call("Fetch", isolationLevel=1, maxWaitMs=10_000, minBytes=1, topics=topics)
+    assert (find(fetched, "records"), find(fetched, "lastStableOffset")) == ([["kept"]], [2])
+    producer.send("EndTxn", Error.INVALID_TXN_STATE, committed=True)
+
+    Transactor(call, name).add_partition()
+    producer.add_partition(fenced("AddPartitionsToTxn", 2))
+    producer.send("AddOffsetsToTxn", fenced("AddOffsetsToTxn", 2))
+    producer.send("EndTxn", fenced("EndTxn", 2), committed=True)
+    producer.send_offset(9, Error.INVALID_PRODUCER_EPOCH)
+    producer.produce(b"late", Error.INVALID_PRODUCER_EPOCH, sequence=int(versions["EndTxn"] < 5))
+    if versions["InitProducerId"] >= 3:
+        producer.send("InitProducerId", fenced("InitProducerId", 4), transactionTimeoutMs=60_000)
+    call("DescribeProducers", Error.UNKNOWN_TOPIC_OR_PART, topics=[{"name": name, "partitionIndexes": [2]}])
+
+
 @pytest.mark.parametrize("number", ROUNDS)
 def test_every_version(secure, codec, number):
     client, name = Round(secure, codec, number), unique("versions")
@@ -216,9 +312,24 @@ def test_every_version(secure, codec, number):
     client.connect_to_coordinator(name)
     use_group(client.call, name, client.versions)
     use_consumer_protocol(client.call, name)
+    use_transactions(client, secure.topic())
     for error in (0, Error.UNKNOWN_TOPIC_OR_PART):
         client.call("DeleteTopics", error, topicNames=[name], topics=[{"name": name}], timeoutMs=30_000)
     assert client.used == set(client.versions)
+
+
+def test_a_commit_is_retried_across_the_last_epoch(secure, codec):
+    client, name = Round(secure, codec, ROUNDS[-1]), secure.topic()
+    client.connect_to_coordinator(name, key_type=1)
+    claim_ids(secure, [name] * (2**15 - 3))
+    producer, users = Transactor(client.call, name), []
+    for offset in range(3):
+        users.append((producer.user["producerId"], producer.user["producerEpoch"]))
+        assert producer.produce(b"%d" % offset) == [offset]
+        producer.end(commits=True)
+    first, second = users[0][0], users[2][0]
+    assert users == [(first, 2**15 - 3), (first, 2**15 - 2), (second, 0)] and first != second
+    assert [message.value() for message in secure.read(name)] == [b"0", b"1", b"2"]
 
 
 def test_an_id_never_finds_a_later_topic_of_the_same_name(secure, codec):

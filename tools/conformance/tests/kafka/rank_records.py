@@ -1,0 +1,22 @@
+"""rank_records.py BROKERS ID FOLDER: a stream processor for pipeline.py, which counts each key's records in its state."""
+
+import sys
+
+from quixstreams import Application
+
+brokers, transactional_id, folder = sys.argv[1:]
+
+
+def rank(value, state):
+    count = state.get("count", 0) + 1
+    state.set("count", count)
+    return f"{value} {count}"
+
+
+app = Application(brokers, consumer_group="pipeline", auto_offset_reset="earliest", state_dir=folder, loglevel="INFO",
+                  processing_guarantee="exactly-once", commit_interval=0.1,
+                  consumer_extra_config={"session.timeout.ms": 6000, "heartbeat.interval.ms": 1000},
+                  producer_extra_config={"transactional.id": transactional_id, "transaction.timeout.ms": 15_000})
+ranked = app.dataframe(app.topic("input", value_deserializer="str")).apply(rank, stateful=True)
+ranked.to_topic(app.topic("output", value_serializer="str"), key=str.encode)
+app.run()
