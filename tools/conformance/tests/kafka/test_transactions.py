@@ -252,7 +252,7 @@ def test_scopes_limit_transactions(secure):
         send_offset(producer, consumer, mine, 2)
         producer.commit_transaction(60)
         assert committed(consumer, mine) == 2
-    assert (values(secure, mine, config=reader), values(secure, other, config=UNCOMMITTED)) == (["kept"], [])
+    assert (values(secure, mine), values(secure, other, config=UNCOMMITTED)) == (["kept"], [])
 
 
 def java(cluster, folder, *arguments):
