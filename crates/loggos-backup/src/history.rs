@@ -9,6 +9,9 @@
 //! matches, the log is copied afresh. That happens at most once for each cleaning. Its tiered
 //! records are kept if the last of them passes the same comparison ([`prefix`]).
 //!
+//! The next point replaces the records from a log's stable position on, so only records below it
+//! are compared. Those are also the only ones that can be read without waiting for a transaction.
+//!
 //! An unreadable record neither stops a backup nor confirms the history. The point notes it, and
 //! later backups compare it again, because the newer records that they find would always match.
 
@@ -193,7 +196,8 @@ fn compare(log: &Client, position: Position, saved_ms: u64) -> Option<Comparison
     // The record is gone, but no record before it can have arrived later. If this search fails,
     // the result stays inconclusive, which confirms nothing.
     let later = log.find_time(saved_ms + 1, ReadLevel::ReadIndex).ok();
-    match later.and_then(first_from).flatten().filter(is_intact) {
+    match later.filter(|later| *later <= position).and_then(first_from).flatten().filter(is_intact)
+    {
         Some(record) if record.timestamp_ms > saved_ms => None,
         _ => Some(inconclusive),
     }

@@ -5,9 +5,10 @@
 //! its group, and holds the records appended since the previous point. It also holds every key
 //! space as of one revision.
 //!
-//! Guarantee: a point covers every record that its logs had at that slot, and exists only after all
-//! of its objects have been read back. A restore verifies every object before it writes anything,
-//! and preserves each record's position and timestamp.
+//! Guarantee: a point covers every committed record that its logs had at that slot, and has each
+//! transaction whole or not at all. It exists only after all of its objects have been read back. A
+//! restore verifies every object before it writes anything, and preserves each record's position
+//! and timestamp.
 //!
 //! This crate is internal to Loggos and may change in any release. Use `loggos` instead.
 
@@ -30,6 +31,7 @@ mod store;
 mod take;
 mod tiered;
 mod tokens;
+mod transactions;
 
 pub use error::BackupError;
 pub use point::{Point, load_points};

@@ -30,6 +30,7 @@ use super::runs::is_misdated;
 use super::store::{Existing, LATEST, Store};
 use super::tiered::TieredObject;
 use super::tokens::SavedToken;
+use super::transactions::Transactions;
 
 /// A point without key spaces. Every version reads it.
 pub(crate) const FORMAT_OF_LOGS: u32 = 1;
@@ -43,6 +44,8 @@ pub(crate) const FORMAT_WITH_TIERED: u32 = 4;
 pub(crate) const FORMAT_WITH_BATCHES: u32 = 5;
 /// A point with compacted logs.
 pub(crate) const FORMAT_WITH_GAPS: u32 = 6;
+/// A point with aborted or undecided records.
+pub(crate) const FORMAT_WITH_TRANSACTIONS: u32 = 7;
 
 /// The manifest of one backup: the cluster's state and the objects written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -58,8 +61,8 @@ pub struct Point {
     pub ended_ms: u64,
     /// The status of every log at the time of the backup.
     pub logs: Vec<LogStatus>,
-    /// The position and timestamp of each log's last saved record, by log id. Earlier versions did
-    /// not write this.
+    /// The position and timestamp of each log's last saved record below its stable position, by log
+    /// id. Earlier versions did not write this.
     #[serde(default)]
     pub(crate) last_records: BTreeMap<u32, (u64, u64)>,
     /// Earlier versions did not write this, and did not act on it.
@@ -72,6 +75,8 @@ pub struct Point {
     pub(crate) keeps_batches: bool,
     #[serde(default, skip_serializing_if = "Compacted::is_empty")]
     pub(crate) compacted: Compacted,
+    #[serde(default, skip_serializing_if = "Transactions::is_empty")]
+    pub(crate) transactions: Transactions,
     pub(crate) objects: Vec<Object>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tiered: Vec<TieredObject>,
@@ -107,6 +112,12 @@ impl Point {
 
     pub(crate) fn log_ids(&self) -> BTreeSet<u32> {
         self.logs.iter().map(|log| log.log).collect()
+    }
+
+    /// The logs, each with the tail from which the next point continues it.
+    pub(crate) fn stable_logs(&self) -> Vec<LogStatus> {
+        let tail = |log: &LogStatus| *self.transactions.stable.get(&log.log).unwrap_or(&log.tail);
+        self.logs.iter().map(|log| LogStatus { tail: tail(log), ..log.clone() }).collect()
     }
 
     /// Extends `ended_ms` to cover a saved record's timestamp, unless that lies in the future.
@@ -164,6 +175,12 @@ impl Point {
                  again after a restore"
             ));
         }
+        if self.transactions.are_used {
+            lines.push(format!(
+                "point {number} lacks the transactional ids, and the records of open transactions: \
+                 restart their producers after a restore"
+            ));
+        }
         if audit_log {
             lines.push(format!("point {number} lacks the audit log: save it with `loggos audit`"));
         }
@@ -194,7 +211,7 @@ pub fn load_points(store: &Store, last: Option<usize>) -> Result<Vec<Point>, Bac
             }
             break;
         };
-        if point.format > FORMAT_WITH_GAPS {
+        if point.format > FORMAT_WITH_TRANSACTIONS {
             return Err(BackupError::NewerVersion(name));
         }
         if point.number != number

@@ -51,22 +51,29 @@ impl ValidRuns {
 /// Each log is restored from its fresh copies, and up to its point in `ends`.
 ///
 /// A backup continues only the logs that the previous point lists, and copies all others in full.
-/// Earlier runs with such an id may belong to a deleted log whose id a rollback has freed.
+/// Earlier runs with such an id may belong to a deleted log whose id a rollback has freed. It
+/// continues a log from that point's stable position.
 pub(crate) fn valid_objects(points: &[Point], ends: &BTreeMap<u32, usize>) -> ValidObjects {
     let mut valid = ValidObjects::from_iter(
         ends.iter().map(|(log, end)| (*log, ValidRuns::before_point(*end))),
     );
-    let mut previous = BTreeSet::new();
+    let (mut previous, mut stable) = (BTreeSet::new(), &BTreeMap::new());
     for point in points {
         let listed = point.log_ids();
         for log in listed.difference(&previous) {
             valid.entry(*log).or_default().restart((point.number, None), 0);
         }
-        for (log, restart) in &point.compacted.restarts {
+        for (log, position) in stable.iter().filter(|(log, _)| listed.contains(log)) {
+            valid.entry(*log).or_default().restart((point.number, None), *position);
+        }
+        let rewinds = point.transactions.rewinds.iter().map(|(log, rewind)| (log, rewind));
+        let mut restarts = Vec::from_iter(point.compacted.restarts.iter().chain(rewinds));
+        restarts.sort_by_key(|(_, restart)| restart.object);
+        for (log, restart) in restarts {
             let object = (point.number, Some(restart.object));
             valid.entry(*log).or_default().restart(object, restart.position);
         }
-        previous = listed;
+        (previous, stable) = (listed, &point.transactions.stable);
     }
     valid
 }

@@ -19,7 +19,8 @@ use super::keys::{list_spaces, save_space};
 use super::object::{OBJECT_BYTES, Object};
 use super::point::{
     FORMAT_OF_LOGS, FORMAT_WITH_BATCHES, FORMAT_WITH_GAPS, FORMAT_WITH_KEYS,
-    FORMAT_WITH_LARGE_VALUES, FORMAT_WITH_TIERED, LeftOut, Point, load_points,
+    FORMAT_WITH_LARGE_VALUES, FORMAT_WITH_TIERED, FORMAT_WITH_TRANSACTIONS, LeftOut, Point,
+    load_points,
 };
 use super::runs::Run;
 use super::store::Store;
@@ -62,6 +63,7 @@ pub fn take_point(
         format: FORMAT_OF_LOGS,
         keeps_batches: true,
         compacted,
+        transactions: Default::default(),
         number,
         cluster_id,
         began_ms: now_ms(),
@@ -76,7 +78,7 @@ pub fn take_point(
         access_tokens: Vec::new(),
         left_out: None,
     };
-    let mut tier_copy = TierCopy::new(number, last.map_or(&[], |last| &last.logs));
+    let mut tier_copy = TierCopy::new(number, &last.map(Point::stable_logs).unwrap_or_default());
     if let Some(on_copied) =
         on_copied_in_store.filter(|_| status.feature_level >= tier::FEATURE_LEVEL)
     {
@@ -88,7 +90,7 @@ pub fn take_point(
     restarts.extend(reverted.into_iter().map(|log| (log, 0)));
     let is_continued = |log: &u32| restarts.get(log) != Some(&0);
     before.retain(|log| is_continued(&log.log));
-    tier_copy.last_records.retain(|log, _| is_continued(log));
+    tier_copy.retain_logs(is_continued);
     for log in &mut before {
         log.tail = restarts.get(&log.log).copied().unwrap_or(log.tail);
     }
@@ -96,11 +98,14 @@ pub fn take_point(
     let mut writer = ObjectWriter::new(store, &mut point);
     restarts.into_iter().try_for_each(|(log, position)| writer.restart(log, position))?;
     let logs = loop {
-        match client.block_on(async |_| copier.step().await) {
+        let step = client.block_on(async |_| copier.step().await);
+        writer.rewind(copier.take_rewinds())?;
+        match step {
             Ok(Copied::Run(group, run)) => {
                 on_copied(run.block.len() as u64);
                 tier_copy.check_order(&run)?;
-                writer.push(group, &run)?;
+                let stable = copier.stable_positions().get(&run.log);
+                writer.push(group, &run, stable.is_none_or(|stable| run.end() <= *stable))?;
             }
             Ok(Copied::Restart(log)) => writer.restart(log, 0)?,
             Ok(Copied::Point(logs)) => break logs,
@@ -112,11 +117,15 @@ pub fn take_point(
         }
     };
     writer.flush()?;
-    tier_copy.last_records.values().for_each(|(_, ms)| point.extend_to(*ms, now_ms()));
+    tier_copy.newest_ms.values().for_each(|ms| point.extend_to(*ms, now_ms()));
     let numbers = BTreeSet::from_iter(logs.iter().map(|log| log.log));
     point.last_records.retain(|log, _| numbers.contains(log));
     (point.logs, point.tiered) = (logs, tier_copy.objects);
     point.compacted.finish(&numbers);
+    point.transactions.are_used = copier.has_transactions();
+    point.transactions.has_gaps |= tier_copy.has_gaps;
+    point.transactions.stable = copier.stable_positions().clone();
+    point.transactions.rewinds.retain(|(log, _)| numbers.contains(log));
     point.evidence = Some(evidence.retained_by(&point.logs, &point.compacted));
     // List the logs again, because compaction may have been turned on or off during the copy.
     for log in client.block_on(async |client| client.cleaned_logs().await)? {
@@ -143,7 +152,9 @@ pub fn take_point(
     // Objects that the store has copied may hold batches too.
     let has_batches = point.format == FORMAT_WITH_BATCHES
         || (!point.tiered.is_empty() && status.feature_level >= HUGE_FEATURE_LEVEL);
-    if !point.compacted.is_empty() {
+    if point.transactions.affect_records() {
+        point.format = FORMAT_WITH_TRANSACTIONS;
+    } else if !point.compacted.is_empty() {
         point.format = FORMAT_WITH_GAPS;
     } else if has_batches
         || point.logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX)
@@ -204,7 +215,13 @@ impl<'a> ObjectWriter<'a> {
         ObjectWriter { store, point, group: 0, bytes: Vec::new(), records: 0 }
     }
 
-    fn push(&mut self, GroupId(group): GroupId, run: &Run) -> Result<(), BackupError> {
+    /// Adds a run. Unless it `is_stable`, the next point replaces it, and so does not compare it.
+    fn push(
+        &mut self,
+        GroupId(group): GroupId,
+        run: &Run,
+        is_stable: bool,
+    ) -> Result<(), BackupError> {
         if group != self.group {
             self.flush()?;
             self.group = group;
@@ -214,11 +231,14 @@ impl<'a> ObjectWriter<'a> {
         }
         run.write(&mut self.bytes);
         self.point.compacted.note_saved(run.log, run.block.len());
-        if run.is_gap() {
+        if run.is_aborted() {
+            self.point.transactions.has_gaps = true;
+        } else if run.is_gap() {
             self.point.compacted.gaps.insert(run.log, run.end());
         } else {
             self.records += u64::from(run.records);
-            self.point.last_records.insert(run.log, (run.end() - 1, run.timestamp_ms));
+            let last = (run.log, (run.end() - 1, run.timestamp_ms));
+            self.point.last_records.extend(is_stable.then_some(last));
         }
         self.point.extend_to(run.timestamp_ms, now_ms());
         if self.bytes.len() >= OBJECT_BYTES { self.flush() } else { Ok(()) }
@@ -228,6 +248,16 @@ impl<'a> ObjectWriter<'a> {
         self.flush()?;
         let object = self.point.objects.len();
         self.point.compacted.restart(log, Restart { object, position });
+        Ok(())
+    }
+
+    /// Invalidates the runs of these logs, each from the given position on.
+    fn rewind(&mut self, logs: BTreeMap<u32, u64>) -> Result<(), BackupError> {
+        for (log, position) in logs {
+            self.flush()?;
+            let object = self.point.objects.len();
+            self.point.transactions.rewinds.push((log, Restart { object, position }));
+        }
         Ok(())
     }
 

@@ -8,6 +8,7 @@ pub mod copy;
 pub(crate) mod founding;
 mod groups;
 pub mod health;
+mod listing;
 pub(crate) mod member_status;
 pub(crate) mod operator;
 mod own_logs;

@@ -671,7 +671,8 @@ impl StateMachine {
         let (header, block) = ProducerHeader::split(block);
         let producer = header.and_then(|header| header.sequenced());
         let (now, block) = ((self.applied, self.timestamp_ms), (block, plain_bytes(block)));
-        let mut is_new = false;
+        // Only a restore appends gaps. One with a header stands for aborted records.
+        let (is_gap, mut is_new) = (SparseBlock::parse(block.0).is_some(), false);
         let (outcome, _) = in_session(&mut self.sessions, command, self.time_ms, || {
             permitted?;
             self.logs.tail(log).ok_or(AppendRejection::NoSuchLog(log))?;
@@ -686,7 +687,7 @@ impl StateMachine {
             let mut append = || {
                 is_new = true;
                 let append = |logs: &mut Logs| logs.append(now, log, conditions, records, block);
-                match header.and_then(|header| header.transactor()) {
+                match header.filter(|_| !is_gap).and_then(|header| header.transactor()) {
                     Some(user) => self.logs.append_in_transaction(user, log, append),
                     None => append(&mut self.logs),
                 }
@@ -698,7 +699,7 @@ impl StateMachine {
                 None => append(),
             }
         });
-        if SparseBlock::parse(block.0).is_some() {
+        if is_gap && header.is_none() {
             self.logs.note_gap(log);
         }
         (outcome, is_new)

@@ -8,6 +8,7 @@ mod gateways;
 mod histories;
 mod keys;
 mod targets;
+mod transactions;
 mod trims;
 
 use std::collections::BTreeMap;

@@ -35,7 +35,7 @@ pub(crate) fn restart_positions(
     }
     let mut last_kept: BTreeMap<u32, u64> = BTreeMap::new();
     for log in logs {
-        let end = tail_of(&last.logs, log.log).min(positions[&log.log]);
+        let end = stable_in(last, log.log).min(positions[&log.log]);
         if end > log.first {
             last_kept.insert(log.log, end - 1);
         }
@@ -64,6 +64,11 @@ pub(crate) fn restart_positions(
 
 fn tail_of(logs: &[LogStatus], id: u32) -> u64 {
     logs.iter().find(|log| log.log == id).map_or(0, |log| log.tail)
+}
+
+/// The position from which the next point continues this log.
+fn stable_in(point: &Point, id: u32) -> u64 {
+    point.transactions.stable.get(&id).copied().unwrap_or_else(|| tail_of(&point.logs, id))
 }
 
 /// Updates `found` to the saved record at each log's `wanted` position. A log that has a gap there
@@ -104,7 +109,7 @@ fn point_with(points: &[Point], log: u32, position: u64) -> usize {
     let has_copied = |index: &usize| {
         let restart = points[*index].compacted.restarts.get(&log);
         restart.is_some_and(|restart| restart.position <= position)
-            || tail_of(&points[index - 1].logs, log) <= position
+            || stable_in(&points[index - 1], log) <= position
     };
     (1..points.len()).rfind(has_copied).unwrap_or(0)
 }

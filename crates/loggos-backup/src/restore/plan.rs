@@ -60,8 +60,10 @@ pub struct Contents {
     pub access_tokens: usize,
     /// How many records are dated in the future.
     pub misdated_records: u64,
-    /// How many positions are gaps in compacted logs.
+    /// How many positions are gaps.
     removed_records: u64,
+    /// The logs that have gaps for aborted records, by source id.
+    pub(super) logs_with_aborts: BTreeSet<u32>,
 }
 
 /// A key space as it will be restored.
@@ -110,6 +112,8 @@ pub struct RestorePlan<'a> {
     pub(super) compactions: BTreeMap<u32, CompactionSettings>,
     /// Whether the plan needs the feature level of compaction by key.
     pub(super) has_gaps: bool,
+    /// Whether records that were copied again follow newer ones, and so must be backdated.
+    pub(super) is_reordered: bool,
     /// The logs' local retentions, by source id.
     pub(super) local_retentions: BTreeMap<u32, LocalRetention>,
 }
@@ -139,6 +143,7 @@ impl<'a> RestorePlan<'a> {
             expanded: BTreeSet::new(),
             compactions: BTreeMap::new(),
             has_gaps: false,
+            is_reordered: false,
         }
     }
 
@@ -192,28 +197,18 @@ impl<'a> RestorePlan<'a> {
 
     /// Reads every object, and checks that no record is missing.
     pub fn verify(&self, on_read: impl FnMut(u64)) -> Result<Contents, BackupError> {
-        let (logs, [misdated_records, removed_records]) = self.verify_logs(on_read)?;
+        let of_logs = self.verify_logs(on_read)?;
         let key_spaces = self.key_spaces.iter().map(|(space, store)| {
             let (name, keys) = (space.name.clone(), space.read_keys(store)?.len());
             Ok(SpaceContents { name, revision: space.revision, keys, leases: space.leases.len() })
         });
         let key_spaces = key_spaces.collect::<Result<_, BackupError>>()?;
-        Ok(Contents {
-            logs,
-            key_spaces,
-            access_tokens: self.access_tokens.len(),
-            misdated_records,
-            removed_records,
-        })
+        Ok(Contents { key_spaces, access_tokens: self.access_tokens.len(), ..of_logs })
     }
 
-    /// Returns the logs as they will be restored, and how many of their records are dated in the
-    /// future, or were removed by compaction.
-    fn verify_logs(
-        &self,
-        on_read: impl FnMut(u64),
-    ) -> Result<(Vec<LogStatus>, [u64; 2]), BackupError> {
-        let (mut misdated, mut removed) = (0, 0);
+    /// Describes the logs as they will be restored, without keys or access tokens.
+    fn verify_logs(&self, on_read: impl FnMut(u64)) -> Result<Contents, BackupError> {
+        let (mut misdated, mut removed, mut logs_with_aborts) = (0, 0, BTreeSet::new());
         let mut tails = self.logs.values().map(|log| (log.log, log.first)).collect();
         // A lost record's placeholder may exceed its log's size limit. The limit is then raised.
         let mut limits: BTreeMap<_, _> =
@@ -221,7 +216,11 @@ impl<'a> RestorePlan<'a> {
         self.for_each_run(&mut tails, on_read, |run| {
             misdated +=
                 if is_misdated(run.timestamp_ms, self.now_ms) { u64::from(run.records) } else { 0 };
-            removed += if run.is_gap() { u64::from(run.records) } else { 0 };
+            if run.is_gap() {
+                removed += u64::from(run.records);
+                logs_with_aborts.extend(run.is_aborted().then_some(run.log));
+                return Ok(());
+            }
             let limit = limits.entry(run.log).or_default();
             let records = Records::new(&run.block).map_while(Result::ok);
             // The default limit also admits oversize records.
@@ -239,7 +238,14 @@ impl<'a> RestorePlan<'a> {
             record_bytes_max: limits[&log.log],
             ..log.clone()
         });
-        Ok((logs.collect(), [misdated, removed]))
+        Ok(Contents {
+            logs: logs.collect(),
+            key_spaces: Vec::new(),
+            access_tokens: 0,
+            misdated_records: misdated,
+            removed_records: removed,
+            logs_with_aborts,
+        })
     }
 
     /// Calls `take` with the runs from each log's entry in `tails` onwards, and advances `tails`.

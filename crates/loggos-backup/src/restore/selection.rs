@@ -77,8 +77,12 @@ impl<'a> Selection<'a> {
                 log.retention = most_generous(log.retention, later.retention);
             }
             let is_added = added.contains(&(point.number, later.log));
+            // The point replaces the records from the previous stable position on.
+            let previous = points[..point.number - 1].last();
+            let stable = previous.and_then(|of| of.transactions.stable.get(&later.log));
+            let is_cut = stable.is_some_and(|stable| later.first > *stable);
             let has_gap = match logs.get_mut(&later.log) {
-                Some(_) if lacks_history || is_added || ends.contains_key(&later.log) => {
+                Some(_) if lacks_history || is_added || is_cut || ends.contains_key(&later.log) => {
                     ends.entry(later.log).or_insert(point.number);
                     true
                 }
@@ -141,6 +145,7 @@ impl<'a> Selection<'a> {
             expanded: self.expanded_logs(),
             compactions: self.compactions(),
             has_gaps: self.points.iter().any(|point| !point.compacted.is_empty()),
+            is_reordered: self.points.iter().any(|point| point.transactions.affect_records()),
             ..plan
         }
     }
@@ -236,6 +241,10 @@ impl<'a> Selection<'a> {
             lines.push(format!("{why}; prefer --point"));
         }
         let last = self.last_point();
+        if self.until_ms.is_some() && last.transactions.are_used {
+            let why = "a transaction may be restored only in part at a time between two points";
+            lines.push(format!("{why}; prefer --point"));
+        }
         if self.until_ms.is_some() && last.compacted.settings != self.compactions() {
             let why = "a log is compacted by key only if it was before and after the target time";
             lines.push(format!("{why}, or if its topic says so; check it with `loggos log show`"));

@@ -5,7 +5,7 @@
 //! Fencing tokens and retention are set last, because they would reject or trim the appends. Keys
 //! come after the records, because changing a key moves its group's timestamp to the present.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use loggos_base::records::{push_record, push_record_parts};
@@ -16,6 +16,7 @@ use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
 use loggos_kafka::groups::rewind_offsets;
 use loggos_protocol::internal_logs::{RESTORE_MARKER, S2_CATALOG, is_internal};
+use loggos_protocol::transaction::{self, TransactionChange};
 use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX, compaction};
 use loggos_state::{Command, CommandKind};
 
@@ -130,11 +131,17 @@ impl RestoreTarget {
             self.add_writer(group, has_misdated)?;
         }
         self.write_marker(plan)?;
-        if logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX) {
+        if plan.is_reordered
+            || logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX)
+        {
             self.permit_batches()?;
         }
         if plan.has_gaps {
             self.raise_feature_level(compaction::FEATURE_LEVEL)?;
+            self.permit_batches()?;
+        }
+        if !contents.logs_with_aborts.is_empty() {
+            self.raise_feature_level(transaction::FEATURE_LEVEL)?;
             self.permit_batches()?;
         }
         self.prepare_existing_logs(logs)?;
@@ -168,6 +175,9 @@ impl RestoreTarget {
         }
         let written = self.write_records(plan, contents, &made, on_read)?;
         self.groups.iter().try_for_each(GroupWriter::check_timestamps)?;
+        self.note_aborts(
+            contents.logs_with_aborts.iter().map(|log| id_of(*log).group()).collect(),
+        )?;
         for (space, store) in &plan.key_spaces {
             let keys = space.read_keys(store)?;
             self.client
@@ -197,6 +207,16 @@ impl RestoreTarget {
         }
         self.client.close();
         unreadable.map_or(Ok(()), |log| Err(BackupError::CatalogUnreadable(log)))
+    }
+
+    /// Makes these groups refuse backups by versions that would mistake their gaps for compaction,
+    /// or for damage in the tier. Any change to their transactions does that.
+    fn note_aborts(&self, groups: BTreeSet<GroupId>) -> Result<(), BackupError> {
+        for group in groups {
+            let (group, change) = (self.client.of_group(group), TransactionChange::Expire);
+            _ = group.block_on(async |group| group.change_transaction(change).await)?;
+        }
+        Ok(())
     }
 
     /// Marks the restore as unfinished, which keeps gateways away and permits `--resume`.

@@ -19,6 +19,7 @@ use crate::store::Store;
 const TIME_RESET: &str = "the cluster's time has been reset";
 
 /// What a set holds after the copy, before anything is read through the nodes.
+#[derive(Default)]
 pub(crate) struct TierCopy {
     point: usize,
     pub objects: Vec<TieredObject>,
@@ -26,13 +27,23 @@ pub(crate) struct TierCopy {
     logs: BTreeMap<u32, LogStatus>,
     /// The position and the timestamp of each log's last record in the objects.
     pub last_records: BTreeMap<u32, (u64, u64)>,
+    /// The timestamp of each log's last run in the objects, which may be a gap.
+    pub newest_ms: BTreeMap<u32, u64>,
+    /// Whether an object has a gap for aborted records.
+    pub has_gaps: bool,
 }
 
 impl TierCopy {
     /// An empty copy for this point, whose predecessor lists the logs `before`.
     pub(crate) fn new(point: usize, before: &[LogStatus]) -> TierCopy {
         let logs = before.iter().map(|log| (log.log, log.clone())).collect();
-        TierCopy { point, objects: Vec::new(), logs, last_records: BTreeMap::new() }
+        TierCopy { point, logs, ..TierCopy::default() }
+    }
+
+    /// Forgets the records of the other logs, which are copied again in full.
+    pub(crate) fn retain_logs(&mut self, is_kept: impl Fn(&u32) -> bool) {
+        self.last_records.retain(|log, _| is_kept(log));
+        self.newest_ms.retain(|log, _| is_kept(log));
     }
 
     pub(crate) fn logs(&self) -> Vec<LogStatus> {
@@ -42,12 +53,7 @@ impl TierCopy {
     /// A restore merges the objects and all other runs by their timestamps. That keeps each log in
     /// order only if its timestamps never go back, which they do when a group's time is reset.
     pub(crate) fn check_order(&self, run: &Run) -> Result<(), BackupError> {
-        if self
-            .last_records
-            .get(&run.log)
-            .map(|(_, ms)| ms)
-            .is_some_and(|ms| run.timestamp_ms < *ms)
-        {
+        if self.newest_ms.get(&run.log).is_some_and(|ms| run.timestamp_ms < *ms) {
             return Err(BackupError::TierCopy(TIME_RESET.to_owned()));
         }
         Ok(())
@@ -124,12 +130,17 @@ impl TierCopy {
             if run.timestamp_ms > group_ms {
                 return Err(TIME_RESET.into());
             }
-            self.last_records.insert(run.log, (run.end() - 1, run.timestamp_ms));
+            self.newest_ms.insert(run.log, run.timestamp_ms);
+            if run.is_gap() {
+                self.has_gaps = true;
+            } else {
+                self.last_records.insert(run.log, (run.end() - 1, run.timestamp_ms));
+            }
             oldest_ms = oldest_ms.min(run.timestamp_ms);
             if let Some(log) = self.logs.get_mut(&run.log)
                 && (run.first..run.end()).contains(&log.tail)
             {
-                records += run.end() - log.tail;
+                records += if run.is_gap() { 0 } else { run.end() - log.tail };
                 log.tail = run.end();
             }
         }

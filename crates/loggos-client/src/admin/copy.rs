@@ -14,17 +14,23 @@
 //! Compaction by key overtakes a copy in the same way. If it has even removed a tombstone that was
 //! not copied, that log starts over, out of timestamp order: its earlier copies would bring the
 //! deleted key back.
+//!
+//! Records that are undecided at the listing are copied as gaps, whatever becomes of them later. So
+//! the runs from a log's *stable position* on belong to that listing alone. The next attempt or
+//! backup copies them again, which is also out of timestamp order.
 
 mod reader;
 mod runs;
 
 pub use runs::{Heads, Run};
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use loggos_protocol::internal_logs::is_internal;
 
 use self::reader::LogReader;
+use crate::admin::listing::{GroupListing, list_group, list_paused};
 use crate::reading::scan_check::ScanCheck;
 use crate::{Client, ClientError, GroupId, LogStatus};
 
@@ -83,6 +89,11 @@ pub struct LogCopier {
     /// The logs that have made an attempt fail.
     overtaken: BTreeSet<u32>,
     attempt: Option<Attempt>,
+    has_transactions: bool,
+    /// For each log with undecided records at the latest listing, the first of them.
+    stable: BTreeMap<u32, u64>,
+    /// The stable positions of overtaken listings that the caller has yet to take.
+    rewinds: BTreeMap<u32, u64>,
 }
 
 /// The readers of one listing, by group.
@@ -113,7 +124,7 @@ impl Attempt {
 
 impl LogCopier {
     /// Prepares to copy the records appended since the backup point `before`, in at most `attempts`
-    /// attempts.
+    /// attempts. Lower the tails in `before` to that point's [`LogCopier::stable_positions`].
     pub fn new(client: &Client, before: &[LogStatus], attempts: u32) -> LogCopier {
         LogCopier {
             client: client.clone(),
@@ -122,7 +133,27 @@ impl LogCopier {
             restarts: Vec::new(),
             overtaken: BTreeSet::new(),
             attempt: None,
+            has_transactions: false,
+            stable: BTreeMap::new(),
+            rewinds: BTreeMap::new(),
         }
+    }
+
+    /// Whether a listed group has ever taken part in a transaction.
+    pub fn has_transactions(&self) -> bool {
+        self.has_transactions
+    }
+
+    /// The first undecided record of each log that has one, according to the listing to which the
+    /// last step belongs.
+    pub fn stable_positions(&self) -> &BTreeMap<u32, u64> {
+        &self.stable
+    }
+
+    /// The logs that the last step has begun to copy again, each from the given position on. Its
+    /// result and all later ones replace the earlier runs from there.
+    pub fn take_rewinds(&mut self) -> BTreeMap<u32, u64> {
+        std::mem::take(&mut self.rewinds)
     }
 
     /// Returns the next run, or the backup point once the copy is complete.
@@ -162,14 +193,23 @@ impl LogCopier {
     /// Lists the logs and starts an attempt. If a listed log is known to have been deleted
     /// already, returns its name instead.
     async fn begin_attempt(&mut self) -> Result<Option<String>, CopyError> {
-        let groups = self.list_groups().await?;
+        let listings = self.list_groups().await?.into_iter();
+        let (groups, undecided): (Vec<_>, Vec<_>) =
+            listings.map(|listing| (listing.logs, listing.undecided)).unzip();
         if let Some(name) = repeated_name(&groups) {
             return Ok(Some(name.clone()));
         }
         if let Some(deleted) = self.find_deleted_stream(&groups).await? {
             return Ok(Some(deleted));
         }
-        let mut groups: Vec<_> = groups.into_iter().map(|logs| self.readers(logs)).collect();
+        let mut undecided = BTreeMap::from_iter(undecided.into_iter().flatten());
+        // The caller must drop the runs that were provisional before it takes new ones.
+        for (log, position) in std::mem::take(&mut self.stable) {
+            self.rewinds.entry(log).or_insert(position);
+        }
+        self.stable.extend(undecided.iter().map(|(log, ranges)| (*log, ranges[0].start)));
+        let mut groups: Vec<_> =
+            groups.into_iter().map(|logs| self.readers(logs, &mut undecided)).collect();
         self.prefetch(&mut groups).await?;
         self.attempt = Some(Attempt { groups, begun: 0, heads: Heads::default() });
         Ok(None)
@@ -180,11 +220,9 @@ impl LogCopier {
     fn end_attempt(&mut self) -> (Vec<LogStatus>, Option<String>) {
         let (mut logs, mut overtaken) = (Vec::new(), None);
         let groups = self.attempt.take().into_iter().flat_map(|attempt| attempt.groups);
-        for LogReader { log, is_overtaken, scan, must_restart, .. } in groups.flatten() {
-            self.copied.insert(
-                log.log,
-                if must_restart { (0, ScanCheck::new()) } else { (log.tail, scan) },
-            );
+        for LogReader { log, stable, is_overtaken, scan, must_restart, .. } in groups.flatten() {
+            self.copied
+                .insert(log.log, if must_restart { (0, ScanCheck::new()) } else { (stable, scan) });
             self.restarts.extend(must_restart.then_some(log.log));
             if is_overtaken {
                 self.overtaken.insert(log.log);
@@ -200,24 +238,35 @@ impl LogCopier {
     /// The groups of the catalogs are listed last. A stream enters the catalog before its log is
     /// created, and is marked there before its log is deleted. So the catalog has no live stream
     /// whose log was deleted before the listing.
-    async fn list_groups(&self) -> Result<Vec<Vec<LogStatus>>, CopyError> {
+    async fn list_groups(&mut self) -> Result<Vec<GroupListing>, CopyError> {
         let homes = self.client.group_count().await?;
         let catalogs = CATALOGS.map(|(_, catalog)| GroupId::of_log_name(catalog, homes));
+        let stage_of = |group: &GroupId| catalogs.map(|catalog| catalog == *group);
         let mut order = self.client.groups().await?;
         loop {
             let end = order.iter().max().map_or(0, |last| usize::from(last.0) + 1);
-            let mut groups = vec![Vec::new(); end];
-            order.sort_by_key(|group| catalogs.map(|catalog| catalog == *group));
-            for &group in &order {
-                groups[usize::from(group.0)] =
-                    self.client.of_group(group).list_logs_at_one_slot().await?;
+            let mut groups = vec![GroupListing::default(); end];
+            order.sort_by_key(stage_of);
+            let pauses = self.has_transactions && order.len() > 1;
+            if pauses {
+                let stages = Vec::from_iter(order.chunk_by(|a, b| stage_of(a) == stage_of(b)));
+                for (group, listing) in list_paused(&self.client, &stages).await? {
+                    groups[usize::from(group.0)] = listing;
+                }
+            } else {
+                for &group in &order {
+                    groups[usize::from(group.0)] = list_group(&self.client.of_group(group)).await?;
+                }
             }
+            self.has_transactions |= groups.iter().any(|listing| listing.has_transactions);
+            let may_be_torn = self.has_transactions && order.len() > 1 && !pauses;
             // A catalog may already describe a log in a group that was added meanwhile.
             let now = self.client.groups().await?;
-            if now.len() <= order.len() {
+            if now.len() > order.len() {
+                order = now;
+            } else if !may_be_torn {
                 return Ok(groups);
             }
-            order = now;
         }
     }
 
@@ -246,12 +295,17 @@ impl LogCopier {
         Ok(None)
     }
 
-    fn readers(&self, logs: Vec<LogStatus>) -> Vec<LogReader> {
+    fn readers(
+        &self,
+        logs: Vec<LogStatus>,
+        undecided: &mut BTreeMap<u32, VecDeque<Range<u64>>>,
+    ) -> Vec<LogReader> {
         let bytes_max =
             (READ_AHEAD_BYTES / logs.len().max(1)).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         let reader = |log: LogStatus| {
             let next = self.copied.get(&log.log).copied().unwrap_or_default();
-            LogReader::new(&self.client, log, next, bytes_max)
+            let undecided = undecided.remove(&log.log).unwrap_or_default();
+            LogReader::new(&self.client, (log, undecided), next, bytes_max)
         };
         logs.into_iter().map(reader).collect()
     }

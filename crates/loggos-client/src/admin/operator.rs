@@ -18,6 +18,7 @@ use loggos_protocol::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::cluster_status::{ClusterStatus, GroupStatus};
+use crate::admin::listing::list_group;
 use crate::admin::member_status::{ask_status, member_session};
 use crate::admin::replicas::{DIRECT_SILENCE_MAX, SILENCE_MAX};
 use crate::client::{Client, bad_answer};
@@ -25,8 +26,6 @@ use crate::error::{ClientError, TrimError};
 use crate::network::route::{Race, Route};
 use crate::network::session::{Operation, Reply};
 
-/// How often a listing at one slot starts again after an interruption.
-const LISTING_RESTARTS_MAX: usize = 8;
 /// The pause before a leader is asked again.
 const ASK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -267,26 +266,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`], including when the connection is repeatedly lost between pages.
     pub async fn list_logs_at_one_slot(&self) -> Result<Vec<LogStatus>, ClientError> {
-        let (mut all, level) = (Vec::<LogStatus>::new(), ReadLevel::ReadIndex);
-        let mut restarts = 0;
-        loop {
-            let after = all.last().map(|log| log.name.clone()).unwrap_or_default();
-            let page = self.ask(&Operation::ListLogs { after, logs_max: u32::MAX, level }).await;
-            // A node keeps the listing for one connection, which ends if its replica moves away.
-            if matches!(page, Err(ClientError::Server { code: ErrorCode::BadRequest, .. }))
-                && !all.is_empty()
-                && restarts < LISTING_RESTARTS_MAX
-            {
-                all.clear();
-                restarts += 1;
-                continue;
-            }
-            match page? {
-                (Reply::Logs(logs), _) if logs.is_empty() => return Ok(all),
-                (Reply::Logs(logs), _) => all.extend(logs),
-                (other, target) => return Err(bad_answer(target, &other)),
-            }
-        }
+        Ok(list_group(self).await?.logs)
     }
 
     /// Asks this client's group to apply batches built by `loggos restore`, each prefixed with its

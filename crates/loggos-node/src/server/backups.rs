@@ -4,11 +4,14 @@
 //! Used by the [`super::Server`]. Guarantee: a value that passes is applied by every replica, and
 //! applying it twice has no further effect.
 
+use std::ops::Range;
+
 use loggos_base::limits::{RESTORE_AHEAD_MS_MAX, RESTORE_VALUES_MAX};
 use loggos_base::{GroupId, LogConfig, LogId, SessionId, Token, TokenId};
 use loggos_io::ConnId;
 use loggos_protocol::RECORD_BYTES_MAX;
 use loggos_protocol::sparse::is_gap;
+use loggos_protocol::transaction::{ListingPage, is_aborted_gap};
 use loggos_state::{BatchView, Command, CommandKind, StoredToken};
 
 use super::append_checks::{check_append, is_indivisible};
@@ -16,14 +19,59 @@ use super::commands::invalid_argument;
 use super::error::RequestError;
 use crate::wire::status::LogStatus;
 
+/// The most ranges of undecided records on one page, which must fit a frame.
+const RANGES_LISTED_MAX: usize = 8192;
+
 /// A consistent list of all logs, kept while one backup client pages through it.
 #[derive(Debug, Default)]
-pub(super) struct Listing(Option<(ConnId, Vec<LogStatus>)>);
+pub(super) struct Listing(Option<Listed>);
+
+#[derive(Debug)]
+struct Listed {
+    conn: ConnId,
+    slot: u64,
+    logs: Vec<LogStatus>,
+    undecided: Vec<(u32, Range<u64>)>,
+}
+
+fn interrupted() -> RequestError {
+    invalid_argument("the listing was interrupted: start it again")
+}
 
 impl Listing {
     /// Starts a listing for `conn`, replacing any other. `logs` must be sorted by name.
-    pub(super) fn begin(&mut self, conn: ConnId, logs: Vec<LogStatus>) {
-        self.0 = Some((conn, logs));
+    pub(super) fn begin(
+        &mut self,
+        (conn, slot): (ConnId, u64),
+        logs: Vec<LogStatus>,
+        undecided: Vec<(u32, Range<u64>)>,
+    ) {
+        self.0 = Some(Listed { conn, slot, logs, undecided });
+    }
+
+    fn of(&self, conn: ConnId) -> Result<&Listed, RequestError> {
+        self.0.as_ref().filter(|listed| listed.conn == conn).ok_or_else(interrupted)
+    }
+
+    /// Returns a page with up to `count` logs, and with undecided records. The last page ends the
+    /// listing.
+    pub(super) fn numbered_page(
+        &mut self,
+        conn: ConnId,
+        number: u64,
+        count: usize,
+    ) -> Result<ListingPage, RequestError> {
+        let Listed { slot, logs, undecided, .. } = self.of(conn)?;
+        let (mut logs, mut undecided) = (logs.chunks(count), undecided.chunks(RANGES_LISTED_MAX));
+        let number = usize::try_from(number).unwrap_or(usize::MAX);
+        let page = ListingPage {
+            slot: *slot,
+            logs: logs.nth(number).unwrap_or_default().to_vec(),
+            undecided: undecided.nth(number).unwrap_or_default().to_vec(),
+            is_last: logs.next().is_none() && undecided.next().is_none(),
+        };
+        self.0.take_if(|_| page.is_last);
+        Ok(page)
     }
 
     /// Returns the next page of this connection's listing. An empty page ends the listing.
@@ -33,9 +81,7 @@ impl Listing {
         after: &str,
         count: usize,
     ) -> Result<Vec<LogStatus>, RequestError> {
-        let Some((_, logs)) = self.0.as_ref().filter(|(of, _)| *of == conn) else {
-            return Err(invalid_argument("the listing was interrupted: start it again"));
-        };
+        let logs = &self.of(conn)?.logs;
         let first = logs.partition_point(|log| log.name.as_str() <= after);
         let page: Vec<_> = logs[first..].iter().take(count).cloned().collect();
         self.0.take_if(|_| page.is_empty());
@@ -61,6 +107,8 @@ pub(super) struct RestoreLimits {
     pub has_batches: bool,
     /// Whether the feature level permits the gaps of compacted logs.
     pub has_gaps: bool,
+    /// Whether the feature level permits the gaps of aborted records.
+    pub has_aborts: bool,
 }
 
 impl RestoreLimits {
@@ -108,7 +156,8 @@ impl RestoreLimits {
                     && command.conditions.if_tail.is_some()
                     && (check_append(command, self.bytes_max).is_ok()
                         || (self.has_batches && is_indivisible(command))
-                        || (self.has_gaps && is_gap(command.block, command.records)))
+                        || (self.has_gaps && is_gap(command.block, command.records))
+                        || (self.has_aborts && is_aborted_gap(command.block, command.records)))
             }
             CommandKind::CreateLog => LogConfig::decode(command.block).is_some_and(|log| {
                 log.validate().is_ok()
@@ -146,6 +195,7 @@ mod tests {
         backdating_feature_level: Command::BACKDATE_FEATURE_LEVEL,
         has_batches: true,
         has_gaps: false,
+        has_aborts: false,
     };
 
     fn request(command: Command<'_>, timestamp_ms: u64) -> Vec<u8> {
@@ -183,10 +233,34 @@ mod tests {
     }
 
     #[test]
+    fn gap_of_aborted_records_needs_its_feature_level() {
+        let conditions = AppendConditions { if_tail: Some(Position(0)), ..Default::default() };
+        let block = loggos_protocol::transaction::aborted_gap(3);
+        for (has_aborts, records, passes) in [(true, 3, true), (false, 3, false), (true, 2, false)]
+        {
+            let gap = Command { conditions, ..Command::append(LogId(0), records, &block) };
+            let limits = RestoreLimits { has_gaps: true, has_aborts, ..LIMITS };
+            assert_eq!(limits.check(&request(gap, 5)).is_ok(), passes);
+        }
+    }
+
+    #[test]
+    fn undecided_records_may_take_more_pages_than_the_logs() {
+        let ranges = Vec::from_iter((0..=RANGES_LISTED_MAX as u64).map(|at| (0, at..at + 1)));
+        let mut listing = Listing::default();
+        listing.begin((ConnId(1), 7), vec![LogStatus::default()], ranges.clone());
+        assert!(listing.numbered_page(ConnId(2), 0, 1).is_err());
+        let pages = [0, 1].map(|number| listing.numbered_page(ConnId(1), number, 1).ok().unwrap());
+        assert_eq!(pages.each_ref().map(|of| (of.logs.len(), of.is_last)), [(1, false), (0, true)]);
+        assert_eq!(pages.map(|page| page.undecided).concat(), ranges);
+        assert!(listing.numbered_page(ConnId(1), 1, 1).is_err(), "it has ended");
+    }
+
+    #[test]
     fn listing_is_paged_by_one_connection() {
         let log = |name: &str| LogStatus { name: name.to_owned(), ..LogStatus::default() };
         let mut listing = Listing::default();
-        listing.begin(ConnId(1), ["a", "b", "c"].map(log).to_vec());
+        listing.begin((ConnId(1), 0), ["a", "b", "c"].map(log).to_vec(), Vec::new());
         assert!(listing.page(ConnId(2), "a", 1).is_err());
         assert_eq!(listing.page(ConnId(1), "a", 1).ok(), Some(vec![log("b")]));
         assert_eq!(listing.page(ConnId(1), "c", 1).ok(), Some(vec![]));

@@ -164,7 +164,7 @@ impl Logs {
         }
     }
 
-    /// Called after a restore has appended a gap.
+    /// Called after a restore has appended a gap that compaction by key has left.
     #[cold]
     pub(crate) fn note_gap(&mut self, log: LogId) {
         if let Some(tail) = self.tail(log) {

@@ -9,14 +9,14 @@ use crate::harness::free_ports;
 use crate::harness::segments::flip_file;
 
 /// Gives the cluster a tier that it describes often, and returns its directory.
-fn set_tier(cluster: &Cluster) -> String {
+pub(super) fn set_tier(cluster: &Cluster) -> String {
     let tier = format!("{}/tier", cluster.dir.path().display());
     cluster.set_quick_tier(format!("{tier} --tier-grace-period 2s")).unwrap();
     tier
 }
 
 /// Waits until the tier reports this first position, tail and last known tail.
-fn wait_until_stored(tier: &str, name: &str, [first, tail, last_known_tail]: [u64; 3]) {
+pub(super) fn wait_until_stored(tier: &str, name: &str, [first, tail, last_known_tail]: [u64; 3]) {
     let expected =
         json!({"name": name, "first": first, "tail": tail, "last_known_tail": last_known_tail});
     wait_for(&format!("the tier has {expected}"), || {

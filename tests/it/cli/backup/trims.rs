@@ -15,10 +15,10 @@ use crate::harness::segments::{append, record};
 use crate::harness::{self, Cluster, free_ports, loggos, run, secure, wait_for};
 
 /// Records in `default` that fill an object, and keep a backup busy for a second after that.
-const BULK: std::ops::Range<u64> = 0..12;
+pub(super) const BULK: std::ops::Range<u64> = 0..12;
 
 /// Takes a slow backup, and pauses it after its first object while `meanwhile` runs.
-fn backup_around(cluster: &Cluster, flags: &[&str], meanwhile: impl FnOnce()) -> Output {
+pub(super) fn backup_around(cluster: &Cluster, flags: &[&str], meanwhile: impl FnOnce()) -> Output {
     let set = folder(cluster);
     let mut backup = loggos();
     backup.args(["backup", "--to", &set, "--bytes-per-s", "4000000"]).args(flags);
@@ -34,7 +34,7 @@ fn backup_around(cluster: &Cluster, flags: &[&str], meanwhile: impl FnOnce()) ->
 }
 
 /// Runs `work` while another thread repeats `step`.
-fn while_repeating<T>(mut step: impl FnMut(u64) + Send, work: impl FnOnce() -> T) -> T {
+pub(super) fn while_repeating<T>(mut step: impl FnMut(u64) + Send, work: impl FnOnce() -> T) -> T {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {

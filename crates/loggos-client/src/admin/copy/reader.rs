@@ -1,6 +1,7 @@
 //! Reads one log for a copy, and notices when a trim, a deletion or a sweep overtakes it.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use loggos_protocol::kafka::READ_FOR_COPY;
 use loggos_protocol::sparse::{BLOCK_POSITIONS_MAX, gap};
@@ -18,6 +19,10 @@ use crate::{
 pub(super) struct LogReader {
     client: Client,
     pub log: LogStatus,
+    /// The first record that was undecided at the listing, or else the listed tail.
+    pub stable: u64,
+    /// The records that were undecided at the listing. The reader drops those it has passed.
+    undecided: VecDeque<Range<u64>>,
     next: u64,
     bytes_max: usize,
     runs: VecDeque<Run>,
@@ -32,13 +37,15 @@ impl LogReader {
     /// A reader of the records from `next` on, which fetches up to `bytes_max` at a time.
     pub(super) fn new(
         client: &Client,
-        log: LogStatus,
+        (log, undecided): (LogStatus, VecDeque<Range<u64>>),
         (next, scan): (u64, ScanCheck),
         bytes_max: usize,
     ) -> LogReader {
         let (client, next) = (client.of_log(LogId(log.log)), next.max(log.first));
         LogReader {
             client,
+            stable: undecided.front().map_or(log.tail, |range| range.start),
+            undecided,
             log,
             next,
             bytes_max,
@@ -76,13 +83,20 @@ impl LogReader {
                 (self.next, self.is_overtaken, self.must_restart) = (self.log.tail, true, true);
             }
             Ok(read) => {
-                let runs = read.parts.iter().flat_map(|part| runs_of(self.log.log, part));
-                for mut run in runs.take_while(|run| run.first < self.log.tail) {
-                    run.truncate(self.log.tail);
-                    // The records that replace those of the gap may be beyond the listed tail.
-                    self.is_overtaken |= read.marks.horizon.0 > self.log.tail && run.is_gap();
-                    (self.next, bytes) = (run.end(), bytes + size_of::<Run>() + run.block.len());
-                    self.runs.push_back(run);
+                let LogStatus { log, tail, .. } = self.log;
+                let runs = read.parts.iter().flat_map(|part| runs_of(log, part));
+                for mut run in runs.take_while(|run| run.first < tail) {
+                    run.truncate(tail);
+                    while run.records > 0 {
+                        let part = take_part(&mut run, &mut self.undecided, read.marks.horizon.0);
+                        // The records that replace those of the gap may be beyond the listed tail,
+                        // or have been undecided.
+                        let is_cleaned = part.is_gap() && !part.is_aborted();
+                        self.is_overtaken |= is_cleaned && read.marks.horizon.0 > self.stable;
+                        bytes += size_of::<Run>() + part.block.len();
+                        self.next = part.end();
+                        self.runs.push_back(part);
+                    }
                 }
             }
             Err(ClientError::Trimmed { first }) => (self.next, self.is_overtaken) = (first.0, true),
@@ -100,6 +114,24 @@ impl LogReader {
         }
         Ok(self.runs.pop_front())
     }
+}
+
+/// Removes and returns the first part of `run` that is of one kind. The `undecided` records become
+/// aborted ones. So do gaps from the `horizon` on, because compaction by key has left none there.
+fn take_part(run: &mut Run, undecided: &mut VecDeque<Range<u64>>, horizon: u64) -> Run {
+    undecided.drain(..undecided.partition_point(|range| range.end <= run.first));
+    let next_undecided = undecided.front().map_or(u64::MAX, |range| range.start);
+    let (end, is_aborted) = match undecided.front() {
+        Some(range) if range.start <= run.first => (range.end, true),
+        _ if !run.is_gap() => (next_undecided, false),
+        _ if run.first < horizon => (next_undecided.min(horizon), false),
+        _ => (next_undecided, true),
+    };
+    let end = end.min(run.end());
+    let mut part = if is_aborted { run.aborted(run.first..end) } else { run.clone() };
+    part.truncate(end);
+    run.skip_to(end);
+    part
 }
 
 fn runs_of(log: u32, part: &Part) -> Vec<Run> {
@@ -141,4 +173,33 @@ fn run_of(log: u32, records: &[Record]) -> Run {
     records.iter().for_each(|record| push_record_parts(&mut block, &record.as_record()));
     let (timestamp_ms, first) = (records[0].timestamp_ms, records[0].position.0);
     Run { timestamp_ms, log, first, records: records.len() as u32, block: block.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_protocol::push_record;
+
+    use super::*;
+
+    /// The parts of a run at positions 10 to 19, each with its end and a letter for its kind.
+    fn parts(block: Vec<u8>, horizon: u64) -> Vec<(u64, char)> {
+        let mut run = Run { timestamp_ms: 1, log: 0, first: 10, records: 10, block: block.into() };
+        let (mut undecided, mut parts) = (VecDeque::from([2..4, 9..11, 15..17, 30..31]), vec![]);
+        while run.records > 0 {
+            let (part, mut encoded) = (take_part(&mut run, &mut undecided, horizon), Vec::new());
+            part.write(&mut encoded);
+            assert_eq!(Run::read(&mut encoded.into()).as_ref(), Some(&part));
+            let kind = ['r', 'g', 'a'][usize::from(part.is_gap()) + usize::from(part.is_aborted())];
+            parts.push((part.end(), kind));
+        }
+        parts
+    }
+
+    #[test]
+    fn undecided_records_and_gaps_beyond_the_horizon_count_as_aborted() {
+        let mut block = Vec::new();
+        (0..10).for_each(|_| push_record(&mut block, b"x"));
+        assert_eq!(parts(block, 13), [(11, 'a'), (15, 'r'), (17, 'a'), (20, 'r')]);
+        assert_eq!(parts(gap(10), 13), [(11, 'a'), (13, 'g'), (15, 'a'), (17, 'a'), (20, 'a')]);
+    }
 }

@@ -13,6 +13,7 @@ use std::ops::Range;
 use bytes::{Buf, BufMut, Bytes};
 use loggos_protocol::kafka::StoredBatch;
 use loggos_protocol::sparse::{gap, is_gap};
+use loggos_protocol::transaction::{aborted_gap, is_aborted_gap};
 use loggos_protocol::{Records, check_record_block, is_huge_record};
 
 use crate::network::connection::is_indivisible;
@@ -61,6 +62,7 @@ impl Run {
                 check_record_block(block, records).is_ok()
                     || (records == 1 && is_huge_record(block))
                     || is_gap(block, records)
+                    || is_aborted_gap(block, records)
             }
         };
         is_valid.then(|| Run { timestamp_ms, log, first, records, block: bytes.split_to(size) })
@@ -71,9 +73,21 @@ impl Run {
         is_indivisible(&self.block)
     }
 
-    /// Whether the run stands for records that compaction has removed.
+    /// Whether the run stands for records that compaction has removed, or for aborted ones.
     pub fn is_gap(&self) -> bool {
-        is_gap(&self.block, self.records)
+        is_gap(&self.block, self.records) || self.is_aborted()
+    }
+
+    /// Whether the run is a gap for records that were aborted, or undecided at the listing.
+    pub fn is_aborted(&self) -> bool {
+        is_aborted_gap(&self.block, self.records)
+    }
+
+    /// A gap for aborted records at some of this run's positions.
+    #[must_use]
+    pub fn aborted(&self, positions: Range<u64>) -> Run {
+        let records = (positions.end - positions.start) as u32;
+        Run { first: positions.start, records, block: aborted_gap(records).into(), ..*self }
     }
 
     /// Drops the records from `end` on.
@@ -95,6 +109,7 @@ impl Run {
         self.block = match StoredBatch::parse(&self.block) {
             _ if kept == (0..self.records) => return,
             _ if kept.is_empty() => Bytes::new(),
+            _ if self.is_aborted() => aborted_gap(kept.end - kept.start).into(),
             _ if self.is_gap() => gap(kept.end - kept.start).into(),
             Some(batch) => {
                 let mut block = Vec::new();

@@ -104,8 +104,13 @@ impl Server {
     }
 
     /// Rejects a backup client that is too old to notice when compaction by key removes records
-    /// during the backup, or to visit the added groups.
+    /// during the backup, or to visit the added groups. Once the group has used transactions, this
+    /// rejects every client, and a new one asks for the listing with the undecided records instead.
     pub(super) fn check_backup_client(&self, conn: ConnId) -> Result<(), RequestError> {
+        if self.node.machine().coordinator().is_some() {
+            let text = "the cluster has used transactions, which need a newer `loggos backup`";
+            return Err(RequestError::new(ErrorCode::Unsupported, text));
+        }
         if self.node.machine().mail().is_some() && !self.clients.codecs(conn).has_added_groups() {
             let text = "the cluster has added groups, which need a newer `loggos backup`";
             return Err(RequestError::new(ErrorCode::Unsupported, text));

@@ -1,15 +1,17 @@
 //! Creates, finds and lists logs at the home of their names, wherever the logs themselves are.
 
-use loggos_base::{DEFAULT_LOG_NAME, GroupId, Instant, LogConfig, LogId, Token};
+use loggos_base::{Action, DEFAULT_LOG_NAME, GroupId, Instant, LogConfig, LogId, Position, Token};
 use loggos_protocol::internal_logs::{is_internal, is_per_group};
 use loggos_protocol::mail::MailChange;
 use loggos_protocol::placement::{ClusterMap, FEATURE_LEVEL, PlacementReply};
+use loggos_protocol::transaction::TransactionReply;
 use loggos_protocol::{LogStatus, RECORD_BYTES_MAX};
 use loggos_state::{BatchView, Command, CommandKind, LogState};
 
 use super::Server;
 use super::mail::Proposal;
 use crate::node::RequestHandle;
+use crate::server::access::denied;
 use crate::server::append_checks::check_level;
 use crate::server::authorizer::Caller;
 use crate::server::commands::invalid_argument;
@@ -201,24 +203,11 @@ impl Server {
     ) -> Result<(), RequestError> {
         let Some(principal) = self.clients.principal(handle.conn) else { return Ok(()) };
         let token = self.authorizer.token_of(&self.node, principal)?;
-        let (machine, numbers) = (self.node.machine(), self.numbers);
-        let is_listed = |name: &str| {
-            !name.starts_with(Token::AUDIT_PREFIX)
-                && !numbers.is_homeless(name)
-                && token.is_none_or(|token| token.sees(name))
-        };
-        let held = || {
-            let logs = machine.logs().by_name_after(after);
-            logs.filter(|(log, state)| numbers.is_valid(*log) && is_listed(&state.config.name))
-        };
         if logs_max == u32::MAX {
             if after.is_empty() {
                 self.check_backup_client(handle.conn)?;
-                let slot = Some(self.node.watermarks().applied.0);
-                let all =
-                    held().map(|(log, state)| LogStatus { slot, ..self.log_status(log, state) });
-                let all = Vec::from_iter(all);
-                self.listing.begin(handle.conn, all);
+                let (slot, logs) = self.logs_for_backup(token);
+                self.listing.begin((handle.conn, slot), logs, Vec::new());
             }
             let page = self.listing.page(handle.conn, after, LOGS_LISTED_MAX)?;
             self.respond_logs(handle, &page);
@@ -228,14 +217,14 @@ impl Server {
             0 => LOGS_LISTED_MAX,
             wanted => LOGS_LISTED_MAX.min(wanted as usize),
         };
-        let mail = machine.mail();
-        let at_home = held().filter(|(_, state)| {
+        let mail = self.node.machine().mail();
+        let at_home = self.held_logs(token, after).filter(|(_, state)| {
             mail.is_none_or(|mail| mail.postmark().other_home(&state.config.name).is_none())
         });
         let mut found =
             Vec::from_iter(at_home.take(count).map(|(log, state)| self.log_status(log, state)));
         let pointers = mail.into_iter().flat_map(|mail| mail.pointers().after(after));
-        let visible = pointers.filter(|(name, _)| is_listed(name));
+        let visible = pointers.filter(|(name, _)| self.is_listed(token, name));
         let spread = visible.filter_map(|(name, pointer)| Some((pointer.id()?, name.clone())));
         let mut wanted = Vec::from_iter(spread.take(count));
         while found.len() + wanted.len() > count {
@@ -251,6 +240,54 @@ impl Server {
         };
         let purpose = Purpose::List { last, logs_max };
         self.look_up(now, Lookup { handle, purpose, is_linearizable, found, wanted })
+    }
+
+    fn is_listed(&self, token: Option<&Token>, name: &str) -> bool {
+        !name.starts_with(Token::AUDIT_PREFIX)
+            && !self.numbers.is_homeless(name)
+            && token.is_none_or(|token| token.sees(name))
+    }
+
+    /// The logs of this group that the token sees, and whose names sort after `after`.
+    fn held_logs<'a>(
+        &'a self,
+        token: Option<&'a Token>,
+        after: &'a str,
+    ) -> impl Iterator<Item = (LogId, LogState<'a>)> {
+        self.node.machine().logs().by_name_after(after).filter(move |(log, state)| {
+            self.numbers.is_valid(*log) && self.is_listed(token, &state.config.name)
+        })
+    }
+
+    /// The applied slot, and the logs that this group holds at that slot.
+    fn logs_for_backup(&self, token: Option<&Token>) -> (u64, Vec<LogStatus>) {
+        let slot = self.node.watermarks().applied.0;
+        let status = |(log, state)| LogStatus { slot: Some(slot), ..self.log_status(log, state) };
+        (slot, self.held_logs(token, "").map(status).collect())
+    }
+
+    /// Answers a backup's request for a page of the logs and their undecided records.
+    pub(super) fn list_with_undecided(
+        &mut self,
+        Caller { handle, principal, .. }: Caller,
+        number: u64,
+    ) -> Result<(), RequestError> {
+        let token = self.authorizer.token_of(&self.node, principal)?;
+        if let Some(token) = token.filter(|token| !token.permits(Action::Read, "*")) {
+            return Err(denied(token, "read every log"));
+        }
+        if number == 0 {
+            let ((slot, logs), mut undecided) = (self.logs_for_backup(token), Vec::new());
+            let open = self.node.machine().logs().transactions();
+            for &LogStatus { log, first, .. } in &logs {
+                let ranges = open.undecided(LogId(log).within_group(), Position(first), usize::MAX);
+                undecided.extend(ranges.iter().map(|of| (log, of.start.0.max(first)..of.end.0)));
+            }
+            self.listing.begin((handle.conn, slot), logs, undecided);
+        }
+        let page = self.listing.numbered_page(handle.conn, number, LOGS_LISTED_MAX)?;
+        self.respond_transactions(handle, TransactionReply::Listing(page));
+        Ok(())
     }
 
     /// Answers a courier's inquiry at the holder.

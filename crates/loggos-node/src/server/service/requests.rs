@@ -414,6 +414,7 @@ impl Server {
                     backdating_feature_level: self.limits.backdating_feature_level,
                     has_batches: self.node.feature_level() >= self.limits.batches_feature_level,
                     has_gaps: self.node.feature_level() >= self.limits.compaction_feature_level,
+                    has_aborts: self.node.feature_level() >= self.limits.transactions_feature_level,
                 };
                 let values = limits.check(values)?;
                 values

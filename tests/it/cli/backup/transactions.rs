@@ -1,0 +1,256 @@
+//! Backups of logs with open, committed and aborted transactions.
+
+use std::collections::BTreeSet;
+
+use loggos_protocol::transaction::{Claim, Ending, TransactionChange, Transactor};
+use loggos_protocol::{ErrorCode, Request, RequestId};
+
+use super::from_tier::{set_tier, wait_until_stored};
+use super::trims::{BULK, backup_around, while_repeating};
+use super::*;
+use crate::apis::compaction::{EAGER, open};
+use crate::harness::old_client;
+
+/// A transaction that stays open until the test ends it.
+struct Open {
+    home: Client,
+    id: String,
+    user: Transactor,
+}
+
+impl Open {
+    /// Begins a transaction, and appends a record to each log, with `body` and the key `k`.
+    fn with(logs: &[Client], body: &str) -> Open {
+        let (home, id) = (logs[0].clone(), format!("test/{body}"));
+        let nonce = Checksum::of(body.as_bytes()).0.into();
+        let claim = Claim { nonce, timeout_ms: 3_600_000, expected: None };
+        home.block_on(async |home| home.enable_transactions().await).unwrap();
+        let user = change(&home, TransactionChange::Claim(id.clone(), claim));
+        let groups = logs.iter().map(|log| log.log().group()).collect();
+        change(&home, TransactionChange::Join(id.clone(), user, groups));
+        for log in logs {
+            let records = [NewRecord::new(body.to_owned()).with_key("k")];
+            log.block_on(async |log| {
+                log.queue_in_transaction(user, Default::default(), &records).await.await.unwrap();
+            });
+        }
+        Open { home, id, user }
+    }
+
+    fn end(self, commits: bool) {
+        let ending = Ending { commits, number: None };
+        change(&self.home, TransactionChange::End(self.id, self.user, ending));
+    }
+}
+
+fn change(home: &Client, change: TransactionChange) -> Transactor {
+    home.block_on(async |home| home.change_transaction(change).await).unwrap().unwrap().transactor
+}
+
+/// Creates a log in each of the cluster's two groups. The first is named `a`.
+fn pair(cluster: &Cluster) -> ([&'static str; 2], [Client; 2]) {
+    let group = |name| loggos_client::GroupId::of_log_name(name, 2);
+    let other = ["b", "c", "d", "e"].into_iter().find(|name| group(name) != group("a")).unwrap();
+    let names = ["a", other];
+    (names, names.map(|name| create(&cluster.client(), name)))
+}
+
+/// The records that a reader gets up to the log's tail.
+fn records(cluster: &Cluster, name: &str) -> Vec<Record> {
+    let log = open(cluster, name);
+    let status = log.find_log(name, ReadLevel::ReadIndex).unwrap().unwrap();
+    let (mut all, mut next) = (Vec::new(), Position(status.first));
+    while next.0 < status.tail {
+        let batch = log.read(next, ReadOptions::default()).unwrap();
+        all.extend(batch.iter());
+        next = batch.next();
+    }
+    all
+}
+
+/// The log's short records, each as its position and body.
+fn listed(cluster: &Cluster, name: &str) -> String {
+    let short = records(cluster, name).into_iter().filter(|record| record.bytes.len() < 100);
+    let text = |of: Record| format!("{}:{}", of.position, String::from_utf8_lossy(&of.bytes));
+    Vec::from_iter(short.map(text)).join(" ")
+}
+
+fn restored(set: &str, flags: &[&str]) -> Cluster {
+    let target = Cluster::start(1);
+    assert_eq!(restore(&target, set, flags), Some(0));
+    target
+}
+
+/// Asks for the listing of a backup as a version without transactions does.
+fn list_as_old_backup(cluster: &Cluster) -> Result<(), ErrorCode> {
+    let (request, level) = (RequestId(1), ReadLevel::ReadIndex);
+    old_client::ask(cluster, Request::ListLogs { request, after: "", logs_max: u32::MAX, level })
+        .map(drop)
+}
+
+fn now_ms() -> String {
+    std::time::UNIX_EPOCH.elapsed().unwrap().as_millis().to_string()
+}
+
+#[test]
+fn open_transaction_is_left_out_of_one_point_and_whole_in_the_next() {
+    secure::choose(None);
+    let source = started(1, "2");
+    let (set, (names, logs)) = (folder(&source), pair(&source));
+    logs.iter().for_each(|log| _ = log.append(&["plain"]).unwrap());
+    assert_eq!(list_as_old_backup(&source), Ok(()));
+    let slow = Open::with(&logs, "slow");
+    Open::with(&logs, "quick").end(true);
+    Open::with(&logs, "aborted").end(false);
+    let doomed = Open::with(&logs, "doomed");
+    logs.iter().for_each(|log| _ = log.append(&["behind"]).unwrap());
+    assert_eq!(list_as_old_backup(&source), Err(ErrorCode::Unsupported));
+    assert_eq!(backup(&source, &set)["records"], 6);
+    assert_eq!(first_point(&set)["format"], 7, "older versions refuse it");
+    let again = command(&source, &["backup", "--to", &set]);
+    assert!(!messages(&again, 0).contains("could not read"), "the comparison does not wait");
+
+    slow.end(true);
+    doomed.end(false);
+    let until = now_ms();
+    wait_for("the clock advances", || (now_ms() > until).then_some(()));
+    logs.iter().for_each(|log| _ = log.append(&["late"]).unwrap());
+    assert_eq!(backup(&source, &set)["records"], 8, "from the stable positions on");
+    assert_eq!(backup(&source, &set)["records"], 0);
+
+    for (flags, expected) in [
+        (&["--point", "1"][..], "0:plain 2:quick 5:behind"),
+        (&["--point", "2"], "0:plain 2:quick 5:behind"),
+        (&["--until", &until], "0:plain 1:slow 2:quick 5:behind"),
+    ] {
+        let target = restored(&set, flags);
+        assert_eq!(names.map(|name| listed(&target, name)), [expected; 2], "{flags:?}");
+    }
+    let mut target = restored(&set, &[]);
+    assert_eq!(restore(&target, &set, &["--resume"]), Some(0));
+    target.kill_and_restart_all();
+    for name in names {
+        assert_eq!(listed(&target, name), "0:plain 1:slow 2:quick 5:behind 6:late");
+        assert_eq!(records(&target, name), records(&source, name));
+    }
+    assert_eq!(list_as_old_backup(&target), Err(ErrorCode::Unsupported));
+}
+
+#[test]
+fn points_have_whole_transactions_while_others_commit() {
+    const POINTS: usize = 6;
+    let source = started(1, "2");
+    let (set, (names, logs)) = (folder(&source), pair(&source));
+    let writer = |name: &'static str, [first, second]: [usize; 2]| {
+        let (client, logs) = (source.client(), [logs[first].log(), logs[second].log()]);
+        move |number: u64| {
+            client.block_on(async |client| {
+                let mut commits = tokio::task::JoinSet::new();
+                for index in 0..8 {
+                    let body = [format!("{name}-{number}-{index}")];
+                    let both = client.transaction().append(logs[0], &body).append(logs[1], &body);
+                    commits.spawn(both.commit());
+                }
+                while let Some(committed) = commits.join_next().await {
+                    committed.unwrap().unwrap();
+                }
+            });
+        }
+    };
+    writer("first", [0, 1])(0);
+    while_repeating(writer("one", [0, 1]), || {
+        while_repeating(writer("other", [1, 0]), || {
+            (0..POINTS).for_each(|_| _ = backup(&source, &set));
+        });
+    });
+    let mut previous = BTreeSet::new();
+    for point in 1..=POINTS {
+        let target = restored(&set, &["--point", &point.to_string()]);
+        let bodies = |name| records(&target, name).into_iter().map(|record| record.bytes);
+        let [one, other] = names.map(|name| BTreeSet::from_iter(bodies(name)));
+        assert_eq!(Vec::from_iter(one.symmetric_difference(&other)), [&""; 0], "point {point}");
+        assert!(one.is_superset(&previous));
+        previous = one;
+    }
+    assert!(previous.len() > 8, "transactions have committed between the points");
+}
+
+#[test]
+fn transaction_that_commits_during_the_copy_is_not_torn() {
+    for compacts in [false, true] {
+        let source = Cluster::start(1);
+        append(&source, BULK);
+        // Only the small log is read right after the listing.
+        let logs = ["large", "small"].map(|name| create(&source.client(), name));
+        (0..4).for_each(|at| _ = logs[0].append(&[record(at)]).unwrap());
+        logs[0].append(&[NewRecord::new("old").with_key("k")]).unwrap();
+        let open = Open::with(&logs, "new");
+        let output = backup_around(&source, &[], || {
+            open.end(true);
+            if compacts {
+                source.command(&format!("log set large {EAGER}")).unwrap();
+                wait_for("the sweep", || (listed(&source, "large") == "5:new").then_some(()));
+            }
+        });
+        messages(&output, 0);
+        let target = restored(&folder(&source), &[]);
+        let expected = if compacts { ["5:new", "0:new"] } else { ["4:old", ""] };
+        assert_eq!(["large", "small"].map(|name| listed(&target, name)), expected);
+    }
+}
+
+#[test]
+fn restore_to_a_time_undoes_a_trim_beyond_the_stable_position() {
+    let source = Cluster::start(1);
+    let (set, logs) = (folder(&source), [create(&source.client(), "a")]);
+    logs[0].append(&["plain"]).unwrap();
+    let open = Open::with(&logs, "slow");
+    logs[0].append(&["behind"]).unwrap();
+    backup(&source, &set);
+    let until = now_ms();
+    open.end(true);
+    logs[0].trim(Position(2), None).unwrap();
+    backup(&source, &set);
+    assert_eq!(listed(&restored(&set, &["--until", &until]), "a"), "0:plain 2:behind");
+    assert_eq!(listed(&restored(&set, &[]), "a"), "2:behind");
+}
+
+#[test]
+fn gaps_of_aborted_records_pass_through_tiers() {
+    const EXPECTED: &str = "0:plain 2:slow 3:behind";
+    let source = started(1, "2");
+    let (set, (names, logs), tier) = (folder(&source), pair(&source), set_tier(&source));
+    logs.iter().for_each(|log| _ = log.append(&["plain"]).unwrap());
+    Open::with(&logs, "first").end(false);
+    names.iter().for_each(|name| source.wait_until_all_tiered(name));
+    let slow = Open::with(&logs, "slow");
+    logs.iter().for_each(|log| _ = log.append(&["behind"]).unwrap());
+    let back_up = || {
+        let output = command(&source, &["backup", "--json", "--to", &set]);
+        assert!(!messages(&output, 0).contains("through the nodes"));
+        harness::json_output(&output)["records"].clone()
+    };
+    assert_eq!(back_up(), 4);
+    assert!(first_point(&set)["tiered"].is_array());
+
+    slow.end(true);
+    Open::with(&logs, "last").end(false);
+    names.iter().for_each(|name| source.wait_until_all_tiered(name));
+    assert_eq!(back_up(), 4);
+    assert_eq!(back_up(), 0, "a gap at the end is not compared");
+    assert_eq!(listed(&restored(&set, &["--point", "1"]), "a"), "0:plain 3:behind");
+
+    let through_nodes = format!("{set}-2");
+    messages(&command(&source, &["backup", "--through-nodes", "--to", &through_nodes]), 0);
+    names.iter().for_each(|name| wait_until_stored(&tier, name, [0, 5, 5]));
+    for source_flags in [["--from", &set], ["--from", &through_nodes], ["--from-tier", &tier]] {
+        let target = Cluster::start(1);
+        set_tier(&target);
+        messages(&command(&target, &[&["restore"][..], &source_flags].concat()), 0);
+        for name in names {
+            target.wait_until_all_tiered(name);
+            assert_eq!(listed(&target, name), EXPECTED);
+            assert_eq!(records(&target, name), records(&source, name));
+        }
+    }
+}
