@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use loggos_protocol::transaction::BEYOND_EVERY_TAIL;
 use loggos_protocol::{ErrorCode, LogId, Position, ReadLevel, Welcome};
 
 use super::scan_check::ScanCheck;
@@ -72,6 +73,18 @@ struct Stream {
 }
 
 impl Stream {
+    /// Whether an open transaction holds up the record at `position`, as it would on any node.
+    async fn awaits_outcome(&self, log: LogId, position: Position, deadline: Instant) -> bool {
+        let ReadOptions { records_max, bytes_max, .. } = ReadOptions::default();
+        let (from, level) = (BEYOND_EVERY_TAIL, ReadLevel::Local);
+        let read = ReadRequest { log, from, records_max, bytes_max, level, wait_ms: 0 };
+        let Ok(Reply::Records(batch)) = self.session.call(Operation::Read(read), deadline).await
+        else {
+            return false;
+        };
+        batch.marks().stable.is_some_and(|stable| stable <= position)
+    }
+
     /// Returns consumed bytes as credit, once enough have accumulated to justify a frame. This
     /// method is cancel safe.
     async fn give_credit(&mut self) {
@@ -323,7 +336,10 @@ impl Follower {
         };
         match answer {
             Ok(Reply::Tail(tail)) => {
-                stream.withheld = if tail > self.fetch_from { stream.withheld + 1 } else { 0 };
+                let deadline = Instant::now() + timeout;
+                let withholds = tail > self.fetch_from
+                    && !stream.awaits_outcome(self.log, self.fetch_from, deadline).await;
+                stream.withheld = if withholds { stream.withheld + 1 } else { 0 };
                 if stream.withheld < self.withheld_limit {
                     return Ok(());
                 }
