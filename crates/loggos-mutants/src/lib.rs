@@ -525,6 +525,30 @@ mutants! {
     /// A replica honours a leader lease that a transfer has released. It then ignores the campaign
     /// with which the new leader completes a move.
     ReleasedGrantKept = 16 "released-grant-kept",
+
+    // ---- transactions ----
+    /// A log's first undecided record counts as stable.
+    StablePositionInclusive = 17 "stable-position-inclusive",
+    /// Reads return aborted records.
+    AbortedRecordServed = 17 "aborted-record-served",
+    /// Ranges of aborted records are retired when their sweep begins, not when it is complete.
+    RangeRetiredEarly = 17 "range-retired-early",
+    /// Tiering goes on beyond the stable position.
+    UploadBeyondStable = 17 "upload-beyond-stable",
+    /// An aborted record is uploaded instead of a gap.
+    AbortedRecordUploaded = 17 "aborted-record-uploaded",
+    /// One of several participants never learns the outcome.
+    ParticipantOmitted = 17 "participant-omitted",
+    /// A transaction's timeout still applies after its commit.
+    TimeoutOverridesCommit = 17 "timeout-overrides-commit",
+    /// The ending of an earlier transaction decides the current one.
+    DelayedEndingAccepted = 17 "delayed-ending-accepted",
+    /// A transactional append is accepted although its transaction has ended.
+    AppendAcceptedAfterEnd = 17 "append-accepted-after-end",
+    /// The cleaner maps the key of an aborted record, which then replaces a committed one.
+    AbortedRecordReplaces = 17 "aborted-record-replaces",
+    /// A snapshot of the consumer groups trims the records of pending offsets.
+    PendingOffsetsTrimmed = 17 "pending-offsets-trimmed",
 }
 
 impl Mutant {
@@ -600,7 +624,7 @@ mod tests {
     fn names_and_families_name_every_mutant_once() {
         for (index, mutant) in Mutant::ALL.iter().enumerate() {
             assert_eq!(Mutant::of_name(mutant.name()), Some(*mutant));
-            assert!((1..=16).contains(&mutant.family()));
+            assert!((1..=17).contains(&mutant.family()));
             assert!(!Mutant::ALL[..index].contains(mutant));
         }
         assert_eq!(Mutant::of_name("none"), None);

@@ -26,6 +26,7 @@ mod replies;
 mod rounds;
 pub(super) mod stored;
 mod tier;
+mod transactions;
 mod transfers;
 mod trims;
 mod values;
@@ -43,6 +44,7 @@ use std::time::Duration;
 use super::model::{Model, check_configuration};
 use super::plan::Plan;
 use crate::model::compressed::decompress;
+use crate::model::transactions::Resolution;
 use crate::parts::bucket::{Bucket, StoreRequest};
 use crate::parts::coverage::{Branch, Check, Coverage};
 use crate::parts::history::{History, ObservedReply, ReadTimestamps};
@@ -98,6 +100,7 @@ pub(super) struct Checker {
     durability: durability::Durability,
     tier: tier::TierObjects,
     old_copies: old_copies::OldCopies,
+    transactions: transactions::Transactions,
     /// When each slot was first applied.
     applied_at: Vec<Time>,
     /// The value of a newer version, which no replica may apply.
@@ -123,6 +126,7 @@ impl Checker {
             durability: durability::Durability::default(),
             tier: tier::TierObjects::new(GroupId(group as u16)),
             old_copies: old_copies::OldCopies::default(),
+            transactions: transactions::Transactions::default(),
             applied_at: Vec::new(),
             unknown_value: None,
         }
@@ -257,6 +261,7 @@ impl Checker {
                 let refused = steps.iter().filter(|step| !step.adds).count();
                 coverage.add(Branch::RelocationRefused, refused as u64);
             }
+            self.model.take_reached().into_iter().for_each(|branch| coverage.hit(branch));
             self.applied_at.push(now);
             self.old_copies.chosen(applied.batch.value(), &steps);
             self.catalog.chosen(now, &steps);
@@ -376,6 +381,18 @@ impl Checker {
         self.model.uncleaned_records()
     }
 
+    /// Checks that every transaction has ended, and that the needed sweeps have followed.
+    ///
+    /// # Errors
+    /// An open transaction, or a log with too many ranges of aborted records.
+    pub(super) fn check_transactions_at_rest(&self) -> Result<(), String> {
+        self.model.check_transactions_at_rest()
+    }
+
+    pub(super) fn resolution(&self, log: LogId, position: Position) -> Resolution {
+        self.model.resolution(log, position)
+    }
+
     /// How many retained records are not in the tier.
     pub(super) fn local_records(&self) -> u64 {
         self.model.local_records()
@@ -435,7 +452,9 @@ impl Checker {
     ///
     /// # Errors
     /// The first violation.
-    pub(super) fn check_acknowledged(&mut self) -> Result<(), Violation> {
+    pub(super) fn check_acknowledged(&mut self, coverage: &mut Coverage) -> Result<(), Violation> {
+        let events = std::mem::take(&mut self.history.transactions);
+        self.transactions.check(events, (&self.model, &self.values), coverage)?;
         for (log, first) in std::mem::take(&mut self.history.told_trims) {
             if !self.model.was_first(log, first) {
                 let text =
@@ -479,6 +498,8 @@ impl Checker {
         unreliable_clocks: &[(Time, Time)],
         coverage: &mut Coverage,
     ) -> Result<(), Violation> {
+        let events = std::mem::take(&mut self.history.transactions);
+        self.transactions.check(events, (&self.model, &self.values), coverage)?;
         let history = &self.history;
         self.durability.check_all(history, &self.values)?;
         self.values.check_failed(history)?;

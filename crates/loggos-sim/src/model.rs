@@ -35,6 +35,7 @@ mod spanning_runs;
 #[cfg(test)]
 mod tests;
 mod tier;
+pub(crate) mod transactions;
 
 pub(super) use keys::KeysModel;
 pub(super) use snapshot::check_configuration;
@@ -47,6 +48,8 @@ use self::copies::Copies;
 use self::producers::Producers;
 use self::snapshot::FoundLog;
 use self::tier::Tier;
+use self::transactions::Transactions;
+use crate::parts::coverage::Branch;
 use loggos_base::rng::Rng;
 use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId, Slot, SlotLayout};
 use loggos_node::wire::ErrorCode;
@@ -188,6 +191,9 @@ pub(super) struct Model {
     firsts: BTreeSet<(LogId, Position)>,
     keys: KeysModel,
     producers: Producers,
+    transactions: Transactions,
+    /// The encoding of `transactions` after each slot.
+    transaction_states: Vec<Vec<u8>>,
     tier: Option<Tier>,
 }
 
@@ -229,10 +235,17 @@ fn digest_result(sequence: u64, result: &Decision) -> u64 {
 impl Model {
     /// The state before the first slot, with these limits on logs and sessions.
     pub(super) fn new(logs_max: usize, limits: SessionLimits) -> Model {
-        let SessionLimits { sessions_max, results_max, producers, .. } = limits;
-        let producers = Producers::new(producers);
-        let mut model =
-            Model { logs_max, sessions_max, results_max, producers, ..Model::default() };
+        let SessionLimits { sessions_max, results_max, producers, transactions } = limits;
+        let (producers, transactions) =
+            (Producers::new(producers), Transactions::new(transactions));
+        let mut model = Model {
+            logs_max,
+            sessions_max,
+            results_max,
+            producers,
+            transactions,
+            ..Model::default()
+        };
         let name = loggos_base::DEFAULT_LOG_NAME.to_owned();
         let record_bytes_max = loggos_base::limits::RECORD_BYTES_MAX as u32;
         model.put_log(LogId(0), new_log(name, record_bytes_max, [0; 3]));
@@ -272,6 +285,7 @@ impl Model {
         ];
         let tier = self.tier.as_ref().map_or(0, Tier::digest);
         self.states.push(self.parts ^ tier ^ self.producers.digest() ^ digest(&counters));
+        self.transaction_states.push(self.transactions.encode());
         Ok(steps)
     }
 
@@ -304,6 +318,7 @@ impl Model {
                 let deleted = self.logs.remove(log).expect("asked in the line above");
                 self.parts ^= digest_log(*log, &deleted);
                 self.producers.delete_log(*log);
+                self.transactions.delete_log(*log);
                 if let Some(tier) = &mut self.tier {
                     tier.own_retentions.remove(log);
                 }
@@ -322,6 +337,7 @@ impl Model {
                 adds = self.change_tier(change)?;
                 Decision::Done
             }
+            Command::Transaction(group, change) => self.change_transaction(slot, *group, change)?,
             Command::Cleaning(log, change) => self.change_cleaning(*log, change),
             Command::Members | Command::Backdate | Command::EndRestore => Decision::Done,
             Command::Trim { log, fence, before } => self.trim(*log, *fence, *before),
@@ -368,6 +384,7 @@ impl Model {
         let first = log.first.max(before).min(log.tail);
         self.firsts.insert((id, first));
         self.put_log(id, Log { first, first_local: log.first_local.max(first), fence, ..log });
+        self.transactions.trim(id, first);
         self.advance_sweep(id);
         Decision::Trimmed { first }
     }
@@ -436,6 +453,11 @@ impl Model {
         let Some(log) = self.logs.get(&append.log) else {
             return refused(ErrorCode::NoSuchLog, 0);
         };
+        if let Some(user) = append.transactor
+            && let Some(rejection) = self.transactions.reject(user, append.log, log.tail.0)
+        {
+            return rejection;
+        }
         if append.fence < log.fence {
             return refused(ErrorCode::Fenced, log.fence.0);
         }
@@ -460,6 +482,9 @@ impl Model {
                 self.restored_at_ms.extend(keys.map(|key| (key, self.timestamp_ms)));
             }
         }
+        if let Some(user) = append.transactor {
+            self.transactions.appended(user, append.log, first.0..tail.0);
+        }
         self.records += u64::from(records);
         Decision::Appended { first, records }
     }
@@ -469,7 +494,7 @@ impl Model {
     /// Applies a tier command, and returns whether it is a commit that takes effect.
     fn change_tier(&mut self, command: &TierCommand<'_>) -> Result<bool, String> {
         if let TierCommand::Commit { evictions, .. } = command
-            && evictions.iter().any(|of| self.has_gaps(of.log))
+            && evictions.iter().any(|of| self.rejects_uploads(of.log))
         {
             return Ok(false);
         }
@@ -514,17 +539,25 @@ impl Model {
         let Some(log) = self.logs.get(&id).filter(|log| log.first_local <= end).cloned() else {
             return Ok(());
         };
-        if end > log.tail {
-            return Err(format!("the log ends at {}", log.tail));
+        if Some(end) > self.stable(id) {
+            return Err(format!(
+                "the log ends at {}, and is stable up to {:?}",
+                log.tail,
+                self.stable(id)
+            ));
         }
         // A restored record arrives later than its timestamp says. `checks/local_retention.rs`
         // checks that it is tiered by its timestamp all the same.
-        let arrived_ms = self.restored_at_ms.get(&(id, end)).copied().or(self.timestamp(id, end));
+        // A gap has no arrival of its own, and takes the timestamp of the block that ends it.
+        let mut rest = (end.0..log.tail.0).map(Position);
+        let next = rest.find(|position| !self.was_removed(id, *position)).unwrap_or(log.tail);
+        let arrived_ms = self.restored_at_ms.get(&(id, next)).copied().or(self.timestamp(id, next));
         if let Some(arrived_ms) = arrived_ms.filter(|at| *at < rest_ms) {
             return Err(format!("the next record arrived at {arrived_ms}"));
         }
         self.copies.entry(id).or_default().check(end..end.plus(1), rest_from)?;
         self.put_log(id, Log { first_local: end, ..log });
+        self.transactions.erase(id, end, Branch::AbortedTiered);
         Ok(())
     }
 
@@ -651,12 +684,12 @@ impl Model {
     /// # Errors
     /// When they differ.
     pub(super) fn check_state(&self, slot: Slot, state: &[u8]) -> Result<(), String> {
-        let found = snapshot::read(state)?;
+        let index = (slot.0 as usize).checked_sub(1).ok_or("it is of no slot")?;
+        let expected = self.states.get(index).ok_or("it is of a slot that nobody has applied")?;
+        let found = snapshot::read(state, &self.transaction_states[index])?;
         if found.applied != slot {
             return Err(format!("it says that it is of slot {}, not {slot}", found.applied));
         }
-        let index = (slot.0 as usize).checked_sub(1).ok_or("it is of no slot")?;
-        let expected = self.states.get(index).ok_or("it is of a slot that nobody has applied")?;
         if found.digest == *expected {
             self.keys.check_state(slot, state)?;
             return found.logs.iter().try_for_each(|log| self.check_kept(log));

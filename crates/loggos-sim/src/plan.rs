@@ -369,6 +369,7 @@ fn draw_faults(rng: &mut Rng) -> FaultSet {
         Fault::MembersChanged,
         Fault::GatewayPaused,
         Fault::LateCopies,
+        Fault::Transactions,
     ];
     let own_streams = own_streams.into_iter().chain(environment::classes()).chain(tier::CLASSES);
     for fault in own_streams.fold(FaultSet::all(), FaultSet::without).iter() {

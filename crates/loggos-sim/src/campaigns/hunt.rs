@@ -124,6 +124,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::SilentConsumerKept
         | Mutant::AssignedBeforeRelease
         | Mutant::ReleasedPartitionCommitted
+        | Mutant::PendingOffsetsTrimmed
         | Mutant::StaticMemberUnfenced => Some(Focus::ConsumerGroups),
         Mutant::LeaderEpochIgnored
         | Mutant::OldRequestInNewEpoch
@@ -131,6 +132,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         Mutant::CutForgottenEarly => Some(Focus::LostVotes),
         Mutant::StopWithoutTransfer => Some(Focus::Stops),
         Mutant::ReleaseOfLaterLeases => Some(Focus::Transfers),
+        _ if mutant.family() == 17 => Some(Focus::Transactions),
         _ if mutant.family() == 15 => Some(Focus::Changelogs),
         _ if mutant.family() == 14 => Some(Focus::Tiering),
         _ => None,
@@ -147,9 +149,14 @@ pub fn hunt(mutant: Mutant, first: u64, budget: u64, limits: &Limits) -> Hunt {
         limits.repeated = FaultSet::NONE.with(Fault::LeftBehind).with(Fault::TieringStruck);
     }
     let budget = if bounds(mutant).is_some() { budget.min(SEEDS_BEFORE_EXPLORER) } else { budget };
-    let violation_of = |seed: u64, limits: &Limits| match mutant.family() {
-        16 => placement::run(seed, limits.mutant).failures.remove(&seed).map(|(found, _)| found),
-        _ => run(seed, limits).violation.map(|finding| finding.violation),
+    // Only runs with placement have couriers.
+    let needs_placement = mutant.family() == 16 || mutant == Mutant::ParticipantOmitted;
+    let violation_of = |seed: u64, limits: &Limits| {
+        if needs_placement {
+            placement::run(seed, limits.mutant).failures.remove(&seed).map(|(found, _)| found)
+        } else {
+            run(seed, limits).violation.map(|finding| finding.violation)
+        }
     };
     for seed in first..first.saturating_add(budget) {
         let violation = violation_of(seed, &limits);

@@ -21,13 +21,15 @@ pub(super) fn check(
     let Some(tier) = model.tier() else { return Ok(()) };
     for log in values.logs().filter(|log| !model.stays_local(*log)) {
         let Some(tiered) = model.tiered(log) else { continue };
-        let Some(oldest_ms) = model.timestamp(log, tiered.end) else { continue };
+        // A gap may have taken the timestamp of the next record.
+        let oldest = (tiered.end.0..).map(Position).find(|at| !model.was_removed(log, *at));
+        let Some(oldest_ms) = oldest.and_then(|at| model.timestamp(log, at)) else { continue };
         let own = tier.own_retentions.get(&log);
         let local = own.unwrap_or(&tier.settings.local);
         let bytes = match own {
             // After a trim, nodes have only an estimate of a log's size.
             Some(_) if tiered.start > Position(0) => 0,
-            Some(_) => values.bytes_from(log, tiered.end),
+            Some(_) => values.bytes_from(log, tiered.end, model),
             // The size limit is shared among the groups, and enforced to within one segment.
             None => {
                 let needed = agreement.entry_bytes_from(model.lowest_slot(log, tiered.end));

@@ -53,6 +53,8 @@ impl Replies {
                 | Command::Cleaning(..) => continue,
                 // These replies are checked in `keys`.
                 Command::ChangeKeys(_) | Command::Tick(..) => continue,
+                // These outcomes are checked in `transactions`.
+                Command::Transaction(..) => continue,
             };
             self.decided.entry(request).or_default().push((now, step.decided));
         }

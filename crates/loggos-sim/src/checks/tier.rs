@@ -2,7 +2,7 @@
 //!
 //! Properties:
 //! - When a commit is chosen, its root reaches every retained record below each log's first local
-//!   position exactly once, with the chosen bytes and timestamp.
+//!   position exactly once, with the chosen bytes and timestamp. An aborted record is a gap.
 //! - In the order of their originals, the objects hold increasing positions of each log.
 //! - No object is ever replaced with other bytes, so each chunk needs to be read only once.
 //! - No object is deleted while it is needed, or within the grace period after a commit needed it.
@@ -27,6 +27,7 @@ use super::values::Values;
 use crate::model::batch::{Command, TierCommand};
 use crate::model::heads::{Head, read_heads};
 use crate::model::objects::{Chunk, Entry, Key, read_footer, read_root};
+use crate::model::transactions::Resolution;
 use crate::model::{Model, Step};
 use crate::parts::bucket::{Bucket, StoreRequest};
 use crate::parts::coverage::{Branch, Check, Coverage};
@@ -242,8 +243,14 @@ impl TierObjects {
         let ((log, first), records) = chunk.read_block(self.load(chunk.object, truth)?)?;
         for (position, stored) in (first.0..).map(Position).zip(&records) {
             let content = truth.values.log(log).get(position.0 as usize).copied();
-            let chosen = content.zip(truth.model.timestamp(log, position));
-            if chosen != Some(*stored) {
+            let chosen = match truth.model.resolution(log, position) {
+                Resolution::Undecided => {
+                    return Err(format!("record {position} of log {log} is open"));
+                }
+                Resolution::Aborted(_) => None,
+                _ => content.zip(truth.model.timestamp(log, position)),
+            };
+            if content.is_none() || chosen != *stored {
                 return Err(format!(
                     "record {position} of log {log} is {stored:?}, not {chosen:?}"
                 ));

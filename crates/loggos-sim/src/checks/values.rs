@@ -18,11 +18,11 @@ use loggos_protocol::kafka::StoredBatch;
 use super::Violation;
 use crate::model::batch::{Append, Command};
 use crate::model::cleaning::is_removed;
-use crate::model::{Decision, Step, check_layout};
+use crate::model::{Decision, Model, Step, check_layout};
 use crate::parts::changelog;
 use crate::parts::coverage::{Check, Coverage};
 use crate::parts::history::{History, Kind, Outcome};
-use crate::parts::record::{OPAQUE_LOG, Record, ValueId};
+use crate::parts::record::{OPAQUE_LOG, Record, TRANSACTED_PREFIX, ValueId};
 
 const NAME: &str = "exactly what was sent";
 
@@ -35,7 +35,7 @@ pub(super) struct Values {
     /// Maps each append's first value to its index in the history. Filled as the history grows.
     sent: BTreeMap<ValueId, usize>,
     operations_known: usize,
-    /// [`OPAQUE_LOG`] and the compacted logs, whose readers check their contents.
+    /// [`OPAQUE_LOG`], the compacted logs and those of transactions, which have their own checks.
     opaque_logs: BTreeSet<LogId>,
     positions: BTreeMap<ValueId, (LogId, Position)>,
     /// For the records of Kafka batches: the batch's size for its first record, and 0 for the rest.
@@ -66,11 +66,13 @@ impl Values {
     }
 
     /// The size of a log from `first` on. As in retention, Kafka batches count as they were sent.
-    pub(super) fn bytes_from(&self, log: LogId, first: Position) -> u64 {
+    /// Records that a sweep has removed do not count.
+    pub(super) fn bytes_from(&self, log: LogId, first: Position, model: &Model) -> u64 {
         let size = |record: &Record| {
             self.batch_bytes.get(&record.value).copied().unwrap_or(record.size.into())
         };
-        self.log(log)[first.0 as usize..].iter().map(size).sum()
+        let records = (first.0..).map(Position).zip(&self.log(log)[first.0 as usize..]);
+        records.filter(|(at, _)| !model.was_removed(log, *at)).map(|(_, record)| size(record)).sum()
     }
 
     fn learn_invocations(&mut self, history: &History) {
@@ -104,7 +106,10 @@ impl Values {
             }
             if let (Command::CreateLog { name, .. }, Decision::LogCreated { log, .. }) =
                 (&step.command, step.decided)
-                && (*name == OPAQUE_LOG || name.starts_with(changelog::PREFIX))
+                && (*name == OPAQUE_LOG
+                    || [changelog::PREFIX, TRANSACTED_PREFIX]
+                        .iter()
+                        .any(|prefix| name.starts_with(prefix)))
             {
                 self.opaque_logs.insert(log);
             }

@@ -17,6 +17,7 @@
 //!   that it had applied have their content and their timestamp. A record is missing if its newest
 //!   copy is. If the survivor has an older copy, reads may return that until its segment is
 //!   removed, unless compaction by key could have changed it.
+//! - It ends the open transactions, and keeps the outcomes that it had applied.
 //! - It reads tiered records, and changes nothing in the old cluster's store. Its copy of the store
 //!   keeps deleted objects, as if the recovery took place within the grace period.
 
@@ -34,6 +35,7 @@ use crate::checks::{Checker, Violation};
 use crate::machines::cluster::{Cluster, Phase};
 use crate::machines::lone_node::{LoneNode, ReadRecord};
 use crate::machines::node::{SimNode, new_pool, open_unaudited};
+use crate::model::transactions::Resolution;
 use crate::parts::changelog;
 use crate::parts::coverage::Check;
 use crate::parts::fault_class::Fault;
@@ -42,7 +44,8 @@ use crate::plan::{Plan, Stream};
 
 const NAME: &str = "recover";
 const GROUP: GroupId = GroupId(0);
-/// The randomly timed drill runs with a chance of one in this number.
+/// The randomly timed drill runs with a chance of one in this number, and in every run with
+/// transactions.
 const DRAWN_ONE_IN: u64 = 4;
 /// How long each step may take, without faults.
 const STEP_WITHIN: Duration = Duration::from_secs(60);
@@ -60,7 +63,8 @@ impl RecoveryDrill {
     pub(crate) fn new(plan: &Plan) -> RecoveryDrill {
         let rng = &mut Stream::Drill.rng(plan.seed);
         let at = Time::default() + rng.between(Duration::ZERO, plan.safety);
-        let drawn_at = (rng.below(DRAWN_ONE_IN) == 0).then_some(at);
+        let is_drawn = rng.below(DRAWN_ONE_IN) == 0 || plan.faults.has(Fault::Transactions);
+        let drawn_at = is_drawn.then_some(at);
         RecoveryDrill { drawn_at, has_met_gaps: false, has_met_upload: false }
     }
 
@@ -145,6 +149,8 @@ fn positions(gaps: &[(LogId, Range<u64>)]) -> BTreeSet<(LogId, Position)> {
 pub(super) struct Survivor {
     pub lone: LoneNode,
     gaps: Gaps,
+    /// The last slot that it had applied.
+    applied: Slot,
     pub tails: BTreeMap<LogId, Position>,
     runs: BTreeMap<LogId, Vec<KeptRun>>,
     /// All copies of records that were on its disk.
@@ -174,6 +180,7 @@ impl Survivor {
         }
         let gaps = stopped.find_gaps(&mut io).map_err(|error| error.to_string())?;
         let stored = stopped.stored_spans(&mut io).map_err(|error| error.to_string())?;
+        let applied = stopped.machine().applied();
         let logs = stopped.machine().logs();
         let tails = logs.by_name_after("").map(|(id, log)| (id, log.tail)).collect();
         let runs = logs.ids().into_iter().map(|id| (id, logs.runs(id).collect())).collect();
@@ -186,7 +193,7 @@ impl Survivor {
 
         io.disk.kill(&mut Rng::new(plan.seed));
         let lone = LoneNode::start(io.disk, io.port, plan, |_| {})?;
-        Ok(Some(Survivor { lone, gaps, tails, runs, stored, needed_upload }))
+        Ok(Some(Survivor { lone, gaps, applied, tails, runs, stored, needed_upload }))
     }
 
     /// The records that were reported as missing and have not been trimmed.
@@ -226,6 +233,9 @@ impl Survivor {
     pub(super) fn wait_until_alone(&mut self) -> Result<(), String> {
         self.wait_until("lead alone", |node| {
             node.leads() && node.identity().member_ids().len() == 1
+        })?;
+        self.wait_until("end its transactions", |node| {
+            node.machine().logs().transactions().open().next().is_none()
         })
     }
 
@@ -233,7 +243,7 @@ impl Survivor {
         self.wait_until_alone()?;
         // The state machine itself rejects the upload of a log that has just been cleaned.
         let logs = self.lone.node().machine().logs();
-        self.needed_upload.take_if(|_| logs.ids().into_iter().any(|log| logs.has_gaps(log)));
+        self.needed_upload.take_if(|_| logs.ids().into_iter().any(|log| logs.refuses_uploads(log)));
         if self.needed_upload.is_some() && self.needed_upload == tier_version(self.lone.node()) {
             return Err("it has dropped an upload that may hold its missing records".to_owned());
         }
@@ -285,8 +295,17 @@ impl Survivor {
         for (position, found) in (from.0..self.tails[&log].0).zip(read) {
             let is_lost = missing.iter().any(|(of, gap)| *of == log && gap.contains(&position));
             let chosen = checker.record(log, Position(position));
+            let (may_abort, must_abort) = match checker.resolution(log, Position(position)) {
+                Resolution::Plain => (false, false),
+                Resolution::Undecided => (true, false),
+                Resolution::Committed(slot) => (slot > self.applied, false),
+                Resolution::Aborted(slot) => (true, slot <= self.applied),
+            };
             let is_right = match found {
-                ReadRecord { is_lost: true, .. } => is_lost || may_be_removed(position),
+                ReadRecord { is_lost: true, .. } => {
+                    is_lost || may_abort || may_be_removed(position)
+                }
+                _ if must_abort => false,
                 ReadRecord { content, timestamp_ms, .. } => {
                     (!is_lost || has_older_copy(position))
                         && content.map(|content| (content, timestamp_ms)) == chosen

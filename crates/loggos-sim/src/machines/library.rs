@@ -15,6 +15,7 @@ mod many_logs;
 pub(crate) mod network;
 mod producer;
 mod restores;
+mod transactions;
 mod workload;
 
 use std::sync::Arc;
@@ -72,6 +73,8 @@ struct ClientSetup {
     /// Whether the client also restores a log. Disabled if the limit on logs is low.
     restores: bool,
     has_changelog: bool,
+    /// Whether the client runs transactions: with offsets if it has a consumer group, else on logs.
+    has_transactions: bool,
     /// Whether the client also runs an idempotent producer. Ignored if its log is fenced.
     produces: bool,
     /// The maximum size of the records in one Kafka batch.
@@ -184,6 +187,8 @@ impl LibraryClients {
                 }
                 if let Some(world) = consumers {
                     tokio::spawn(consumer_groups::run(client.clone(), setup.clone(), world));
+                } else if setup.has_transactions {
+                    tokio::spawn(transactions::run(client.clone(), setup.clone(), reports.clone()));
                 }
                 if let Some(brokers) = brokers {
                     tokio::spawn(brokers.run(client.clone(), setup.clone(), reports.clone()));
@@ -256,6 +261,7 @@ impl LibraryClients {
                 }
                 Report::Keys(call) => history.key_calls.push(*call),
                 Report::Backup(point) => history.backups.push(point),
+                Report::Transaction(event) => history.transactions.push(event),
                 Report::Replayed => coverage.hit(Check::ChangelogReplayed),
                 Report::Restored => coverage.hit(Check::RestoreChecked),
                 Report::Trimmed { log, first } => history.told_trims.push((log, first)),
@@ -297,6 +303,12 @@ impl LibraryClients {
         if self.consumers.as_ref().is_some_and(GroupWorld::lacks_commits) {
             missing[0].push(Demand::GroupCommits);
         }
+        for (client, missing) in self.clients.iter().zip(&mut missing) {
+            let writes_logs = client.setup.has_transactions && self.consumers.is_none();
+            if writes_logs && client.reports.lacks_transaction().is_some() {
+                missing.push(Demand::Transaction);
+            }
+        }
         missing
     }
 }
@@ -316,6 +328,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
     let follows = !plan.faults.has(Fault::LargeRecords);
     // A subscriber stays with any node that sends records, however far that node lags.
     let may_lag = plan.faults.has(Fault::LeaderDiskSlow);
+    let has_transactions = plan.faults.has(Fault::Transactions) && plan.groups == 1;
     let takes_all = limits.followers_max >= plan.clients + plan.library_clients;
     ClientSetup {
         id: (plan.clients + index + 1) as u16,
@@ -330,12 +343,14 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
         fenced: workload.fenced_log && !is_default && log == workload.logs,
         // Either all clients of a run use keys, or none do.
         uses_keys: Rng::new(Stream::Library.seed(plan.seed, 9)).below(3) > 0,
-        takes_backups: follows && Rng::new(!seed).below(2) == 0,
+        // The check of backups knows nothing of undecided and aborted records.
+        takes_backups: follows && !has_transactions && Rng::new(!seed).below(2) == 0,
         restores: plan.environment.limits.logs_max > 100
             && Rng::new(seed.rotate_left(7)).below(2) == 0,
         produces: Rng::new(Stream::Library.seed(plan.seed, 13)).below(3) > 0,
         batch_bytes_max: plan.log.batch_bytes_max(),
         has_changelog: plan.environment.has_changelogs,
+        has_transactions,
         began: None,
         burst_logs: (1..=workload.logs)
             .map(|log| log_name(log, group, plan.groups as u16))

@@ -8,9 +8,11 @@
 //! bit 31 of the length is set, and a body.
 
 use loggos_base::records::{HeaderList, RecordParts};
-use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId, Slot};
+use loggos_base::{FenceToken, GroupId, LogId, Position, Sequence, SessionId, Slot};
 use loggos_protocol::kv::SpaceRequest;
+use loggos_protocol::mail::{MailChange, MailCommand};
 use loggos_protocol::tier::{LocalRetention, TierSettings};
+use loggos_protocol::transaction::{TransactionChange, Transactor};
 use loggos_protocol::{FenceGuard, ProducerBatch};
 
 /// The first byte of a part of a spanning run.
@@ -19,6 +21,7 @@ const MAGIC: &[u8] = b"LGB1";
 /// Takes the place of a retention in a command that changes the tier.
 const TIER_MARKER: &[u8] = &[0xff; 24];
 const CLEANING_MARKER: &[u8] = &[0xfe; 24];
+const MAIL_MARKER: &[u8] = &[0xfd; 24];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command<'a> {
@@ -64,6 +67,8 @@ pub(crate) enum Command<'a> {
     Tick(u64, u64),
     Tier(TierCommand<'a>),
     Cleaning(LogId, CleaningCommand),
+    /// A change to a transaction of which this group is the home.
+    Transaction(GroupId, TransactionChange),
 }
 
 /// A command of compaction by key. The plain numbers are generations.
@@ -134,6 +139,8 @@ pub(crate) struct Append<'a> {
     pub fence: FenceToken,
     pub guard: Option<FenceGuard>,
     pub producer: Option<ProducerBatch>,
+    /// The user of the transaction to which the append belongs.
+    pub transactor: Option<Transactor>,
     /// For the head of a spanning run, the number of following commands that are its parts.
     pub parts: usize,
     pub records: Vec<RecordParts<'a>>,
@@ -234,11 +241,17 @@ pub(super) fn read_guard(block: &mut Bytes<'_>) -> Result<Option<FenceGuard>, St
     Ok(Some(guard))
 }
 
-/// The header before an append's records, if any: u16 epoch, u16 0x6000, u32 sequence, u64 id.
-pub(super) fn read_producer(block: &mut Bytes<'_>) -> Result<Option<ProducerBatch>, String> {
-    let [_, _, 0, 0x60, ..] = block.0 else { return Ok(None) };
+/// The header before an append's records, if any: u16 epoch, u16 0x6000, u32 sequence, u64 id. In a
+/// transaction the marker is 0x6003, and the highest sequence stands for none.
+pub(super) fn read_producer(
+    block: &mut Bytes<'_>,
+) -> Result<(Option<ProducerBatch>, Option<Transactor>), String> {
+    let [_, _, marker @ (0 | 3), 0x60, ..] = *block.0 else { return Ok((None, None)) };
     let (epoch, first_sequence) = (block.number(4)? as u16, block.number(4)? as u32);
-    Ok(Some(ProducerBatch { producer: block.number(8)?, epoch, first_sequence }))
+    let (producer, is_transactional) = (block.number(8)?, marker == 3);
+    let batch = Some(ProducerBatch { producer, epoch, first_sequence });
+    let batch = batch.filter(|_| !is_transactional || first_sequence < u32::MAX);
+    Ok((batch, is_transactional.then_some(Transactor { producer, epoch })))
 }
 
 pub(super) fn read_record<'a>(block: &mut Bytes<'a>) -> Result<RecordParts<'a>, String> {
@@ -365,7 +378,8 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
     let command = match kind {
         1 => {
             let parts = read_part_count(&mut block)?;
-            let (guard, producer) = (read_guard(&mut block)?, read_producer(&mut block)?);
+            let guard = read_guard(&mut block)?;
+            let (producer, transactor) = read_producer(&mut block)?;
             let records = (0..records).map(|_| read_record(&mut block));
             let records = records.collect::<Result<Vec<_>, String>>()?;
             let append = Append {
@@ -377,6 +391,7 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
                 fence,
                 guard,
                 producer,
+                transactor,
                 parts,
                 records,
             };
@@ -403,6 +418,14 @@ fn read_command<'a>(bytes: &mut Bytes<'a>) -> Result<Command<'a>, String> {
         }
         8 if size > TIER_MARKER.len() && block.0.starts_with(TIER_MARKER) => {
             Command::Tier(read_tier_command(log, &mut block)?)
+        }
+        8 if size > MAIL_MARKER.len() && block.0.starts_with(MAIL_MARKER) => {
+            match MailCommand::from_block(std::mem::take(&mut block.0)) {
+                Some(MailCommand { postmark, change: MailChange::Transact(change) }) => {
+                    Command::Transaction(postmark.group, change)
+                }
+                other => return Err(format!("{other:?} needs a courier")),
+            }
         }
         8 if size > CLEANING_MARKER.len() => {
             Command::Cleaning(log, read_cleaning_command(&mut block)?)

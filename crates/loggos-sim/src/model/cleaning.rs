@@ -5,6 +5,8 @@
 //! - It removes a record if and only if a later one, which is still there and lies before the
 //!   sweep's end, has the same key. It may also remove a tombstone whose key has had no
 //!   earlier record for the tombstone retention.
+//! - It removes every aborted record, and such a record replaces none. In a log that is not
+//!   compacted by key, it removes nothing else.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +17,7 @@ use loggos_protocol::ErrorCode;
 use super::batch::{CleaningCommand, Relocate};
 use super::{Decision, Log, Model, refused};
 use crate::parts::changelog::{change, versions};
+use crate::parts::coverage::Branch;
 
 /// Whether this is the placeholder that the model sees in a gap.
 pub(crate) fn is_removed(record: &RecordParts<'_>) -> bool {
@@ -39,18 +42,23 @@ impl Cleaning {
         (position, is_gap): (u64, bool),
         first: u64,
         now_ms: u64,
+        is_aborted: impl Fn(u64) -> bool,
     ) -> Result<(), String> {
         let end = self.sweep.map(|end| end.0).filter(|end| position < *end);
         let is_gone = |position| self.removed_ms.contains_key(&position);
-        let is_replaced = |end| !versions(position, position + 1..end).all(is_gone);
-        let must_go = is_gone(position) || end.is_some_and(is_replaced);
+        let keys_end = end.filter(|_| self.settings.is_some());
+        let is_replaced =
+            |end| versions(position, position + 1..end).any(|at| !is_gone(at) && !is_aborted(at));
+        let must_go = is_gone(position)
+            || (end.is_some() && is_aborted(position))
+            || keys_end.is_some_and(is_replaced);
         let retention_ms = self.settings.as_ref().map_or(0, |settings| settings[0]);
         let is_long_gone =
             |earlier| self.removed_ms.get(&earlier).is_some_and(|ms| ms + retention_ms <= now_ms);
         let has_expired = || {
-            end.is_some()
+            keys_end.is_some()
                 && change(position).1
-                && versions(position, first..position).all(is_long_gone)
+                && versions(position, first..position).all(|at| is_long_gone(at) || is_aborted(at))
         };
         if is_gap != must_go && !(is_gap && has_expired()) {
             return Err(format!(
@@ -79,7 +87,10 @@ impl Model {
             CleaningCommand::Begin(generation, end)
                 if generation == log.generation && log.first_local < end =>
             {
-                (cleaning.sweep, cleaning.horizon) = (Some(end), cleaning.horizon.max(end));
+                cleaning.sweep = Some(end);
+                if cleaning.settings.is_some() {
+                    cleaning.horizon = cleaning.horizon.max(end);
+                }
                 self.copies.entry(id).or_default().begin_sweep(Slot(self.states.len() as u64 + 1));
             }
             _ => return Decision::Done,
@@ -112,7 +123,8 @@ impl Model {
         let all =
             (copies.first.0..).zip(copies.records.iter().map(|(_, record)| is_removed(record)));
         for copy in all.filter(|(position, _)| *position >= log.first_local.0) {
-            cleaning.check_copy(copy, log.first.0, self.time_ms)?;
+            let is_aborted = |position| self.transactions.is_aborted(copies.log, position);
+            cleaning.check_copy(copy, log.first.0, self.time_ms, is_aborted)?;
         }
         self.advance_sweep(copies.log);
         Ok(())
@@ -124,12 +136,25 @@ impl Model {
         let is_done =
             |end: &mut Position| self.copies[&id].is_swept(self.logs[&id].first_local..*end);
         if let Some(end) = cleaning.sweep.take_if(is_done) {
-            cleaning.cleaned = end;
+            let mut branch = Branch::AbortedSwept;
+            if cleaning.settings.is_some() {
+                (cleaning.cleaned, branch) = (end, Branch::AbortedCompacted);
+            }
+            self.transactions.erase(id, end, branch);
             self.raise_generation(id);
         }
     }
 
-    pub(super) fn has_gaps(&self, id: LogId) -> bool {
+    pub(crate) fn was_removed(&self, id: LogId, position: Position) -> bool {
+        self.cleanings.get(&id).is_some_and(|of| of.removed_ms.contains_key(&position.0))
+    }
+
+    pub(super) fn rejects_uploads(&self, id: LogId) -> bool {
+        self.has_gaps(id)
+            || (self.has_log(id) && self.cleanings.get(&id).is_some_and(|of| of.sweep.is_some()))
+    }
+
+    fn has_gaps(&self, id: LogId) -> bool {
         self.logs
             .get(&id)
             .zip(self.cleanings.get(&id))

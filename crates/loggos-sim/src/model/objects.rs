@@ -11,11 +11,15 @@ use loggos_base::{LogId, Position};
 use loggos_io::tier::ObjectId;
 
 use super::batch::{Bytes, read_record};
+use super::cleaning::is_removed;
 use super::compressed::decompress_records;
 use crate::parts::record::Record;
 
 /// A record's place in the order of the manifest.
 pub(crate) type Key = (LogId, Position);
+
+/// A record with its timestamp, or `None` for a gap.
+type Stored = Option<(Record, u64)>;
 
 /// A byte range of an object: a page in an index (part 0 of an upload), or else a block of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,8 +97,8 @@ impl Chunk {
         read_entries(&self.content(object)?)
     }
 
-    /// The key of the first record, and each record with its timestamp.
-    pub(crate) fn read_block(&self, object: &[u8]) -> Result<(Key, Vec<(Record, u64)>), String> {
+    /// The key of the first record, and the content of each position.
+    pub(crate) fn read_block(&self, object: &[u8]) -> Result<(Key, Vec<Stored>), String> {
         let content = self.content(object)?;
         let bytes = &mut Bytes(&content);
         let (first, mut arrivals) = (read_key(bytes)?, Vec::new());
@@ -108,7 +112,8 @@ impl Chunk {
             decompress_records(Bytes(bytes.take(size as usize)?), &mut plain)?;
             let plain = &mut Bytes(&plain);
             for _ in 0..count {
-                records.push((Record::identify(&read_record(plain)?), timestamp_ms));
+                let record = Some(read_record(plain)?).filter(|record| !is_removed(record));
+                records.push(record.map(|record| (Record::identify(&record), timestamp_ms)));
             }
             if !plain.0.is_empty() {
                 return Err("an arrival has more records than it counts".to_owned());

@@ -8,6 +8,7 @@
 //! size of the name, name; u64 last session, u32 sessions, each u64 number, u32 time-out, u32
 //! window, u128 nonce, u64 last use, u64 last sequence, u32 results, each u32 kind, u32, u64; u32
 //! checksum. Version 9 adds the tier after the tokens, and a first local record to some logs.
+//! Version 14 adds the mail before the tier, and the transactions before the checksum.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -46,10 +47,16 @@ pub(super) struct FoundLog {
     pub runs: Vec<(Range<Position>, Slot)>,
 }
 
-pub(super) fn read(state: &[u8]) -> Result<Found, String> {
-    let bytes = &mut Bytes(state);
+/// Parses a state, which must have these bytes of `transactions` before its checksum.
+pub(super) fn read(state: &[u8], transactions: &[u8]) -> Result<Found, String> {
+    let content = &state[..state.len().saturating_sub(4)];
+    let bytes = &mut Bytes(content.strip_suffix(transactions).ok_or_else(|| {
+        let found = &content[content.len().saturating_sub(transactions.len())..];
+        format!("it ends with {found:?}, not with the transactions {transactions:?}")
+    })?);
     let version = match (bytes.take(4)?, bytes.number(2)?) {
-        (b"LgM1", version @ (4 | 6..=12)) => version,
+        (b"LgM1", version @ (4 | 6..=12)) if transactions.is_empty() => version,
+        (b"LgM1", 14) if !transactions.is_empty() => 14,
         _ => return Err("it does not start as a state does".to_owned()),
     };
     let size = bytes.number(2)?;
@@ -61,6 +68,10 @@ pub(super) fn read(state: &[u8]) -> Result<Found, String> {
     bytes.take(hashes * 16)?;
     // The table of tokens, which is empty.
     bytes.take(if version >= 6 { 12 } else { 0 })?;
+    // The postmark takes four numbers. The rest of the mail is empty.
+    if version == 14 && bytes.varints(10)?[4..] != [0; 6] {
+        return Err("it has mail".to_owned());
+    }
     let of_tier = if version >= 11 { bytes.number(1)? } else { version };
     let tier = (of_tier >= 9).then(|| Tier::read(bytes, of_tier >= 10)).transpose()?;
     let (has_keys, mut parts) = match version {
@@ -82,7 +93,6 @@ pub(super) fn read(state: &[u8]) -> Result<Found, String> {
         parts ^= digest_session(id, &session);
         sessions.push((id, session));
     }
-    bytes.take(4)?;
     // Skip the key spaces, which `KeysModel::check_state` compares through queries.
     if !bytes.0.is_empty() && !has_keys {
         return Err(format!("{} bytes stand behind it", bytes.0.len()));

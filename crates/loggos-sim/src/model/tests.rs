@@ -3,9 +3,13 @@
 use loggos_base::records::{RecordParts, push_record_parts};
 use loggos_base::{AppendConditions, BlockPool, LogConfig, Retention, SessionConfig};
 use loggos_protocol::ProducerBatch;
+use loggos_protocol::mail::{MailChange, MailCommand, Postmark};
+use loggos_protocol::transaction::{
+    Claim, Ending, GroupSet, KAFKA_PREFIX, ProducerHeader, TransactionChange,
+};
 use loggos_state::{
     AppendRejection, BatchBuilder, Command, CommandKind, CommandOutcome, ProducerLimits,
-    SessionLimits, StateMachine,
+    SessionLimits, StateMachine, TransactionLimits,
 };
 
 use super::*;
@@ -15,7 +19,12 @@ const LIMITS: SessionLimits = SessionLimits {
     sessions_max: 4,
     results_max: 12,
     producers: ProducerLimits { count_max: 4, protected_ms: 500, timeout_ms: 3000 },
-    transactions: loggos_state::TransactionLimits::DEFAULT,
+    transactions: TransactionLimits {
+        ids_max: 3,
+        protected_ms: 500,
+        retention_ms: 3000,
+        ranges_max: 12,
+    },
 };
 
 fn decided_by(outcome: CommandOutcome) -> Decision {
@@ -38,11 +47,11 @@ fn decided_by(outcome: CommandOutcome) -> Decision {
         | CommandOutcome::Tier(_)
         | CommandOutcome::Mail(_)
         | CommandOutcome::Transacted { .. }
-        | CommandOutcome::TransactionRefused(_)
         | CommandOutcome::Founded => Decision::Done,
         CommandOutcome::SessionRefused | CommandOutcome::LogRefused => {
             refused(ErrorCode::LimitReached, 0)
         }
+        CommandOutcome::TransactionRefused(why) => refused(ErrorCode::Unavailable, why as u64),
         CommandOutcome::NoLogDeleted(_) => refused(ErrorCode::NoSuchLog, 0),
         CommandOutcome::KeysChanged(_) | CommandOutcome::Ticked(_) => Decision::Done,
         CommandOutcome::Rejected(refusal) => match refusal {
@@ -133,9 +142,61 @@ fn push_drawn(rng: &mut Rng, builder: &mut BatchBuilder, machine: &StateMachine)
     }
 }
 
+/// Draws a command about one of four ids, often for an earlier user or transaction.
+fn push_transactional(rng: &mut Rng, builder: &mut BatchBuilder, machine: &StateMachine) {
+    let index = rng.below(4);
+    let id = format!("{}{index}", if index < 2 { KAFKA_PREFIX } else { "" });
+    let known = machine.coordinator().and_then(|home| home.describe(&id));
+    let standing = known.map(|report| report.standing).unwrap_or_default();
+    let (mut user, number) = (standing.transactor, standing.number + u64::from(rng.below(6) == 0));
+    user.epoch = user.epoch.saturating_sub((rng.below(6) == 0).into());
+    let (nonce, expected) = (1 + 4 * index + rng.below(3), (rng.below(2) == 0).then_some(user));
+    let ending =
+        Ending { commits: rng.below(2) == 0, number: (rng.below(2) == 0).then_some(number) };
+    let change = match rng.below(24) {
+        0..=1 => TransactionChange::Claim(id, Claim { nonce, timeout_ms: 2000, expected }),
+        2..=6 => TransactionChange::Join(id, user, GroupSet(1)),
+        7..=9 => TransactionChange::End(id, user, ending),
+        10 => TransactionChange::Abort(id),
+        11 => TransactionChange::Expire,
+        _ => {
+            let (mut header, records) = (ProducerHeader::unsequenced(user), rng.below(3) as u32);
+            if rng.below(3) == 0 {
+                header.batch.first_sequence = rng.below(4) as u32;
+            }
+            let mut block = header.encode().to_vec();
+            (0..records).for_each(|_| push_record_parts(&mut block, &RecordParts::plain(b"a")));
+            return builder.push(&Command::append(LogId(rng.below(4) as u32), records, &block));
+        }
+    };
+    let postmark = Postmark { control: loggos_base::GroupId(1), ..Postmark::default() };
+    let block = MailCommand { postmark, change: MailChange::Transact(change) }.to_block();
+    builder.push(&Command::new(CommandKind::SetRetention, LogId(0), &block));
+}
+
 #[test]
 fn state_machine_matches_model() {
-    let mut kinds = std::collections::BTreeSet::new();
+    let kinds = compare_on_random_batches(push_drawn);
+    assert_eq!(kinds.len(), 5 + 8 + 4, "every outcome is met: {kinds:?}");
+}
+
+#[test]
+fn transactions_match_model() {
+    let kinds = compare_on_random_batches(|rng, builder, machine| match rng.below(3) {
+        0 => push_drawn(rng, builder, machine),
+        _ => push_transactional(rng, builder, machine),
+    });
+    // Both rejections of appends, and those of changes that need neither tokens nor backups.
+    for kind in ["7", "8", "change 0", "change 1", "change 2", "change 3", "change 4"] {
+        assert!(kinds.contains(kind), "{kind} is never met: {kinds:?}");
+    }
+}
+
+/// Returns the kinds of outcomes that were met.
+fn compare_on_random_batches(
+    push: fn(&mut Rng, &mut BatchBuilder, &StateMachine),
+) -> BTreeSet<String> {
+    let mut kinds = BTreeSet::new();
     for seed in 0..40 {
         let mut rng = Rng::new(seed);
         let mut machine = StateMachine::new();
@@ -144,7 +205,7 @@ fn state_machine_matches_model() {
         let mut builder = BatchBuilder::new(BlockPool::new(0));
         let mut time_ms = 0;
         for slot in (1..=300).map(Slot) {
-            (0..=rng.below(6)).for_each(|_| push_drawn(&mut rng, &mut builder, &machine));
+            (0..=rng.below(6)).for_each(|_| push(&mut rng, &mut builder, &machine));
             time_ms += rng.below(400);
             let batch = builder.seal_at(time_ms, rng.below(1000) + slot.0);
             if rng.below(20) == 0 {
@@ -161,6 +222,9 @@ fn state_machine_matches_model() {
             assert_eq!(model.check_state(slot, &machine.encode()), Ok(()), "seed {seed}");
             kinds.extend(decided.iter().map(|decided| match decided {
                 Decision::Refused { code: ErrorCode::BadRequest, detail } => detail.to_string(),
+                Decision::Refused { code: ErrorCode::Unavailable, detail } => {
+                    format!("change {detail}")
+                }
                 Decision::Refused { code, .. } => format!("{code:?}"),
                 other => format!("{:?}", std::mem::discriminant(other)),
             }));
@@ -168,5 +232,5 @@ fn state_machine_matches_model() {
         machine.miscount();
         assert!(model.check_state(Slot(300), &machine.encode()).is_err());
     }
-    assert_eq!(kinds.len(), 5 + 8 + 4, "every outcome is met: {kinds:?}");
+    kinds
 }

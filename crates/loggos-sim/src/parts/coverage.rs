@@ -210,6 +210,17 @@ named! {
         StruckInReclaim = "node struck between a commit and the reclaiming of segments",
         StruckInSearch = "node struck while it searches for garbage",
         StruckInDeletion = "node struck while it deletes objects",
+        TransactionCommitted = "transaction with records committed",
+        TransactionAborted = "transaction with records aborted",
+        TransactionTimedOut = "transaction timed out",
+        TransactionFenced = "transaction aborted by a claim of its id",
+        TransactionalIdEvicted = "transactional id evicted for a new one",
+        EndingIgnored = "delayed or fenced ending left a transaction open",
+        LateAppendRejected = "append rejected outside its transaction",
+        RangesExhausted = "transactional append rejected for want of ranges",
+        AbortedSwept = "aborted records removed by a sweep of their own",
+        AbortedCompacted = "aborted records removed by compaction by key",
+        AbortedTiered = "aborted records uploaded as gaps",
     }
 }
 
@@ -298,6 +309,11 @@ named! {
         BadCopyDrilled = "move to an incomplete copy of a store found refused",
         RollbackDrilled = "disk from before a rewrite found to read its records",
         ForkDrilled = "original found intact beside a copy at its address",
+        CommittedRead = "record beside transactions read as it was committed",
+        AbortedSkipped = "aborted record skipped by a reader",
+        ReplacedSkipped = "replaced record beside transactions skipped by a reader",
+        OutcomeChecked = "transaction found to end as its writer knows",
+        TransactedOffsetChecked = "offset found to follow its transaction",
     }
 }
 

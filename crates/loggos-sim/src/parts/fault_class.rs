@@ -150,6 +150,7 @@ named! {
         UnequalDisks = "disks of unequal size fill up",
         RecordsIndexed = "small logs are read through record indexes",
         LateCopies = "copies from before a sweep are chosen late",
+        Transactions = "transactions commit and abort",
     }
 }
 

@@ -173,6 +173,19 @@ pub struct CopiedRecord {
     pub content: Option<Record>,
 }
 
+/// What a reader or a writer of transactions has seen.
+#[derive(Clone, Debug)]
+pub(crate) enum TransactionEvent {
+    /// A read has returned these records, and skipped the other positions.
+    Read {
+        log: LogId,
+        positions: std::ops::Range<Position>,
+        records: std::collections::BTreeMap<Position, Record>,
+    },
+    /// The writer of these acknowledged records knows that they have committed, or never will.
+    Ended { commits: bool, records: Vec<(LogId, Position, Record)> },
+}
+
 /// One group's part of a backup that has succeeded.
 #[derive(Clone, Debug)]
 pub struct BackupPoint {
@@ -197,6 +210,8 @@ pub struct History {
     pub listings: Vec<Listing>,
     /// Successful backups, in order of completion.
     pub backups: Vec<BackupPoint>,
+    /// What the clients of transactions have seen since the last check.
+    pub(crate) transactions: Vec<TransactionEvent>,
     /// Timestamps that the checker has not looked at yet.
     pub timestamps: Vec<ReadTimestamps>,
     /// Replies that the checker has not checked yet.

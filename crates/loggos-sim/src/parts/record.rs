@@ -27,6 +27,9 @@ pub struct ValueId {
 /// The log that a group coordinator writes. Its records do not identify themselves.
 pub(crate) const OPAQUE_LOG: &str = "consumer-groups";
 
+/// The names of the logs that transactions write begin with this.
+pub(crate) const TRANSACTED_PREFIX: &str = "transacted-";
+
 /// The size of a record's name, and so the least size of a record.
 pub(crate) const NAME_SIZE: usize = 6;
 /// The size of an envelope with a timestamp and a key of [`NAME_SIZE`] bytes.

@@ -56,6 +56,10 @@ named! {
         TokenRevoked = "token revoked",
         TokenRecreated = "token's creation repeated after its revocation began",
         HintChecked = "leader hint checked",
+        CommittedAcrossGroups = "transaction committed across groups",
+        TransactionAborted = "transaction aborted after a failed append",
+        RecordAbandoned = "record left to its transaction's timeout",
+        OutcomeFoundOut = "outcome of an unanswered commit found out",
     }
 }
 

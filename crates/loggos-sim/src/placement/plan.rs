@@ -55,6 +55,8 @@ pub(super) struct Plan {
     pub keeper_crashes: u64,
     /// Whether the run has no faults, so that only the operator's changes can delay an append.
     pub is_calm: bool,
+    /// Whether further clients run transactions while the faults go on.
+    pub has_transactions: bool,
     requires_tokens: bool,
     has_shared_hosts: bool,
     segment_bytes: u64,
@@ -95,9 +97,15 @@ impl Plan {
             election_timeout: millis(rng, 450, 800),
             latency_max: pick(rng, &[1, 3, 15].map(Duration::from_millis)),
             is_calm: seed.is_multiple_of(SEEDS_PER_CALM_RUN),
+            has_transactions: Stream::Transactions.rng(seed).below(2) == 0,
         };
         if plan.is_calm {
-            return Plan { keeper_crashes: 0, election_timeout: CALM_ELECTION_TIMEOUT, ..plan };
+            return Plan {
+                keeper_crashes: 0,
+                has_transactions: false,
+                election_timeout: CALM_ELECTION_TIMEOUT,
+                ..plan
+            };
         }
         plan
     }

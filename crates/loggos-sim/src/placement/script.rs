@@ -26,6 +26,7 @@ pub(super) async fn run(shared: &Shared) -> Result<(), Violation> {
             operator::run(shared, &client),
             operator::add_groups(shared, &client),
             nemesis::run(shared, &workload),
+            Box::pin(workload.transactions.run(shared)),
             async {
                 nemesis::strike_new_groups(shared).await;
                 Ok(())

@@ -8,6 +8,7 @@
 mod backups;
 mod spread_logs;
 mod tokens;
+mod transactions;
 
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
@@ -233,6 +234,7 @@ pub(super) struct Workload {
     ledgers: RefCell<BTreeMap<LogId, Rc<RefCell<Ledger>>>>,
     /// The logs that all clients keep using, one in each group.
     lasting: RefCell<Vec<LogId>>,
+    pub transactions: transactions::Transactions,
 }
 
 impl Workload {
@@ -353,6 +355,7 @@ impl Workload {
             tokens::create_and_revoke(&caller, Duration::ZERO, &mut rng).await?;
             backups::finish(&caller).await?;
         }
+        Box::pin(self.transactions.finish(shared, caller.client.clone())).await?;
         self.read_all(&caller).await
     }
 

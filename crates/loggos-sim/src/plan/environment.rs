@@ -66,6 +66,7 @@ pub(crate) const CONSTANT_FAULTS: &[Fault] = &[
     Fault::ManyLogs,
     Fault::LargeRecords,
     Fault::LogsManaged,
+    Fault::Transactions,
 ];
 
 /// A link must carry the clients' in-flight data within the election timeout divided by this.
@@ -92,6 +93,8 @@ const CONSUMER_GROUPS_ONE_IN: u64 = 20;
 const PAUSED_GATEWAYS_ONE_IN: u64 = 25;
 /// A remaining plan has compacted logs with a chance of one in this number.
 const CHANGELOGS_ONE_IN: u64 = 10;
+/// A remaining plan has transactions with a chance of one in this number.
+const TRANSACTIONS_ONE_IN: u64 = 10;
 
 const MANY_LOGS: usize = 40;
 /// With light traffic, the longest pause between appends, in resend timeouts.
@@ -237,7 +240,11 @@ pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
     let pauses = (members.below(PAUSED_GATEWAYS_ONE_IN) == 0).then_some(Focus::PausedGateways);
     let cleans = (Stream::Members.seed(plan.seed, 1).is_multiple_of(CHANGELOGS_ONE_IN))
         .then_some(Focus::Changelogs);
+    let mut transactions = Stream::Transactions.rng(plan.seed);
+    let mut transacts =
+        |odds| transactions.below(odds) == 0 && limits.faults.has(Fault::Transactions);
     let given = limits.focus.or(changes).or(replaces).or(consumes).or(pauses).or(cleans);
+    let given = given.or(transacts(TRANSACTIONS_ONE_IN).then_some(Focus::Transactions));
     if rng.below(2) > 0 && given.is_none() {
         return add_classes(plan, draw_classes(rng), limits);
     }
@@ -249,6 +256,9 @@ pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
     (plan.drawn, plan.faults) = (plan.drawn.intersection(kept), plan.faults.intersection(kept));
     focus.shape(plan, limits, rng);
     add_classes(plan, focus.classes().union(focus.draw_further(rng)), limits);
+    if focus == Focus::ConsumerGroups && transacts(2) {
+        plan.faults = plan.faults.with(Fault::Transactions);
+    }
 }
 
 fn draw_classes(rng: &mut Rng) -> FaultSet {

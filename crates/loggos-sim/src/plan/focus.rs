@@ -10,9 +10,10 @@ use std::time::Duration;
 use loggos_base::limits::{BLOCK_SIZE, KIB};
 use loggos_base::rng::Rng;
 use loggos_log::segment_bytes_min;
+use loggos_state::TransactionLimits;
 use loggos_testkit::disk::DiskTiming;
 
-use super::{CLIENTS_MAX, Limits, Plan, Workload, millis, pick};
+use super::{CLIENTS_MAX, Limits, Plan, Stream, Workload, millis, pick};
 use crate::parts::fault_class::{Fault, FaultSet, named};
 
 /// Short election timeouts, so that many elections fit in the safety phase.
@@ -30,6 +31,7 @@ named! {
         ConsumerGroups = "consumer-groups",
         PausedGateways = "paused-gateways",
         Changelogs = "changelogs",
+        Transactions = "transactions",
         // Never drawn, because a plan with any focus may have a tier.
         Tiering = "tiering",
         WrongDisks = "wrong-disks",
@@ -61,7 +63,7 @@ impl Focus {
         use Focus::*;
         let twice = [Transfers, ReadErrors];
         let thrice = [RuinedDisks, LyingDisks, Recoveries, Stops, WrongDisks, Scans];
-        pick(rng, &[&Focus::ALL[6..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
+        pick(rng, &[&Focus::ALL[7..], &[Snapshots; 10], &twice, &thrice, &thrice].concat())
     }
 
     /// Draws one of the focuses with the rarest events, or none.
@@ -83,6 +85,7 @@ impl Focus {
             Focus::ConsumerGroups => &[Kill, PowerCutAll, Pause, PartitionIsolate, ConnectionReset],
             Focus::PausedGateways => &[GatewayPaused, Kill, Pause, PartitionIsolate],
             Focus::Changelogs => &[Kill, LogTrimmed],
+            Focus::Transactions => &[Transactions, Kill, ConnectionReset, LogTrimmed],
             Focus::Tiering => &[TieringStruck, LogTrimmed, LogsManaged, Kill, PartitionIsolate],
             Focus::OldCopies => &[DiskOldCopy],
             Focus::LostVotes => &[PowerCutAllBitRot],
@@ -116,7 +119,7 @@ impl Focus {
         classes.iter().copied().fold(FaultSet::NONE, FaultSet::with)
     }
 
-    /// Draws additional fault classes to accompany membership changes or compaction by key.
+    /// Draws additional fault classes to accompany membership changes, sweeps or transactions.
     pub(super) fn draw_further(self, rng: &mut Rng) -> FaultSet {
         use Fault::*;
         let of_network =
@@ -124,14 +127,14 @@ impl Focus {
         let of_hosts = [Kill, PowerCut, PowerCutAll, PowerCutAllBitRot, Pause, DiskStall, HostSlow];
         let aimed =
             [Succession, LeftBehind, AwayForLong, AwayForLong, SnapshotStruck, CrashInStart];
-        let of_disks =
-            [DamageSealed].into_iter().chain((self == Focus::Changelogs).then_some(DiskFull));
+        let sweeps = matches!(self, Focus::Changelogs | Focus::Transactions);
+        let of_disks = [DamageSealed].into_iter().chain(sweeps.then_some(DiskFull));
         let all = of_network.into_iter().chain(of_hosts).chain(aimed).chain(of_disks);
-        let all = all.chain((self == Focus::Changelogs).then_some(LateCopies));
+        let all = all.chain(sweeps.then_some(LateCopies));
         all.filter(|class| match self {
             Focus::Members => rng.below(3) == 0,
             Focus::Changelogs if *class == LateCopies => rng.below(2) == 0,
-            Focus::Changelogs => rng.below(6) == 0,
+            Focus::Changelogs | Focus::Transactions => rng.below(6) == 0,
             _ => false,
         })
         .fold(FaultSet::NONE, FaultSet::with)
@@ -160,13 +163,12 @@ impl Focus {
                 plan.workload.session_timeout.get_or_insert(SAFETY);
             }
             Focus::Changelogs => {
-                shape_compaction(plan);
-                shape_gateways(plan, limits);
-                plan.library_clients = plan.library_clients.min(2);
-                plan.log.compaction_round_bytes = pick(rng, &[KIB, 16 * KIB]);
-                plan.environment.limits.node.cleaner_keys_max = pick(rng, &[5, 20, 1000]);
-                plan.environment.limits.node.oldest_first_percent = pick(rng, &[0, 50, 100]);
+                shape_sweeps(plan, limits, rng);
                 plan.environment.has_changelogs = true;
+            }
+            Focus::Transactions => {
+                shape_sweeps(plan, limits, rng);
+                shape_transactions(plan);
             }
             Focus::Tiering => shape_tiering(plan, rng),
             Focus::OldCopies => plan.nodes = 5,
@@ -285,6 +287,28 @@ fn shape_gateways(plan: &mut Plan, limits: &Limits) {
     plan.strike_every = plan.core.election_timeout * 10;
     plan.session_limits = Default::default();
     (plan.groups, plan.safety) = (1, SAFETY * 2 / 3);
+}
+
+/// Two library clients write logs that the cleaner sweeps in small steps.
+fn shape_sweeps(plan: &mut Plan, limits: &Limits, rng: &mut Rng) {
+    shape_compaction(plan);
+    shape_gateways(plan, limits);
+    plan.library_clients = plan.library_clients.min(2);
+    plan.log.compaction_round_bytes = pick(rng, &[KIB, 16 * KIB]);
+    plan.environment.limits.node.cleaner_keys_max = pick(rng, &[5, 20, 1000]);
+    plan.environment.limits.node.oldest_first_percent = pick(rng, &[0, 50, 100]);
+}
+
+/// Draws tables so small that ids are evicted, and aborted records need sweeps of their own.
+fn shape_transactions(plan: &mut Plan) {
+    let rng = &mut Rng::new(Stream::Transactions.seed(plan.seed, 1));
+    plan.session_limits.transactions = TransactionLimits {
+        ids_max: pick(rng, &[5, 8, 100]),
+        protected_ms: pick(rng, &[200, 1000]),
+        retention_ms: pick(rng, &[2000, 60_000]),
+        ranges_max: pick(rng, &[16, 256, 256, TransactionLimits::DEFAULT.ranges_max]),
+    };
+    plan.cache_bytes_max = plan.cache_bytes_max.min(64 * KIB);
 }
 
 /// Segments are reclaimed soon after a commit, and compaction competes for the same records.

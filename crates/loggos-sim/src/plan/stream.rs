@@ -53,6 +53,8 @@ pub(crate) enum Stream {
     RareScenario = 32 << 40,
     /// Copies that are chosen after a sweep.
     LateCopies = 33 << 40,
+    /// Whether a run has transactions. Further indexes drive their limits and their clients.
+    Transactions = 34 << 40,
     /// The clients' workloads, indexed by client.
     Client = 0x100,
     /// The disks' behaviour, indexed by node.

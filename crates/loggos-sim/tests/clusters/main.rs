@@ -5,3 +5,4 @@
 mod datacentres;
 mod placement;
 mod seeds;
+mod transactions;

@@ -20,6 +20,21 @@ fn replicas_move_and_groups_are_added_under_faults() {
 }
 
 #[test]
+fn transactions_span_groups_under_faults() {
+    let mut missing =
+        vec![Count::CommittedAcrossGroups, Count::TransactionAborted, Count::RecordAbandoned];
+    for seed in 11..20 {
+        let summary = run(seed, None);
+        assert_passed(&summary);
+        missing.retain(|count| summary.counts.get(*count) == 0);
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("never hit: {missing:?}");
+}
+
+#[test]
 fn moves_without_faults_never_wait_for_an_election_timeout() {
     // This seed moves a leader that holds a lease, and catches the mutant `released-grant-kept`.
     let summary = run(50, None);

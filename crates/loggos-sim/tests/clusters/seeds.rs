@@ -8,15 +8,20 @@ use loggos_sim::parts::fault_class::{Fault, FaultSet};
 use loggos_sim::run::{run, run_plan};
 use loggos_sim::{Environment, Focus, Limits, Plan, Report, run_seeds};
 
+/// Limits for pinned seeds, whose runs would be replaced if they drew transactions.
+fn pinned() -> Limits {
+    Limits { faults: FaultSet::all().without(Fault::Transactions), ..Limits::default() }
+}
+
 fn expect_clean(seed: u64) -> Report {
-    clean(run(seed, &Limits::default()))
+    clean(run(seed, &pinned()))
 }
 
 /// Limits that disable unequal hosts and the rare scenarios.
 fn equal_nodes() -> Limits {
     let classes = [Fault::UnequalHosts, Fault::UnequalDisks, Fault::RecordsIndexed];
     Limits {
-        faults: classes.into_iter().fold(FaultSet::all(), FaultSet::without),
+        faults: classes.into_iter().fold(pinned().faults, FaultSet::without),
         ..Limits::default()
     }
 }
@@ -28,7 +33,7 @@ fn expect_fixed(seed: u64) -> Report {
     clean(run(seed, &Limits { faults, ..limits }))
 }
 
-fn clean(report: Report) -> Report {
+pub(crate) fn clean(report: Report) -> Report {
     let seed = report.seed;
     if let Some(finding) = &report.violation {
         let violation = &finding.violation;
@@ -40,13 +45,13 @@ fn clean(report: Report) -> Report {
 #[test]
 fn first_seeds_hold() {
     for seed in 0..24 {
-        expect_clean(seed);
+        clean(run(seed, &Limits::default()));
     }
 }
 
 /// Runs the first three ordinary seeds that draw this class. They must be among the first 200.
 fn fresh_seeds_with(class: Fault) -> Coverage {
-    let seeds = (0..200).filter(|seed| Plan::draw(*seed, &Limits::default()).faults.has(class));
+    let seeds = (0..200).filter(|seed| Plan::draw(*seed, &pinned()).faults.has(class));
     let (seeds, mut coverage) = (Vec::from_iter(seeds.take(3)), Coverage::default());
     assert_eq!(seeds.len(), 3, "{}", class.name());
     seeds.into_iter().for_each(|seed| coverage.merge(&expect_clean(seed).coverage));
@@ -129,7 +134,7 @@ fn survivor_may_serve_an_older_copy_of_an_abandoned_record() {
 /// The survivor applied relocations that followed a lost slot, which hid records that it held.
 #[test]
 fn survivor_ignores_everything_after_a_lost_slot() {
-    let faults = FaultSet::all().without(Fault::LateCopies);
+    let faults = pinned().faults.without(Fault::LateCopies);
     let coverage = clean(run(86_403_781, &Limits { faults, ..Limits::default() })).coverage;
     assert!(coverage.get(Check::RecoveryHadGaps) > 0, "{coverage:?}");
 }
@@ -412,7 +417,7 @@ fn snapshot_whose_slots_are_gone_is_replaced() {
 /// The check of local retention counted the records of compressed Kafka batches at their full size.
 #[test]
 fn local_retention_counts_batches_as_sent() {
-    clean(run(32_000_110, &Limits::default()));
+    expect_clean(32_000_110);
 }
 
 #[test]

@@ -10,6 +10,7 @@
 //!   slack;
 //! - the records beyond their local retention are in the tier, and the store has no orphans;
 //! - compacted logs are cleaned up to their tails;
+//! - no transaction is open, and no log has so many aborted records that it needs a sweep;
 //! - each group has one leader, which all of them follow, for [`STABLE_TIMEOUTS`] election
 //!   timeouts;
 //! - with several groups that leader is the preferred one, unless its disk was damaged.
@@ -147,9 +148,16 @@ impl Settling {
         }
         let stable = cluster.plan().core.election_timeout * STABLE_TIMEOUTS;
         if self.leaders.as_ref().is_some_and(|(_, since)| now.since(*since) >= stable) {
-            match [check_equal, check_segments, check_space, check_tier, check_cleaned]
-                .iter()
-                .try_for_each(|check| check(cluster))
+            match [
+                check_equal,
+                check_transactions,
+                check_segments,
+                check_space,
+                check_tier,
+                check_cleaned,
+            ]
+            .iter()
+            .try_for_each(|check| check(cluster))
             {
                 Ok(()) => {
                     cluster.check_stored(&Vec::from_iter(0..cluster.plan().nodes))?;
@@ -298,6 +306,10 @@ fn check_space(cluster: &Cluster) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+fn check_transactions(cluster: &Cluster) -> Result<(), String> {
+    cluster.checkers().iter().try_for_each(Checker::check_transactions_at_rest)
 }
 
 fn check_cleaned(cluster: &Cluster) -> Result<(), String> {

@@ -29,6 +29,8 @@ pub(crate) enum Demand {
     CreateLog,
     /// A commit in every partition of the consumer group, which its members fulfil together.
     GroupCommits,
+    /// A transaction that commits, and reads of its logs up to its records.
+    Transaction,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -140,7 +140,11 @@ impl SimClient {
             Demand::Read(level) => read(tail_seen.saturating_sub(1).max(first_seen), level),
             Demand::LongPoll => read(tail_seen.max(first_seen), ReadLevel::ReadIndex),
             Demand::Tail => Some(Kind::Tail { level: ReadLevel::ReadIndex, tail }),
-            Demand::Append | Demand::Follow | Demand::CreateLog | Demand::GroupCommits => None,
+            Demand::Append
+            | Demand::Follow
+            | Demand::CreateLog
+            | Demand::GroupCommits
+            | Demand::Transaction => None,
         }
     }
 

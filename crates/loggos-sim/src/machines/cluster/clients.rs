@@ -243,7 +243,7 @@ impl Clients {
         });
         let group = client % env.plan.groups;
         client_checks::check_replies(env, group)?;
-        env.checkers[group].check_acknowledged()?;
+        env.checkers[group].check_acknowledged(env.coverage)?;
         self.finish_step(env, client, next)
     }
 
@@ -262,7 +262,7 @@ impl Clients {
             let (host, commands) = (self.library.host(index), self.library.take_commands(index));
             send_output(env, host, commands);
             if has_reported {
-                env.checkers[self.library.group(index)].check_acknowledged()?;
+                env.checkers[self.library.group(index)].check_acknowledged(env.coverage)?;
             }
         }
         Ok(())

@@ -6,6 +6,7 @@
 
 mod consumer;
 mod heartbeats;
+mod transactional;
 mod world;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use tokio::time::sleep;
 
 use self::consumer::Consumer;
 use self::heartbeats::HeartbeatingConsumer;
+use self::transactional::TransactionalProducer;
 pub(super) use self::world::GroupWorld;
 use super::ClientSetup;
 use crate::parts::record::OPAQUE_LOG;
@@ -27,7 +29,7 @@ const CLAIM_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How long the former coordinator may remain unaware of a claim.
 const RIVALRY_MAX: Duration = Duration::from_millis(1500);
 
-/// Runs a gateway and two consumers.
+/// Runs a gateway, two consumers, and in some runs a transactional producer.
 pub(super) async fn run(client: Client, setup: ClientSetup, world: GroupWorld) {
     let rng = &mut Rng::new(setup.seed ^ 1 << 51);
     let settings = Settings {
@@ -40,6 +42,10 @@ pub(super) async fn run(client: Client, setup: ClientSetup, world: GroupWorld) {
     };
     let (id, weak) = (setup.id, Arc::downgrade(&world.0));
     let is_owner = Arc::new(move || Some(GroupWorld(weak.upgrade()?).state().is_owner(id)));
+    if setup.has_transactions {
+        let link = Consumer::new(world.clone(), Rng::new(setup.seed ^ 1 << 55), false);
+        tokio::spawn(TransactionalProducer::new(link, client.clone(), id.into()).run());
+    }
     let shard = Shard::start(client, OPAQUE_LOG.into(), settings, is_owner, u128::from(id) << 64);
     world.state().gateways.insert(id, Arc::new(shard));
     let is_classic = *world.state().is_classic.get_or_insert(setup.seed >> 7 & 1 == 0);

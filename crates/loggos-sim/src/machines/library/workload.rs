@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use super::ClientSetup;
 use crate::machines::client::checklist::{Checklist, Demand, POLL_WAIT_MS, log_of_checklist};
 use crate::machines::client::{EASE_PAUSE_MAX, fence_at, pick_level};
-use crate::parts::history::{BackupPoint, KeyCall, Kind, Outcome};
+use crate::parts::history::{BackupPoint, KeyCall, Kind, Outcome, TransactionEvent};
 use crate::parts::record::{Record, ValueId};
 use crate::parts::time::Time;
 
@@ -54,6 +54,7 @@ pub(super) enum Report {
     /// A call of a key space has ended.
     Keys(Box<KeyCall>),
     Backup(BackupPoint),
+    Transaction(TransactionEvent),
     /// A request of a restore has succeeded.
     Restored,
     /// A scan of a compacted log has given the right keys.
@@ -80,6 +81,8 @@ struct Wanted {
     followed: Position,
     /// The position that the subscriber must reach: the end of the checklist's first append.
     goal: Option<Position>,
+    /// The number of the last checklist whose transaction has been committed and read.
+    transacted: usize,
 }
 
 impl Wanted {
@@ -185,6 +188,16 @@ impl Reports {
     /// Whether a checklist has ever begun.
     pub(super) fn has_checklist(&self) -> bool {
         self.wanted().list.number() > 0
+    }
+
+    /// The number of the current checklist, unless its transaction is done.
+    pub(super) fn lacks_transaction(&self) -> Option<usize> {
+        let wanted = self.wanted();
+        Some(wanted.list.number()).filter(|number| wanted.transacted < *number)
+    }
+
+    pub(super) fn has_transacted(&self, checklist: usize) {
+        self.wanted().transacted = checklist;
     }
 
     pub(super) fn missing(&self) -> Vec<Demand> {
@@ -307,7 +320,7 @@ async fn work(worker: u32, setup: ClientSetup, log: Arc<Log>, reports: Arc<Repor
                 }
                 Demand::Tail => tail(worker, &log, &reports, &mut rng).await,
                 Demand::CreateLog => create_log(&setup, &log, &reports).await,
-                Demand::GroupCommits => unreachable!("no single client has this demand"),
+                Demand::GroupCommits | Demand::Transaction => unreachable!("other tasks do this"),
                 Demand::Append | Demand::Follow => {
                     append(worker, &setup, &log, &reports, &mut rng).await
                 }

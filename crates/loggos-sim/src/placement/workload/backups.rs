@@ -62,6 +62,10 @@ async fn take(caller: &Caller<'_>, last: &Backup) -> Result<Backup, Setback> {
     let mut saved = last.saved.clone();
     let backup = loop {
         match copier.step().await {
+            // Only the coverage of these logs is checked, since their ledgers would have gaps.
+            Ok(Copied::Run(_, run)) if caller.workload.transactions.has_log(LogId(run.log)) => {
+                saved.extend((run.first..run.end()).map(|at| (run.log, at)));
+            }
             Ok(Copied::Run(_, run)) => {
                 let ledger = caller.workload.ledger(LogId(run.log));
                 for (at, record) in (run.first..).zip(Records::new(&run.block)) {
