@@ -11,5 +11,6 @@ pub(crate) mod placement;
 pub(crate) mod status;
 pub(crate) mod tier;
 pub(crate) mod tokens;
+pub(crate) mod transactions;
 pub(crate) mod transfer_leader;
 mod warnings;

@@ -39,7 +39,7 @@ pub(super) use bench_hosts::{HostName, HostsArgs};
 pub(super) use client::{
     AbandonArgs, AppendArgs, CredentialArgs, FenceArgs, InitArgs, LogArgs, LogCommand, LogNameArgs,
     ReadArgs, RetentionArgs, StatusArgs, StatusCheck, TARGET_DEFAULT, TailArgs, TargetArgs,
-    TransferLeaderArgs, TrimArgs,
+    TransactionsArgs, TransferLeaderArgs, TrimArgs,
 };
 pub(super) use compaction::CompactionArgs;
 pub(super) use dev::DevArgs;
@@ -121,6 +121,8 @@ pub(super) enum Command {
     Read(ReadArgs),
     /// Prints the position that the next record will get
     Tail(TailArgs),
+    /// Lists the open transactions, or aborts one
+    Transactions(TransactionsArgs),
     /// Lists, creates, describes and deletes the logs of a cluster
     Log(LogArgs),
     /// Drops the records of a log below a position

@@ -136,6 +136,7 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
         Command::Append(args) => client::append::run(&args),
         Command::Read(args) => client::read::run(&args),
         Command::Tail(args) => client::read::tail(&args),
+        Command::Transactions(args) => admin::transactions::run(&args),
         Command::Log(args) => client::logs::run(&args),
         Command::Tier(command) => admin::tier::run(&command),
         Command::Trim(args) => client::logs::trim(&args),

@@ -29,5 +29,6 @@ mod spanning_runs;
 mod spread_logs;
 mod stored_data;
 pub(crate) mod tier;
+mod transactions;
 mod trims;
 mod upgrade;

@@ -26,6 +26,7 @@ use crate::appending::block_headers::BlockHeaders;
 use crate::appending::callers::{Job, QueuedAppend};
 use crate::appending::driver::SESSION_CLOSE_MAX;
 use crate::error::{AppendError, ClientError, ProduceError};
+use crate::idle_ids::IdleIds;
 use crate::network::addresses::AddressBook;
 use crate::network::connection::{SubmitError, block_size};
 use crate::network::link::{Backoff, Boxed, Link};
@@ -36,7 +37,6 @@ use crate::reading::detour::{has_time_to_retry, set_clears_cache};
 use crate::reading::find_time::find_time;
 use crate::reading::follower::Follower;
 use crate::sequences::Shared;
-use crate::transaction::IdleIds;
 use group_end::GroupConnections;
 
 /// The positions assigned to appended records.

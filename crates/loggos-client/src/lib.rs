@@ -46,6 +46,8 @@ pub mod blocking;
 #[cfg(feature = "tokio")]
 mod client;
 #[cfg(feature = "tokio")]
+mod idle_ids;
+#[cfg(feature = "tokio")]
 pub mod kv;
 #[doc(hidden)]
 #[cfg(feature = "tokio")]

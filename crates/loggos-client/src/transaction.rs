@@ -18,18 +18,16 @@
 //! # Ok(()) }
 //! ```
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bytes::Bytes;
+pub use loggos_protocol::transaction::OpenTransaction;
 use loggos_protocol::transaction::{
-    Claim, Ending, GroupSet, ProducerHeader, Refusal, Stage, TIMEOUT_MS_MAX, TransactionChange,
-    Transactor,
+    Claim, Ending, GroupSet, ProducerHeader, Stage, TIMEOUT_MS_MAX, TransactionChange,
+    TransactionRejection, Transactor,
 };
-pub use loggos_protocol::transaction::{OpenTransaction, OpenTransactions};
 use loggos_protocol::{ErrorCode, GROUPS_MAX, GroupId, LogId};
 
 use crate::client::block_of;
+use crate::idle_ids::ClaimedId;
 use crate::{
     AppendError, AppendOptions, Appended, AsRecord, Client, ClientError, ProduceError, SubmitError,
 };
@@ -82,29 +80,12 @@ impl From<ClientError> for TransactionError {
     }
 }
 
-fn refused(refusal: Refusal) -> TransactionError {
+fn refused(refusal: TransactionRejection) -> TransactionError {
     let code = match refusal {
-        Refusal::TooManyIds => ErrorCode::LimitReached,
+        TransactionRejection::TooManyIds => ErrorCode::LimitReached,
         _ => ErrorCode::Unavailable,
     };
     TransactionError::Aborted(ClientError::Server { code, text: refusal.to_string() })
-}
-
-/// A transactional id that a client has claimed.
-#[derive(Debug)]
-struct ClaimedId {
-    name: String,
-    user: Transactor,
-}
-
-/// A client's ids without an open transaction, by home. Reusing one saves a commit.
-#[derive(Debug, Default)]
-pub(crate) struct IdleIds(Mutex<BTreeMap<GroupId, Vec<ClaimedId>>>);
-
-impl IdleIds {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Vec<ClaimedId>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -180,7 +161,7 @@ impl Transaction {
             }
             _ if appended.is_err() => return appended,
             // A full table may have dropped the id after an earlier attempt had committed.
-            Ok(Err(refusal @ Refusal::UnknownProducer)) => refusal.to_string(),
+            Ok(Err(refusal @ TransactionRejection::UnknownProducer)) => refusal.to_string(),
             Ok(Err(refusal)) => return Err(refused(refusal)),
             Err(error) => error.to_string(),
         };
@@ -203,7 +184,7 @@ impl Transaction {
         for (index, (append, part)) in queued.into_iter().zip(&self.parts).enumerate() {
             let first = append.await.map_err(|error| match error {
                 ProduceError::Append(source) => TransactionError::Append { index, source },
-                _ => refused(Refusal::Fenced),
+                _ => refused(TransactionRejection::Fenced),
             })?;
             appended.push(Appended { first, count: part.records });
         }
@@ -265,7 +246,7 @@ impl Client {
             }
             let ending = Ending { commits: false, number: Some(report.standing.number) };
             let abort = TransactionChange::End(id.to_owned(), report.standing.transactor, ending);
-            if home.change_transaction(abort).await? == Err(Refusal::NotOwner) {
+            if home.change_transaction(abort).await? == Err(TransactionRejection::NotOwner) {
                 return Ok(None);
             }
         }

@@ -129,8 +129,8 @@ impl TableLog {
         Ok(())
     }
 
-    /// Like [`TableLog::append`], for several appends that each belong to a transaction. Returns the
-    /// position of each, or why its transaction has rejected it.
+    /// Like [`TableLog::append`], for several appends that each belong to a transaction. Returns
+    /// the position of each, or why its transaction has rejected it.
     pub async fn append_in_transactions<R: AsRecord>(
         &mut self,
         appends: &[(Transactor, Vec<R>)],

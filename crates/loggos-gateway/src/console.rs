@@ -48,6 +48,7 @@ const FILES: &[(&str, &str)] = embed![
     "tier.js",
     "topic-search.js",
     "topics.js",
+    "transactions.js",
     "value.js",
     "style.css",
 ];

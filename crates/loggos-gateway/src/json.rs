@@ -8,3 +8,4 @@ pub(crate) mod logs;
 pub(crate) mod openapi;
 pub(crate) mod records;
 pub(crate) mod tier;
+pub(crate) mod transactions;

@@ -8,8 +8,8 @@ use loggos_client::{Action, Client, ClientError, ErrorCode, LogId};
 use crate::accounts::Account;
 use crate::app::App;
 use crate::error::{Code, Failure};
+use crate::last_join::LastJoin;
 use crate::topics::{SharedRefresh, Topic, log_name, log_prefix};
-use crate::transactions::LastJoin;
 
 pub(crate) struct Caller {
     pub(crate) app: Arc<App>,

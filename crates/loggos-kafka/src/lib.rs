@@ -22,6 +22,7 @@ mod connection;
 mod epoch_clock;
 mod error;
 pub mod groups;
+mod last_join;
 pub mod leadership;
 pub mod operator;
 mod options;

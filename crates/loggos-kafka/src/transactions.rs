@@ -3,31 +3,15 @@
 //! The nodes hold all state, so any broker can act as the coordinator of any id. A connection only
 //! remembers what its own requests have joined.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use loggos_client::{Client, ClientError, ErrorCode, GroupId};
 use loggos_protocol::transaction::{
-    self, Ending, GroupSet, ID_BYTES_MAX, KAFKA_PREFIX, Refusal, Standing, TransactionChange,
-    Transactor,
+    self, Ending, GroupSet, ID_BYTES_MAX, KAFKA_PREFIX, Standing, TransactionChange,
+    TransactionRejection, Transactor,
 };
 
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::wire::{Decoded, Reader};
-
-/// The transaction that a connection has joined last.
-#[derive(Debug, Default)]
-pub(crate) struct LastJoin(Mutex<Option<(Standing, GroupSet)>>);
-
-impl LastJoin {
-    fn lock(&self) -> MutexGuard<'_, Option<(Standing, GroupSet)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn of(&self, user: Transactor) -> Option<(Standing, GroupSet)> {
-        self.lock().filter(|(standing, _)| standing.transactor == user)
-    }
-}
 
 /// Reads a producer id and its epoch. Negative ones match no producer.
 pub(crate) fn read_transactor(input: &mut Reader) -> Decoded<Transactor> {
@@ -66,7 +50,7 @@ impl<'a> TransactionalId<'a> {
     async fn try_change(
         &self,
         change: TransactionChange,
-    ) -> Result<Result<Standing, Refusal>, Code> {
+    ) -> Result<Result<Standing, TransactionRejection>, Code> {
         self.client().await?.change_transaction(change).await.map_err(code_of_error)
     }
 
@@ -77,11 +61,12 @@ impl<'a> TransactionalId<'a> {
     /// Adds participants to the open transaction, or begins one with them.
     pub(crate) async fn join(&self, user: Transactor, groups: GroupSet) -> Result<(), Code> {
         // If the request fails, the connection no longer knows which transaction is open.
-        let before = self.caller.last_join.lock().take();
+        let before = self.caller.last_join.of(user);
+        self.caller.last_join.set(None);
         let standing =
             self.change(TransactionChange::Join(self.name.clone(), user, groups)).await?;
         let earlier = before.filter(|(of, _)| *of == standing).map_or(0, |(_, groups)| groups.0);
-        *self.caller.last_join.lock() = Some((standing, GroupSet(earlier | groups.0)));
+        self.caller.last_join.set(Some((standing, GroupSet(earlier | groups.0))));
         Ok(())
     }
 
@@ -112,7 +97,7 @@ impl<'a> TransactionalId<'a> {
     /// now, and the connection cancels the request if its client has gone by then.
     pub(crate) async fn end_in_epoch(&self, user: Transactor, commits: bool) -> Result<(), Code> {
         let joined = self.caller.last_join.of(user);
-        *self.caller.last_join.lock() = None;
+        self.caller.last_join.set(None);
         let number = match joined {
             Some((standing, _)) => standing.number,
             None => {
@@ -127,16 +112,16 @@ impl<'a> TransactionalId<'a> {
     }
 }
 
-fn code_of_refusal(refusal: Refusal) -> Code {
+fn code_of_refusal(refusal: TransactionRejection) -> Code {
     match refusal {
-        Refusal::UnknownProducer => Code::InvalidProducerIdMapping,
-        Refusal::Fenced => Code::ProducerFenced,
-        Refusal::NotOpen => Code::InvalidTxnState,
-        Refusal::NotOwner => Code::TransactionalIdAuthorizationFailed,
+        TransactionRejection::UnknownProducer => Code::InvalidProducerIdMapping,
+        TransactionRejection::Fenced => Code::ProducerFenced,
+        TransactionRejection::NotOpen => Code::InvalidTxnState,
+        TransactionRejection::NotOwner => Code::TransactionalIdAuthorizationFailed,
         // A client that is still waiting retries, and then reaches the current transaction.
-        Refusal::Stale | Refusal::TooManyIds | Refusal::PauseLapsed => {
-            Code::CoordinatorLoadInProgress
-        }
+        TransactionRejection::Stale
+        | TransactionRejection::TooManyIds
+        | TransactionRejection::PauseLapsed => Code::CoordinatorLoadInProgress,
     }
 }
 

@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{GroupId, LogId, Position};
 use crate::kv::{Encoded, Reader, encode_enums, encode_structs};
 use crate::producer::ProducerBatch;
+use crate::sparse::{gap, is_gap};
+use crate::status::LogStatus;
 use crate::tokens::{Action, Token};
 
 /// The feature level required for transactions.
@@ -27,6 +29,9 @@ pub const KAFKA_PREFIX: &str = "kafka-transactions/";
 
 /// The maximum length of a transactional id with its prefix, in bytes.
 pub const ID_BYTES_MAX: usize = KAFKA_PREFIX.len() + 512;
+
+/// The name of the limit on ids. A group's status has it once the group has used transactions.
+pub const IDS_LIMIT: &str = "transactional_ids";
 
 /// The longest time for which a transaction may stay open. Flink asks for one hour by default.
 pub const TIMEOUT_MS_MAX: u64 = 2 * 3600 * 1000;
@@ -108,6 +113,18 @@ impl From<ProducerBatch> for ProducerHeader {
     }
 }
 
+/// The block with which backups and restores stand in for records that have not committed: a
+/// [`gap`] with a transactional header. Without the header, a gap means that the log was compacted.
+pub fn aborted_gap(positions: u32) -> Vec<u8> {
+    [&ProducerHeader::unsequenced(Transactor::default()).encode()[..], &gap(positions)].concat()
+}
+
+/// Whether `block` is exactly the result of [`aborted_gap`].
+pub fn is_aborted_gap(block: &[u8], positions: u32) -> bool {
+    let (header, rest) = ProducerHeader::split(block);
+    header == Some(ProducerHeader::unsequenced(Transactor::default())) && is_gap(rest, positions)
+}
+
 /// A set of groups, with a bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupSet(pub u64);
@@ -138,7 +155,7 @@ pub struct Claim {
     pub expected: Option<Transactor>,
 }
 
-/// Decides a transaction.
+/// The request to commit or abort a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ending {
     pub commits: bool,
@@ -161,7 +178,8 @@ pub enum TransactionChange {
     /// Postpones the commits of transactions with several participants, while the backup with this
     /// random number lists the groups.
     Pause(u64),
-    /// Ends that pause. It is refused if such a transaction has committed in the meantime.
+    /// Ends that pause. It is refused if such a transaction has committed in the meantime. Both
+    /// replies have the pause's start as their number, which reveals a repeated `Pause`.
     Resume(u64),
 }
 
@@ -208,7 +226,7 @@ pub enum TransactionMessage {
 /// Why a change had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-pub enum Refusal {
+pub enum TransactionRejection {
     #[error("the transactional id is unknown, or has another producer id")]
     UnknownProducer,
     #[error("the transaction has timed out, or another producer has taken over its id")]
@@ -238,6 +256,8 @@ pub enum TransactionRequest {
     Producers(LogId),
     /// Which of a log's records are undecided or aborted, from this position on.
     Outcomes(LogId, u64),
+    /// This page of a backup's listing. Page 0 begins a new listing, which ends any other.
+    Listing(u64),
 }
 
 impl TransactionRequest {
@@ -258,11 +278,12 @@ impl TransactionEnvelope {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransactionReply {
-    Changed(Result<Standing, Refusal>),
+    Changed(Result<Standing, TransactionRejection>),
     Ids(Vec<IdReport>),
-    Open(OpenTransactions),
+    Open(Vec<OpenTransaction>),
     Producers(Vec<ProducerReport>),
     Outcomes(Outcomes),
+    Listing(ListingPage),
 }
 
 /// The user of an id after a change, and the number of its latest transaction.
@@ -291,16 +312,6 @@ pub struct IdReport {
     /// When the latest transaction began, in milliseconds since 1970, or 0.
     pub began_ms: u64,
     pub participants: GroupSet,
-}
-
-/// The transactions that are open in a group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct OpenTransactions {
-    /// How many there are.
-    pub count: u64,
-    /// Up to 100 of them, the oldest first.
-    pub oldest: Vec<OpenTransaction>,
 }
 
 /// A transaction whose outcome one of its groups does not know yet.
@@ -334,6 +345,16 @@ pub struct Outcomes {
     pub aborted: Vec<Range<u64>>,
 }
 
+/// A part of a group's logs and undecided records, as they were at one slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListingPage {
+    pub slot: u64,
+    pub logs: Vec<LogStatus>,
+    /// Each range with the id of its log, which may be on another page. A log's ranges are sorted.
+    pub undecided: Vec<(u32, Range<u64>)>,
+    pub is_last: bool,
+}
+
 encode_structs! {
     Transactor { producer, epoch }
     GroupSet { 0 }
@@ -350,7 +371,7 @@ encode_enums! {
     TransactionMessage { 0 Begin(of), 1 End(producer, number, commits), 2 Ask(of) }
     TransactionRequest {
         0 Change(change), 1 Describe(id), 2 List(after), 3 ListOpen(producer), 4 Producers(log),
-        5 Outcomes(log, from)
+        5 Outcomes(log, from), 6 Listing(page)
     }
     Stage { 0 Unused, 1 Open, 2 Committed, 3 Aborted }
 }

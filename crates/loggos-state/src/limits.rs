@@ -2,6 +2,7 @@
 
 use loggos_base::LogId;
 use loggos_protocol::LimitStatus;
+use loggos_protocol::transaction::IDS_LIMIT;
 
 use super::kv::limit;
 use super::state::StateMachine;
@@ -19,6 +20,11 @@ impl StateMachine {
             limit("access_tokens", self.tokens().count() as u64, TOKENS_MAX as u64),
             limit("producers", producers.count() as u64, producers.limits.count_max as u64),
         ];
+        if let Some(home) = self.coordinator() {
+            let tables =
+                [(IDS_LIMIT, home.usage()), ("transaction_ranges", logs.transactions().usage())];
+            limits.extend(tables.map(|(name, (used, max))| limit(name, used as u64, max as u64)));
+        }
         limits.extend(self.keys().limits());
         limits
     }

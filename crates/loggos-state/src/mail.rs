@@ -1,4 +1,4 @@
-//! The effects of the messages between groups: spread logs, forwarded access tokens and transactions.
+//! The effects of the messages between groups: spread logs, access tokens and transactions.
 //!
 //! A name's *home* has either its log or a pointer to the *holder*, where the log is a *guest*.
 //! Group 0 forwards its tokens to its *subscribers*, the added groups.

@@ -2,7 +2,7 @@
 
 use loggos_base::{Checksum, Epoch, FenceToken, GroupId, LogId, Position, Sequence, SessionId};
 use loggos_protocol::ProducerRejection;
-use loggos_protocol::transaction::Refusal;
+use loggos_protocol::transaction::TransactionRejection;
 
 use super::tokens::TokenOutcome;
 
@@ -143,7 +143,7 @@ pub enum CommandOutcome {
         epoch: u16,
         number: u64,
     },
-    TransactionRefused(Refusal),
+    TransactionRefused(TransactionRejection),
     /// The outcome of a command that copies records for segment compaction.
     Relocated {
         /// Whether the copies were accepted, so that the records' old slots are no longer needed.
@@ -205,7 +205,7 @@ impl CommandOutcome {
             CommandOutcome::Mail(MailOutcome::Full(group)) => other(22, u64::from(group.0)),
             CommandOutcome::Mail(MailOutcome::Paused) => other(23, 0),
             CommandOutcome::Transacted { producer, epoch, number } => {
-                other(24, [epoch.into(), number].into_iter().fold(producer, super::hash::mix))
+                other(24, producer ^ number.rotate_left(16) ^ u64::from(epoch))
             }
             CommandOutcome::TransactionRefused(refusal) => other(25, refusal as u64),
             CommandOutcome::TimeReset => other(16, 0),

@@ -27,10 +27,12 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
     let status = client.cluster_status().map_err(CliError::usage)?;
     let health = client.block_on(async |client| client.health(status).await);
     let (status, dangers) = (&health.status, describe_dangers(&health.dangers));
+    let open = client.block_on(async |client| client.open_transactions(status).await);
+    let oldest_transaction = open.first();
     let print = || {
         let mut output = Output::stdout();
         if args.json {
-            output.json(&health)?;
+            output.json(&Report { health: &health, oldest_transaction })?;
         } else if args.stages {
             status
                 .all_groups()
@@ -40,6 +42,12 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
             output.write(table(status).as_bytes())?;
             if let Some(summary) = &health.placement {
                 output.write(placement::describe(summary).as_bytes())?;
+            }
+            if let Some(oldest) = oldest_transaction {
+                output.line(&format!(
+                    "\noldest transaction: {}",
+                    super::transactions::describe(oldest)
+                ))?;
             }
             dangers.iter().try_for_each(|danger| output.line(&format!("\ndanger: {danger}")))?;
         }
@@ -60,6 +68,15 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), CliError> {
         ));
     }
     printed
+}
+
+/// The output of `--json`.
+#[derive(serde::Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    health: &'a loggos_client::health::ClusterHealth,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    oldest_transaction: Option<&'a loggos_client::transaction::OpenTransaction>,
 }
 
 /// A danger that several groups of a node share is described once.

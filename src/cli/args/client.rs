@@ -453,6 +453,20 @@ pub(crate) struct TrimArgs {
 
 /// The flags of `loggos tail`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  loggos transactions\n  loggos transactions --abort billing-1")]
+pub(crate) struct TransactionsArgs {
+    /// Which cluster to connect to.
+    #[command(flatten)]
+    pub target: TargetArgs,
+    /// Abort the transaction of this transactional id, and fence its producer
+    #[arg(long, value_name = "ID", conflicts_with = "json")]
+    pub abort: Option<String>,
+    /// Print a JSON object for each transaction
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Debug, Args)]
 #[command(after_help = "Example:\n  loggos tail")]
 pub(crate) struct TailArgs {
     /// Which cluster to connect to.

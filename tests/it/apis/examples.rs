@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use crate::harness::Cluster;
 
 /// Each program, with something that it must say.
-const EXAMPLES: [(&str, &str); 9] = [
+const EXAMPLES: [(&str, &str); 10] = [
     ("append_and_read", "second"),
     ("conditional_append", "incremented 20 times"),
     ("embedded", "start 2: the log ends at 2"),
@@ -20,6 +20,7 @@ const EXAMPLES: [(&str, &str); 9] = [
     ("own_runtime", "appended at position"),
     ("registry", "1 of 2 workers are left"),
     ("state_machine", "knows of 3 seats, and there are 3 mails"),
+    ("transaction", "paid 1 time"),
 ];
 
 #[test]

@@ -16,3 +16,4 @@ mod security;
 mod settings;
 mod stored_batches;
 mod topics;
+mod transactions;

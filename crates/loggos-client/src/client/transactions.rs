@@ -1,25 +1,34 @@
 //! The client's requests about transactions. [`crate::transaction`] builds on them.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_protocol::transaction::{
-    BEYOND_EVERY_TAIL, FEATURE_LEVEL, IdReport, OpenTransactions, Outcomes, ProducerHeader,
-    Refusal, Standing, TransactionChange, TransactionReply, TransactionRequest, Transactor,
+    BEYOND_EVERY_TAIL, FEATURE_LEVEL, IDS_LIMIT, IdReport, OpenTransaction, Outcomes,
+    ProducerHeader, Standing, TransactionChange, TransactionRejection, TransactionReply,
+    TransactionRequest, Transactor,
 };
 use loggos_protocol::{FenceGuard, GroupId, Position, ReadLevel};
+use tokio::time::timeout;
 
 use super::{Client, bad_answer, block_of};
 use crate::appending::block_headers::BlockHeaders;
 use crate::network::session::{Operation, Reply};
-use crate::{AppendError, AppendOptions, AsRecord, ClientError, QueuedAppend, ReadOptions};
+use crate::{
+    AppendError, AppendOptions, AsRecord, ClientError, ClusterStatus, QueuedAppend, ReadOptions,
+};
+
+const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
 
 fn unexpected(reply: &TransactionReply) -> ClientError {
     ClientError::BadAnswer { target: "a node".to_owned(), why: format!("{reply:?}") }
 }
 
-/// # Transactions
+/// # Inspecting and aborting transactions
 impl Client {
     /// Raises the cluster's feature level to 9 if it is lower, which cannot be undone. That needs
     /// an administrator's token, and every member must know the level. A client's first
@@ -46,20 +55,30 @@ impl Client {
         Ok(batch.marks().stable.unwrap_or(batch.tail()))
     }
 
-    /// The open transactions of each group that has any.
+    /// The open transactions, the oldest first, and up to 100 of each group.
     ///
-    /// # Errors
-    /// [`ClientError`], if any group does not answer.
-    pub async fn open_transactions(&self) -> Result<Vec<(GroupId, OpenTransactions)>, ClientError> {
-        let mut all = Vec::new();
-        for group in Box::pin(self.groups()).await? {
-            let client = self.of_group(group);
-            if client.may_have_transactions().await? {
-                all.push((group, client.open_in_group(None).await?));
+    /// It asks the groups that have a leader according to `status`, and leaves out those that do
+    /// not answer promptly. So it also finds a transaction that waits for a home without a quorum.
+    pub async fn open_transactions(&self, status: &ClusterStatus) -> Vec<OpenTransaction> {
+        let mut by_id = BTreeMap::<String, OpenTransaction>::new();
+        for group in status.all_groups().iter().filter(|group| group.leader.is_some()) {
+            let mut limits = group.nodes.iter().flat_map(|of| &of.status).flat_map(|of| &of.limits);
+            if !limits.any(|limit| limit.name == IDS_LIMIT) {
+                continue;
+            }
+            let client = self.of_group(GroupId(group.group.unwrap_or(0)));
+            let listed = timeout(LISTING_TIME_MAX, client.open_in_group(None)).await;
+            for open in listed.into_iter().flatten().flatten() {
+                let logs = open.logs.clone();
+                by_id
+                    .entry(open.id.clone())
+                    .and_modify(|known| known.logs.extend(logs))
+                    .or_insert(open);
             }
         }
-        all.retain(|(_, open)| open.count > 0);
-        Ok(all)
+        let mut all = Vec::from_iter(by_id.into_values());
+        all.sort_by_key(|open| Reverse(open.age_ms));
+        all
     }
 
     /// Aborts the open transaction of a transactional id, and fences its producer. `home` is the
@@ -97,7 +116,7 @@ impl Client {
     pub async fn change_transaction(
         &self,
         change: TransactionChange,
-    ) -> Result<Result<Standing, Refusal>, ClientError> {
+    ) -> Result<Result<Standing, TransactionRejection>, ClientError> {
         match self.ask_transactions(TransactionRequest::Change(change)).await? {
             TransactionReply::Changed(result) => Ok(result),
             other => Err(unexpected(&other)),
@@ -118,7 +137,7 @@ impl Client {
     pub async fn open_in_group(
         &self,
         producer: Option<u64>,
-    ) -> Result<OpenTransactions, ClientError> {
+    ) -> Result<Vec<OpenTransaction>, ClientError> {
         match self.ask_transactions(TransactionRequest::ListOpen(producer)).await? {
             TransactionReply::Open(open) => Ok(open),
             other => Err(unexpected(&other)),

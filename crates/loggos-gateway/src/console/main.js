@@ -11,6 +11,7 @@ import { signInForm } from "./sign-in.js";
 import { streamsView } from "./streams.js";
 import { poll } from "./tasks.js";
 import { currentTier } from "./tier.js";
+import { openTransactions } from "./transactions.js";
 import { topicsView } from "./topics.js";
 
 const STATUS_INTERVAL_MS = 2000;
@@ -36,6 +37,7 @@ function watchStatus(signal) {
   poll(STATUS_INTERVAL_MS, signal, async () => {
     const status = await request("api/v1/cluster/status", { signal });
     status.tier = await currentTier(signal);
+    status.transactions = await openTransactions(status, signal);
     const level = problems(status)[0]?.level ?? "good";
     cluster.textContent = status.cluster;
     document.title = [status.cluster, "Loggos"].filter(Boolean).join(" · ");

@@ -5,6 +5,7 @@ import { MISSING, bytes, duration, integer } from "./format.js";
 import { groupsOf, problems } from "./health.js";
 import { historyCharts } from "./history.js";
 import { placementSections } from "./placement.js";
+import { transactionsSection } from "./transactions.js";
 
 const LAG_SLOTS_WARNING = 1000;
 const COLUMNS = {
@@ -112,6 +113,7 @@ export function overviewView(_route, signal) {
     }
     const groups = groupsOf(status);
     summary.replaceChildren(...problems(status).map(note), currentFigures(before, groups));
+    if (status.transactions.length) summary.append(transactionsSection(status.transactions));
     if (status.tier) summary.append(tierSection(status.tier, groups.length));
     members.replaceChildren(...groups.flatMap(group => [
       element("h2", {}, groups.length > 1 ? `Members of group ${group.group}` : "Members"),

@@ -148,7 +148,7 @@ struct AppendBody {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = NewRecord))]
-struct JsonNewRecord {
+pub(super) struct JsonNewRecord {
     /// The time that the writer gave the record, in milliseconds since 1970.
     client_timestamp_ms: Option<u64>,
     /// The headers, in the writer's order. The header `key` is the record's key.
@@ -191,7 +191,7 @@ fn decode(
 }
 
 impl JsonNewRecord {
-    fn into_record(self, index: usize) -> Result<NewRecord, ApiError> {
+    pub(super) fn into_record(self, index: usize) -> Result<NewRecord, ApiError> {
         let JsonNewRecord { client_timestamp_ms, headers, tombstone, value, value_base64 } = self;
         let header = |(at, header): (usize, JsonNewHeader)| {
             let JsonNewHeader { name, value, value_base64 } = header;
@@ -228,6 +228,12 @@ pub(crate) struct Appended {
     first: u64,
     #[cfg_attr(test, schema(minimum = 1))]
     count: u32,
+}
+
+impl From<loggos_client::Appended> for Appended {
+    fn from(appended: loggos_client::Appended) -> Appended {
+        Appended { first: appended.first.0, count: appended.count }
+    }
 }
 
 /// Appends records atomically, in the given order.
@@ -286,7 +292,7 @@ pub(crate) async fn append(
     let records = &records;
     let append = |log: Client| async move { log.append_if(options, records).await };
     let appended = caller.with_log(&name, append).await?;
-    Ok(SortedJson(Appended { first: appended.first.0, count: appended.count }))
+    Ok(SortedJson(appended.into()))
 }
 
 #[derive(Deserialize)]
@@ -535,7 +541,9 @@ pub(crate) async fn show(
             let why = if batch.is_empty() {
                 format!("there is no record at position {position} yet")
             } else {
-                format!("compaction has removed the record at position {position}")
+                format!(
+                    "compaction has removed the record at position {position}, or it was aborted"
+                )
             };
             ApiError::new(StatusCode::NOT_FOUND, ApiCode::NoSuchRecord, why)
         })?;

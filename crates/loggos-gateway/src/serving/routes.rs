@@ -18,7 +18,7 @@ use crate::common::request::check_origin;
 use crate::common::request_caller::Caller;
 use crate::common::subscription::{is_event_source, keep_reconnecting};
 use crate::console::{self, ConsoleRequest};
-use crate::json::{cluster, follow, kafka, keys, logs, openapi, records, tier};
+use crate::json::{cluster, follow, kafka, keys, logs, openapi, records, tier, transactions};
 use crate::monitoring::metrics;
 use crate::s2;
 use crate::serving::cors;
@@ -68,6 +68,8 @@ pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Arc<App>>)> {
         ("/api/v1/logs/{name}/records", get(records::read).post(records::append)),
         ("/api/v1/logs/{name}/records/{position}", get(records::show)),
         ("/api/v1/logs/{name}/follow", get(follow::follow)),
+        ("/api/v1/transactions", get(transactions::list).post(transactions::commit)),
+        ("/api/v1/transactions/outcome", post(transactions::outcome)),
     ]
 }
 

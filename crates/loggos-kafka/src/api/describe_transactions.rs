@@ -44,7 +44,7 @@ async fn describe(
     for group in report.participants.iter().filter(|_| report.stage == Stage::Open) {
         let producer = Some(report.standing.transactor.producer);
         let open = home.of_group(group).open_in_group(producer).await.map_err(code_of_error)?;
-        for (log, _) in open.oldest.iter().flat_map(|open| &open.logs) {
+        for (log, _) in open.iter().flat_map(|open| &open.logs) {
             let (prefix, index) = log.split_at(log.rfind('/').map_or(0, |at| at + 1));
             if let (Some(topic), Ok(index)) = (topics.get(prefix), index.parse::<i32>()) {
                 partitions.entry(topic.clone()).or_default().insert(index);

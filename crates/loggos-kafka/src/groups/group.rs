@@ -125,8 +125,8 @@ impl Group {
         }
     }
 
-    /// Like [`Group::permit_commit`], with the answers that a producer expects. Older producers name
-    /// no member, and rely on their transactional id alone to be fenced.
+    /// Like [`Group::permit_commit`], with the answers that a producer expects. Older producers
+    /// name no member, and rely on their transactional id alone to be fenced.
     fn permit_transaction(
         &mut self,
         claim: &Claim,

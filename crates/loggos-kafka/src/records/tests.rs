@@ -109,7 +109,7 @@ fn bad_batches_are_rejected() {
         (good.repeat(2), Code::InvalidRecord),
         (wrap(0, 1, records), Code::InvalidRecord),
         (wrap(0, 3, records), Code::InvalidRecord),
-        (wrap(0x10, 2, records), Code::InvalidRecord),
+        (wrap(0x30, 2, records), Code::InvalidRecord),
         (wrap(0x20, 2, records), Code::InvalidRecord),
         (wrap(5, 2, records), Code::UnsupportedCompressionType),
         (wrap(0, 16_385, records), Code::MessageTooLarge),

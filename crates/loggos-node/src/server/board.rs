@@ -80,7 +80,7 @@ impl Board {
         queue(errand)
     }
 
-    /// Whether a courier must be started. Without placement, a node needs one only for transactions.
+    /// Whether a courier must be started. Without placement, only transactions need one.
     pub fn wants_courier(&self) -> bool {
         self.state().wants_courier && self.0.courier.get().is_none()
     }
@@ -92,7 +92,7 @@ impl Board {
         }
     }
 
-    /// The addresses of the members that a group with mail has last reported, with this node's first.
+    /// The members' addresses, as a group with mail has last reported them. This node's is first.
     pub fn member_addresses(&self) -> Vec<String> {
         let state = self.state();
         let mut members = Vec::from_iter(&state.members);

@@ -36,7 +36,7 @@ use tiered::TieredReads;
 
 /// The longest that a read may wait for new records.
 const READ_WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long a linearizable read waits for the outcome of a transaction, before its client must retry.
+/// How long a linearizable read waits for a transaction's outcome, before its client must retry.
 const OUTCOME_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// After this long on the disk, a read returns the records collected so far, at least one.
@@ -60,7 +60,7 @@ impl<I> Backend<'_, I> {
         self.node.machine().logs().tail(log)
     }
 
-    /// How far a log has been cleaned and decided, if it was ever compacted or has undecided records.
+    /// How far a log has been cleaned and decided, if it was ever compacted or is undecided.
     fn marks(&self, log: LogId) -> Option<Marks> {
         let logs = self.node.machine().logs();
         let stable = logs.transactions().first_open(log).and_then(|_| logs.stable(log));

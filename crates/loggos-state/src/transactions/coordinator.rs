@@ -10,8 +10,8 @@ use imbl::OrdMap;
 use loggos_base::{GroupId, TokenId};
 use loggos_protocol::kv::{Encoded, Reader};
 use loggos_protocol::transaction::{
-    Claim, Ending, Enlistment, GroupSet, IdReport, KAFKA_PREFIX, Refusal, Stage, Standing,
-    TransactionChange, TransactionMessage, Transactor,
+    Claim, Ending, Enlistment, GroupSet, IdReport, KAFKA_PREFIX, Stage, Standing,
+    TransactionChange, TransactionMessage, TransactionRejection, Transactor,
 };
 
 use super::row::Row;
@@ -37,13 +37,13 @@ pub(crate) struct Context {
 }
 
 pub(crate) enum Rejection {
-    Refused(Refusal),
+    Refused(TransactionRejection),
     /// The change must wait for a backup's pause, or for the rest after one.
     Paused,
 }
 
-impl From<Refusal> for Rejection {
-    fn from(refusal: Refusal) -> Rejection {
+impl From<TransactionRejection> for Rejection {
+    fn from(refusal: TransactionRejection) -> Rejection {
         Rejection::Refused(refusal)
     }
 }
@@ -55,6 +55,14 @@ struct Pause {
     backup: Option<u64>,
     began_ms: u64,
     ends_ms: u64,
+}
+
+impl Pause {
+    /// A delayed copy of a backup's request may begin a second pause after its first has lapsed.
+    /// The number tells them apart.
+    fn standing(&self) -> Standing {
+        Standing { number: self.began_ms, ..Standing::default() }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -158,17 +166,17 @@ impl Coordinator {
             TransactionChange::Pause(backup) => self.pause(backup, at.time_ms),
             TransactionChange::Resume(backup) if self.pause.backup == Some(backup) => {
                 self.pause.ends_ms = self.pause.ends_ms.min(at.time_ms);
-                Ok(Standing::default())
+                Ok(self.pause.standing())
             }
-            TransactionChange::Resume(_) => Err(Refusal::PauseLapsed.into()),
+            TransactionChange::Resume(_) => Err(TransactionRejection::PauseLapsed.into()),
         }
     }
 
     /// Checks who owns an id, and applies its timeout, which must not depend on when `Expire` runs.
-    fn prepare(&mut self, id: &str, at: &mut Context) -> Result<(), Refusal> {
+    fn prepare(&mut self, id: &str, at: &mut Context) -> Result<(), TransactionRejection> {
         let Some(row) = self.rows.get(id) else { return Ok(()) };
         if !id.starts_with(KAFKA_PREFIX) && ![row.owner, TokenId::NONE].contains(&at.token) {
-            return Err(Refusal::NotOwner);
+            return Err(TransactionRejection::NotOwner);
         }
         if row.is_open() && row.time_ms <= at.time_ms {
             self.time_out(id, at)?;
@@ -181,9 +189,9 @@ impl Coordinator {
         &mut self,
         id: &str,
         at: &mut Context,
-        change: impl FnOnce(&mut Row) -> Result<(), Refusal>,
-    ) -> Result<Standing, Refusal> {
-        let row = self.rows.get_mut(id).ok_or(Refusal::UnknownProducer)?;
+        change: impl FnOnce(&mut Row) -> Result<(), TransactionRejection>,
+    ) -> Result<Standing, TransactionRejection> {
+        let row = self.rows.get_mut(id).ok_or(TransactionRejection::UnknownProducer)?;
         let before = row.clone();
         change(row)?;
         if !row.is_open() {
@@ -199,7 +207,12 @@ impl Coordinator {
         Ok(row.standing())
     }
 
-    fn claim(&mut self, id: String, claim: Claim, at: &mut Context) -> Result<Standing, Refusal> {
+    fn claim(
+        &mut self,
+        id: String,
+        claim: Claim,
+        at: &mut Context,
+    ) -> Result<Standing, TransactionRejection> {
         let owner = at.token;
         if self.rows.contains_key(&id) {
             return self.update(&id, at, |row| row.claim(claim, owner));
@@ -214,16 +227,19 @@ impl Coordinator {
 
     /// In a full table, forgets the oldest id of the token that has the most. So one token cannot
     /// lock others out. That token itself must wait until its oldest id is no longer protected.
-    fn make_room(&mut self, at: &mut Context) -> Result<(), Refusal> {
+    fn make_room(&mut self, at: &mut Context) -> Result<(), TransactionRejection> {
         let Indexes { limits, by_owner, .. } = &self.indexes.0;
         if self.rows.len() < limits.ids_max {
             return Ok(());
         }
-        let largest = by_owner.values().max_by_key(|ids| ids.len()).ok_or(Refusal::TooManyIds)?;
+        let largest = by_owner
+            .values()
+            .max_by_key(|ids| ids.len())
+            .ok_or(TransactionRejection::TooManyIds)?;
         let (_, id) = largest.first().expect("empty sets are removed").clone();
         let is_smaller = by_owner.get(&at.token).map_or(0, BTreeSet::len) + 1 < largest.len();
         if !is_smaller && at.time_ms < self.rows[&id].time_ms + limits.protected_ms {
-            return Err(Refusal::TooManyIds);
+            return Err(TransactionRejection::TooManyIds);
         }
         self.forget(&id, at);
         Ok(())
@@ -241,7 +257,7 @@ impl Coordinator {
         user: Transactor,
         groups: GroupSet,
         at: &mut Context,
-    ) -> Result<Standing, Refusal> {
+    ) -> Result<Standing, TransactionRejection> {
         let (next, time_ms, timestamp_ms) = (self.last_number + 1, at.time_ms, at.timestamp_ms);
         let mut added = groups;
         let standing = self.update(id, at, |row| {
@@ -279,8 +295,10 @@ impl Coordinator {
         Ok(standing)
     }
 
-    fn time_out(&mut self, id: &str, at: &mut Context) -> Result<Standing, Refusal> {
-        self.update(id, at, |row| row.is_open().then(|| row.time_out()).ok_or(Refusal::NotOpen))
+    fn time_out(&mut self, id: &str, at: &mut Context) -> Result<Standing, TransactionRejection> {
+        self.update(id, at, |row| {
+            row.is_open().then(|| row.time_out()).ok_or(TransactionRejection::NotOpen)
+        })
     }
 
     fn expire(&mut self, at: &mut Context) {
@@ -308,7 +326,7 @@ impl Coordinator {
             let ends_ms = time_ms + PAUSE_MS_MAX;
             self.pause = Pause { backup: Some(backup), began_ms: time_ms, ends_ms };
         }
-        Ok(Standing::default())
+        Ok(self.pause.standing())
     }
 
     /// Called after `recover`. Any open transaction may have lost records, so none may commit.

@@ -77,7 +77,7 @@ impl Indexes {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Participant {
-    /// By producer id.
+    /// The open transactions, by producer id.
     open: OrdMap<u64, Enlisted>,
     aborted: OrdMap<LogId, Aborted>,
     indexes: Derived<Indexes>,

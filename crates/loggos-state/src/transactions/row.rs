@@ -6,7 +6,7 @@
 use loggos_base::TokenId;
 use loggos_protocol::kv::{Encoded, Reader};
 use loggos_protocol::transaction::{
-    Claim, Ending, GroupSet, Refusal, Stage, Standing, TIMEOUT_MS_MAX, Transactor,
+    Claim, Ending, GroupSet, Stage, Standing, TIMEOUT_MS_MAX, TransactionRejection, Transactor,
 };
 
 use crate::hash::mix;
@@ -90,21 +90,29 @@ impl Row {
         self.previous.filter(|(previous, _)| *previous == user).map(|(_, why)| why)
     }
 
-    pub(super) fn check_user(&self, user: Transactor) -> Result<(), Refusal> {
+    pub(super) fn check_user(&self, user: Transactor) -> Result<(), TransactionRejection> {
         if user == self.user {
             return Ok(());
         }
         let is_known = user.producer == self.user.producer || self.succession_of(user).is_some();
-        Err(if is_known { Refusal::Fenced } else { Refusal::UnknownProducer })
+        Err(if is_known {
+            TransactionRejection::Fenced
+        } else {
+            TransactionRejection::UnknownProducer
+        })
     }
 
-    pub(super) fn claim(&mut self, claim: Claim, owner: TokenId) -> Result<(), Refusal> {
+    pub(super) fn claim(
+        &mut self,
+        claim: Claim,
+        owner: TokenId,
+    ) -> Result<(), TransactionRejection> {
         let is_repeated = claim.expected.is_some_and(|user| self.succession_of(user).is_some());
         if claim.nonce == self.nonce || is_repeated {
             return Ok(());
         }
         if claim.expected.is_some_and(|user| user != self.user) {
-            return Err(Refusal::Fenced);
+            return Err(TransactionRejection::Fenced);
         }
         self.stage = if self.is_open() { Stage::Aborted } else { Stage::Unused };
         (self.nonce, self.owner) = (claim.nonce, owner);
@@ -113,9 +121,13 @@ impl Row {
         Ok(())
     }
 
-    pub(super) fn end(&mut self, user: Transactor, ending: Ending) -> Result<(), Refusal> {
+    pub(super) fn end(
+        &mut self,
+        user: Transactor,
+        ending: Ending,
+    ) -> Result<(), TransactionRejection> {
         let outcome = if ending.commits { Stage::Committed } else { Stage::Aborted };
-        // The epoch was raised by this request's first attempt, or by a timeout that it agrees with.
+        // The epoch was raised by this request's first attempt, or by a timeout.
         let is_repeated =
             matches!(self.succession_of(user), Some(why) if why != Succession::Claimed);
         if is_repeated && ending.number.is_none() && self.stage == outcome {
@@ -123,12 +135,12 @@ impl Row {
         }
         self.check_user(user)?;
         match ending.number {
-            Some(number) if number != self.number => return Err(Refusal::Stale),
+            Some(number) if number != self.number => return Err(TransactionRejection::Stale),
             _ if self.is_open() => {}
             Some(_) if self.stage == outcome => {}
             // The client may not know whether its join has taken effect, or still will.
             None if !ending.commits => {}
-            _ => return Err(Refusal::NotOpen),
+            _ => return Err(TransactionRejection::NotOpen),
         }
         self.stage = outcome;
         if ending.number.is_none() {

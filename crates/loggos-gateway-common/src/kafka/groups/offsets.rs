@@ -8,7 +8,7 @@ use loggos_protocol::transaction::Outcomes;
 
 use super::pending::{Entry, PendingOffsets};
 use super::record::Change;
-use super::values::{ENTRY_BYTES, Offset, OffsetsByTopic, Partitions, TopicOffsets};
+use super::values::{OffsetsByTopic, Partitions, TopicOffsets, offset_bytes, topic_bytes};
 
 /// The maximum size of a committed offset's metadata string, like Kafka's
 /// `offset.metadata.max.bytes`.
@@ -64,7 +64,7 @@ impl Offsets {
         }
     }
 
-    /// The id of the topic whose offsets are stored under this name, and whether a partition has one.
+    /// The id of the topic that is stored under this name, and whether a partition has an offset.
     pub(super) fn find(&self, name: &str, index: i32) -> Option<(u128, bool)> {
         let offsets = &self.topics.get(name)?.offsets;
         Some((offsets.topic_id, offsets.partitions.contains_key(&index)))
@@ -151,14 +151,6 @@ impl Offsets {
 pub(super) fn covers(ranges: &[Range<u64>], position: u64) -> bool {
     let after = ranges.partition_point(|range| range.end <= position);
     ranges.get(after).is_some_and(|range| range.start <= position)
-}
-
-pub(super) fn topic_bytes(name: &str) -> usize {
-    6 * ENTRY_BYTES + name.len()
-}
-
-pub(super) fn offset_bytes(offset: &Offset) -> usize {
-    ENTRY_BYTES + offset.metadata.len()
 }
 
 /// Splits offsets into changes that each fit a record.

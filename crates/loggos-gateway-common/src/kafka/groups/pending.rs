@@ -6,8 +6,7 @@
 
 use std::time::Duration;
 
-use super::offsets::{offset_bytes, topic_bytes};
-use super::values::{Partitions, TopicOffsets};
+use super::values::{Partitions, TopicOffsets, offset_bytes, topic_bytes};
 
 /// The offsets of one undecided record.
 #[derive(Debug)]

@@ -26,7 +26,7 @@ impl Stored {
         self.groups.entry(group).or_default().replay(time, change);
     }
 
-    /// Like [`Stored::replay`], for a record of an open transaction. Only offsets can be such records.
+    /// Like [`Stored::replay`], for a record of an open transaction, which can only hold offsets.
     pub fn replay_undecided(&mut self, position: u64, Record { time, group, change }: Record) {
         if let Change::Offsets { topic, offsets } = change {
             self.groups

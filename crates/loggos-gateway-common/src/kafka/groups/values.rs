@@ -117,3 +117,11 @@ pub type OffsetsByTopic = BTreeMap<String, TopicOffsets>;
 
 /// Partition numbers by topic name.
 pub type Partitions = BTreeMap<String, BTreeSet<i32>>;
+
+pub(super) fn topic_bytes(name: &str) -> usize {
+    6 * ENTRY_BYTES + name.len()
+}
+
+pub(super) fn offset_bytes(offset: &Offset) -> usize {
+    ENTRY_BYTES + offset.metadata.len()
+}

@@ -10,7 +10,7 @@ use utoipa::openapi::schema::{Object, OneOf, Schema, Type};
 use utoipa::{IntoParams, OpenApi, PartialSchema, ToSchema};
 
 use crate::common::error::ErrorBody;
-use crate::json::{cluster, follow, kafka, keys, logs, records, tier};
+use crate::json::{cluster, follow, kafka, keys, logs, records, tier, transactions};
 use crate::monitoring::metrics;
 
 #[derive(OpenApi)]
@@ -19,6 +19,7 @@ use crate::monitoring::metrics;
         logs::list, logs::create, logs::show, logs::change, logs::delete,
         logs::tail, logs::trim, logs::raise_fence,
         records::read, records::append, records::show, records::entries, follow::follow,
+        transactions::commit, transactions::outcome, transactions::list,
         cluster::status, cluster::events, cluster::history, cluster::add_node, cluster::remove_node,
         cluster::health, cluster::ready, cluster::version, metrics::scrape, super::document,
         keys::propose, keys::compare_and_set, keys::delete,

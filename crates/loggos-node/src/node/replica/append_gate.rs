@@ -69,8 +69,8 @@ impl AppendGate<'_> {
         if self.is_paused_by_tier() { 0 } else { self.proposer.window.limit() }
     }
 
-    /// Whether the leader's own commands may be proposed now. On a full disk, only one batch of them
-    /// may be in flight.
+    /// Whether the leader's own commands may be proposed now. On a full disk, only one batch of
+    /// them may be in flight.
     pub(crate) fn may_use_reserve(&self) -> bool {
         self.log.admits_appends() || self.proposer.appends.is_idle()
     }

@@ -23,8 +23,8 @@ pub(super) struct DueLog {
     pub through_slot: Slot,
     pub before_ms: u64,
     pub excess_bytes: u64,
-    /// The log's generation of sweeps. A later sweep may have retired ranges of aborted records that
-    /// are still in the slots of `run`.
+    /// The log's generation of sweeps. A later sweep may have retired ranges of aborted records
+    /// that are still in the slots of `run`.
     pub generation: u64,
 }
 

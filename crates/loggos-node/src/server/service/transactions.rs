@@ -9,10 +9,11 @@ use loggos_io::Io;
 use loggos_protocol::kv::Encoded;
 use loggos_protocol::mail::MailChange;
 use loggos_protocol::transaction::{
-    self, Claim, GroupSet, ID_BYTES_MAX, OpenTransaction, OpenTransactions, TIMEOUT_MS_MAX,
-    TransactionChange, TransactionEnvelope, TransactionReply, TransactionRequest,
+    self, Claim, GroupSet, ID_BYTES_MAX, OpenTransaction, TIMEOUT_MS_MAX, TransactionChange,
+    TransactionEnvelope, TransactionReply, TransactionRequest,
 };
 use loggos_state::{CleaningChange, Command, CommandKind};
+use ring::digest::{SHA256, digest};
 use serde_json::json;
 
 use super::Server;
@@ -32,6 +33,14 @@ const IDS_PER_PAGE_MAX: usize = 512;
 const OPEN_LISTED_MAX: usize = 100;
 const LOGS_LISTED_MAX: usize = 4096;
 const PRODUCERS_LISTED_MAX: usize = 8192;
+
+/// The nonce that the state machine gets, and takes a new producer id from. A client that could
+/// choose that id could name another client's, and abort a part of its transaction.
+fn scrambled(nonce: u64, (home, token): (GroupId, TokenId), id: &str) -> u64 {
+    let numbers = [nonce, home.0.into(), token.0].map(u64::to_le_bytes);
+    let hash = digest(&SHA256, &[numbers.as_flattened(), id.as_bytes()].concat());
+    u64::from_le_bytes(*hash.as_ref().first_chunk().expect("8 of 32 bytes"))
+}
 
 impl Server {
     pub(super) fn on_transaction_request<I: Io>(
@@ -55,7 +64,7 @@ impl Server {
     fn propose_transaction_change(
         &mut self,
         caller: Caller,
-        change: TransactionChange,
+        mut change: TransactionChange,
     ) -> Result<(), RequestError> {
         let token = self.authorizer.token_of(&self.node, caller.principal)?;
         if let Some(token) = token.filter(|token| !change.is_permitted(token)) {
@@ -84,6 +93,10 @@ impl Server {
         };
         if self.postmark().group == self.postmark().control {
             return Err(invalid_argument("the control group takes no transactions"));
+        }
+        if let TransactionChange::Claim(id, claim) = &mut change {
+            let claimant = (self.postmark().group, caller.principal.token());
+            claim.nonce = scrambled(claim.nonce, claimant, id);
         }
         let change = MailChange::Transact(change);
         self.submit_mail((caller.now, caller.handle), caller.principal.token(), change)?;
@@ -143,6 +156,7 @@ impl Server {
                 let positions = Position(from).clamp(state.first, state.tail)..state.tail;
                 TransactionReply::Outcomes(logs.transactions().outcomes(log, positions))
             }
+            TransactionRequest::Listing(page) => return self.list_with_undecided(caller, page),
             TransactionRequest::Change(_) => unreachable!("a change is proposed instead"),
         };
         self.respond_transactions(caller.handle, reply);
@@ -155,7 +169,7 @@ impl Server {
         token: Option<&Token>,
         producer: Option<u64>,
         time_of_day_ms: u64,
-    ) -> OpenTransactions {
+    ) -> Vec<OpenTransaction> {
         let logs = self.node.machine().logs();
         let name_of = |log| logs.name(log).filter(|name| token.is_none_or(|of| of.sees(name)));
         let mut open = Vec::from_iter(logs.transactions().open().filter(|open| {
@@ -164,8 +178,7 @@ impl Server {
                     || open.firsts().any(|(log, _)| name_of(log).is_some()))
         }));
         open.sort_by_key(|open| open.transaction.began_ms);
-        let (mut reply, mut room) = (OpenTransactions::default(), LOGS_LISTED_MAX);
-        reply.count = open.len() as u64;
+        let (mut reply, mut room) = (Vec::new(), LOGS_LISTED_MAX);
         for open in open.into_iter().take(OPEN_LISTED_MAX) {
             let mut listed = OpenTransaction::default();
             (listed.id, listed.home) = (open.transaction.id.clone(), open.home.0);
@@ -173,7 +186,7 @@ impl Server {
             let named = open.firsts().filter_map(|(log, at)| Some((name_of(log)?.into(), at.0)));
             listed.logs.extend(named.take(room));
             room -= listed.logs.len();
-            reply.oldest.push(listed);
+            reply.push(listed);
         }
         reply
     }

@@ -1,0 +1,283 @@
+//! Transactions in both generations of Kafka's protocol, with their offsets and isolation levels.
+
+use loggos_client::ProducerBatch;
+use loggos_kafka::Code;
+use loggos_kafka::records::BatchWriter;
+use loggos_kafka::wire::{Reader, Writer};
+use loggos_protocol::kafka::fields::{Header, TRANSACTION_FLAGS, at};
+
+use super::client::{Kafka, batch, record, start_formatted};
+use crate::harness::{Cluster, wait_for};
+
+const ID: &str = "app";
+const GROUP: &str = "workers";
+/// Enough partitions for the topic `t` to span several groups.
+const PARTITIONS: i32 = 8;
+
+fn start() -> (Cluster, String) {
+    let (cluster, mut brokers) = start_formatted(1, &["--groups", "4"], &[]);
+    Kafka::connect(&brokers[0]).create_topic("t", PARTITIONS);
+    (cluster, brokers.remove(0))
+}
+
+/// Repeats a request for as long as a client would.
+fn retried<T>(mut request: impl FnMut() -> Result<T, i16>) -> Result<T, i16> {
+    let transient = [
+        Code::CoordinatorLoadInProgress,
+        Code::CoordinatorNotAvailable,
+        Code::NotCoordinator,
+        Code::NotLeaderOrFollower,
+        Code::NotEnoughReplicas,
+    ];
+    let transient = transient.map(i16::from);
+    let is_final = |result: &Result<T, i16>| !matches!(result, Err(of) if transient.contains(of));
+    wait_for("a final answer", || Some(request()).filter(is_final))
+}
+
+fn checked(response: &mut Reader) -> Result<(), i16> {
+    response.i16().map(|code| if code == 0 { Ok(()) } else { Err(code) }).unwrap()
+}
+
+/// Sends a request in the flexible encoding, and returns the response after its header.
+fn call(kafka: &mut Kafka, key: i16, version: i16, body: impl FnOnce(&mut Writer)) -> Reader {
+    let mut out = Writer::new(version, true);
+    out.tags();
+    body(&mut out);
+    out.tags();
+    let response = kafka.call(key, version, |request| request.share(out.into_bytes()));
+    let mut response = Reader::new(response.into_rest(), version, true);
+    response.tags().unwrap();
+    response
+}
+
+/// Like [`call`], for a response that begins with its throttle time.
+fn ask(kafka: &mut Kafka, key: i16, version: i16, body: impl FnOnce(&mut Writer)) -> Reader {
+    let mut response = call(kafka, key, version, body);
+    response.i32().unwrap();
+    response
+}
+
+/// Writes the topic `t` with one partition.
+fn one_partition(out: &mut Writer, index: i32, rest: impl Fn(&mut Writer)) {
+    out.structs(["t"], |out, topic| {
+        out.string(topic);
+        out.structs([index], |out, index| {
+            out.i32(index);
+            rest(out);
+        });
+    });
+}
+
+/// Skips to the fields of the first topic's first partition. Both counts must be below 127.
+fn first_partition(mut response: Reader) -> Reader {
+    response.i8().and(response.string()).and(response.i8()).and(response.i32()).unwrap();
+    response
+}
+
+struct Producer {
+    kafka: Kafka,
+    /// Whether it uses the protocol of KIP-890.
+    is_new: bool,
+    user: (i64, i16),
+    sequences: [u32; PARTITIONS as usize],
+}
+
+impl Producer {
+    fn start(broker: &str, is_new: bool) -> Producer {
+        let mut kafka = Kafka::connect(broker);
+        let user = retried(|| {
+            let mut response = ask(&mut kafka, 22, 2, |out| {
+                out.string(ID);
+                out.i32(600_000);
+            });
+            checked(&mut response).map(|()| (response.i64().unwrap(), response.i16().unwrap()))
+        });
+        Producer { kafka, is_new, user: user.unwrap(), sequences: Default::default() }
+    }
+
+    fn ask(&mut self, key: i16, version: i16, rest: impl FnOnce(&mut Writer)) -> Reader {
+        ask(&mut self.kafka, key, version, |out| {
+            out.string(ID);
+            out.i64(self.user.0);
+            out.i16(self.user.1);
+            rest(out);
+        })
+    }
+
+    fn send(&mut self, index: i32) -> Result<i64, i16> {
+        if !self.is_new {
+            let topics = |out: &mut Writer| {
+                out.structs(["t"], |out, topic| {
+                    out.string(topic);
+                    out.array([index], Writer::i32);
+                })
+            };
+            retried(|| checked(&mut first_partition(self.ask(24, 3, topics))))?;
+        }
+        let (mut writer, first_sequence) =
+            (BatchWriter::new(Vec::new(), 0), self.sequences[index as usize]);
+        writer.set_attributes(0x10);
+        writer.set_producer(ProducerBatch {
+            producer: self.user.0 as u64,
+            epoch: self.user.1 as u16,
+            first_sequence,
+        });
+        writer.push(&record(b"value"));
+        let batch = writer.finish();
+        let offset = retried(|| {
+            let mut response =
+                first_partition(call(&mut self.kafka, 0, 11 + i16::from(self.is_new), |out| {
+                    out.string(ID);
+                    out.i16(-1_i16);
+                    out.i32(30_000);
+                    one_partition(out, index, |out| out.bytes(&batch));
+                }));
+            checked(&mut response).map(|()| response.i64().unwrap())
+        })?;
+        self.sequences[index as usize] += 1;
+        Ok(offset)
+    }
+
+    fn send_offset(&mut self, offset: i64) -> Result<(), i16> {
+        if !self.is_new {
+            retried(|| checked(&mut self.ask(25, 3, |out| out.string(GROUP))))?;
+        }
+        retried(|| {
+            let response = ask(&mut self.kafka, 28, 4 + i16::from(self.is_new), |out| {
+                [ID, GROUP].into_iter().for_each(|name| out.string(name));
+                out.i64(self.user.0);
+                out.i16(self.user.1);
+                out.i32(-1);
+                [Some(""), None].into_iter().for_each(|member| out.nullable_string(member));
+                one_partition(out, 0, |out| {
+                    out.i64(offset);
+                    out.i32(-1);
+                    out.string("");
+                });
+            });
+            checked(&mut first_partition(response))
+        })
+    }
+
+    fn try_end(&mut self, commits: bool) -> Result<(), i16> {
+        let mut response = self.ask(26, 4 + i16::from(self.is_new), |out| out.bool(commits));
+        checked(&mut response)?;
+        if self.is_new {
+            self.user = (response.i64().unwrap(), response.i16().unwrap());
+            self.sequences = Default::default();
+        }
+        Ok(())
+    }
+
+    fn end(&mut self, commits: bool) -> Result<(), i16> {
+        retried(|| self.try_end(commits))
+    }
+}
+
+/// Fetches a partition from its start. Returns the last stable offset, and the offset of each batch
+/// that is not a marker.
+fn fetch(kafka: &mut Kafka, index: i32, is_committed: bool) -> (i64, Vec<i64>) {
+    let response = kafka.call(1, 4, |out| {
+        [-1, 0, 1, i32::MAX].into_iter().for_each(|field| out.i32(field));
+        out.i8(is_committed.into());
+        one_partition(out, index, |out| {
+            out.i64(0);
+            out.i32(i32::MAX);
+        });
+    });
+    let input = &mut Reader::new(response.into_rest(), 4, false);
+    input.i32().and(input.i32()).and(input.string()).and(input.i64()).unwrap();
+    checked(input).unwrap();
+    let (stable, _aborted) = (input.i64().and(input.i64()).unwrap(), input.i32());
+    let (mut batches, mut offsets) = (input.bytes().unwrap(), Vec::new());
+    while let Some((header, _)) = Header::split(&batches) {
+        let is_marker = header.attributes() & TRANSACTION_FLAGS != 0;
+        offsets.extend((!is_marker).then(|| i64::from_be_bytes(header.field(at::BASE_OFFSET))));
+        batches = batches.slice(header.batch_bytes()..);
+    }
+    (stable, offsets)
+}
+
+/// Waits until committed consumers can read a partition up to `end`, and returns their offsets.
+fn committed_up_to(kafka: &mut Kafka, index: i32, end: i64) -> Vec<i64> {
+    wait_for("the outcome arrives", || Some(fetch(kafka, index, true)).filter(|of| of.0 == end)).1
+}
+
+fn stable_offset(broker: &str) -> Result<i64, i16> {
+    retried(|| {
+        let mut response = first_partition(ask(&mut Kafka::connect(broker), 9, 7, |out| {
+            out.string(GROUP);
+            out.structs(["t"], |out, topic| {
+                out.string(topic);
+                out.array([0], Writer::i32);
+            });
+            out.bool(true);
+        }));
+        let offset = response.i64().unwrap();
+        response.i32().and(response.string()).unwrap();
+        checked(&mut response).map(|()| offset)
+    })
+}
+
+fn settled_offset(broker: &str) -> i64 {
+    wait_for("the offset is stable", || stable_offset(broker).ok())
+}
+
+#[test]
+fn committed_consumers_get_only_committed_records() {
+    for is_new in [false, true] {
+        let (_cluster, broker) = start();
+        let (mut producer, kafka) =
+            (Producer::start(&broker, is_new), &mut Kafka::connect(&broker));
+        for (offset, commits) in [(0, true), (1, false), (2, true)] {
+            (0..PARTITIONS).for_each(|index| assert_eq!(producer.send(index), Ok(offset)));
+            producer.end(commits).unwrap();
+        }
+        (0..PARTITIONS).for_each(|index| assert_eq!(committed_up_to(kafka, index, 3), [0, 2]));
+
+        producer.send(0).unwrap();
+        assert_eq!(retried(|| kafka.produce("t", 0, &batch(None, &[record(b"plain")]))), Ok(4));
+        assert_eq!(fetch(kafka, 0, true), (3, vec![0, 2]));
+        assert_eq!(fetch(kafka, 0, false).1, [0, 1, 2, 3, 4]);
+
+        Producer::start(&broker, is_new);
+        assert_eq!(producer.end(true), Err(Code::ProducerFenced.into()));
+        assert_eq!(committed_up_to(kafka, 0, 5), [0, 2, 4]);
+    }
+}
+
+#[test]
+fn offsets_take_effect_with_their_transaction_even_across_a_restart() {
+    for is_new in [false, true] {
+        let (mut cluster, broker) = start();
+        let mut producer = Producer::start(&broker, is_new);
+        for (offset, commits) in [(10, true), (20, false)] {
+            producer.send_offset(offset).unwrap();
+            assert_eq!(stable_offset(&broker), Err(Code::UnstableOffsetCommit.into()));
+            producer.end(commits).unwrap();
+            assert_eq!(settled_offset(&broker), 10);
+        }
+        producer.send_offset(30).unwrap();
+        cluster.kill_node(0);
+        cluster.start_node_with(0, &["--kafka", &broker]);
+        assert_eq!(stable_offset(&broker), Err(Code::UnstableOffsetCommit.into()));
+        producer.kafka = Kafka::connect(&broker);
+        producer.end(true).unwrap();
+        assert_eq!(settled_offset(&broker), 30);
+    }
+}
+
+#[test]
+fn a_delayed_ending_of_the_older_protocol_spares_the_next_transaction() {
+    let (_cluster, broker) = start();
+    let mut producer = Producer::start(&broker, false);
+    producer.send(0).unwrap();
+    // The client gives up on this connection, commits through another, and goes on.
+    let abandoned = std::mem::replace(&mut producer.kafka, Kafka::connect(&broker));
+    producer.end(true).unwrap();
+    producer.send(0).unwrap();
+
+    let mut delayed = Producer { kafka: abandoned, ..producer };
+    assert_eq!(delayed.try_end(true), Err(Code::CoordinatorLoadInProgress.into()));
+    assert_eq!(committed_up_to(&mut producer.kafka, 0, 1), [0]);
+}

@@ -1,0 +1,254 @@
+//! Atomic appends to several logs, on real processes.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use loggos_client::blocking::Client;
+use loggos_client::transaction::TransactionError;
+use loggos_client::{
+    AppendError, AppendOptions, ClientOptions, ErrorCode, GroupId, LogConfig, LogId, Position,
+    ReadLevel, ReadOptions, Secret,
+};
+use loggos_protocol::transaction::{Claim, Ending, TransactionChange, Transactor};
+use serde_json::json;
+
+use crate::harness::http::{self, get, send};
+use crate::harness::secure::{self, Keys};
+use crate::harness::{Cluster, TEST_TIMEOUT, patient_options, scratch_dir, wait_for};
+
+const GROUPS: u16 = 3;
+const ID: &str = "kafka-transactions/app";
+
+fn start(nodes: usize) -> Cluster {
+    Cluster::start_with(nodes, &["--groups", "3"], &[])
+}
+
+/// Creates a log in each group.
+fn create_logs(client: &Client) -> Vec<LogId> {
+    let create = |group| {
+        let mut names = (0..).map(|number| format!("log-{number}"));
+        let name = names.find(|name| GroupId::of_log_name(name, GROUPS) == GroupId(group));
+        client.create_log(&LogConfig::named(&name.unwrap())).unwrap()
+    };
+    (0..GROUPS).map(create).collect()
+}
+
+async fn read_all(log: loggos_client::Client) -> Vec<String> {
+    let (mut all, mut next) = (Vec::new(), Position(0));
+    loop {
+        let batch = log.read(next, ReadOptions::default()).await.unwrap();
+        all.extend(batch.iter().map(|record| String::from_utf8(record.bytes.into()).unwrap()));
+        if batch.is_empty() {
+            return all;
+        }
+        next = batch.next();
+    }
+}
+
+fn read(client: &Client, log: LogId) -> Vec<String> {
+    client.block_on(async |client| read_all(client.of_log(log)).await)
+}
+
+/// Appends "open" to each log in a transaction of [`ID`], and leaves that undecided.
+fn leave_open(client: &Client, logs: &[LogId], timeout: Duration) -> Transactor {
+    client.block_on(async |client| {
+        client.enable_transactions().await.unwrap();
+        let home = client.of_group(GroupId::of_log_name(ID, GROUPS));
+        let claim = Claim { nonce: 1, timeout_ms: timeout.as_millis() as u64, expected: None };
+        let claimed = home.change_transaction(TransactionChange::Claim(ID.into(), claim)).await;
+        let user = claimed.unwrap().unwrap().transactor;
+        let join =
+            TransactionChange::Join(ID.into(), user, logs.iter().map(|log| log.group()).collect());
+        home.change_transaction(join).await.unwrap().unwrap();
+        for log in logs {
+            let log = client.of_log(*log);
+            log.queue_in_transaction(user, AppendOptions::default(), &["open"])
+                .await
+                .await
+                .unwrap();
+        }
+        user
+    })
+}
+
+#[test]
+fn readers_wait_for_an_open_transaction_and_status_shows_it() {
+    let cluster = start(1);
+    let client = cluster.client();
+    let logs = create_logs(&client);
+    let user = leave_open(&client, &logs, Duration::from_secs(3600));
+    let log = client.of_log(logs[1]);
+    log.append(&["behind"]).unwrap();
+
+    let local = ReadOptions { level: ReadLevel::Local, ..ReadOptions::default() };
+    assert!(log.read(Position(0), local).unwrap().is_empty());
+    let options = ClientOptions { operation_timeout: Duration::from_secs(2), ..patient_options() };
+    let impatient = Client::connect(cluster.addresses(), options).unwrap().of_log(logs[1]);
+    let blocked = impatient.read(Position(1), ReadOptions::default());
+    assert!(blocked.is_err(), "a linearizable read must not report the end: {blocked:?}");
+    let status = cluster.command("status").unwrap();
+    assert!(status.contains(&format!("oldest transaction: {ID:?}")), "{status}");
+    let listed = cluster.command("transactions").unwrap();
+    assert_eq!((listed.lines().count(), listed.matches(" at 0").count()), (1, 3), "{listed}");
+
+    client.block_on(async |client| {
+        let eager =
+            loggos_client::Client::connect_uncommitted(cluster.addresses(), patient_options());
+        assert_eq!(read_all(eager.await.unwrap().of_log(logs[1])).await, ["open", "behind"]);
+        let mut subscriber = client.of_log(logs[1]).follow(Position(0));
+        let early = tokio::time::timeout(Duration::from_millis(300), subscriber.next()).await;
+        assert!(early.is_err(), "{early:?}");
+        let end = TransactionChange::End(ID.into(), user, Ending { commits: true, number: None });
+        let home = client.of_group(GroupId::of_log_name(ID, GROUPS));
+        home.change_transaction(end).await.unwrap().unwrap();
+        assert_eq!(subscriber.next().await.unwrap().bytes, "open");
+    });
+    assert_eq!(read(&client, logs[1]), ["open", "behind"]);
+    assert_eq!(read(&client, logs[2]), ["open"]);
+}
+
+#[test]
+fn an_abandoned_transaction_times_out_even_after_a_restart() {
+    let mut cluster = start(1);
+    let logs = create_logs(&cluster.client());
+    leave_open(&cluster.client(), &logs, Duration::from_secs(8));
+    cluster.kill_and_restart_all();
+    let client = cluster.client();
+    for log in logs {
+        client.of_log(log).append(&["later"]).unwrap();
+        assert_eq!(read(&client, log), ["later"]);
+    }
+}
+
+#[test]
+fn a_client_cannot_choose_the_producer_id_of_another() {
+    let cluster = start(1);
+    let client = cluster.client();
+    let victim = leave_open(&client, &create_logs(&client), Duration::from_secs(3600));
+    for nonce in [1, victim.producer] {
+        let claim = Claim { nonce, timeout_ms: 1000, expected: None };
+        let claim = TransactionChange::Claim(format!("native/{nonce}"), claim);
+        let claimed = client.block_on(async |client| client.change_transaction(claim).await);
+        assert_ne!(claimed.unwrap().unwrap().transactor.producer, victim.producer);
+    }
+}
+
+#[test]
+fn an_operator_aborts_a_transaction() {
+    let cluster = start(1);
+    let client = cluster.client();
+    let logs = create_logs(&client);
+    leave_open(&client, &logs, Duration::from_secs(3600));
+    cluster.command("transactions --abort app").unwrap();
+    assert!(logs.iter().all(|log| read(&client, *log).is_empty()));
+    let again = cluster.command("transactions --abort app").unwrap_err();
+    assert!(again.contains("no undecided transaction"), "{again}");
+}
+
+#[test]
+fn a_denied_append_aborts_the_others_over_tls() {
+    let folder = scratch_dir();
+    secure::choose(Some(&Keys::make(folder.path().join("keys"), "test", 3)));
+    let cluster = start(3);
+    let root = cluster.client();
+    let (logs, hidden) =
+        (create_logs(&root), root.create_log(&LogConfig::named("hidden")).unwrap());
+    root.block_on(async |root| root.enable_transactions().await).unwrap();
+    let token = Secret::new(&cluster.command("token create a --allow append --log log-*").unwrap());
+    let options = ClientOptions { token, operation_timeout: TEST_TIMEOUT, ..secure::options() };
+    Client::connect(cluster.addresses(), options).unwrap().block_on(async |client| {
+        let to_all =
+            |text| logs.iter().fold(client.transaction(), |all, log| all.append(*log, &[text]));
+        let denied = to_all("aborted").append(hidden, &["denied"]).commit().await.unwrap_err();
+        let TransactionError::Append { index: 3, source, .. } = denied else { panic!("{denied}") };
+        assert!(
+            matches!(source, AppendError::Rejected { code: ErrorCode::Denied, .. }),
+            "{source}"
+        );
+        let appended = to_all("committed").commit().await.unwrap();
+        assert!(appended.iter().all(|appended| appended.first == Position(1)), "{appended:?}");
+    });
+    assert!(logs.iter().all(|log| read(&root, *log) == ["committed"]));
+}
+
+#[test]
+fn transactions_stay_whole_while_each_node_is_killed() {
+    let mut cluster = start(3);
+    let (client, stop, commits) = (cluster.client(), AtomicBool::new(false), AtomicUsize::new(0));
+    let logs = create_logs(&client);
+    // Each writer returns its committed records. Every third transaction fails a condition.
+    let write = |writer: usize| {
+        let numbers = (0..).take_while(|_| !stop.load(Ordering::Relaxed));
+        BTreeSet::from_iter(numbers.filter_map(|number: usize| {
+            let record = format!("{writer}-{number}");
+            let if_tail = number.is_multiple_of(3).then_some(Position(u64::MAX / 4));
+            let options = AppendOptions { if_tail, fence: None };
+            let is_committed = client.block_on(async |client| {
+                let [first, second, third] = [0, 1, 2].map(|at| logs[(writer + at) % 3]);
+                let whole =
+                    client.transaction().append(first, &[&record]).append(second, &[&record]);
+                match whole.append_if(third, options, &[&record]).commit().await {
+                    Err(TransactionError::OutcomeUnknown { id, .. }) => {
+                        client.transaction_outcome(&id).await.unwrap().unwrap()
+                    }
+                    result => result.is_ok(),
+                }
+            });
+            commits.fetch_add(is_committed.into(), Ordering::Relaxed);
+            is_committed.then_some(record)
+        }))
+    };
+    let committed = std::thread::scope(|scope| {
+        /// Ends the writers, also if the test fails.
+        struct Stop<'a>(&'a AtomicBool);
+        impl Drop for Stop<'_> {
+            fn drop(&mut self) {
+                self.0.store(true, Ordering::Relaxed);
+            }
+        }
+        let (stop, writers) =
+            (Stop(&stop), [0, 1, 2].map(|writer| scope.spawn(move || write(writer))));
+        let wait_for_commits = || {
+            let wanted = commits.load(Ordering::Relaxed) + 20;
+            wait_for("more commits", || (commits.load(Ordering::Relaxed) >= wanted).then_some(()));
+        };
+        for node in 0..3 {
+            wait_for_commits();
+            cluster.kill_node(node);
+            wait_for_commits();
+            cluster.start_node(node);
+        }
+        drop(stop);
+        Vec::from_iter(writers.into_iter().flat_map(|writer| writer.join().unwrap()))
+    });
+    for log in &logs {
+        let mut found = read(&client, *log);
+        found.sort();
+        assert_eq!(found, committed);
+    }
+}
+
+#[test]
+fn the_json_api_appends_to_several_logs_or_to_none() {
+    let (cluster, gateways) = http::start_cluster();
+    let (client, address) = (cluster.client(), &gateways[0]);
+    let logs = ["a", "b"].map(|name| client.create_log(&LogConfig::named(name)).unwrap());
+    let commit = |second_log: &str, if_tail: u64| {
+        let appends = json!([
+            {"log": "a", "records": [{"value": "one"}, {"value": "two"}]},
+            {"log": second_log, "if_tail": if_tail, "records": [{"value": "three"}]},
+        ]);
+        send(address, "POST /api/v1/transactions", &json!({"appends": appends}))
+    };
+    let moved = commit("b", 5);
+    assert_eq!(moved.status, 412, "{}", moved.json());
+    assert!(moved.json().to_string().contains("appends[1]"));
+    assert_eq!(commit("missing", 0).status, 404);
+    let positions = json!([{"first": 2, "count": 2}, {"first": 0, "count": 1}]);
+    assert_eq!(commit("b", 0).ok(), json!({"appends": positions}));
+    assert_eq!(logs.map(|log| read(&client, log)), [vec!["one", "two"], vec!["three"]]);
+    assert_eq!(get(address, "/api/v1/transactions").ok(), json!({"transactions": []}));
+    let outcome = send(address, "POST /api/v1/transactions/outcome?id=native/0/1", &json!({}));
+    assert_eq!(outcome.ok(), json!({"committed": null}));
+}
