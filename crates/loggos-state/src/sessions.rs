@@ -229,7 +229,6 @@ impl Sessions {
     }
 
     /// Sets the limits. They must be the same on every replica, and set before anything is applied.
-
     pub(super) fn set_limits(&mut self, limits: SessionLimits) {
         self.limits = limits;
     }

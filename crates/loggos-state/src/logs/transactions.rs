@@ -48,7 +48,8 @@ impl Logs {
         let before = self.participant.settled_logs().len();
         self.participant.end(home, which, commits);
         // A trim may have passed some of the aborted records.
-        for log in self.participant.settled_logs()[before..].to_vec() {
+        for index in before..self.participant.settled_logs().len() {
+            let log = self.participant.settled_logs()[index];
             self.participant.retire(log, self.first(log).unwrap_or_default());
         }
     }

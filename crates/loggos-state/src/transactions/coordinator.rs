@@ -70,8 +70,9 @@ struct Indexes {
     limits: TransactionLimits,
     /// The open transactions, by their deadlines.
     deadlines: BTreeSet<(u64, String)>,
-    /// Each token's ids, by the log time at which they are forgotten.
-    by_owner: BTreeMap<TokenId, BTreeSet<(u64, String)>>,
+    /// Each token's ids, by the log time at which they are forgotten. Kafka's ids are kept for
+    /// longer, and have their own set so that each set is also in the order of last use.
+    by_owner: BTreeMap<(TokenId, bool), BTreeSet<(u64, String)>>,
     id_bytes: usize,
 }
 
@@ -86,19 +87,24 @@ impl Indexes {
             self.deadlines.insert((row.time_ms, id.to_owned()));
         }
         let key = (self.forgotten_ms(id, row), id.to_owned());
-        self.by_owner.entry(row.owner).or_default().insert(key);
+        self.by_owner.entry((row.owner, id.starts_with(KAFKA_PREFIX))).or_default().insert(key);
         self.id_bytes += id.len();
     }
 
     fn remove(&mut self, id: &str, row: &Row) {
         self.deadlines.remove(&(row.time_ms, id.to_owned()));
         let key = (self.forgotten_ms(id, row), id.to_owned());
-        let owned = self.by_owner.get_mut(&row.owner).expect("every row is indexed");
+        let set = (row.owner, id.starts_with(KAFKA_PREFIX));
+        let owned = self.by_owner.get_mut(&set).expect("every row is indexed");
         owned.remove(&key);
         if owned.is_empty() {
-            self.by_owner.remove(&row.owner);
+            self.by_owner.remove(&set);
         }
         self.id_bytes -= id.len();
+    }
+
+    fn sets_of(&self, owner: TokenId) -> impl Iterator<Item = &BTreeSet<(u64, String)>> {
+        self.by_owner.range((owner, false)..=(owner, true)).map(|(_, ids)| ids)
     }
 
     fn oldest_ids(&self) -> impl Iterator<Item = &(u64, String)> {
@@ -137,6 +143,16 @@ impl Coordinator {
         indexes.deadlines.first().into_iter().chain(indexes.oldest_ids()).map(|(ms, _)| *ms).min()
     }
 
+    /// Whether any transaction has yet to be decided.
+    pub fn has_open(&self) -> bool {
+        !self.indexes.0.deadlines.is_empty()
+    }
+
+    /// Whether this user's transaction has yet to be decided.
+    pub fn is_open(&self, id: &str, user: Transactor) -> bool {
+        self.rows.get(id).is_some_and(|row| row.is_open() && row.user == user)
+    }
+
     pub fn describe(&self, id: &str) -> Option<IdReport> {
         self.rows.get_key_value(id).map(report)
     }
@@ -152,7 +168,7 @@ impl Coordinator {
         at: &mut Context,
     ) -> Result<Standing, Rejection> {
         if let Some(id) = change.id() {
-            self.prepare(id, at)?;
+            self.prepare(id, matches!(change, TransactionChange::Abort(_)), at)?;
         }
         match change {
             TransactionChange::Claim(id, claim) => Ok(self.claim(id, claim, at)?),
@@ -173,9 +189,15 @@ impl Coordinator {
     }
 
     /// Checks who owns an id, and applies its timeout, which must not depend on when `Expire` runs.
-    fn prepare(&mut self, id: &str, at: &mut Context) -> Result<(), TransactionRejection> {
+    fn prepare(
+        &mut self,
+        id: &str,
+        is_by_operator: bool,
+        at: &mut Context,
+    ) -> Result<(), TransactionRejection> {
         let Some(row) = self.rows.get(id) else { return Ok(()) };
-        if !id.starts_with(KAFKA_PREFIX) && ![row.owner, TokenId::NONE].contains(&at.token) {
+        let is_owner = is_by_operator || [row.owner, TokenId::NONE].contains(&at.token);
+        if !id.starts_with(KAFKA_PREFIX) && !is_owner {
             return Err(TransactionRejection::NotOwner);
         }
         if row.is_open() && row.time_ms <= at.time_ms {
@@ -228,16 +250,16 @@ impl Coordinator {
     /// In a full table, forgets the oldest id of the token that has the most. So one token cannot
     /// lock others out. That token itself must wait until its oldest id is no longer protected.
     fn make_room(&mut self, at: &mut Context) -> Result<(), TransactionRejection> {
-        let Indexes { limits, by_owner, .. } = &self.indexes.0;
+        let indexes @ Indexes { limits, by_owner, .. } = &self.indexes.0;
         if self.rows.len() < limits.ids_max {
             return Ok(());
         }
-        let largest = by_owner
-            .values()
-            .max_by_key(|ids| ids.len())
-            .ok_or(TransactionRejection::TooManyIds)?;
-        let (_, id) = largest.first().expect("empty sets are removed").clone();
-        let is_smaller = by_owner.get(&at.token).map_or(0, BTreeSet::len) + 1 < largest.len();
+        let count = |owner: &TokenId| indexes.sets_of(*owner).map(BTreeSet::len).sum::<usize>();
+        let largest = by_owner.keys().map(|(owner, _)| *owner).max_by_key(count);
+        let largest = largest.ok_or(TransactionRejection::TooManyIds)?;
+        let firsts = indexes.sets_of(largest).filter_map(BTreeSet::first).map(|(_, id)| id);
+        let id = firsts.min_by_key(|id| (self.rows[*id].time_ms, *id)).expect("it has ids").clone();
+        let is_smaller = count(&at.token) + 1 < count(&largest);
         if !is_smaller && at.time_ms < self.rows[&id].time_ms + limits.protected_ms {
             return Err(TransactionRejection::TooManyIds);
         }
@@ -329,12 +351,17 @@ impl Coordinator {
         Ok(self.pause.standing())
     }
 
-    /// Called after `recover`. Any open transaction may have lost records, so none may commit.
+    /// Called after `recover`. Any open transaction may have lost records, so none may commit. The
+    /// home may also have lost a transaction's beginning, or a raised epoch, so no earlier user of
+    /// any id may go on.
     pub(crate) fn begin_era(&mut self, at: &mut Context) {
         self.last_number += ERA_NUMBERS;
         self.pause.backup = None;
         while let Some((_, id)) = self.indexes.0.deadlines.first().cloned() {
             self.time_out(&id, at).expect("only open transactions have deadlines");
+        }
+        for id in Vec::from_iter(self.rows.keys().cloned()) {
+            self.rows[&id].replace_producer(self.last_number);
         }
     }
 

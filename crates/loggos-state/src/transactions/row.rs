@@ -85,6 +85,12 @@ impl Row {
         };
     }
 
+    /// Fences every user so far, including those with epochs that this row has lost.
+    pub(super) fn replace_producer(&mut self, salt: u64) {
+        let producer = mix(self.user.producer, self.nonce ^ salt) & PRODUCER_MASK;
+        (self.user, self.previous) = (Transactor { producer, epoch: 0 }, None);
+    }
+
     /// Why `user`'s epoch has ended, if it was the previous one.
     fn succession_of(&self, user: Transactor) -> Option<Succession> {
         self.previous.filter(|(previous, _)| *previous == user).map(|(_, why)| why)

@@ -238,8 +238,10 @@ fn no_transaction_stays_open_after_a_recovery() {
     let mut cluster = Cluster::new();
     let (undelivered, _) = cluster.write("undelivered");
     let (open, number) = cluster.write("open");
+    let lost = cluster.claim("lost", None).unwrap();
     let before_lost = cluster.group(HOME).clone();
-    cluster.write("lost");
+    cluster.begin("lost", lost).unwrap();
+    cluster.append(OTHER, lost).unwrap();
     cluster.groups[0] = before_lost;
     let next = cluster.end("undelivered", undelivered, true, None).unwrap();
     cluster.change(TransactionChange::Join("undelivered".into(), next, GroupSet(1))).unwrap();
@@ -250,7 +252,9 @@ fn no_transaction_stays_open_after_a_recovery() {
     }
     cluster.deliver();
     assert_eq!((cluster.seen(HOME), cluster.seen(OTHER)), ((2, vec![1]), (3, vec![1, 2])));
-    assert_eq!(cluster.end("open", open, true, Some(number)), Err(TransactionRejection::Fenced));
+    let unknown = TransactionRejection::UnknownProducer;
+    assert_eq!(cluster.end("open", open, true, Some(number)), Err(unknown));
+    assert_eq!(cluster.begin("lost", lost), Err(unknown), "it would commit half of its work");
 }
 
 #[test]
@@ -283,6 +287,27 @@ fn one_token_cannot_take_all_ids() {
     assert_eq!([5, 6, 7].map(|id| claim(2, id, id)), [true, true, false]);
     assert!(claim(1, 8, TransactionLimits::DEFAULT.protected_ms + 10));
     assert_eq!(home.usage(), (4, 4));
+}
+
+#[test]
+fn a_busy_native_id_neither_blocks_eviction_nor_resists_an_operator() {
+    let mut home = Coordinator::default();
+    home.set_limits(TransactionLimits { ids_max: 2, ..TransactionLimits::DEFAULT });
+    let at = &mut Context { token: TokenId(1), time_ms: 0, timestamp_ms: 0, messages: Vec::new() };
+    let claim = |id: &str, nonce| {
+        TransactionChange::Claim(id.into(), Claim { nonce, timeout_ms: TIMEOUT_MS, expected: None })
+    };
+    assert!(home.apply(claim("kafka-transactions/old", 1), at).is_ok());
+    at.time_ms = TransactionLimits::DEFAULT.protected_ms;
+    let user = home.apply(claim("native", 2), at).ok().unwrap().transactor;
+    assert!(home.apply(TransactionChange::Join("native".into(), user, GroupSet(1)), at).is_ok());
+    assert!(home.apply(claim("kafka-transactions/new", 3), at).is_ok());
+    assert!(home.is_open("native", user));
+
+    at.token = TokenId(2);
+    assert!(home.apply(claim("native", 4), at).is_err());
+    assert!(home.apply(TransactionChange::Abort("native".into()), at).is_ok());
+    assert!(!home.has_open());
 }
 
 #[test]

@@ -4,7 +4,7 @@ use loggos_client::blocking::Client;
 use loggos_client::{Action, ClientOptions, ReadLevel, Secret, Token};
 use loggos_kafka::Code;
 use loggos_kafka::wire::{Reader, Writer};
-use loggos_protocol::kafka::KafkaRecord;
+
 use serde_json::{Value, json};
 
 use super::client::{Kafka, batch, record, start};

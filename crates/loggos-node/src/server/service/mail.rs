@@ -13,7 +13,7 @@ use loggos_protocol::kv::Encoded;
 use loggos_protocol::mail::{MailChange, MailCommand, MailRequest, Message, Postmark};
 use loggos_protocol::placement::{FEATURE_LEVEL, GroupPlacement, GroupStage, PlacementReply};
 use loggos_protocol::transaction::{
-    GroupSet, Standing, TransactionChange, TransactionReply, Transactor,
+    GroupSet, Standing, TransactionChange, TransactionMessage, TransactionReply, Transactor,
 };
 use loggos_state::{Command, CommandKind, CommandOutcome, Mail, MailOutcome};
 
@@ -125,12 +125,18 @@ impl Server {
         token: TokenId,
         change: MailChange,
     ) -> Result<(), Rejection> {
-        let needs_room = matches!(
-            change,
+        let needs_room = match &change {
             MailChange::Create(..)
-                | MailChange::Receive(_, true)
-                | MailChange::Transact(TransactionChange::Claim(..) | TransactionChange::Join(..))
-        );
+            | MailChange::Receive(_, true)
+            | MailChange::Transact(TransactionChange::Claim(..) | TransactionChange::Join(..)) => {
+                true
+            }
+            // Otherwise a client's repeated endings could use up the reserve.
+            MailChange::Transact(TransactionChange::End(id, user, _)) => {
+                !self.node.machine().coordinator().is_some_and(|home| home.is_open(id, *user))
+            }
+            _ => false,
+        };
         let block = MailCommand { postmark: self.postmark(), change }.to_block();
         let command = Command::new(CommandKind::SetRetention, LogId(0), &block);
         self.node.submit_as(now, handle, &Command { token, ..command }, !needs_room)
@@ -227,7 +233,17 @@ impl Server {
         };
         let request = (caller.now, caller.handle);
         match (self.submit_mail(request, TokenId::NONE, change.clone()), change) {
-            (Err(Rejection::DiskFull), MailChange::Receive(parcel, _)) => {
+            (Err(Rejection::DiskFull), MailChange::Receive(mut parcel, _)) => {
+                // A transaction begins here only if a later message must get past it. Until then
+                // its client waits, instead of using up the reserve with failed attempts.
+                let begins = |sent: &mut Message| {
+                    matches!(sent, Message::Transaction(TransactionMessage::Begin(_)))
+                };
+                let count = parcel.messages.len();
+                while parcel.messages.pop_if(begins).is_some() {}
+                if count > 0 && parcel.messages.is_empty() {
+                    return Err(Rejection::DiskFull.into());
+                }
                 self.submit_mail(request, TokenId::NONE, MailChange::Receive(parcel, false))?;
             }
             (submitted, _) => submitted?,

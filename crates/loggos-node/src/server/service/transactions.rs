@@ -28,6 +28,9 @@ use crate::server::error::RequestError;
 use crate::server::read_index::AwaitingReadIndex;
 use crate::wire::{ErrorCode, ReadLevel, RequestId, Response};
 
+/// How much of an open transaction's time a change of leader may forget.
+const UNSTORED_TIME_MS_MAX: u64 = 1000;
+
 // These limits keep each reply within a frame.
 const IDS_PER_PAGE_MAX: usize = 512;
 const OPEN_LISTED_MAX: usize = 100;
@@ -207,7 +210,12 @@ impl Server {
         if !self.node.leads() || !self.node.gate().may_use_reserve() {
             return;
         }
-        if home.next_expiry_ms().is_some_and(|due_ms| due_ms <= self.node.gate().log_time_ms()) {
+        let now_ms = self.node.gate().log_time_ms();
+        // Only a batch stores log time. In an idle group, a new leader would restart the timeouts.
+        let stores_time = home.has_open()
+            && now_ms >= self.node.machine().time_ms() + UNSTORED_TIME_MS_MAX
+            && self.node.log().admits_appends();
+        if stores_time || home.next_expiry_ms().is_some_and(|due_ms| due_ms <= now_ms) {
             self.node.request_upkeep();
             let expire = MailChange::Transact(TransactionChange::Expire);
             _ = self.submit_mail((now, RequestHandle::NOBODY), TokenId::NONE, expire);

@@ -145,7 +145,7 @@ impl Transactions {
 
     fn add(&mut self, name: &str, claim: Claim, now: Now) -> Result<(), TransactionRejection> {
         if self.ids.len() >= self.limits.ids_max {
-            let all = self.ids.iter().map(|(name, id)| (self.forgotten_ms(name, id), name.clone()));
+            let all = self.ids.iter().map(|(name, id)| (id.time_ms, name.clone()));
             let (_, oldest) = all.min().expect("the table is full");
             if now.time_ms < self.ids[&oldest].time_ms + self.limits.protected_ms {
                 return Err(TransactionRejection::TooManyIds);
