@@ -5,7 +5,7 @@ use clap::Command;
 const HEADINGS: [(&str, &[&str]); 6] = [
     (
         "Commands for records and keys",
-        &["append", "read", "tail", "log", "trim", "kafka", "kv", "lock", "elect"],
+        &["append", "read", "tail", "log", "trim", "transactions", "kafka", "kv", "lock", "elect"],
     ),
     ("Commands to run a cluster", &["dev", "format", "serve", "init", "gateway"]),
     (

@@ -17,10 +17,11 @@ impl Arrivals {
         let mut reads = 0;
         while let Some(got) = served.request() {
             let request = got.id();
-            let Got::Read { from, .. } = got else {
-                served.answer(&Response::TailReply { request, tail });
+            let Got::Read { from, .. } = got else { panic!("a read was due, not {got:?}") };
+            if got.asks_for_stable_position() {
+                served.answer_records(&got, &[], tail.0);
                 continue;
-            };
+            }
             reads += 1;
             if from.0 < self.first {
                 let (error, leader, detail) = (ErrorCode::Trimmed, None, self.first);

@@ -3,6 +3,8 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
+use loggos_protocol::transaction::BEYOND_EVERY_TAIL;
+
 use super::*;
 
 /// An owned copy of a received request. An append's records keep their length prefixes.
@@ -43,6 +45,10 @@ impl Got {
             Got::Append { name, .. } => *name,
             other => panic!("an append was due, not {other:?}"),
         }
+    }
+
+    pub(super) fn asks_for_stable_position(&self) -> bool {
+        matches!(self, Got::Read { from, .. } if *from == BEYOND_EVERY_TAIL)
     }
 
     /// The answer to an append.
@@ -154,6 +160,17 @@ impl Served {
             panic!("a read was due, not {got:?}")
         };
         self.push_records(*id, *from, records, tail);
+    }
+
+    /// Answers a silent subscriber's two questions: the log ends at `tail`, and no transaction
+    /// holds its records back.
+    pub(super) fn admit_tail(&mut self, tail: u64) {
+        let got = self.next();
+        assert!(matches!(got, Got::Tail { .. }), "{got:?}");
+        self.answer(&Response::TailReply { request: got.id(), tail: Position(tail) });
+        let got = self.next();
+        assert!(got.asks_for_stable_position(), "{got:?}");
+        self.answer_records(&got, &[], tail);
     }
 
     pub(super) fn push_records(

@@ -168,9 +168,7 @@ async fn follower_leaves_a_node_that_withholds_records() {
         let got = served.next();
         assert!(matches!(got, Got::Follow { .. }), "{got:?}");
         for _ in 0..2 {
-            let got = served.next();
-            assert!(matches!(got, Got::Tail { .. }), "{got:?}");
-            served.answer(&Response::TailReply { request: got.id(), tail: Position(1) });
+            served.admit_tail(1);
         }
         let got = served.next();
         assert!(matches!(got, Got::Unfollow { .. }), "{got:?}");
@@ -207,6 +205,9 @@ async fn follower_waits_for_a_push_on_a_slow_network() {
         for request in asked {
             served.answer(&Response::TailReply { request, tail: Position(1) });
         }
+        let got = served.next();
+        assert!(got.asks_for_stable_position(), "{got:?}");
+        served.answer_records(&got, &[], 1);
         let got = served.next();
         assert!(matches!(got, Got::Unfollow { .. }), "{got:?}");
     });

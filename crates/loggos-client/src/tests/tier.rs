@@ -70,8 +70,7 @@ async fn follower_outwaits_a_store_that_is_slow_on_every_node() {
             let mut served = Served::welcome(&listener, &welcome);
             let follow = served.next();
             for _ in 0..silences {
-                let Got::Tail { id, .. } = served.next() else { panic!("it has left early") };
-                served.answer(&Response::TailReply { request: id, tail: Position(1) });
+                served.admit_tail(1);
             }
             (served, follow)
         };
