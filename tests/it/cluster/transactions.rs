@@ -231,6 +231,7 @@ fn transactions_stay_whole_while_each_node_is_killed() {
 
 #[test]
 fn the_json_api_appends_to_several_logs_or_to_none() {
+    secure::choose(None);
     let (cluster, gateways) = http::start_cluster();
     let (client, address) = (cluster.client(), &gateways[0]);
     let logs = ["a", "b"].map(|name| client.create_log(&LogConfig::named(name)).unwrap());
