@@ -35,7 +35,8 @@ struct Operation {
 impl Operation {
     /// The request line for the log `a`, with this query.
     fn request(&self, query: &str) -> String {
-        format!("{}?{query}", self.name.replace("{name}", "a").replace("{position}", "0"))
+        let required = if self.takes("id") { "id=native/0/1&" } else { "" };
+        format!("{}?{required}{query}", self.name.replace("{name}", "a").replace("{position}", "0"))
     }
 
     fn takes(&self, parameter: &str) -> bool {
@@ -48,6 +49,7 @@ fn valid_body(operation: &str, node_address: &str) -> Value {
         "logs" => json!({"name": "new"}),
         "{name}" => json!({"retention": {"records": 1}}),
         "records" => json!({"records": [{"value": "more"}]}),
+        "transactions" => json!({"appends": [{"log": "a", "records": [{"value": "more"}]}]}),
         "trim" => json!({"before": 1}),
         "fence" => json!({"token": 9}),
         "add-node" => json!({"node": 1, "address": node_address}),

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use axum::body::Body;
 use axum::extract::Request;
-use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode};
 use loggos_client::transaction::TransactionError;
 use loggos_client::{Action, AppendOptions, FenceToken, LogId, NewRecord, Position, ReadLevel};
 use loggos_protocol::internal_logs::{require_ordinary, takes_transactions};
@@ -15,7 +16,9 @@ use super::records::{Appended, JsonNewRecord, RECORDS_MAX};
 use crate::common::body::{JsonReply, SortedJson};
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::APPEND_JSON_BYTES_MAX;
-use crate::common::request::{InQuery, NoQuery, fence, is_json, parse_json, read_body};
+use crate::common::request::{
+    InQuery, NoQuery, fence, is_json, parse_json, read_body, refuse_body,
+};
 use crate::common::request_caller::Caller;
 
 /// The most appends in one transaction.
@@ -166,7 +169,10 @@ pub(crate) struct Outcome {
 pub(crate) async fn outcome(
     caller: Caller,
     InQuery(query): InQuery<OutcomeQuery>,
+    headers: HeaderMap,
+    body: Body,
 ) -> JsonReply<Outcome> {
+    refuse_body(&headers, body).await?;
     let committed = Box::pin(caller.client().await?.transaction_outcome(&query.id)).await?;
     Ok(SortedJson(Outcome { committed }))
 }
