@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use loggos_client::blocking::Client;
 use loggos_client::{ClientOptions, MemberChange, NodeId, Secret};
+use loggos_placement::MapStore;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -240,14 +241,20 @@ fn refusal_of_addresses(node: &NodeProcess, list: &str) -> String {
     stderr(&loggos().env_clear().args(check).output().unwrap())
 }
 
-/// Waits until the map of node 2 has every node's address. A node that has just moved would show
-/// its own address before the control group has recorded it.
+/// Waits until the control group and node 2 have every node's address. A node's own map is not
+/// enough, because it shows the addresses of `--addresses` before anything has recorded them.
 fn wait_for_addresses(cluster: &Cluster) {
     let options = ClientOptions { pin_to_targets: true, ..patient_options() };
     let client = Client::connect([cluster.nodes[1].address.clone()], options).unwrap();
+    let any = cluster.client();
     wait_for("the map has the nodes' addresses", || {
-        let map = client.block_on(async |client| client.cluster_map().await).ok()??;
-        let is_listed = |node: &NodeProcess| map.nodes.iter().any(|of| of.address == node.address);
+        let cached = client.block_on(async |client| client.cluster_map().await).ok()??;
+        let recorded = any.block_on(async |any| MapStore::new(any, &cached).read().await).ok()?;
+        let is_listed = |node: &NodeProcess| {
+            [&cached, &recorded]
+                .iter()
+                .all(|map| map.nodes.iter().any(|of| of.address == node.address))
+        };
         cluster.nodes.iter().all(is_listed).then_some(())
     });
 }
